@@ -64,3 +64,13 @@ array-disk-joined = disk { $path } was added to slot { $slot } of the pool. New 
 array-disk-rejoined = disk { $path } is back in slot { $slot } of the pool. The writes that it missed are being rebuilt
 array-spare-used = spare disk { $path } replaced disk { $slot }, which is out of service. If it was the only spare, add another one
 array-spare-unusable = spare disk { $path } cannot replace disk { $slot }: { $error }. Replace the disk
+
+## Expansion
+
+array-expand-degraded = the pool cannot be expanded while a disk is missing, failed or being rebuilt. Replace the disk and wait for the rebuild (see `gemel pool show`)
+array-expand-too-many-disks = the pool would have { $count } disks, and the maximum is { $max }
+array-expand-fast-disk-count = a fast tier needs 2 to { $max } disks, and this one would have { $count }
+array-expand-nothing-to-add = the disks have no unused space: the smallest, { $path }, has { $bytes } bytes. Enlarge or replace every disk first, or name disks to add
+array-expand-too-often = the fast tier has been enlarged { $max } times, which is the maximum
+array-expand-timed-out = a new disk does not respond. The pool was not changed
+array-expand-interrupted = the pool went offline while it was being expanded. No data is lost. After a restart, `gemel pool show` tells whether it was expanded

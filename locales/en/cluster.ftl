@@ -158,6 +158,7 @@ volume-has-clones = volume { $volume } has dependent clones, including { $clone 
 clone-chain-too-deep = volume { $volume } has { $limit } ancestors, the maximum for a chain of clones: copy it instead (`gemel volume export` and `import`)
 origin-snapshot-name-invalid = a snapshot name must have 1 to 128 letters, digits, '.', '_', '-' or ':', and must not begin with '-'
 volume-limit-too-low = volume limits must be at least { $min_iops } operations and { $min_bytes } bytes per second, or hosts would time out; 0 means no limit
+volume-tier-invalid = "{ $tier }" is not a tier policy: use auto, fast or capacity
 quota-below-reservation = a volume's quota must not be less than its reserved space: change both together
 reservations-stale = the reservations of volume { $volume } are at revision { $current }, not { $expected }: read them again
 reservations-too-large = the reservations need { $size_bytes } bytes, but the limit is { $limit_bytes }

@@ -91,6 +91,8 @@ move-timed-out = moving volume { $volume } to node { $node } timed out: `gemel s
 
 volume-limits-set = the limits of volume { $volume } were set: IOPS { $iops }, bandwidth { $bandwidth }, quota { $quota }, reserved space { $reserved }
 volume-limit-none = unlimited
+volume-tier-set = the tier policy of volume { $volume } was set to { $tier }
+volume-tier-without-fast-tier = no effect yet on node { $node }, whose pool has no fast tier: add one with `gemel pool expand --fast DISK DISK --node { $node }`
 quota-or-reservation-too-small = { $bytes } bytes is too small for a quota or a reservation: add a unit, as in 200G, or use 0 for none
 space-reservation-too-large = the pool on node { $node } has { $free } free, but the reservations would need { $needed }: reserve less, or free up space first
 space-reservation-needs-peer = cannot check the free space on the other node: try again when it is reachable
@@ -189,10 +191,10 @@ status-pool-offline = the pool on node { $node } is offline: the node cannot ser
 action-restore-pool = find out why the disks are missing (`gemel disk list`, `gemel event list --node { $node }`), reconnect them, then restart gemeld on node { $node }
 action-restore-or-recreate-pool = find out why the disks are missing (`gemel disk list`, `gemel event list --node { $node }`), reconnect them, then restart gemeld on node { $node }. Only if they are permanently lost: stop gemeld on that node, replace them with blank disks, and start it again; the node then recreates its pool and resyncs from the other node
 status-pool-filling = the pool on node { $node } is more than { $percent } % full
-action-free-space-soon = delete unneeded volumes or snapshots, or unmap (trim) free space on the hosts. Once the pool is full, writes that need new space fail
+action-free-space-soon = delete unneeded volumes or snapshots, unmap (trim) free space on the hosts, or add disks with `gemel pool expand`. Once the pool is full, writes that need new space fail
 status-pool-full = the pool on node { $node } is full: writes that need new space fail
 status-pool-full-in-pair = the pool on node { $node } is full: writes that need new space fail, including those to mirrored volumes that the other node serves
-action-free-space-now = delete unneeded data, starting with snapshots, or unmap (trim) free space on the hosts; then resume any paused virtual machines
+action-free-space-now = delete unneeded data, starting with snapshots, unmap (trim) free space on the hosts, or add disks with `gemel pool expand`; then resume any paused virtual machines
 status-blocks-unrecoverable =
     { $count ->
         [one] the last scrub on node { $node } found 1 block that cannot be reconstructed from parity

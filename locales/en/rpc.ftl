@@ -16,3 +16,31 @@ value-too-large = { $number } exceeds the maximum of { $max }
 value-not-a-size = "{ $text }" is not a size: use a value such as 512M, 10G or 1.5 TiB
 value-not-a-duration = "{ $text }" is not a duration: use a value such as 15min, 1h or 30d
 value-not-a-date = "{ $text }" is not a date: use 2030-12-31, 2030-12-31 12:00 (UTC) or 2030-12-31 12:00+01:00
+
+## The plan of a pool expansion
+
+expansion-takes-grown-space = use the new space on disks that have grown
+expansion-adds-disks = add to the pool: { $paths }
+expansion-adds-fast-disks = add to the fast tier: { $paths }
+expansion-erases-disks = any data on these disks is destroyed
+expansion-disks = disks: from { $from } to { $to }
+expansion-capacity = capacity: from { $from } to { $to }, available at once
+expansion-capacity-unchanged = capacity: { $size }, unchanged
+expansion-fast-disks = fast disks: from { $from } to { $to }
+expansion-fast-tier = fast tier: from { $from } to { $to }
+expansion-restripes = { $size } of existing data is restriped across all disks in the background, at the rebuild priority
+expansion-leaves-unused = { $size } stays unused, because each disk is used only up to the size of the smallest
+expansion-moves-map = the map moves from memory to the disks, which pauses writes for a few seconds
+expansion-raises-format = older releases cannot open the pool afterwards
+expansion-is-permanent = volumes stay online and keep their redundancy; the expansion cannot be undone
+
+## Notes on a pool
+
+pool-note-limits-mirroring = the pool on node { $node } limits mirrored volumes to { $capacity }: expand it with `gemel pool expand DISK… --node { $node }`
+pool-note-restripe = restriping: { $percent } % of { $total }
+pool-note-restripe-estimate = restriping: { $percent } % of { $total }, { $rate }/s, about { $left } left
+pool-note-fast-tier = fast tier: { $used } of { $capacity } used, no reads yet
+pool-note-fast-tier-hit-rate = fast tier: { $used } of { $capacity } used, hit rate { $percent } %
+pool-note-fast-tier-suspended = fast tier suspended: it lacks redundancy, so new writes and its data go to the capacity tier
+pool-note-hard-disks = hard disks: detected
+pool-note-no-hard-disks = hard disks: none detected

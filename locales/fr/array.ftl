@@ -64,3 +64,13 @@ array-disk-joined = le disque { $path } a été ajouté à l’emplacement { $sl
 array-disk-rejoined = le disque { $path } est de retour à l’emplacement { $slot } du pool. Les écritures qu’il a manquées sont en cours de reconstruction
 array-spare-used = le disque de secours { $path } a remplacé le disque { $slot }, qui est hors service. Si c’était le seul disque de secours, en ajouter un autre
 array-spare-unusable = le disque de secours { $path } ne peut pas remplacer le disque { $slot } : { $error }. Remplacer le disque
+
+## Agrandissement
+
+array-expand-degraded = le pool ne peut pas être agrandi tant qu’un disque est absent, en panne ou en reconstruction. Remplacer le disque et attendre la fin de la reconstruction (voir `gemel pool show`)
+array-expand-too-many-disks = le pool aurait { $count } disques, et le maximum est de { $max }
+array-expand-fast-disk-count = un niveau rapide demande de 2 à { $max } disques, et celui-ci en aurait { $count }
+array-expand-nothing-to-add = les disques n’ont pas d’espace inutilisé : le plus petit, { $path }, a { $bytes } octets. Agrandir ou remplacer d’abord tous les disques, ou indiquer des disques à ajouter
+array-expand-too-often = le niveau rapide a été agrandi { $max } fois, ce qui est le maximum
+array-expand-timed-out = un nouveau disque ne répond pas. Le pool n’a pas été modifié
+array-expand-interrupted = le pool est passé hors ligne pendant son agrandissement. Aucune donnée n’est perdue. Après un redémarrage, `gemel pool show` indique s’il a été agrandi

@@ -157,6 +157,7 @@ volume-has-clones = le volume { $volume } a des clones qui dépendent de lui, do
 clone-chain-too-deep = le volume { $volume } descend de { $limit } volumes, le maximum pour une chaîne de clones : le copier à la place (`gemel volume export` et `import`)
 origin-snapshot-name-invalid = un nom d’instantané doit avoir de 1 à 128 lettres, chiffres, « . », « _ », « - » ou « : », et ne doit pas commencer par « - »
 volume-limit-too-low = les limites d’un volume doivent être d’au moins { $min_iops } opérations et { $min_bytes } octets par seconde, sinon les délais des hôtes expireraient ; 0 signifie sans limite
+volume-tier-invalid = « { $tier } » n’est pas une politique de placement : utiliser auto, fast ou capacity
 quota-below-reservation = le quota d’un volume ne doit pas être inférieur à son espace réservé : modifier les deux ensemble
 reservations-stale = les réservations du volume { $volume } sont à la révision { $current }, et non { $expected } : les relire
 reservations-too-large = les réservations occupent { $size_bytes } octets, mais la limite est de { $limit_bytes }

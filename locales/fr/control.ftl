@@ -90,6 +90,8 @@ move-timed-out = le déplacement du volume { $volume } vers le nœud { $node } a
 
 volume-limits-set = les limites du volume { $volume } ont été définies : IOPS { $iops }, débit { $bandwidth }, quota { $quota }, espace réservé { $reserved }
 volume-limit-none = sans limite
+volume-tier-set = la politique de placement du volume { $volume } est maintenant { $tier }
+volume-tier-without-fast-tier = encore sans effet sur le nœud { $node }, dont le pool n’a pas de niveau rapide : en ajouter un avec `gemel pool expand --fast DISK DISK --node { $node }`
 quota-or-reservation-too-small = { $bytes } octets, c’est trop peu pour un quota ou une réservation : ajouter une unité, comme 200G, ou indiquer 0 pour aucun
 space-reservation-too-large = le pool du nœud { $node } a { $free } de libre, mais les réservations demanderaient { $needed } : réserver moins, ou libérer d’abord de l’espace
 space-reservation-needs-peer = impossible de vérifier l’espace libre sur l’autre nœud : réessayer quand il sera joignable
@@ -188,10 +190,10 @@ status-pool-offline = le pool du nœud { $node } est hors ligne : ce nœud ne pe
 action-restore-pool = chercher pourquoi les disques manquent (`gemel disk list`, `gemel event list --node { $node }`), les reconnecter, puis redémarrer gemeld sur le nœud { $node }
 action-restore-or-recreate-pool = chercher pourquoi les disques manquent (`gemel disk list`, `gemel event list --node { $node }`), les reconnecter, puis redémarrer gemeld sur le nœud { $node }. Seulement s’ils sont définitivement perdus : arrêter gemeld sur ce nœud, les remplacer par des disques vierges, puis le redémarrer ; le nœud recrée alors son pool et se resynchronise depuis l’autre nœud
 status-pool-filling = le pool du nœud { $node } est plein à plus de { $percent } %
-action-free-space-soon = supprimer les volumes ou instantanés inutiles, ou libérer (trim) l’espace inutilisé depuis les hôtes. Une fois le pool plein, les écritures qui demandent un nouvel espace échouent
+action-free-space-soon = supprimer les volumes ou instantanés inutiles, libérer (trim) l’espace inutilisé depuis les hôtes, ou ajouter des disques avec `gemel pool expand`. Une fois le pool plein, les écritures qui demandent un nouvel espace échouent
 status-pool-full = le pool du nœud { $node } est plein : les écritures qui demandent un nouvel espace échouent
 status-pool-full-in-pair = le pool du nœud { $node } est plein : les écritures qui demandent un nouvel espace échouent, y compris sur les volumes en miroir que sert l’autre nœud
-action-free-space-now = supprimer les données inutiles, à commencer par les instantanés, ou libérer (trim) l’espace inutilisé depuis les hôtes ; puis relancer les machines virtuelles en pause
+action-free-space-now = supprimer les données inutiles, à commencer par les instantanés, libérer (trim) l’espace inutilisé depuis les hôtes, ou ajouter des disques avec `gemel pool expand` ; puis relancer les machines virtuelles en pause
 status-blocks-unrecoverable =
     { $count ->
         [one] la dernière vérification du nœud { $node } a trouvé { $count } bloc que la parité ne peut pas reconstituer

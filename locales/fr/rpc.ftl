@@ -16,3 +16,31 @@ value-too-large = { $number } dépasse le maximum de { $max }
 value-not-a-size = « { $text } » n’est pas une taille : utiliser par exemple 512M, 10G ou 1,5 Tio
 value-not-a-duration = « { $text } » n’est pas une durée : utiliser par exemple 15min, 1h ou 30d
 value-not-a-date = « { $text } » n’est pas une date : utiliser 2030-12-31, 2030-12-31 12:00 (UTC) ou 2030-12-31 12:00+01:00
+
+## The plan of a pool expansion
+
+expansion-takes-grown-space = utiliser le nouvel espace des disques agrandis
+expansion-adds-disks = ajouter au pool : { $paths }
+expansion-adds-fast-disks = ajouter au niveau rapide : { $paths }
+expansion-erases-disks = toutes les données de ces disques sont détruites
+expansion-disks = disques : de { $from } à { $to }
+expansion-capacity = capacité : de { $from } à { $to }, disponible immédiatement
+expansion-capacity-unchanged = capacité : { $size }, inchangée
+expansion-fast-disks = disques rapides : de { $from } à { $to }
+expansion-fast-tier = niveau rapide : de { $from } à { $to }
+expansion-restripes = { $size } de données existantes sont redistribués sur tous les disques en arrière-plan, à la priorité de reconstruction
+expansion-leaves-unused = { $size } restent inutilisés, car chaque disque n’est utilisé qu’à hauteur du plus petit
+expansion-moves-map = l’index passe de la mémoire aux disques, ce qui suspend les écritures pendant quelques secondes
+expansion-raises-format = les versions antérieures ne pourront plus ouvrir le pool
+expansion-is-permanent = les volumes restent en ligne et gardent leur redondance ; l’agrandissement est irréversible
+
+## Notes on a pool
+
+pool-note-limits-mirroring = le pool du nœud { $node } limite les volumes en miroir à { $capacity } : l’agrandir avec `gemel pool expand DISK… --node { $node }`
+pool-note-restripe = redistribution des données : { $percent } % de { $total }
+pool-note-restripe-estimate = redistribution des données : { $percent } % de { $total }, { $rate }/s, encore { $left } environ
+pool-note-fast-tier = niveau rapide : { $used } utilisés sur { $capacity }, aucune lecture pour l’instant
+pool-note-fast-tier-hit-rate = niveau rapide : { $used } utilisés sur { $capacity }, { $percent } % des lectures servies
+pool-note-fast-tier-suspended = niveau rapide suspendu : il n’est plus redondant, donc les nouvelles écritures et ses données vont sur le niveau capacitif
+pool-note-hard-disks = disques durs : détectés
+pool-note-no-hard-disks = disques durs : aucun détecté

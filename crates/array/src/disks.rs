@@ -20,10 +20,11 @@ use gemel_disk::{Disk, DiskErrorKind, DiskFuture, Inspect, Operation};
 use gemel_message::{Message, ToMessage, message};
 
 use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot, StripeLayout};
+use super::layout::{Layout, Tier};
 use super::membership::{Membership, OpenDisk};
 use super::parity;
 use super::replacement::Replacement;
-use super::superblock::{Cause, LogKey, PoolRecord, Uuid};
+use super::superblock::{Cause, EXPANSION_FORMAT, LogKey, PoolRecord, Uuid};
 
 /// An open array. Cheap to clone; all clones refer to the same array.
 #[derive(Clone)]
@@ -32,7 +33,6 @@ pub struct Array {
 }
 
 struct Shared {
-    geometry: Geometry,
     membership: Membership,
     runtime: RuntimeHandle,
     buffers: BufferPool,
@@ -121,11 +121,10 @@ impl Array {
         buffers: BufferPool,
         events: EventSink,
     ) -> Self {
-        let geometry = record.geometry;
         let membership = Membership::new(record, disks, runtime.clone(), events);
         let (counters, replacement) = Default::default();
         let stall_limit = Cell::new(STALL_LIMIT);
-        let shared = Shared { geometry, membership, runtime, buffers, counters, replacement, stall_limit };
+        let shared = Shared { membership, runtime, buffers, counters, replacement, stall_limit };
         let array = Self { shared: Rc::new(shared) };
         let watchdog = Rc::downgrade(&array.shared);
         let runtime = array.shared.runtime.clone();
@@ -172,20 +171,79 @@ impl Array {
     }
 
     pub(super) async fn write_rows(&self, slot: Slot, segment: SegmentIndex, row: u32, data: Bytes) {
-        let (offset, length) = (self.shared.geometry.offset(segment, row), data.len());
+        let (offset, length) = (self.offset(segment, row), data.len());
         self.write_column(slot, (offset, length), move || vec![data.clone()]).await;
     }
 
     /// The array's geometry.
     #[must_use]
     pub fn geometry(&self) -> Geometry {
-        self.shared.geometry
+        self.membership().with_record(|record| record.geometry)
+    }
+
+    /// What expansions have added.
+    #[must_use]
+    pub fn layout(&self) -> Layout {
+        self.membership().with_record(|record| record.layout.clone())
+    }
+
+    /// The format version that a release must support to read the pool.
+    #[must_use]
+    pub fn format_version(&self) -> u32 {
+        self.membership().with_record(|record| record.format)
+    }
+
+    /// The slots of a tier, including empty ones.
+    #[must_use]
+    pub fn slots(&self, tier: Tier) -> MemberSet {
+        self.membership().with_record(|record| record.slots(tier))
+    }
+
+    /// The slots that a tier has now and had before each of its expansions, widest first.
+    pub fn widths(&self, tier: Tier) -> impl Iterator<Item = MemberSet> + use<> {
+        self.membership().with_record(|record| record.widths(tier))
+    }
+
+    /// The number of segments of a tier.
+    #[must_use]
+    pub fn segment_count(&self, tier: Tier) -> u32 {
+        self.membership().with_record(|record| record.segment_count(tier))
+    }
+
+    /// The minimum size of a disk of a tier.
+    #[must_use]
+    pub fn needed_bytes(&self, tier: Tier) -> u64 {
+        self.membership().with_record(|record| record.needed_bytes(tier))
+    }
+
+    /// The tier of a segment.
+    #[must_use]
+    pub fn tier_of(&self, segment: SegmentIndex) -> Tier {
+        self.membership().with_record(|record| record.layout.tier_of(segment))
+    }
+
+    /// The tier of a slot.
+    #[must_use]
+    pub fn tier_of_slot(&self, slot: Slot) -> Tier {
+        self.membership().with_record(|record| record.layout.tier_of_slot(slot))
+    }
+
+    /// The byte offset of a segment's row on the disks of its tier.
+    #[must_use]
+    pub fn offset(&self, segment: SegmentIndex, row: u32) -> u64 {
+        self.membership().with_record(|record| record.offset(segment, row))
+    }
+
+    /// Whether the pool survives the loss of any one disk.
+    #[must_use]
+    pub fn is_redundant(&self) -> bool {
+        self.is_whole() && self.live().iter().all(|slot| self.can_run_without(slot))
     }
 
     /// Whether every disk is present and fully rebuilt.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        self.shared.membership.fully_rebuilt() == self.shared.geometry.all_slots()
+        self.shared.membership.fully_rebuilt() == self.geometry().all_slots()
     }
 
     /// The members that can be written, and can be read where they hold the data.
@@ -221,13 +279,13 @@ impl Array {
     /// The pool's identity.
     #[must_use]
     pub fn pool(&self) -> Uuid {
-        self.shared.membership.record().pool
+        self.membership().with_record(|record| record.pool)
     }
 
     /// The secret that distinguishes the pool's batch headers from host data.
     #[must_use]
     pub fn log_key(&self) -> LogKey {
-        self.shared.membership.record().log_key
+        self.membership().with_record(|record| record.log_key)
     }
 
     /// The root that the store last committed.
@@ -273,7 +331,7 @@ impl Array {
                 operations: (watch.operations.get(), watch.busy.get()),
             }
         };
-        self.shared.geometry.all_slots().iter().map(describe).collect()
+        self.geometry().all_slots().iter().map(describe).collect()
     }
 
     /// Makes a new superblock generation with `root` durable on every live member.
@@ -297,11 +355,11 @@ impl Array {
         self.shared.membership.settled().await
     }
 
-    /// Whether the disk is in use, and all others are present and fully rebuilt.
+    /// Whether the disk is in use, and the others have all of the pool's data.
     pub(super) fn can_run_without(&self, slot: Slot) -> bool {
-        let others = self.shared.geometry.all_slots().without(slot);
-        let are_whole = others.difference(self.shared.membership.fully_rebuilt()) == MemberSet::EMPTY;
-        are_whole && self.live().contains(slot) && self.shared.geometry.disk_count >= 2
+        let others = self.membership().fully_rebuilt().without(slot);
+        self.live().contains(slot)
+            && self.membership().with_record(|record| record.shortfall(others).is_none())
     }
 
     /// Fails a disk even if that takes the array offline.
@@ -322,7 +380,7 @@ impl Array {
     ) -> Result<(), ArrayError> {
         assert_eq!(columns.len(), layout.data_columns());
         let height = columns[0].len();
-        let offset = self.shared.geometry.offset(segment, first_row);
+        let offset = self.offset(segment, first_row);
         if mutant::is(Mutant::ReadBeforeWrite) {
             let _ = self.read_rows(segment, layout.data_slot(0), first_row, 1).await;
         }
@@ -346,7 +404,7 @@ impl Array {
     }
 
     /// Writes the `length` bytes that `pieces` produces to one disk, if it is in use. An error fails the disk.
-    async fn write_column(
+    pub(super) async fn write_column(
         &self,
         slot: Slot,
         (offset, length): (u64, usize),
@@ -370,7 +428,8 @@ impl Array {
                     }
                 }
                 Some(Err(error)) => return self.membership().disk_error(slot, &error),
-                Some(Ok(())) | None => return,
+                Some(Ok(())) => return add(&self.membership().watch(slot).written, 1),
+                None => return,
             }
         }
     }
@@ -378,6 +437,18 @@ impl Array {
     /// Makes durable all writes that completed before this call. Completes only when every disk has either flushed or
     /// been durably excluded.
     pub async fn flush(&self) -> Result<(), ArrayError> {
+        self.flush_where(|_| true).await
+    }
+
+    /// Like [`Array::flush`], but leaves out the disks that have had no write since their last flush.
+    pub async fn flush_written(&self) -> Result<(), ArrayError> {
+        let watch = |slot| self.membership().watch(slot);
+        // In the earlier formats, every stripe is on every disk.
+        let has_all = self.format_version() < EXPANSION_FORMAT;
+        self.flush_where(|slot| has_all || watch(slot).flushed.get() != Some(watch(slot).written.get())).await
+    }
+
+    async fn flush_where(&self, is_needed: impl Fn(Slot) -> bool) -> Result<(), ArrayError> {
         let mut groups: Vec<(Option<u64>, Vec<Slot>)> = Vec::new();
         for slot in self.live().iter() {
             let Some(disk) = self.shared.membership.disk(slot) else { continue };
@@ -387,6 +458,7 @@ impl Array {
                 None => groups.push((group, vec![slot])),
             }
         }
+        groups.retain(|(_, slots)| slots.iter().any(|slot| is_needed(*slot)));
         if mutant::is(Mutant::FlushOneDisk) {
             groups.truncate(1);
         }
@@ -398,13 +470,21 @@ impl Array {
     async fn flush_device(&self, slots: Vec<Slot>) {
         let Some(disk) = self.shared.membership.disk(slots[0]) else { return };
         add(&self.shared.counters.flushes, 1);
+        let watches = || slots.iter().map(|slot| self.membership().watch(*slot));
+        let covered: Vec<u64> = watches().map(|watch| watch.written.get()).collect();
         let mut flushed = self.membership().watched(slots[0], Operation::Flush, disk.flush()).await;
         if mutant::is(Mutant::RetryFailedFlush) && matches!(flushed, Some(Err(_))) {
             flushed = self.membership().watched(slots[0], Operation::Flush, disk.flush()).await;
         }
         // If the disk was failed in the meantime, the commit that excludes it flushes the others.
-        if let Some(Err(error)) = flushed {
-            slots.iter().for_each(|slot| self.membership().disk_error(*slot, &error));
+        match flushed {
+            Some(Err(error)) => slots.iter().for_each(|slot| self.membership().disk_error(*slot, &error)),
+            Some(Ok(())) => watches().zip(covered).for_each(|(watch, covered)| {
+                let covered =
+                    if mutant::is(Mutant::FlushCoversLaterWrites) { watch.written.get() } else { covered };
+                watch.flushed.set(watch.flushed.get().max(Some(covered)));
+            }),
+            None => {}
         }
     }
 
@@ -441,7 +521,10 @@ impl Array {
         if self.is_offline() {
             return Err(ArrayError::Offline);
         }
-        let (length, offset) = (count as usize * BLOCK_SIZE, self.shared.geometry.offset(segment, row));
+        if self.tier_of_slot(slot) != self.tier_of(segment) {
+            return Err(ArrayError::Unreadable);
+        }
+        let (length, offset) = (count as usize * BLOCK_SIZE, self.offset(segment, row));
         let start = |disk: &dyn Disk| start(disk, offset, self.shared.buffers.get(length));
         let Some(disk) = self.shared.membership.disk(slot).filter(|_| !self.lacks(slot, segment)) else {
             return self.read_predecessor(slot, segment, start).await;
@@ -463,23 +546,25 @@ impl Array {
     /// Whether more disks are completely unreadable than parity covers. Media damage is local; a disk that is
     /// unreadable everywhere will either recover or be failed. Until then, no data may be declared lost.
     pub async fn is_silent(&self) -> bool {
-        let geometry = self.shared.geometry;
+        let geometry = self.geometry();
         let is_readable = async |slot| {
+            let segments = self.segment_count(self.tier_of_slot(slot));
             for part in 0..PROBES {
-                let (segment, row) = (geometry.segment_count / PROBES * part, geometry.rows / PROBES * part);
-                if self.membership().can_read_block(slot, geometry.offset(SegmentIndex(segment), row)).await {
-                    return true;
+                let (position, row) = (segments / PROBES * part, geometry.rows / PROBES * part);
+                if self.membership().can_read_block(slot, geometry.offset(SegmentIndex(position), row)).await
+                {
+                    return Some(slot);
                 }
             }
-            false
+            None
         };
         // Do not wait for a hung disk if the others are enough.
-        let mut needed = geometry.disk_count - usize::from(geometry.disk_count > 1);
+        let mut readable = MemberSet::EMPTY;
         let mut answers: FuturesUnordered<_> =
             self.membership().fully_rebuilt().iter().map(is_readable).collect();
-        while needed > 0 {
+        while self.membership().with_record(|record| record.shortfall(readable).is_some()) {
             match answers.next().await {
-                Some(gives) => needed -= usize::from(gives),
+                Some(answer) => readable = answer.into_iter().fold(readable, MemberSet::with),
                 None => return true,
             }
         }
@@ -529,14 +614,15 @@ impl Array {
         add(&self.membership().watch(slot).read_errors, 1);
     }
 
-    /// Discards a segment on all disks.
+    /// Discards a segment on all disks of its tier.
     pub async fn discard_segment(&self, segment: SegmentIndex) {
-        let offset = self.shared.geometry.offset(segment, 0);
-        let length = u64::from(self.shared.geometry.rows) * BLOCK_SIZE as u64;
-        let discards = self.live().iter().filter_map(|slot| {
-            let disk = self.shared.membership.disk(slot)?;
-            Some(self.membership().watched(slot, Operation::Discard, disk.discard(offset, length)))
-        });
+        let offset = self.offset(segment, 0);
+        let length = u64::from(self.geometry().rows) * BLOCK_SIZE as u64;
+        let discards =
+            self.live().intersection(self.slots(self.tier_of(segment))).iter().filter_map(|slot| {
+                let disk = self.shared.membership.disk(slot)?;
+                Some(self.membership().watched(slot, Operation::Discard, disk.discard(offset, length)))
+            });
         // A discard is advisory, so its result is ignored.
         join_all(discards).await;
     }

@@ -1,5 +1,6 @@
 //! Formats disks as an array, and assembles the array from the disks that are present.
 
+use std::cmp::Reverse;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -13,11 +14,13 @@ use gemel_disk::{Disk, DiskError, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::Array;
+use super::expansion::{MIN_FAST_SEGMENTS, add_segments, add_slots, min_fast_bytes, segments_on};
 use super::geometry::{Geometry, MAX_DISKS, MemberSet, Slot};
+use super::layout::{Layout, Tier};
 use super::membership::OpenDisk;
 use super::superblock::{
-    COPY_OFFSETS, Cause, DiskRecord, LogKey, MIN_FORMAT, PoolRecord, SUPERBLOCK_BYTES, Superblock,
-    SuperblockError, Uuid, copy_offset,
+    COPY_OFFSETS, Cause, DiskRecord, EXPANSION_FORMAT, LogKey, MIN_FORMAT, PoolRecord, SUPERBLOCK_BYTES,
+    Superblock, SuperblockError, Uuid, copy_offset,
 };
 
 /// How to format.
@@ -152,6 +155,35 @@ impl Array {
         Ok(geometry)
     }
 
+    /// The geometry and layout that [`Array::format_tiers`] would give these disks.
+    ///
+    /// # Errors
+    /// As [`Array::plan`].
+    pub fn plan_tiers(
+        capacity: &[Rc<dyn Disk>],
+        fast: &[Rc<dyn Disk>],
+        options: &FormatOptions,
+    ) -> Result<(Geometry, Layout), OpenError> {
+        let (mut geometry, mut layout) = (Self::plan(capacity, options)?, Layout::default());
+        let Some(smallest) = fast.iter().map(|disk| disk.properties()).min_by_key(|disk| disk.size_bytes)
+        else {
+            return Ok((geometry, layout));
+        };
+        let (path, bytes) = (smallest.path.clone(), smallest.size_bytes);
+        let segments = segments_on(&geometry, bytes.saturating_sub(options.unused_bytes));
+        if segments < MIN_FAST_SEGMENTS {
+            return Err(OpenError::TooSmall {
+                path,
+                bytes,
+                needed: min_fast_bytes(&geometry) + options.unused_bytes,
+            });
+        }
+        add_slots(&mut geometry, &mut layout, Tier::Fast, fast.len())
+            .and_then(|()| add_segments(&mut geometry, &mut layout, Tier::Fast, segments))
+            .map_err(|error| OpenError::Refused { path, reason: error.to_message().into() })?;
+        Ok((geometry, layout))
+    }
+
     /// Creates a pool with an empty root on blank `disks`, assigning slots in their order. `log_key` must be random and
     /// secret.
     pub async fn format(
@@ -160,7 +192,19 @@ impl Array {
         pool: Uuid,
         log_key: LogKey,
     ) -> Result<(), OpenError> {
-        let geometry = Self::plan(disks, options)?;
+        Self::format_tiers(disks, &[], options, pool, log_key).await
+    }
+
+    /// Like [`Array::format`], with `fast` as the fast tier unless it is empty.
+    pub async fn format_tiers(
+        capacity: &[Rc<dyn Disk>],
+        fast: &[Rc<dyn Disk>],
+        options: &FormatOptions,
+        pool: Uuid,
+        log_key: LogKey,
+    ) -> Result<(), OpenError> {
+        let (geometry, layout) = Self::plan_tiers(capacity, fast, options)?;
+        let disks = &[capacity, fast].concat();
         if !options.overwrite_foreign {
             for disk in disks {
                 refuse_unless_blank(disk).await?;
@@ -174,9 +218,10 @@ impl Array {
         let record = PoolRecord {
             pool,
             log_key,
-            format: MIN_FORMAT,
+            format: if fast.is_empty() { MIN_FORMAT } else { EXPANSION_FORMAT },
             generation: 1,
             geometry,
+            layout,
             disks: (0..disks.len() as u8).map(record).collect(),
             rebuild: None,
             root: Vec::new(),
@@ -258,7 +303,10 @@ async fn elect(
             generation if mutant::is(Mutant::ElectLowestGeneration) => u64::MAX - generation,
             generation => generation,
         };
-        (in_pool(superblock.record.pool), generation)
+        // Disks that are being added have the pool's current generation, and must not win with it.
+        let slots = superblock.record.disks.len();
+        let slots = if mutant::is(Mutant::AddedDiskWinsTie) { usize::MAX - slots } else { slots };
+        (in_pool(superblock.record.pool), generation, Reverse(slots))
     };
     let Some((_, newest)) = found.iter().max_by_key(rank) else {
         return Err(OpenError::NoPool(std::mem::take(&mut report.unused)));
@@ -286,7 +334,7 @@ pub async fn find_lost(
     let all = [places, others].concat();
     let (record, by_slot) = elect(all.clone(), &mut report).await?;
     let is_short = matches!(check_enough(&record, &by_slot, &mut report), Err(OpenError::TooFew { .. }));
-    let needed = Superblock { slot: Slot(0), record: record.clone() }.needed_bytes();
+    let needed = record.needed_bytes(Tier::Capacity);
     let is_used = |disk: &Rc<dyn Disk>| {
         let mut used = by_slot.iter().flatten();
         used.any(|known| known.disk.properties().path == disk.properties().path)
@@ -297,7 +345,9 @@ pub async fn find_lost(
         }
         refuse_unless_blank(disk).await?;
         let DiskProperties { path, size_bytes: bytes, .. } = disk.properties().clone();
-        if bytes < needed {
+        // The disk may be meant for either tier.
+        let is_fast = record.slots(Tier::Fast).width() > 0 && bytes >= record.needed_bytes(Tier::Fast);
+        if bytes < needed && !is_fast {
             return Err(OpenError::TooSmall { path, bytes, needed });
         }
     }
@@ -333,7 +383,7 @@ fn assign_slots(
                         message!("array-disk-duplicate", other = other.disk.properties().path).into();
                     return Err(OpenError::Refused { path, reason });
                 }
-                if disk.properties().size_bytes < superblock.needed_bytes() {
+                if disk.properties().size_bytes < record.needed_bytes(record.layout.tier_of_slot(slot)) {
                     return Err(OpenError::Refused { path, reason: message!("array-disk-shrunk").into() });
                 }
                 by_slot[slot.index()] = Some(found);
@@ -367,18 +417,22 @@ fn check_enough(
     let members: MemberSet = record.members();
     // A disk that is still being rebuilt provides no redundancy.
     let whole = members.difference(record.rebuilding());
-    let present = whole.iter().filter(|slot| by_slot[slot.index()].is_some()).count();
     report.missing = members.iter().filter(|slot| by_slot[slot.index()].is_none()).collect();
-    let (missing, tolerated) = (by_slot.len() - present, usize::from(by_slot.len() > 1));
-    if missing > tolerated && !report.stale.is_empty() {
-        return Err(OpenError::Stale(report.stale.iter().map(|(_, path)| path.clone()).collect()));
-    }
-    if missing > tolerated {
-        return Err(OpenError::TooFew { missing, tolerated, slots: report.missing.clone() });
+    match record.shortfall(report.missing.iter().copied().fold(whole, MemberSet::without)) {
+        Some(_) if !report.stale.is_empty() => {
+            return Err(OpenError::Stale(report.stale.iter().map(|(_, path)| path.clone()).collect()));
+        }
+        Some((missing, tolerated)) => {
+            return Err(OpenError::TooFew { missing, tolerated, slots: report.missing.clone() });
+        }
+        None => {}
     }
     // Of two disks, the newer one may serve alone if the other is present and provably older. If a third copy is newer
     // still, the whole pool is outdated, which [`Array::verify`] detects.
-    if by_slot.len() == 2 && !report.missing.is_empty() && report.stale.is_empty() {
+    let capacity = record.slots(Tier::Capacity);
+    let is_absent =
+        |slot: &Slot| capacity.contains(*slot) && report.stale.iter().all(|(stale, _)| stale != slot);
+    if capacity.width() == 2 && report.missing.iter().any(is_absent) {
         return Err(OpenError::LoneHalf);
     }
     Ok(())

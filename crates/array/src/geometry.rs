@@ -2,8 +2,14 @@
 
 use gemel_base::units::BLOCK_SIZE;
 
-/// Maximum number of disks in an array.
+/// Maximum number of disks in an array's capacity tier.
 pub const MAX_DISKS: usize = 24;
+
+/// Maximum number of disks in its fast tier.
+pub const MAX_FAST_DISKS: usize = 8;
+
+/// Maximum number of disks in both tiers.
+pub const MAX_SLOTS: usize = MAX_DISKS + MAX_FAST_DISKS;
 
 /// Exclusive limit on the rows of a segment: a [`Location`] has 24 bits for the sector within a column.
 pub const MAX_ROWS: u32 = 1 << 21;
@@ -33,7 +39,7 @@ impl SegmentIndex {
 }
 
 /// The disks that a segment is striped across, one bit per slot.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct MemberSet(pub u32);
 
 impl MemberSet {
@@ -43,8 +49,8 @@ impl MemberSet {
     /// The first `count` slots.
     #[must_use]
     pub fn first(count: usize) -> Self {
-        assert!(count <= MAX_DISKS);
-        Self((1u32 << count) - 1)
+        assert!(count <= MAX_SLOTS);
+        Self(((1u64 << count) - 1) as u32)
     }
 
     /// Whether `slot` is in the set.
@@ -77,6 +83,26 @@ impl MemberSet {
         Self(self.0 & !other.0)
     }
 
+    /// The slots that are in either set.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Whether all its slots are in `other`.
+    #[must_use]
+    pub fn is_within(self, other: Self) -> bool {
+        self.0 & !other.0 == 0
+    }
+
+    /// The `width` members that a narrow stripe in `row` uses. They are consecutive, and start one member further in
+    /// each row, which spreads the writes evenly.
+    #[must_use]
+    pub fn narrowed(self, row: u32, width: usize) -> Self {
+        let cycle = self.iter().chain(self.iter()).skip(row as usize % self.width().max(1));
+        cycle.take(width).fold(Self::EMPTY, Self::with)
+    }
+
     /// Number of disks in the set.
     #[must_use]
     pub fn width(self) -> usize {
@@ -85,7 +111,7 @@ impl MemberSet {
 
     /// The slots in ascending order.
     pub fn iter(self) -> impl Iterator<Item = Slot> {
-        let mut rest = self.0 & Self::first(MAX_DISKS).0;
+        let mut rest = self.0;
         std::iter::from_fn(move || {
             let lowest = (rest != 0).then(|| Slot(rest.trailing_zeros() as u8))?;
             rest &= rest - 1;
@@ -158,14 +184,14 @@ pub fn data_columns(members: MemberSet) -> usize {
     members.width().saturating_sub(1).max(1)
 }
 
-/// Sizes that are fixed when the pool is formatted.
+/// The sizes of a pool, over both tiers. Only `rows` is fixed for life; the others grow when the pool is expanded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Geometry {
     /// Disks in the array, including excluded ones.
     pub disk_count: usize,
     /// 4 KiB rows in a segment: its height on each disk.
     pub rows: u32,
-    /// Segments on each disk.
+    /// Segments in all. Without a fast tier, each is on every disk.
     pub segment_count: u32,
 }
 
@@ -198,7 +224,7 @@ impl Geometry {
         (disk_bytes / 128).next_power_of_two().clamp(1 << 20, most)
     }
 
-    /// The byte offset of a segment's row on each disk.
+    /// The byte offset of a segment's row on each disk, in a pool without a fast tier.
     #[must_use]
     pub fn offset(&self, segment: SegmentIndex, row: u32) -> u64 {
         debug_assert!(segment.0 < self.segment_count && row <= self.rows);

@@ -1,8 +1,8 @@
-//! RAID 5 over equal segments of up to 24 disks: addressing, parity, degraded reads, disk replacement, and the
-//! superblocks that record membership.
+//! RAID 5 over equal segments of up to 24 disks, with an optional fast tier: addressing, parity, degraded reads, disk
+//! replacement, expansion, and the superblocks that record membership.
 //!
 //! Invariants:
-//! - In every written row, the XOR over the segment's members is zero.
+//! - In every written row, the XOR over the stripe's members is zero.
 //! - A row is written once per use of its segment, except for repairs with identical bytes.
 //! - A disk that failed a write or a flush is excluded by a new superblock generation. That generation is durable on
 //!   all other disks before any write that the disk missed is acknowledged.
@@ -10,8 +10,10 @@
 //! The contents of blocks and their checksums belong to `store`.
 
 pub mod disks;
+pub mod expansion;
 pub mod fuzzing;
 pub mod geometry;
+pub mod layout;
 pub mod mutant;
 pub mod owner;
 pub mod parity;
@@ -19,6 +21,8 @@ pub mod replacement;
 pub mod superblock;
 
 mod election;
+mod hard_disks;
+mod hints;
 mod membership;
 mod slow;
 mod watch;
@@ -27,7 +31,10 @@ pub use disks::{Array, ArrayError, DiskState, DiskStatus};
 pub use election::{
     FormatOptions, OpenError, OpenReport, find_lost, is_complete, pool_of, refuse_unless_blank,
 };
+pub use expansion::{ExpandError, NewDisks};
 pub use geometry::{Geometry, Location, MemberSet, SegmentIndex, Slot};
+pub use hints::read_hints;
+pub use layout::Tier;
 pub use replacement::ReplaceError;
 
 gemel_message::catalog!("array");

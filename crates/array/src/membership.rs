@@ -22,7 +22,7 @@ use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, Operation};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::ArrayError;
-use super::geometry::{MemberSet, Slot};
+use super::geometry::{MAX_SLOTS, MemberSet, Slot};
 use super::superblock::{
     Cause, DiskRecord, Exclusion, PoolRecord, RebuildRecord, Superblock, Uuid, copy_offset,
 };
@@ -51,11 +51,13 @@ pub(super) struct OpenDisk {
     pub(super) disk: Rc<dyn Disk>,
     /// Which of the two copies is the newest valid one: 0 or 1.
     pub(super) newest_copy: Rc<Cell<u64>>,
+    /// The handle that it was opened with. Others may hold it weakly, for example to change its key.
+    _opened: Rc<dyn Disk>,
 }
 
 impl OpenDisk {
     pub(super) fn new(disk: Rc<dyn Disk>, newest_copy: u64) -> Self {
-        Self { disk, newest_copy: Rc::new(Cell::new(newest_copy)) }
+        Self { _opened: disk.clone(), disk, newest_copy: Rc::new(Cell::new(newest_copy)) }
     }
 }
 
@@ -97,8 +99,8 @@ impl Membership {
         let confirmed = record.confirmed_generation;
         let state = RefCell::new(State { record, attempted, failing, confirmed, reasons });
         let (committing, offline, changed) = Default::default();
-        let space_waits = vec![Cell::new(0); slots];
-        let watches = (0..slots).map(|_| IoTracker::default()).collect();
+        let space_waits = vec![Cell::new(0); MAX_SLOTS];
+        let watches = (0..MAX_SLOTS).map(|_| IoTracker::default()).collect();
         let disks = RefCell::new(disks);
         Self { disks, state, committing, offline, changed, runtime, events, space_waits, watches }
     }
@@ -139,6 +141,12 @@ impl Membership {
 
     pub(super) fn record(&self) -> PoolRecord {
         self.state.borrow().record.clone()
+    }
+
+    /// Reads the record without copying it.
+    #[inline]
+    pub(super) fn with_record<T>(&self, read: impl FnOnce(&PoolRecord) -> T) -> T {
+        read(&self.state.borrow().record)
     }
 
     /// Why the disk in `slot` was excluded.
@@ -258,7 +266,7 @@ impl Membership {
             record.disks[slot.index()] = DiskRecord { uuid, member: true };
             record.rebuild =
                 Some(RebuildRecord { slot, before_generation: u64::MAX, cursor: 0, has_through_batch });
-            record.exclusion = None;
+            record.exclusion.take_if(|exclusion| exclusion.slot == slot);
             self.write_superblocks(self.live(), &record).await;
             if self.is_offline() {
                 return Err(ArrayError::Offline);
@@ -277,6 +285,58 @@ impl Membership {
         self.changed.notify();
         self.settled().await?;
         if self.live().contains(slot) { Ok(()) } else { Err(ArrayError::Unreadable) }
+    }
+
+    /// Commits `change`, which adds slots for `disks`, segments, or both. `prepare` must first make the record that it is
+    /// given durable on the new disks. `expanded` is called at the instant when the change takes effect.
+    ///
+    /// The new disks get the current generation, which loses against the existing disks' (`election`). The change
+    /// therefore takes effect exactly when an existing disk has the next generation, and the new ones are not stale then.
+    pub(super) async fn expand<E: From<ArrayError>>(
+        &self,
+        disks: Vec<OpenDisk>,
+        change: impl Fn(&mut PoolRecord),
+        prepare: impl AsyncFnOnce(PoolRecord) -> Result<(), E>,
+        expanded: impl FnOnce(),
+    ) -> Result<(), E> {
+        self.commit_change(|_| {}).await?;
+        {
+            let _one_at_a_time = self.committing.lock().await;
+            let is_whole = || self.fully_rebuilt() == self.with_record(|record| record.geometry.all_slots());
+            let mut announced = self.record();
+            announced.generation = self.state.borrow().confirmed;
+            change(&mut announced);
+            if mutant::is(Mutant::AddedDiskHasNoGeneration) {
+                announced.generation = 0;
+            }
+            prepare(announced).await?;
+            if !is_whole() || self.is_offline() {
+                return Err(ArrayError::Unreadable.into());
+            }
+            let (record, _) = self.next_record(Some(&change));
+            if !mutant::is(Mutant::ExpansionUsedBeforeCommit) {
+                self.write_superblocks(self.live(), &record).await;
+            }
+            if self.is_offline() {
+                return Err(ArrayError::Offline.into());
+            }
+            self.disks.borrow_mut().extend(disks.into_iter().map(Some));
+            {
+                let mut state = self.state.borrow_mut();
+                state.reasons.resize(record.disks.len(), None);
+                state.record = record;
+            }
+            expanded();
+        }
+        self.changed.notify();
+        Ok(self.commit_confirmed(|_| {}).await?)
+    }
+
+    /// Exchanges the handle of the disk in `slot` for another one of the same disk.
+    pub(super) fn exchange_handle(&self, slot: Slot, disk: Rc<dyn Disk>) {
+        if let Some(open) = &mut self.disks.borrow_mut()[slot.index()] {
+            open.disk = disk;
+        }
     }
 
     /// Commits the progress of a rebuild; `None` means that it is complete. Changes nothing if another disk has since
@@ -303,7 +363,7 @@ impl Membership {
 
     /// Fails the disk in `slot`. If parity does not cover the failure, the array goes offline instead.
     pub(super) fn disk_failed(&self, slot: Slot, cause: Cause, reason: Message) {
-        let lost = {
+        let tolerated = {
             let mut state = self.state.borrow_mut();
             if !state.members().contains(slot) || state.failing.contains(slot) {
                 return;
@@ -314,10 +374,9 @@ impl Membership {
             if !mutant::is(Mutant::RebuildingCountsAsWhole) {
                 whole = whole.difference(state.record.rebuilding());
             }
-            state.record.geometry.disk_count - whole.width()
+            state.record.shortfall(whole).is_none()
         };
         let path = self.path(slot);
-        let tolerated = self.disks.borrow().len() > 1 && lost <= 1;
         if tolerated {
             (self.events)(Event {
                 severity: Severity::Warning,

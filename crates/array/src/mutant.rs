@@ -101,6 +101,16 @@ seeded_bugs! {
         BitmapUsedBeforeIndexed,
         BlindMoveOverLostBlock,
         WriteOvertakesBarrier,
+        AddedDiskWinsTie,
+        AddedDiskHasNoGeneration,
+        ExpansionUsedBeforeCommit,
+        ParityClaimedTooEarly,
+        FlushCoversLaterWrites,
+        NarrowStripeRebuiltAsFull,
+        NarrowStripeNarrowsSegment,
+        NarrowStripeOverOldHeader,
+        DemotedBeforePromoted,
+        FastUnusedBeforeCheckpoint,
     }
 }
 

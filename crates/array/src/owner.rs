@@ -137,6 +137,7 @@ mod tests {
             format: MIN_FORMAT,
             generation: 10,
             geometry: Geometry { disk_count: 1, rows: 256, segment_count: 63 },
+            layout: Default::default(),
             disks: vec![DiskRecord { uuid: DISK, member: true }],
             rebuild: None,
             root: vec![1],

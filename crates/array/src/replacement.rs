@@ -25,6 +25,7 @@ use gemel_message::{Message, ToMessage, message};
 use super::disks::{Array, ArrayError};
 use super::election::{OpenError, read_superblock, refuse_unless_blank};
 use super::geometry::{SegmentIndex, Slot};
+use super::layout::Tier;
 use super::membership::{Membership, OpenDisk};
 use super::superblock::{Cause, PoolRecord, RebuildRecord, SUPERBLOCK_BYTES, Superblock, Uuid, copy_offset};
 
@@ -51,6 +52,7 @@ struct Spare {
     uuid: Uuid,
     /// Use it even if it is not blank.
     overwrite_foreign: bool,
+    tier: Tier,
 }
 
 /// Why a disk cannot join the array. Except for `Disk` and `Array`, the disk was not modified.
@@ -102,7 +104,8 @@ impl Replacement {
     /// The disk retired from `slot`, if it has a complete segment that its replacement lacks.
     fn predecessor(&self, slot: Slot, segment: SegmentIndex) -> Option<Rc<dyn Disk>> {
         let known = self.predecessor.borrow();
-        let is_it = |known: &&Predecessor| known.slot == slot && known.has[segment.index()];
+        let is_it =
+            |known: &&Predecessor| known.slot == slot && known.has.get(segment.index()) == Some(&true);
         known.as_ref().filter(is_it).map(|known| known.disk.clone())
     }
 
@@ -130,7 +133,7 @@ impl Array {
         if membership.record().rebuild.is_some() {
             return Err(ReplaceError::Rebuilding);
         }
-        self.refuse_unfit(&disk, overwrite_foreign).await?;
+        self.refuse_unfit_for(self.tier_of_slot(slot), &disk, overwrite_foreign).await?;
         prepare(&disk, slot, uuid, membership.record()).await?;
         let path = disk.properties().path.clone();
         self.join(slot, OpenDisk::new(disk, 0), (uuid, 0)).await?;
@@ -175,7 +178,7 @@ impl Array {
 
     async fn join(&self, slot: Slot, disk: OpenDisk, contents: (Uuid, u64)) -> Result<(), ReplaceError> {
         let joined = || {
-            *self.replacement().unproven.borrow_mut() = vec![true; self.geometry().segment_count as usize];
+            self.set_unproven(|segment| self.tier_of(segment) == self.tier_of_slot(slot));
             self.membership().watch(slot).reset_counts();
         };
         self.membership().join(slot, disk, contents, joined).await.map_err(|_| ReplaceError::Array)
@@ -187,9 +190,19 @@ impl Array {
         disk: &Rc<dyn Disk>,
         overwrite_foreign: bool,
     ) -> Result<(), ReplaceError> {
+        self.refuse_unfit_for(Tier::Capacity, disk, overwrite_foreign).await
+    }
+
+    /// Like [`Array::refuse_unfit`], for a disk of `tier`.
+    pub async fn refuse_unfit_for(
+        &self,
+        tier: Tier,
+        disk: &Rc<dyn Disk>,
+        overwrite_foreign: bool,
+    ) -> Result<(), ReplaceError> {
         let (path, bytes) = (disk.properties().path.clone(), disk.properties().size_bytes);
         let record = self.membership().record();
-        let needed = Superblock { slot: Slot(0), record: record.clone() }.needed_bytes();
+        let needed = record.needed_bytes(tier);
         if bytes < needed {
             return Err(ReplaceError::TooSmall { path, bytes, needed });
         }
@@ -224,12 +237,11 @@ impl Array {
         reason: &str,
         has: impl Fn(SegmentIndex) -> bool,
     ) -> Result<(), ArrayError> {
-        let Some(disk) =
-            self.membership().disk(slot).filter(|_| !self.replacement().spares.borrow().is_empty())
-        else {
+        let Some(disk) = self.membership().disk(slot).filter(|_| self.has_spare_for(slot)) else {
             return Err(ArrayError::Offline);
         };
-        if !self.can_run_without(slot) {
+        // Only one disk is rebuilt at a time, so it could not be replaced at once.
+        if !self.can_run_without(slot) || self.rebuild().is_some_and(|rebuild| rebuild.slot != slot) {
             return Err(ArrayError::Offline);
         }
         let has = (0..self.geometry().segment_count).map(|segment| has(SegmentIndex(segment))).collect();
@@ -301,8 +313,9 @@ impl Array {
 
     /// Marks a segment as proven: its column was rebuilt, or the segment was freed.
     pub fn proven(&self, segment: SegmentIndex) {
-        if let Some(predecessor) = self.replacement().predecessor.borrow_mut().as_mut() {
-            predecessor.has[segment.index()] = false;
+        let mut predecessor = self.replacement().predecessor.borrow_mut();
+        if let Some(has) = predecessor.as_mut().and_then(|known| known.has.get_mut(segment.index())) {
+            *has = false;
         }
         if let Some(unproven) = self.replacement().unproven.borrow_mut().get_mut(segment.index()) {
             *unproven = false;
@@ -351,10 +364,34 @@ impl Array {
         uuid: Uuid,
         overwrite_foreign: bool,
     ) -> Result<(), ReplaceError> {
-        self.refuse_unfit(&disk, overwrite_foreign).await?;
-        self.replacement().spares.borrow_mut().push(Spare { disk, uuid, overwrite_foreign });
+        self.add_spare_for(Tier::Capacity, disk, uuid, overwrite_foreign).await
+    }
+
+    /// Like [`Array::add_spare`], for the disks of `tier`.
+    pub async fn add_spare_for(
+        &self,
+        tier: Tier,
+        disk: Rc<dyn Disk>,
+        uuid: Uuid,
+        overwrite_foreign: bool,
+    ) -> Result<(), ReplaceError> {
+        self.refuse_unfit_for(tier, &disk, overwrite_foreign).await?;
+        self.replacement().spares.borrow_mut().push(Spare { disk, uuid, overwrite_foreign, tier });
         self.changed().notify();
         Ok(())
+    }
+
+    /// Whether a spare could take `slot`.
+    #[must_use]
+    pub fn has_spare_for(&self, slot: Slot) -> bool {
+        self.replacement().spares.borrow().iter().any(|spare| spare.tier == self.tier_of_slot(slot))
+    }
+
+    /// The tier of the spare at `path`.
+    #[must_use]
+    pub fn tier_of_spare(&self, path: &str) -> Option<Tier> {
+        let spares = self.replacement().spares.borrow();
+        spares.iter().find(|spare| spare.disk.properties().path == path).map(|spare| spare.tier)
     }
 
     /// Tests that a spare is writable, with the same write that a joining disk gets first.
@@ -395,13 +432,17 @@ impl Array {
     pub(super) async fn use_spare(&self) -> bool {
         let record = self.membership().record();
         let empty = self.geometry().all_slots().difference(record.members());
-        let Some(slot) = empty.iter().next().filter(|_| record.rebuild.is_none() && !self.is_offline())
-        else {
+        let slot = empty.iter().find(|slot| self.has_spare_for(*slot));
+        let Some(slot) = slot.filter(|_| record.rebuild.is_none() && !self.is_offline()) else {
             return false;
         };
-        let spare = match mutant::is(Mutant::SpareTwice) {
-            true => self.replacement().spares.borrow().first().cloned(),
-            false => self.replacement().spares.borrow_mut().pop(),
+        let spare = {
+            let mut spares = self.replacement().spares.borrow_mut();
+            let last = spares.iter().rposition(|spare| spare.tier == self.tier_of_slot(slot));
+            match mutant::is(Mutant::SpareTwice) {
+                true => spares.first().cloned(),
+                false => last.map(|last| spares.remove(last)),
+            }
         };
         let Some(spare) = spare else { return false };
         let path = spare.disk.properties().path.clone();
@@ -456,6 +497,15 @@ async fn prepare(
     record.disks[slot.index()].member = true;
     record.rebuild =
         Some(RebuildRecord { slot, before_generation: u64::MAX, cursor: 0, has_through_batch: 0 });
+    write_first_superblock(disk, slot, record).await
+}
+
+/// Makes `record` durable as copy 0 of a disk, and erases copy 1.
+pub(super) async fn write_first_superblock(
+    disk: &Rc<dyn Disk>,
+    slot: Slot,
+    record: PoolRecord,
+) -> Result<(), DiskError> {
     let blank = AlignedBuf::zeroed(SUPERBLOCK_BYTES).freeze();
     disk.write(copy_offset(1), vec![blank]).await?;
     disk.write(copy_offset(0), vec![Superblock { slot, record }.encode().freeze()]).await?;

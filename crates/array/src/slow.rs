@@ -10,6 +10,7 @@ use futures::future::{Either, select};
 
 use super::disks::Array;
 use super::geometry::{MemberSet, SegmentIndex, Slot};
+use super::layout::Tier;
 use super::superblock::Cause;
 use crate::mutant::{self, Mutant};
 use gemel_base::buffer::AlignedBuf;
@@ -29,17 +30,18 @@ impl Array {
     ) -> Option<AlignedBuf> {
         let array = self.clone();
         let direct = async move { array.read_rows(segment, slot, row, count).await.ok() };
-        self.hedge((segment, slot), (row, count), direct, members, is_good).await
+        self.hedge((segment, slot), (row, count), direct, (members, is_good), async || None).await
     }
 
     /// Like [`Array::read_rows_hedged`], but returns only data that `is_good` accepts. Data from the disk is verified
-    /// on the thread that read it.
+    /// on the thread that read it. `or_else` is another way around the disk, for rows that are not full stripes.
     pub async fn read_rows_verified(
         &self,
         column: (SegmentIndex, Slot),
         rows: (u32, u32),
         members: impl FnOnce() -> MemberSet,
         is_good: impl FnOnce(&[u8]) -> bool + Clone + Send + 'static,
+        or_else: impl AsyncFnOnce() -> Option<AlignedBuf>,
     ) -> Option<AlignedBuf> {
         let (array, verify) = (self.clone(), is_good.clone());
         let direct = async move {
@@ -47,7 +49,7 @@ impl Array {
             let (data, is_good) = read.ok()?;
             (is_good || mutant::is(Mutant::ReadUnverified)).then_some(data)
         };
-        self.hedge(column, rows, direct, members, is_good).await
+        self.hedge(column, rows, direct, (members, is_good), or_else).await
     }
 
     async fn hedge(
@@ -55,15 +57,18 @@ impl Array {
         (segment, slot): (SegmentIndex, Slot),
         (row, count): (u32, u32),
         direct: impl Future<Output = Option<AlignedBuf>> + 'static,
-        members: impl FnOnce() -> MemberSet,
-        is_good: impl FnOnce(&[u8]) -> bool,
+        (members, is_good): (impl FnOnce() -> MemberSet, impl FnOnce(&[u8]) -> bool),
+        or_else: impl AsyncFnOnce() -> Option<AlignedBuf>,
     ) -> Option<AlignedBuf> {
         let watch = self.membership().watch(slot);
         // Boxed, because it is large and rarely needed.
         let from_parity = || {
             Box::pin(async {
                 let rows = self.reconstruct_rows(segment, members(), slot, row, count).await;
-                rows.ok().filter(|rows| is_good(rows))
+                match rows.ok().filter(|rows| is_good(rows)) {
+                    Some(rows) => Some(rows),
+                    None => or_else().await,
+                }
             })
         };
         let mut direct = Box::pin(direct);
@@ -168,7 +173,13 @@ impl Array {
         let array = self.clone();
         self.runtime().spawn(Box::pin(async move {
             // Only the completion matters, and the tracker records it.
-            let _ = array.read_rows(SegmentIndex(0), slot, 0, 1).await;
+            let first = array
+                .layout()
+                .fast_segments
+                .first()
+                .filter(|_| array.tier_of_slot(slot) == Tier::Fast)
+                .cloned();
+            let _ = array.read_rows(SegmentIndex(first.map_or(0, |range| range.start)), slot, 0, 1).await;
         }));
     }
 }

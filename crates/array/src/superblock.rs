@@ -9,7 +9,8 @@ use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_message::{Message, ToMessage, message};
 
-use super::geometry::{Geometry, MAX_DISKS, MAX_ROWS, Slot};
+use super::geometry::{Geometry, MAX_ROWS, MAX_SLOTS, Slot};
+use super::layout::{LAYOUT_BYTES, Layout};
 use super::owner::Owner;
 
 /// Bytes of one copy.
@@ -19,11 +20,15 @@ pub const SUPERBLOCK_BYTES: usize = 8192;
 ///
 /// Version 1 has no [`LogKey`]; such pools use a key of zeros. Version 2 has no rebuild record; such pools have no disk
 /// that is being rebuilt.
-pub const FORMAT_VERSION: u32 = 4;
+pub const FORMAT_VERSION: u32 = 5;
 
-/// Format version of a pool that holds nothing that an older release would misread. A pool moves to the next version
-/// when its first entry for shared or unreadable blocks is written. Until then, a downgrade to the previous release is
-/// possible.
+/// The version that a pool moves to with its first entry for shared or unreadable blocks.
+pub const SHARING_FORMAT: u32 = 4;
+
+/// The version that a pool moves to when it is expanded, or with its first narrow stripe.
+pub const EXPANSION_FORMAT: u32 = 5;
+
+/// Format version of a new pool. It moves to a later one only when it first uses a feature of that version.
 pub const MIN_FORMAT: u32 = 3;
 
 /// Maximum size of the store's root.
@@ -77,8 +82,10 @@ pub struct PoolRecord {
     pub format: u32,
     /// Increases with every change. The highest generation wins.
     pub generation: u64,
-    /// Sizes, fixed at formatting.
+    /// Sizes.
     pub geometry: Geometry,
+    /// What expansions have added.
+    pub layout: Layout,
     /// Per slot: the identity of the disk and whether it is a member.
     pub disks: Vec<DiskRecord>,
     /// The member that is being rebuilt, if any.
@@ -94,7 +101,7 @@ pub struct PoolRecord {
     pub owner: Option<Owner>,
 }
 
-/// A disk that was excluded. Parity covers one, so there is at most one.
+/// The disk that was excluded last.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exclusion {
     /// Its slot.
@@ -121,8 +128,8 @@ pub enum Cause {
 /// Bytes of an [`Exclusion::reason`] that are stored.
 pub const MAX_REASON_BYTES: usize = 255;
 
-/// A replacement disk and the progress of its rebuild. There is at most one, and no other disk may be missing until it
-/// is complete.
+/// A replacement disk and the progress of its rebuild. There is at most one, and no other disk of its tier may be
+/// missing until it is complete.
 ///
 /// A segment's column on it is *proven* if the segment was opened after the disk joined (its generation is at least
 /// `before_generation`), or has been rebuilt (its number is less than `cursor`).
@@ -213,6 +220,7 @@ impl Superblock {
         bytes.put_u64(record.confirmed_generation);
         put_exclusion(&mut bytes, record.exclusion.as_ref());
         put_owner(&mut bytes, record.owner.as_ref());
+        record.layout.encode(&mut bytes);
         bytes.resize(SUPERBLOCK_BYTES, 0);
         sign(&mut bytes);
         AlignedBuf::copy_of(&bytes)
@@ -248,7 +256,7 @@ impl Superblock {
         let slot = Slot(reader.u8()?);
         let disk_count = usize::from(reader.u8()?);
         if disk_count == 0
-            || disk_count > MAX_DISKS
+            || disk_count > MAX_SLOTS
             || slot.index() >= disk_count
             || rows == 0
             || rows >= MAX_ROWS
@@ -275,12 +283,14 @@ impl Superblock {
         // Writers that do not know these fields leave zeros, which mean "none".
         let (confirmed_generation, exclusion, owner) =
             (reader.u64()?, read_exclusion(reader)?, read_owner(reader)?);
+        let Some(layout) = Layout::decode(reader, &geometry)? else { return Ok(None) };
         let record = PoolRecord {
             pool,
             log_key,
             format,
             generation,
             geometry,
+            layout,
             disks,
             rebuild,
             root,
@@ -291,12 +301,10 @@ impl Superblock {
         Ok(Some(Self { slot, record }))
     }
 
-    /// The minimum size of a disk of this pool. Saturates if a corrupt record would overflow it.
+    /// The minimum size of the disk in this slot.
     #[must_use]
     pub fn needed_bytes(&self) -> u64 {
-        let geometry = &self.record.geometry;
-        let rows = u64::from(geometry.segment_count) * u64::from(geometry.rows);
-        rows.saturating_mul(gemel_base::units::BLOCK_SIZE as u64).saturating_add(Geometry::RESERVED_BYTES)
+        self.record.needed_bytes(self.record.layout.tier_of_slot(self.slot))
     }
 }
 
@@ -400,7 +408,7 @@ const _: () = assert!(
         + 4
         + 4
         + 2
-        + MAX_DISKS * 17
+        + MAX_SLOTS * 17
         + 4
         + MAX_ROOT_BYTES
         + 16
@@ -408,6 +416,7 @@ const _: () = assert!(
         + 8
         + (10 + 256)
         + (21 + 2 * 256)
+        + LAYOUT_BYTES
         <= SUPERBLOCK_BYTES
 );
 const _: () = assert!(COPY_OFFSETS[1] + SUPERBLOCK_BYTES as u64 <= Geometry::RESERVED_BYTES);
@@ -436,6 +445,7 @@ mod tests {
             format: FORMAT_VERSION,
             generation: 17,
             geometry,
+            layout: Layout::default(),
             disks,
             rebuild: Some(rebuild),
             root: vec![1, 2, 3],

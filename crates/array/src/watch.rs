@@ -37,6 +37,10 @@ pub(super) struct IoTracker {
     pub(super) lags: Signal,
     /// Whether its current stall has been reported.
     pub(super) is_stall_reported: Cell<bool>,
+    /// The number of writes that have completed, and how many of them a flush has covered. `None` before the first
+    /// flush, when the disk's cache may hold the writes of an earlier process.
+    pub(super) written: Cell<u64>,
+    pub(super) flushed: Cell<Option<u64>>,
 }
 
 /// Marks an operation as outstanding until it is dropped. An abandoned operation therefore does not count against the
@@ -94,6 +98,7 @@ impl IoTracker {
     /// Resets the counters, so that a new disk does not inherit the errors of the previous one in its slot.
     pub(super) fn reset_counts(&self) {
         self.read_errors.set(0);
+        self.flushed.set(None);
         self.repairs.set(0);
         self.operations.set(0);
         self.busy.set(Duration::ZERO);

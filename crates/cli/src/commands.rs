@@ -4,18 +4,19 @@ use std::io::{BufRead, IsTerminal, Write};
 use std::path::Path;
 
 use serde::Serialize;
+use tonic::Response;
 use tonic::transport::Channel;
 
 use super::args::{
     AccessVerb, AlertVerb, Arguments, ChapVerb, DiskVerb, EventVerb, ForceVerb, GroupVerb, NodeVerb, Noun,
-    PoolVerb, RebuildPriority, ScrubAction, SpareVerb, Switch, VolumeVerb,
+    PoolVerb, RebuildPriority, ScrubAction, SpareVerb, Switch, Tier, VolumeVerb,
 };
 use super::cluster::args::{AdministratorVerb, ClusterVerb};
 use super::error::{CliError, REFUSED};
 use super::snapshot::CloneVerb;
 use super::support::{self, SupportVerb};
 use super::{
-    RunSetup, alert, bench, client, cluster, demo, drill, image, locate, manual, show, snapshot, user,
+    RunSetup, alert, bench, client, cluster, demo, drill, expand, image, locate, manual, show, snapshot, user,
 };
 use gemel_rpc::NODE_FILTER_KEY;
 use gemel_rpc::management::management_client::ManagementClient;
@@ -29,7 +30,7 @@ use gemel_rpc::management::{
     ReplaceDiskRequest, ReplaceMemberRequest, ResizeVolumeRequest, RevokeAdministratorRequest,
     SetAlertRequest, SetChapRequest, SetMaintenanceRequest, SetRebuildPriorityRequest, SetRoomRequest,
     SetVolumeHomeRequest, SetVolumeRequest, ShutdownClusterRequest, ShutdownNodeRequest, StreamEventsRequest,
-    TestAlertsRequest,
+    TestAlertsRequest, Volume,
 };
 
 /// A connection to a node, and the output format.
@@ -196,7 +197,7 @@ impl Session {
 
     async fn volume(&mut self, verb: VolumeVerb) -> Result<(), CliError> {
         let volume = match verb {
-            VolumeVerb::Create { name, size, sector, local, primary } => {
+            VolumeVerb::Create { name, size, sector, local, primary, tier } => {
                 let request = CreateVolumeRequest {
                     name,
                     size_bytes: size,
@@ -204,8 +205,9 @@ impl Session {
                     physical_sector_bytes: sector.physical_bytes,
                     local,
                     primary: primary.unwrap_or_default(),
+                    tier: tier.map_or("", Tier::name).to_owned(),
                 };
-                self.client.create_volume(request).await?
+                with_tier(self.client.create_volume(request).await?, tier)?
             }
             VolumeVerb::Clone(arguments) => self.client.clone_volume(arguments.request()).await?,
             VolumeVerb::Move { name, to } => self.client.move_volume(MoveVolumeRequest { name, to }).await?,
@@ -213,15 +215,16 @@ impl Session {
                 let home = if node == "none" { String::new() } else { node };
                 self.client.set_volume_home(SetVolumeHomeRequest { name, home }).await?
             }
-            VolumeVerb::Set { name, iops, bandwidth, quota, reserve } => {
+            VolumeVerb::Set { name, iops, bandwidth, quota, reserve, tier } => {
                 let request = SetVolumeRequest {
                     name,
                     iops,
                     bandwidth_bytes_per_second: bandwidth,
                     quota_bytes: quota,
                     reserved_bytes: reserve,
+                    tier: tier.map_or("", Tier::name).to_owned(),
                 };
-                self.client.set_volume(request).await?
+                with_tier(self.client.set_volume(request).await?, tier)?
             }
             VolumeVerb::Show { name } => self.client.get_volume(GetVolumeRequest { name }).await?,
             VolumeVerb::Resize { name, size, shrink } => {
@@ -322,6 +325,7 @@ impl Session {
                 let pool = self.client.get_pool(request).await?.into_inner();
                 self.output.one(&pool, show::pool)
             }
+            PoolVerb::Expand(arguments) => expand::run(&mut self.client, self.output, arguments).await,
             PoolVerb::Scrub { action, node } => {
                 let action = match action {
                     ScrubAction::Start => "start",
@@ -466,6 +470,19 @@ impl Session {
     }
 }
 
+/// Checks that the node has applied a tier policy. An older release ignores the field, and reports no policy.
+fn with_tier(answer: Response<Volume>, tier: Option<Tier>) -> Result<Response<Volume>, CliError> {
+    let volume = answer.get_ref();
+    if matches!(tier, None | Some(Tier::Auto)) || !volume.tier.is_empty() {
+        return Ok(answer);
+    }
+    Err(CliError::Refused(format!(
+        "the node runs an older release, which ignored --tier but carried out the rest of the command: upgrade all \
+         members, then set the tier policy of volume {}",
+        volume.name
+    )))
+}
+
 /// Requires the volume's name as confirmation before an operation that loses data.
 fn confirm_by_name(
     volume: &str,
@@ -516,6 +533,10 @@ pub(super) struct Output {
 }
 
 impl Output {
+    pub(super) fn is_json(self) -> bool {
+        self.json
+    }
+
     pub(super) fn one<T: Serialize>(self, item: &T, table: impl Fn(&T) -> String) -> Result<(), CliError> {
         if self.json { print(&format!("{}\n", to_json(item)?)) } else { print(&table(item)) }
     }

@@ -13,6 +13,7 @@ mod commands;
 mod demo;
 mod drill;
 pub mod error;
+mod expand;
 mod image;
 mod local_socket;
 mod locate;

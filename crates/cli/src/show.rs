@@ -43,6 +43,14 @@ pub fn status(status: &Status) -> String {
     }
     page.push_str("\nPools\n");
     page.push_str(&pools(&status.pools));
+    for pool in &status.pools {
+        for note in pool.notes() {
+            let _ = writeln!(page, "  node {}: {note}", pool.node);
+        }
+    }
+    if let Some(note) = status.limit_note() {
+        let _ = writeln!(page, "  note: {note}");
+    }
     page.push_str("\nVolumes\n");
     page.push_str(&volumes(&status.volumes));
     page
@@ -126,6 +134,14 @@ fn limits_of(volume: &Volume) -> String {
     let bytes = (bytes > 0).then(|| format!("{}/s", size(bytes)));
     let limits: Vec<String> = operations.into_iter().chain(bytes).collect();
     limits.join(", ")
+}
+
+/// A volume's tier policy, and why it has no effect, if so.
+fn tier_of(volume: &Volume) -> String {
+    match volume.tier_note.as_str() {
+        "" => volume.tier.clone(),
+        note => format!("{} ({note})", volume.tier),
+    }
 }
 
 /// The number and size of a volume's snapshots, its schedules, and the progress of a rollback.
@@ -225,8 +241,9 @@ pub fn pool(pool: &Pool) -> String {
     let unused = pool.unused_disks.iter();
     let unused = unused.map(|disk| format!("appears unused: {} ({})\n", disk.path, size(disk.size_bytes)));
     let unused: String = unused.collect();
+    let details: String = pool.details().iter().map(|line| format!("{line}\n")).collect();
     format!(
-        "{}\n{}\nDisks\n{}{unused}\nrebuild priority {rebuild}\n{scrubbed}",
+        "{}\n{}{details}\nDisks\n{}{unused}\nrebuild priority {rebuild}\n{scrubbed}",
         pools(std::slice::from_ref(pool)),
         forecast(pool),
         disks(&pool.disks)
@@ -321,6 +338,7 @@ pub fn volume(volume: &Volume) -> String {
         ("limits", limits_of(volume)),
         ("quota", some_size(volume.quota_bytes)),
         ("reserved", some_size(volume.reserved_bytes)),
+        ("tier", tier_of(volume)),
         ("sector", sector(volume)),
         ("target", format!("{} LUN 0", volume.target)),
         ("primary", volume.primary.clone()),
@@ -338,37 +356,31 @@ pub fn volume(volume: &Volume) -> String {
         .fold(String::new(), |text, (name, value)| format!("{text}{name:<10}{value}\n"))
 }
 
-/// A table of disks.
+/// A table of disks. It has a column for the tier only if one of them is in a fast tier.
 pub fn disks(disks: &[Disk]) -> String {
+    let has_tiers = disks.iter().any(|disk| disk.tier == "fast");
     let rows = disks.iter().map(|disk| {
-        vec![
+        let mut row = vec![
             disk.id.clone(),
             disk.node.clone(),
             disk.slot.map_or_else(String::new, |slot| slot.to_string()),
             name::<DiskState>(disk.state),
             size(disk.size_bytes),
+        ];
+        row.extend(has_tiers.then(|| disk.tier.clone()));
+        row.extend([
             if disk.encrypted { "yes" } else { "no" }.to_owned(),
             format!("{}/{}/{}", disk.read_errors, disk.write_errors, disk.checksum_errors),
             disk.health.clone(),
             disk.path.clone(),
             disk_remark(disk),
-        ]
+        ]);
+        row
     });
-    table(
-        &[
-            "ID",
-            "NODE",
-            "SLOT",
-            "STATE",
-            "SIZE",
-            "ENCRYPTED",
-            "ERRORS (READ/WRITE/CHECKSUM)",
-            "HEALTH",
-            "PATH",
-            "DETAILS",
-        ],
-        rows,
-    )
+    let mut head = vec!["ID", "NODE", "SLOT", "STATE", "SIZE"];
+    head.extend(has_tiers.then_some("TIER"));
+    head.extend(["ENCRYPTED", "ERRORS (READ/WRITE/CHECKSUM)", "HEALTH", "PATH", "DETAILS"]);
+    table(&head, rows)
 }
 
 /// A disk's rebuild progress, why it is out of service, or its self-reported health.
@@ -452,6 +464,24 @@ mod tests {
         let text = table(&["NAME", "N"], rows.into_iter());
         assert_eq!(text, "  NAME      N\n  long name 1\n  x         22\n");
         assert_eq!(table(&["NAME"], std::iter::empty()), "  (none)\n");
+    }
+
+    #[test]
+    fn the_status_notes_the_pool_that_limits() {
+        let pool =
+            |node: &str, capacity_bytes| Pool { node: node.to_owned(), capacity_bytes, ..Pool::default() };
+        let page = |pools| status(&Status { pools, ..Status::default() });
+        assert!(!page(vec![pool("a", 1 << 30), pool("b", 1 << 30)]).contains("note:"));
+        let text = page(vec![pool("a", 2 << 30), pool("b", 1 << 30)]);
+        assert!(text.contains("\n  note: the pool on node b limits mirrored volumes to 1G:"), "{text}");
+    }
+
+    #[test]
+    fn disks_show_their_tier_only_beside_a_fast_tier() {
+        let all = ["capacity", "fast"].map(|tier| Disk { tier: tier.to_owned(), ..Disk::default() });
+        assert!(!disks(&all[..1]).contains("TIER"));
+        let text = disks(&all);
+        assert!(["TIER", "capacity", "fast"].iter().all(|word| text.contains(word)), "{text}");
     }
 
     #[test]

@@ -18,6 +18,7 @@
 #![cfg(test)]
 
 mod command;
+mod growth;
 mod hosts;
 mod identity;
 mod member;

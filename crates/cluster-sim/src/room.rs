@@ -9,7 +9,7 @@ use super::member::{Clock, File, Member};
 use super::unit::ExportedLun;
 use super::{Cluster, NAMES, VOLUMES, WITNESS, micros, name, network};
 use gemel_array::superblock::{LogKey, Uuid};
-use gemel_array::{Array, FormatOptions};
+use gemel_array::{Array, FormatOptions, pool_of};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
 use gemel_base::signal::Signal;
@@ -29,12 +29,15 @@ use gemel_testkit::medium::SimulatedMedium;
 use gemel_testkit::random::Random;
 use gemel_volume::snapshot::SnapshotRecord;
 
-const DISKS: usize = 3;
+/// The disks that a pool is formatted on. A room has three more, for `growth`.
+pub(super) const DISKS: usize = 3;
 const DISK_BYTES: u64 = 33 << 20;
 
 /// The state of a machine that survives a restart.
 pub(super) struct Room {
     pub media: Vec<Rc<SimulatedMedium>>,
+    /// The last incarnation that began to expand the pool.
+    pub expanded_by: Cell<Option<u64>>,
     pub file: File,
     pub clock: Clock,
     pub was_started: Cell<bool>,
@@ -91,8 +94,12 @@ impl Room {
     pub(super) fn new(member: usize, seed: u64, random: &Random) -> Self {
         let medium =
             |disk| SimulatedMedium::new(&format!("{}{disk}", NAMES[member]), DISK_BYTES, random.next());
+        let extra =
+            |disk| SimulatedMedium::new(&format!("{}{disk}", NAMES[member]), DISK_BYTES, seed ^ disk as u64);
+        let media = (0..DISKS).map(medium).chain((DISKS..DISKS + 3).map(extra));
         Self {
-            media: if member == WITNESS { Vec::new() } else { (0..DISKS).map(medium).collect() },
+            media: if member == WITNESS { Vec::new() } else { media.collect() },
+            expanded_by: Cell::default(),
             file: File::new(random),
             clock: Clock::new(random),
             options: options_in_a_pair(seed, random),
@@ -185,11 +192,16 @@ impl Room {
                 ..FormatOptions::default()
             };
             let uuid = Uuid([index as u8 + 1; 16]);
-            let formatted = Array::format(&disks(), &options, uuid, LogKey([7; 16])).await;
+            let formatted = Array::format(&disks()[..DISKS], &options, uuid, LogKey([7; 16])).await;
             formatted.map_err(|error| format!("format: {error}"))?;
         }
         let sink = Rc::new(|_| {});
-        let opened = Array::open(disks(), world.clone(), BufferPool::new(1 << 20), sink.clone()).await;
+        let mut found = disks()[..DISKS].to_vec();
+        // Like the daemon, ignore a disk that was being added and got no superblock.
+        for disk in disks().into_iter().skip(DISKS).filter(|_| self.expanded_by.get().is_some()) {
+            found.extend(pool_of(&disk).await.map(|_| disk));
+        }
+        let opened = Array::open(found, world.clone(), BufferPool::new(1 << 20), sink.clone()).await;
         let (array, _) = opened.map_err(|error| format!("open: {error}"))?;
         let is_stale = life.verify_pool(&array)?;
         let opened = Store::open(array, world.clone(), self.options.clone(), sink).await;

@@ -16,7 +16,9 @@ use futures::future::{Either, select};
 
 use super::hosts::{HOSTS, Host, Hosts, USED};
 use super::room::Incarnation;
-use super::{Cluster, NAMES, VOLUMES, WITNESS, identity, micros, name, network, planned, snapshots, upgrade};
+use super::{
+    Cluster, NAMES, VOLUMES, WITNESS, growth, identity, micros, name, network, planned, snapshots, upgrade,
+};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_cluster::lease::StoreHealth;
@@ -111,6 +113,7 @@ async fn inject_fault(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(
     let random = &cluster.random;
     let (node, member) = (random.index(2), random.index(3));
     upgrade::maybe_propose_new_command(cluster);
+    growth::maybe_grow(cluster, node);
     match random.below(30) {
         0..2 => cluster.set_link(0, 1, false),
         2 => cluster.set_one_way_link(node, 1 - node, false),

@@ -145,6 +145,7 @@ fn unconfirmed<'a>(
         "change_host_group" if is_loss => text("name"),
         "fail_disk" => text("disk"),
         "replace_disk" if has("force") => text("path"),
+        "expand_pool" if has("force") => text("node"),
         "shutdown_node" => text("node"),
         "shutdown_cluster" => cluster,
         _ => return None,
@@ -160,6 +161,9 @@ fn success_notice(call: &str, answer: &Value, language: Language) -> Markup {
         "create_api_token" | "create_join_token" => cell(format!("{once} {}", text("token"))),
         "add_user" | "set_password" if !text("link").is_empty() => {
             cell(format!("{once} {}{}", answer["consoles"][0].as_str().unwrap_or_default(), text("link")))
+        }
+        "create_volume" | "set_volume" if !text("tier_note").is_empty() => {
+            cell(format!("{} {}", language.label("console-done"), language.label("console-tier-no-effect")))
         }
         _ => cell(language.label("console-done")),
     }
@@ -198,6 +202,9 @@ mod tests {
         assert_eq!(unconfirmed("resize_volume", &shrink, "main", false, ""), Some("vm-1"));
         assert_eq!(unconfirmed("shutdown_cluster", &request("{}"), "main", false, "x"), Some("main"));
         assert_eq!(unconfirmed("create_volume", &volume, "main", false, ""), None);
+        assert_eq!(unconfirmed("expand_pool", &request(r#"{"node":"a"}"#), "main", false, ""), None);
+        let erase = request(r#"{"node":"a","force":true}"#);
+        assert_eq!(unconfirmed("expand_pool", &erase, "main", false, ""), Some("a"));
         // Calls that are destructive only in some states.
         let window = request(r#"{"volume":"vm-1","seconds":3600}"#);
         for (call, request, name) in [

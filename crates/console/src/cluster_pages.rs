@@ -8,6 +8,7 @@ use maud::{Markup, html};
 use tonic::Request;
 
 use super::Console;
+use super::expansion_page::expansion_part;
 use super::html::{
     Form, View, cell, check, choice, day, failed, hidden, secret, suggested, suggestions, table, text, time,
 };
@@ -76,8 +77,10 @@ fn pool_part(view: View<'_>, pool: &Pool) -> Markup {
                 " · " (view.label("console-full-on")) " " (day(full))
             }
         }
+        @for line in pool.details() { p { (view.language.render(&line)) } }
         (table(view, &head, &rows))
         (unused_part(view, pool))
+        (expansion_part(view, &pool.node))
         (view.folded(view.label("console-replace-disk-title"), Form {
             call: "replace_disk",
             button: view.label("console-replace"),
@@ -191,7 +194,12 @@ fn disk_row(view: View<'_>, pool: &Pool, disk: &Disk) -> Vec<Markup> {
         cell(disk.slot.map_or_else(|| "–".to_owned(), |slot| slot.to_string())),
         html! { span class={ "state " (word::<DiskState>(disk.state)) } { (state) } (progress.unwrap_or_default()) },
         cell(size(disk.size_bytes)),
-        html! { (disk.path) @if disk.encrypted { " (" (view.label("console-encrypted")) ")" } },
+        html! {
+            (disk.path)
+            @if disk.encrypted { " (" (view.label("console-encrypted")) ")" }
+            @if disk.tier == "fast" { " (" (view.label("console-fast-tier")) ")" }
+            @else if disk.tier == "capacity" && pool.fast_tier.is_some() { " (" (view.label("console-capacity-tier")) ")" }
+        },
         cell(errors.to_string()),
         html! {
             (health(view, &disk.health))

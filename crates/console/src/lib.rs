@@ -10,6 +10,7 @@ mod actions;
 pub mod certificate;
 mod cluster_pages;
 mod event_pages;
+mod expansion_page;
 mod generated_certificate;
 mod host_pages;
 pub mod html;
@@ -82,6 +83,7 @@ pub fn router(console: Console) -> Router {
         .route("/volumes/{name}", get(volume_pages::one))
         .route("/hosts", get(host_pages::hosts))
         .route("/disks", get(cluster_pages::disks))
+        .route("/disks/expand", get(expansion_page::leave).post(expansion_page::preview))
         .route("/nodes", get(cluster_pages::nodes))
         .route("/users", get(cluster_pages::users))
         .route("/events", get(event_pages::events))

@@ -229,6 +229,7 @@ fn tables(page: &mut String, status: &Status, words: &Words) {
     });
     let head = [words.node, words.state, words.size, words.used, words.full_on];
     table(page, words.pools, words.none, &head, pools);
+    page.push_str(&pool_notes(status, words).into_string());
     let disks = status.pools.iter().flat_map(|pool| &pool.disks).map(|disk| {
         let state = words.state_of::<DiskState>(disk.state);
         let cells = [
@@ -243,6 +244,21 @@ fn tables(page: &mut String, status: &Status, words: &Words) {
     });
     let head = [words.node, words.state, words.size, words.path, words.name, words.reason];
     table(page, words.disks, words.none, &head, disks);
+}
+
+/// Restripes, fast tiers, and the pool that limits mirrored volumes.
+fn pool_notes(status: &Status, words: &Words) -> Markup {
+    let language = words.language;
+    html! {
+        div data-key="pool-notes" {
+            @for pool in &status.pools {
+                @for note in pool.notes() {
+                    p { (words.node) " " (pool.node) " · " (language.render(&note)) }
+                }
+            }
+            @if let Some(note) = status.limit_note() { p { (language.render(&note)) } }
+        }
+    }
 }
 
 /// Each row has a key that identifies it across refreshes.
@@ -364,6 +380,20 @@ mod tests {
         status.pools[0].full_ms = Some(1_800_000_000_000);
         let page = main_part(&status, words, &[]);
         assert!(page.contains(words.full_on) && page.contains(">2027-01-15<"), "{page}");
+    }
+
+    #[test]
+    fn a_restripe_and_a_limiting_pool_are_notes_and_not_alerts() {
+        let mut status = status(VolumeState::InSync, PoolState::Ok, "");
+        status.pools.push(Pool { node: "b".into(), capacity_bytes: 1 << 30, ..status.pools[0].clone() });
+        (status.pools[0].capacity_bytes, status.pools[0].restripe) = (2 << 30, Some(Default::default()));
+        let words = Language::French.words();
+        assert_eq!([safe(&status, words).0, must_act(&status, words).0], [Grade::Good; 2]);
+        let notes = pool_notes(&status, words).into_string();
+        assert!(
+            notes.contains("redistribution") && notes.contains("limite les volumes en miroir"),
+            "{notes}"
+        );
     }
 
     #[test]

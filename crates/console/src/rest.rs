@@ -79,6 +79,7 @@ pub const ROUTES: &[Route] = &[
     route("POST", "/disks/replace", "replace_disk"),
     route("POST", "/disks/spare", "change_spare"),
     route("GET", "/pool", "get_pool"),
+    route("POST", "/pool/expand", "expand_pool"),
     route("PUT", "/pool/rebuild-priority", "set_rebuild_priority"),
     route("POST", "/pool/scrub", "control_scrub"),
     route("GET", "/performance", "get_performance"),

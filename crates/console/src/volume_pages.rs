@@ -62,6 +62,7 @@ pub async fn list(
                 (text("size_bytes", view.label("console-size-field"), "", true))
                 (choice("sector_bytes", view.label("console-sector-size"), &[("512", "512"), ("4096", "4096")], "512"))
                 (choice("primary", view.label("console-initial-primary"), &[&any[..], &nodes].concat(), ""))
+                (tier_choice(view, "auto"))
                 (check("local", view.label("console-local-volume")))
             },
         }))
@@ -158,6 +159,7 @@ fn details(view: View<'_>, volume: &Volume, nodes: &[Node]) -> Markup {
         (view.label("console-snapshot-space"), cell(size(volume.snapshot_bytes))),
         (view.label("console-clone-origin"), cell(&volume.origin)),
         (view.label("console-home-node"), cell(&volume.home)),
+        (view.label("console-tier-policy"), tier_policy(view, volume)),
         (view.label("console-sessions"), cell(volume.sessions.to_string())),
         (view.label("console-target"), cell(format!("{} LUN 0", volume.target))),
         (view.label("console-portals"), cell(portals_by_node(view, volume, nodes))),
@@ -169,6 +171,43 @@ fn details(view: View<'_>, volume: &Volume, nodes: &[Node]) -> Markup {
             }
         }
     }
+}
+
+/// The tier policies and their labels.
+fn tier_policies(view: View<'_>) -> [(&'static str, &'static str); 3] {
+    [
+        ("auto", view.label("console-tier-auto")),
+        ("fast", view.label("console-tier-fast")),
+        ("capacity", view.label("console-tier-capacity")),
+    ]
+}
+
+/// A volume's tier policy, and why it has no effect, if so. Empty if its primary runs an older release.
+fn tier_policy(view: View<'_>, volume: &Volume) -> Markup {
+    html! {
+        @for (name, label) in tier_policies(view) { @if name == volume.tier { (label) } }
+        @if !volume.tier_note.is_empty() {
+            " · " (view.language.render_field(&volume.tier_note, &volume.tier_note_text))
+        }
+    }
+}
+
+fn tier_choice(view: View<'_>, chosen: &str) -> Markup {
+    choice("tier", view.label("console-tier-policy"), &tier_policies(view), chosen)
+}
+
+fn tier_form(view: View<'_>, volume: &Volume, here: &str) -> Markup {
+    view.folded(
+        view.label("console-tier-policy-title"),
+        Form {
+            call: "set_volume",
+            button: view.label("console-save"),
+            back: here,
+            least: Role::Operator,
+            danger: None,
+            fields: html! { (hidden("name", &volume.name)) (tier_choice(view, &volume.tier)) },
+        },
+    )
 }
 
 /// The portals of each node that exports the volume. A node that reports none is shown with its state.
@@ -458,6 +497,7 @@ fn changes(view: View<'_>, volume: &Volume, here: &str) -> Markup {
                 (text("reserved_bytes", view.label("console-reservation"), &exact(volume.reserved_bytes), true))
             },
         }))
+        (tier_form(view, volume, here))
         (view.folded(view.label("console-expand-title"), Form {
             call: "resize_volume",
             button: view.label("console-expand"),

@@ -359,7 +359,7 @@ calls! {
 
         create_volume(CreateVolumeRequest) -> Volume, operate, |m| {
             let local = if m.local { " --local" } else { "" };
-            audited(format!("volume create {} --size {}{local}", m.name, size(m.size_bytes)))
+            audited(format!("volume create {} --size {}{local}{}", m.name, size(m.size_bytes), tier(&m.tier)))
         };
         resize_volume(ResizeVolumeRequest) -> Volume,
             |m, _| if m.shrink { Role::Administrator } else { Role::Operator }, |m| {
@@ -375,7 +375,7 @@ calls! {
             let quota = m.quota_bytes.map(|bytes| format!(" --quota {}", size(bytes)));
             let reserved = m.reserved_bytes.map(|bytes| format!(" --reserve {}", size(bytes)));
             let limits = [iops, bytes, quota, reserved].map(Option::unwrap_or_default);
-            audited(format!("volume set {}{}", m.name, limits.concat()))
+            audited(format!("volume set {}{}{}", m.name, limits.concat(), tier(&m.tier)))
         };
         delete_volume(DeleteVolumeRequest) -> DeleteVolumeResponse, administer,
             |m| audited(format!("volume delete {}{}", m.name, forced(m.force)));
@@ -446,6 +446,12 @@ calls! {
         control_scrub(ControlScrubRequest) -> Scrub,
             |m, _| if m.action == "status" { Role::Viewer } else { Role::Operator },
             |m| (m.action != "status").then(|| format!("pool scrub {}{}", m.action, on(&m.node)));
+        expand_pool(ExpandPoolRequest) -> PoolExpansion,
+            |m, _| if m.force { Role::Administrator } else { Role::Operator }, |m| {
+            let paths: String = m.paths.iter().map(|path| format!(" {path}")).collect();
+            let fast = if m.fast { " --fast" } else { "" };
+            (!m.dry_run).then(|| format!("pool expand{paths}{}{fast}{}", on(&m.node), forced(m.force)))
+        };
 
         set_maintenance(SetMaintenanceRequest) -> Node, operate,
             |m| audited(format!("node maintenance {} {}", if m.on { "on" } else { "off" }, m.node));
@@ -532,6 +538,10 @@ fn source_argument(snapshot: &str, at_ms: Option<u64>) -> String {
 
 fn on(node: &str) -> String {
     if node.is_empty() { String::new() } else { format!(" --node {node}") }
+}
+
+fn tier(policy: &str) -> String {
+    if policy.is_empty() { String::new() } else { format!(" --tier {policy}") }
 }
 
 /// Any console user may create and remove their own API tokens. A token does not grant that right.

@@ -94,6 +94,7 @@ impl Management for ManagementService {
                 merge(&mut status, theirs.into_inner(), node.as_str());
             }
         }
+        status.limiting_node = status.limiting_pool().map(|pool| pool.node.clone()).unwrap_or_default();
         Ok(Response::new(status))
     }
 
@@ -119,6 +120,8 @@ impl Management for ManagementService {
         &self,
         request: Request<messages::CreateVolumeRequest>,
     ) -> Answer<messages::Volume> {
+        // Checked before forwarding, because a node of an older release would ignore the field.
+        self.control.requested_tier(&request.get_ref().tier).map_err(status)?;
         route_call!(
             self,
             request,
@@ -184,6 +187,8 @@ impl Management for ManagementService {
     }
 
     async fn set_volume(&self, request: Request<messages::SetVolumeRequest>) -> Answer<messages::Volume> {
+        // Checked before forwarding, because a node of an older release would ignore the field.
+        self.control.requested_tier(&request.get_ref().tier).map_err(status)?;
         let set = async |message: messages::SetVolumeRequest| {
             let peer = if message.reserved_bytes.is_some() { self.other_pool().await } else { None };
             self.control.set_volume(message, peer).await
@@ -475,6 +480,16 @@ impl Management for ManagementService {
         match self.named(&request, &request.get_ref().node).await? {
             Some(mut other) => other.control_scrub(forwarded(request.into_inner())).await,
             None => answer(self.control.control_scrub(request.into_inner()).await),
+        }
+    }
+
+    async fn expand_pool(
+        &self,
+        request: Request<messages::ExpandPoolRequest>,
+    ) -> Answer<messages::PoolExpansion> {
+        match self.named(&request, &request.get_ref().node).await? {
+            Some(mut other) => other.expand_pool(forwarded(request.into_inner())).await,
+            None => answer(self.control.expand_pool(request.into_inner(), self.other_pool().await).await),
         }
     }
 

@@ -4,7 +4,9 @@ use prometheus::TextEncoder;
 use prometheus::proto::{self, LabelPair, Metric, MetricFamily, MetricType};
 
 use gemel_base::histogram::Histogram;
-use gemel_node::engine::{DiskState, EngineReport, PerformanceReport, VolumeReport};
+use gemel_node::engine::{
+    DiskState, EngineReport, FastTierReport, PerformanceReport, PoolReport, VolumeReport,
+};
 use gemel_rpc::json::name;
 use gemel_rpc::management::{Health, NodeState, Severity, Status, VolumeState, WitnessState};
 use gemel_volume::statistics::{OperationKind, OperationStatistics};
@@ -20,6 +22,8 @@ pub fn page(report: &EngineReport, status: &Status) -> String {
     cluster(&mut page, status);
     volumes(&mut page, report);
     pool(&mut page, report);
+    restripe(&mut page, &report.pool);
+    tiers(&mut page, &report.pool);
     performance(&mut page, &report.performance);
     iscsi(&mut page, report);
     process(&mut page);
@@ -110,6 +114,50 @@ fn pool(page: &mut Page, report: &EngineReport) {
         counts.map(move |(kind, count)| (vec![label("disk", &disk.id), label("kind", kind)], count))
     });
     page.counter("gemel_disk_errors_total", "Disk errors by kind.", errors);
+}
+
+fn restripe(page: &mut Page, pool: &PoolReport) {
+    let is_running = unlabelled(u64::from(pool.restripe.is_some()));
+    page.gauge("gemel_pool_restriping", "Whether data is being restriped after an expansion.", is_running);
+    let left = pool.restripe.map_or(0, |restripe| restripe.total_bytes.saturating_sub(restripe.done_bytes));
+    page.gauge("gemel_pool_restripe_left_bytes", "Bytes that remain to be restriped.", unlabelled(left));
+    let estimate = pool.restripe.and_then(|restripe| restripe.remaining);
+    let estimate = estimate.map(|remaining| (Vec::new(), remaining.as_secs()));
+    page.gauge("gemel_pool_restripe_left_seconds", "Estimated time until the restripe ends.", estimate);
+}
+
+/// The kinds of disks, and the fast tier. Its metrics have no series in a pool without one.
+fn tiers(page: &mut Page, pool: &PoolReport) {
+    let hard_disks = unlabelled(u64::from(pool.has_hard_disks));
+    page.gauge("gemel_pool_rotational", "Whether the disks were detected as hard disks.", hard_disks);
+    let fast = pool.disks.iter().map(|disk| (vec![label("disk", &disk.id)], u64::from(disk.is_fast)));
+    page.gauge("gemel_disk_fast", "Whether the disk belongs to the fast tier.", fast);
+    let of = |value: fn(FastTierReport) -> u64| pool.fast_tier.map(|tier| (Vec::new(), value(tier)));
+    page.gauge(
+        "gemel_pool_fast_tier_capacity_bytes",
+        "Size of the fast tier.",
+        of(|tier| tier.capacity_bytes),
+    );
+    page.gauge(
+        "gemel_pool_fast_tier_used_bytes",
+        "Space in use on the fast tier.",
+        of(|tier| tier.used_bytes),
+    );
+    let writable = of(|tier| u64::from(tier.is_writable));
+    page.gauge(
+        "gemel_pool_fast_tier_writable",
+        "Whether the fast tier is redundant and takes writes.",
+        writable,
+    );
+    let reads = pool.fast_tier.iter().flat_map(|tier| {
+        let reads = [("fast", tier.fast_read_bytes), ("capacity", tier.capacity_read_bytes)];
+        reads.map(|(tier, bytes)| (vec![label("tier", tier)], bytes))
+    });
+    page.counter("gemel_pool_tier_read_bytes_total", "Bytes read from each tier.", reads);
+    let promoted = of(|tier| tier.promoted_bytes);
+    page.counter("gemel_pool_tier_promoted_bytes_total", "Bytes moved to the fast tier.", promoted);
+    let demoted = of(|tier| tier.demoted_bytes);
+    page.counter("gemel_pool_tier_demoted_bytes_total", "Bytes moved to the capacity tier.", demoted);
 }
 
 /// What limits throughput.
@@ -254,6 +302,34 @@ mod tests {
         let text = page(&EngineReport::default(), &Status::default());
         assert!(text.contains("\n# TYPE gemel_attention gauge\n# HELP "), "{text}");
         assert!(text.contains("\n# TYPE gemel_volume_read_latency_seconds histogram\n# HELP "), "{text}");
+    }
+
+    #[test]
+    fn the_restripe_and_the_fast_tier_have_series_only_if_they_exist() {
+        let text = page(&EngineReport::default(), &Status::default());
+        assert!(
+            text.contains("\ngemel_pool_restriping 0\n") && !text.contains("\ngemel_pool_fast_tier_"),
+            "{text}"
+        );
+        let restripe = gemel_node::engine::RebuildReport {
+            total_bytes: 9,
+            done_bytes: 2,
+            bytes_per_second: 1,
+            remaining: Some(std::time::Duration::from_secs(6)),
+        };
+        let tier = FastTierReport { is_writable: true, fast_read_bytes: 5, ..FastTierReport::default() };
+        let pool = PoolReport { restripe: Some(restripe), fast_tier: Some(tier), ..PoolReport::default() };
+        let text = page(&EngineReport { pool, ..EngineReport::default() }, &Status::default());
+        for line in [
+            "gemel_pool_restriping 1",
+            "gemel_pool_restripe_left_bytes 7",
+            "gemel_pool_restripe_left_seconds 6",
+            "gemel_pool_fast_tier_writable 1",
+            "gemel_pool_tier_read_bytes_total{tier=\"fast\"} 5",
+            "gemel_pool_tier_read_bytes_total{tier=\"capacity\"} 0",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        }
     }
 
     #[test]

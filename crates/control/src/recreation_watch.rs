@@ -43,7 +43,9 @@ pub async fn wait_until_needed(
         }
         let node = control.node();
         let note = || std::fs::write(&tried, "").map_err(|error| format!("{}: {error}", tried.display()));
-        let dispensable = is_dispensable(control, others, &config.pool.disks, &report.pool, &mut proof).await;
+        let mut configured = config.pool.all_disks();
+        configured.retain(|path| !report.pool.former_paths.contains(path));
+        let dispensable = is_dispensable(control, others, &configured, &report.pool, &mut proof).await;
         match dispensable.and_then(|()| note()) {
             Ok(()) => {
                 let message = message!("pool-recreation-restart", node);

@@ -40,7 +40,10 @@ pub fn format(path: &Path, force: bool, confirm: &str) -> Result<String, Failure
         .into());
     }
     // Without force, disks that hold anything are refused anyway.
-    if force && config.pair.is_some() && config.pool.disks.iter().any(|disk| holds_pool(disk)) {
+    if force
+        && config.pair.is_some()
+        && config.pool.disks.iter().chain(&config.pool.fast_disks).any(|disk| holds_pool(disk))
+    {
         let log = config.state_dir.join(quorum::NODE_DIRECTORY);
         let only_here = match quorum::saved_state(&log, &config.node) {
             Ok(known) => known.and_then(|known| only_on(&known, &config.node)),
@@ -50,7 +53,10 @@ pub fn format(path: &Path, force: bool, confirm: &str) -> Result<String, Failure
         allow(&config.node, only_here, &name, confirm)?;
     }
     data::format(&config, force)?;
-    Ok(format!("formatted {} disks; gemeld can be started", config.pool.disks.len()))
+    Ok(format!(
+        "formatted {} disks; gemeld can be started",
+        config.pool.disks.len() + config.pool.fast_disks.len()
+    ))
 }
 
 /// Lets the next start use an older copy of the node's pool.

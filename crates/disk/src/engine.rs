@@ -6,6 +6,7 @@
 
 use std::fmt;
 use std::future::Future;
+use std::io::{Seek, SeekFrom};
 use std::os::fd::{AsRawFd, RawFd};
 use std::pin::pin;
 use std::rc::Rc;
@@ -20,6 +21,7 @@ use super::threads::ThreadEngine;
 use super::uring::UringEngine;
 use super::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties, Operation, assert_transfer};
 use gemel_base::buffer::{AlignedBuf, is_block_aligned};
+use gemel_base::units::BLOCK_SIZE;
 use gemel_message::{Message, ToMessage};
 
 /// The engine of one data-path thread; all its disks share it.
@@ -115,7 +117,7 @@ impl Engine {
         park(self.as_raw_fd());
     }
 
-    fn channel(&self, file: Arc<OpenFile>, is_long_lived: bool) -> Box<dyn Channel> {
+    fn channel(&self, file: Arc<OpenFile>, is_long_lived: bool) -> Rc<dyn Channel> {
         match self {
             Self::Uring(engine) => engine.channel(file, is_long_lived),
             Self::Threads(engine) => engine.channel(file),
@@ -203,7 +205,7 @@ impl SharedDisk {
 
 /// A block device or file, open and locked.
 pub(super) struct OpenDisk {
-    channel: Box<dyn Channel>,
+    channel: Rc<dyn Channel>,
     disk: SharedDisk,
 }
 
@@ -264,6 +266,18 @@ impl Disk for OpenDisk {
         let Some(writes) = cache.unflushed() else { return Box::pin(std::future::ready(Ok(()))) };
         let finished = self.start(Operation::Flush, 0, 0, Work::Flush);
         Box::pin(async move { finished.await.map(|_| cache.note_flush(writes)) })
+    }
+
+    fn grown(&self) -> Option<Rc<dyn Disk>> {
+        let (mut file, known) = (&self.disk.file.file, self.properties());
+        // This gives the size of files and devices alike. All I/O has explicit offsets.
+        let size_bytes = file.seek(SeekFrom::End(0)).ok()? / BLOCK_SIZE as u64 * BLOCK_SIZE as u64;
+        // The new part of a file may be unwritten, so that only the file's own flush covers it.
+        let is_file = file.metadata().ok()?.is_file();
+        let flush_group = known.flush_group.filter(|_| !is_file);
+        let properties = Arc::new(DiskProperties { size_bytes, flush_group, ..known.clone() });
+        let disk = SharedDisk { file: self.disk.file.clone(), properties };
+        (size_bytes > known.size_bytes).then(|| Rc::new(Self { channel: self.channel.clone(), disk }) as _)
     }
 
     fn shared(&self) -> Option<SharedDisk> {

@@ -72,6 +72,11 @@ pub trait Disk {
         self.write(offset, prepare())
     }
 
+    /// Another handle of the same disk with its new size, if the device has grown since it was opened.
+    fn grown(&self) -> Option<std::rc::Rc<dyn Disk>> {
+        None
+    }
+
     /// A handle through which other threads can use the disk, if it is a plain file or device.
     fn shared(&self) -> Option<SharedDisk> {
         None

@@ -52,8 +52,8 @@ impl ThreadEngine {
         self.waiting.borrow().len()
     }
 
-    pub(super) fn channel(self: &Rc<Self>, file: Arc<OpenFile>) -> Box<dyn Channel> {
-        Box::new(ThreadChannel { engine: self.clone(), file })
+    pub(super) fn channel(self: &Rc<Self>, file: Arc<OpenFile>) -> Rc<dyn Channel> {
+        Rc::new(ThreadChannel { engine: self.clone(), file })
     }
 }
 

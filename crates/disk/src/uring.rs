@@ -101,7 +101,7 @@ impl UringEngine {
     }
 
     /// Registering a file takes two system calls, so only a long-lived channel does it.
-    pub(super) fn channel(self: &Rc<Self>, file: Arc<OpenFile>, is_long_lived: bool) -> Box<dyn Channel> {
+    pub(super) fn channel(self: &Rc<Self>, file: Arc<OpenFile>, is_long_lived: bool) -> Rc<dyn Channel> {
         let inner = &mut *self.inner.borrow_mut();
         let file_index = inner.free_indexes.pop_if(|_| is_long_lived).filter(|&file_index| {
             let registered = inner.ring.submitter().register_files_update(file_index, &[file.descriptor()]);
@@ -113,7 +113,7 @@ impl UringEngine {
             engine: Rc::downgrade(self),
             share: RefCell::default(),
         });
-        Box::new(UringChannel { engine: self.clone(), file })
+        Rc::new(UringChannel { engine: self.clone(), file })
     }
 
     fn reap_helper(&self) {

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use crate::disks::DiskChange;
 use crate::disks::{Priority, ScrubProgress};
+pub use crate::expansion::{ExpandRequest, ExpansionPlan, FastTierReport};
 use gemel_base::histogram::Histogram;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
@@ -21,7 +22,7 @@ use gemel_mirror_stream::DirectionStatus;
 use gemel_pair::ReplicaReport;
 use gemel_scsi::rate_limit::RateLimits;
 use gemel_store_api::BlockRun;
-use gemel_store_api::pool::MapDamage;
+use gemel_store_api::pool::{MapDamage, TierPolicy};
 use gemel_store_api::space::SpaceRule;
 use gemel_volume::device::DeviceError;
 use gemel_volume::snapshot::SnapshotRecord;
@@ -58,6 +59,8 @@ pub struct VolumeSpec {
     pub limits: RateLimits,
     /// Quota and space reservation.
     pub space: SpaceRule,
+    /// The tier on which its data is kept.
+    pub tier: TierPolicy,
     /// Persistent reservations, as they were last saved.
     pub reservations: Option<Vec<u8>>,
     /// The label to store in the pool. `None` while a member runs a release that cannot read labels.
@@ -110,6 +113,8 @@ pub enum Request {
     ResizeVolume(VolumeId, u64, Reply<()>),
     /// Set a volume's limits.
     SetLimits(VolumeId, RateLimits, SpaceRule, Reply<()>),
+    /// Set a volume's tier policy.
+    SetTierPolicy(VolumeId, TierPolicy, Reply<()>),
     /// Close the volume's sessions, stop serving it and free its space.
     DeleteVolume(VolumeId, Reply<()>),
     /// Replace the access rules, and close the sessions that they no longer allow.
@@ -122,6 +127,8 @@ pub enum Request {
     ForcePrimary(VolumeId, Reply<()>),
     /// Change the pool's disks.
     ChangeDisks(DiskChange, Reply<()>),
+    /// Expand the pool, or only plan that.
+    ExpandPool(ExpandRequest, Reply<ExpansionPlan>),
     /// Snapshot these volumes, served by this node, at one consistent point in time. That point may be shared with
     /// volumes that the other node serves. The records are stored as given; their names must be new within their
     /// volumes.
@@ -399,6 +406,14 @@ pub struct PoolReport {
     pub map_damage: Option<MapDamage>,
     /// Blocks that are unrecoverable from the local disks and still have to be fetched from the other node.
     pub awaited_blocks: usize,
+    /// The paths of replaced disks. The pool ignores them, even if the configuration still lists them.
+    pub former_paths: Vec<std::path::PathBuf>,
+    /// Progress of rewriting existing data across all disks after an expansion. Redundancy is not reduced meanwhile.
+    pub restripe: Option<RebuildReport>,
+    /// The fast tier, if the pool has one.
+    pub fast_tier: Option<FastTierReport>,
+    /// Whether the disks were detected as hard disks.
+    pub has_hard_disks: bool,
 }
 
 /// The state of a disk.
@@ -426,9 +441,11 @@ pub struct DiskReport {
     pub rebuild: Option<RebuildReport>,
     /// How long it has been unresponsive, once that exceeds a few seconds.
     pub silence: Option<Duration>,
+    /// Whether it belongs to the fast tier.
+    pub is_fast: bool,
 }
 
-/// Progress of a disk rebuild.
+/// Progress of a disk rebuild or a restripe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebuildReport {
     /// Bytes to write in this run.

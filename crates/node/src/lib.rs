@@ -8,6 +8,7 @@ pub mod control_requests;
 pub mod disks;
 pub mod engine;
 pub mod event_log;
+pub mod expansion;
 pub mod ldap;
 pub mod own_addresses;
 pub mod peer_clients;

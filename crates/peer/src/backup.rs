@@ -13,10 +13,12 @@ use super::sealing::seal;
 use super::settings::PeerAddress;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{ClusterName, NodeName, VolumeName};
+use gemel_cluster::state::format::TIERING_FORMAT;
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::node::{Description, KeyFingerprint};
 use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::secret::{SEALING_FORMAT, URL_SEALING_FORMAT};
+use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::Redundancy;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
 
@@ -70,11 +72,12 @@ impl Backup {
     ) -> Result<Self, BackupError> {
         let cluster = state.cluster().ok_or(BackupError::NoCluster)?;
         Ok(Self {
-            // Older releases do not support sealed secrets or sealed URLs.
+            // The oldest backup format that can express the state, so that older releases can restore it.
             format: match state.format() {
                 ..SEALING_FORMAT => 1,
                 SEALING_FORMAT..URL_SEALING_FORMAT => 2,
                 URL_SEALING_FORMAT..IDENTITY_FORMAT => 3,
+                IDENTITY_FORMAT..TIERING_FORMAT => 4,
                 _ => FORMAT,
             },
             cluster: cluster.name.clone(),
@@ -181,6 +184,9 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
         if record.limits != VolumeLimits::default() {
             commands.push(Command::SetVolumeLimits { volume: record.name.clone(), limits: record.limits });
         }
+        if record.tier != Tier::Auto {
+            commands.push(Command::SetVolumeTier { volume: record.name.clone(), tier: record.tier });
+        }
     }
     if state.format() >= IDENTITY_FORMAT {
         commands.push(Command::ReserveVolumeIds { through: state.last_volume_id() });
@@ -242,7 +248,7 @@ struct Header {
 }
 
 /// The newest backup format. Older ones can still be read.
-const FORMAT: u32 = 4;
+const FORMAT: u32 = 5;
 
 #[cfg(test)]
 mod tests {
@@ -294,7 +300,7 @@ mod tests {
 
     #[test]
     fn a_restore_keeps_targets_and_logical_units() {
-        for format in [15, IDENTITY_FORMAT] {
+        for format in [15, IDENTITY_FORMAT, TIERING_FORMAT] {
             let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
             let backup = Backup::new(&state(format), Vec::new(), &authority).unwrap().encode().unwrap();
             let backup = Backup::decode(&backup).unwrap();
@@ -315,6 +321,25 @@ mod tests {
                 authority_key,
                 ..Backup::decode(fixture).unwrap()
             });
+        }
+    }
+
+    #[test]
+    fn a_restore_keeps_tier_policies() {
+        let (volume, mut state) = ("four".parse::<VolumeName>().unwrap(), state(TIERING_FORMAT));
+        state.apply(2, Command::SetVolumeTier { volume: volume.clone(), tier: Tier::Fast }).unwrap();
+        let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
+        let new = Backup::new(&state, Vec::new(), &authority).unwrap();
+        // The fixture holds no key.
+        let stored = Backup {
+            authority_certificate: authority.certificate_pem().to_owned(),
+            authority_key: authority.key_pem(),
+            ..Backup::decode(include_str!("fixtures/backup-5.json")).unwrap()
+        };
+        for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
+            check_restored(&backup);
+            assert_eq!(backup.format, 5);
+            assert_eq!(backup.state().unwrap().volume(&volume).unwrap().tier, Tier::Fast);
         }
     }
 
@@ -346,7 +371,7 @@ mod tests {
 
     #[test]
     fn invalid_backups_are_rejected() {
-        assert!(matches!(Backup::decode("{\"format\":5}"), Err(BackupError::Newer)));
+        assert!(matches!(Backup::decode("{\"format\":6}"), Err(BackupError::Newer)));
         for text in ["", "{}", "{\"format\":1}", "x"] {
             assert!(matches!(Backup::decode(text), Err(BackupError::NoBackup(_))), "{text}");
         }

@@ -5,6 +5,7 @@
 
 pub mod error;
 pub mod json;
+pub mod pool;
 pub mod schema;
 pub mod size;
 pub mod text;

@@ -12,6 +12,18 @@ pub enum RebuildPriority {
     High,
 }
 
+/// Where a volume's data is kept in a pool with a fast tier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum TierPolicy {
+    /// New and often read data is on the fast tier, and the rest on the capacity tier.
+    #[default]
+    Auto,
+    /// On the fast tier, as far as it fits.
+    Fast,
+    /// On the capacity tier.
+    Capacity,
+}
+
 /// Damage to the on-disk map that parity cannot repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MapDamage {

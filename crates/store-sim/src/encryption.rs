@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use super::{LOG_KEY, PoolUnderTest};
 use gemel_array::geometry::MAX_DISKS;
+use gemel_array::pool_of;
 use gemel_base::buffer::BufferPool;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::Disk;
@@ -23,7 +24,11 @@ impl PoolUnderTest {
     pub(super) async fn disks(&self, world: &Rc<World>) -> Vec<Rc<dyn Disk>> {
         let mut disks = Vec::new();
         for medium in self.connected() {
-            disks.push(self.open_on(&medium, world).await);
+            let disk = self.open_on(&medium, world).await;
+            // Like the daemon, ignore a disk that was being added and got no superblock.
+            if !self.is_being_added(&medium) || pool_of(&disk).await.is_some() {
+                disks.push(disk);
+            }
         }
         disks
     }

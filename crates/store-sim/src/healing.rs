@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::plan::slot;
 use super::{PoolUnderTest, Theme, executor_sleep, trace};
 use gemel_array::superblock::Uuid;
-use gemel_array::{DiskState, Geometry, SegmentIndex, Slot};
+use gemel_array::{DiskState, Geometry, SegmentIndex, Slot, Tier};
 use gemel_disk::{DiskErrorKind, Operation};
 use gemel_store::{ScrubReport, Store};
 use gemel_store_api::BlockStore;
@@ -37,7 +37,7 @@ pub(super) struct SpareDisks {
 
 impl SpareDisks {
     /// A new, unique disk UUID.
-    fn identity(&self) -> Uuid {
+    pub(super) fn identity(&self) -> Uuid {
         self.identities.set(self.identities.get() + 1);
         Uuid((self.identities.get() | 1 << 127).to_be_bytes())
     }
@@ -48,11 +48,13 @@ impl PoolUnderTest {
     pub(super) fn connected(&self) -> Vec<Rc<SimulatedMedium>> {
         let mut all = self.media();
         all.extend(self.spare_disks.unassigned.borrow().iter().cloned());
+        all.extend(self.being_added.borrow().iter().cloned());
         all
     }
 
     /// Finds the disk in each slot, and checks that no disk is in two slots or in a slot that it must not have.
     pub(super) fn find_slots(&self, store: &Store) -> Result<(), String> {
+        self.find_added_slots(store)?;
         let status = store.array().status();
         let mut seen = BTreeSet::new();
         for (place, status) in status.iter().enumerate() {
@@ -94,7 +96,7 @@ impl PoolUnderTest {
         let priorities = [RebuildPriority::Low, RebuildPriority::Normal, RebuildPriority::High];
         store.set_rebuild_priority(priorities[random.index(3)]);
         if random.below(4) == 0 {
-            let spare = self.open_on(&self.new_medium(random), world).await;
+            let spare = self.open_on(&self.new_medium(Slot(0), random), world).await;
             // This may fail: the disk's name may be that of a member, or the pool may go offline.
             let _ = store.array().add_spare(spare, self.spare_disks.identity(), false).await;
         }
@@ -122,9 +124,13 @@ impl PoolUnderTest {
             return self.scrub_all(store).await;
         }
         if let Some(place) = lost.iter().next() {
+            if array.tier_of_slot(place) == Tier::Fast && random.coin() {
+                self.lose_fast_tier(world, store).await;
+                return Ok(());
+            }
             return self.replace(random, world, store, place).await;
         }
-        let victim = slot(random.index(self.plan.disks));
+        let victim = slot(random.index(self.media().len()));
         let medium = self.media()[victim.index()].clone();
         // A faulty disk counts as the one allowed fault, even if no write has hit it yet.
         let is_broken = self.media().iter().any(|medium| medium.has_faults());
@@ -181,10 +187,11 @@ impl PoolUnderTest {
         }
     }
 
-    fn new_medium(&self, random: &Random) -> Rc<SimulatedMedium> {
+    /// A blank disk that fits `place`.
+    fn new_medium(&self, place: Slot, random: &Random) -> Rc<SimulatedMedium> {
         let number = self.spare_disks.made.get() + 1;
         self.spare_disks.made.set(number);
-        let size = self.media()[0].size_bytes() + random.below(2) * 8192;
+        let size = self.media()[place.index()].size_bytes() + random.below(2) * 8192;
         let medium = SimulatedMedium::new(&format!("new{number}"), size, random.next());
         self.spare_disks.unassigned.borrow_mut().push(medium.clone());
         medium
@@ -214,7 +221,7 @@ impl PoolUnderTest {
             store.array().let_go(place);
             old.clone()
         } else {
-            self.new_medium(random)
+            self.new_medium(place, random)
         };
         self.note(|report| report.replacements += 1);
         let uuid = self.spare_disks.identity();
@@ -284,7 +291,7 @@ impl PoolUnderTest {
                 return self.scrub_all(store).await;
             }
             let lost = store.array().geometry().all_slots().difference(store.array().live());
-            if let Some(place) = lost.iter().next() {
+            if let Some(place) = lost.iter().next().filter(|_| store.array().rebuild().is_none()) {
                 self.replace(random, world, store, place).await?;
             }
             executor_sleep(executor, Duration::from_millis(5)).await;

@@ -9,6 +9,7 @@
 mod client;
 mod encryption;
 mod forger;
+mod growth;
 mod healing;
 mod lost_batch;
 #[cfg(test)]
@@ -26,7 +27,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::{Either, FutureExt, LocalBoxFuture, join_all, select};
+use futures::future::{Either, FutureExt, LocalBoxFuture, join_all, select, try_join};
 
 pub use self::report::Report;
 pub use plan::{Theme, options_in_a_pair};
@@ -42,6 +43,7 @@ use gemel_base::event::Event;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_disk::Disk;
+use gemel_store::map::MemoryMap;
 use gemel_store::segments::SegmentState;
 use gemel_store::{IdleThreshold, PoolError, RecoveryError, Store, StoreOptions};
 use gemel_store_api::{BlockStore, StoreError};
@@ -79,6 +81,10 @@ pub fn run_theme(seed: u64, theme: Theme) -> Result<Report, String> {
     if seed & TREE_SEEDS != 0 {
         plan::with_tree(&mut plan, &random);
     }
+    // These two themes inspect the disks in ways that assume the pool's first shape.
+    if seed & GROWING_SEEDS != 0 && !matches!(theme, Theme::WritesOnly | Theme::LostBatch) {
+        plan::with_growth(&mut plan, &random);
+    }
     let pool = PoolUnderTest::new(plan, &random);
     let limit = executor_sleep(&executor, RUN_TIMEOUT);
     let result = executor.block_on(async {
@@ -102,6 +108,10 @@ struct PoolUnderTest {
     /// By slot.
     media: RefCell<Vec<Rc<SimulatedMedium>>>,
     spare_disks: SpareDisks,
+    /// Disks that were offered to the pool and have no slot.
+    being_added: RefCell<Vec<Rc<SimulatedMedium>>>,
+    /// The geometry after the last expansion that returned.
+    reached: Cell<Option<Geometry>>,
     site: Rc<SharedState>,
     report: Cell<Report>,
     /// What the run is doing, for the message when it hangs.
@@ -119,14 +129,16 @@ enum Opened {
 
 impl PoolUnderTest {
     fn new(plan: Plan, random: &Random) -> Self {
-        let reserved = if plan.encrypts { 2 << 20 } else { 1 << 20 };
-        let bytes = reserved + plan.segments * SEGMENT_BYTES;
-        let medium = |n| SimulatedMedium::new(&format!("disk{n}"), bytes, random.next());
+        let fast_bytes = if plan.fast_disks > 0 { plan.fast_bytes(random) } else { 0 };
+        let bytes =
+            |n| if n < plan.disks - plan.fast_disks { plan.disk_bytes(plan.segments) } else { fast_bytes };
+        let medium = |n| SimulatedMedium::new(&format!("disk{n}"), bytes(n), random.next());
         let media = (0..plan.disks).map(medium).collect();
         let site = SharedState::new(plan.theme, plan.blocks, plan.stride);
         let (report, phase) = (Cell::default(), Cell::new("formatting"));
         let (media, spare_disks) = (RefCell::new(media), SpareDisks::default());
-        Self { plan, media, spare_disks, site, report, phase, endings: random.fork() }
+        let (being_added, reached) = Default::default();
+        Self { plan, media, spare_disks, being_added, reached, site, report, phase, endings: random.fork() }
     }
 
     fn media(&self) -> Vec<Rc<SimulatedMedium>> {
@@ -157,6 +169,7 @@ impl PoolUnderTest {
             if incarnation == self.plan.incarnations {
                 self.phase.set("completing repairs");
                 self.heal_completely(executor, random, &world, &store).await?;
+                self.finish_restriping(executor, &store).await?;
                 self.merge_map(&store).await?;
                 self.phase.set("closing the pool");
                 store.close().await;
@@ -177,7 +190,8 @@ impl PoolUnderTest {
                 overwrite_foreign: attempt > 1,
                 ..FormatOptions::default()
             };
-            let format = Box::pin(Array::format(&disks, &again, Uuid([attempt; 16]), LOG_KEY));
+            let (capacity, fast) = disks.split_at(self.plan.disks - self.plan.fast_disks);
+            let format = Box::pin(Array::format_tiers(capacity, fast, &again, Uuid([attempt; 16]), LOG_KEY));
             let interrupts = self.plan.interrupts && attempt < 4;
             let timeout = if interrupts { random.below(20_000) } else { 1 << 40 };
             let power_cut = executor_sleep(executor, Duration::from_micros(timeout));
@@ -259,7 +273,8 @@ impl PoolUnderTest {
         let victim = *self.plan.victims.first()?;
         let one_fault = self.plan.theme == Theme::OneFault;
         // One disk of a two-disk pool may be used alone only if it is known to be the newer one.
-        let may_miss = self.plan.disks > 2 || self.site.expelled.get().contains(plan::slot(victim));
+        let may_miss = self.plan.disks - self.plan.fast_disks > 2
+            || self.site.expelled.get().contains(plan::slot(victim));
         let withheld = (one_fault && may_miss && random.below(8) == 0).then_some(victim);
         self.note(|report| report.disks_withheld += u64::from(withheld.is_some()));
         withheld
@@ -292,6 +307,12 @@ impl PoolUnderTest {
         let defragment = self.plan.defragments.then_some(quiet);
         let mut options =
             StoreOptions { checkpoint_log_bytes: 2 << 20, discard, defragment, ..StoreOptions::default() };
+        options.has_hard_disks = self.plan.has_hard_disks;
+        if let Some(tree) = &self.plan.later_tree {
+            let columns = (self.plan.disks - self.plan.fast_disks).max(2) as u64 - 1;
+            let blocks = self.plan.segments * SEGMENT_ROWS * columns;
+            (options.map_memory_bytes, options.tree) = (blocks * MemoryMap::BLOCK_BYTES + 100, tree.clone());
+        }
         if let Some(tree) = &self.plan.tree {
             (options.map_memory_bytes, options.tree) = (0, tree.clone());
         }
@@ -328,6 +349,7 @@ impl PoolUnderTest {
 
     /// Checks that a disk dropped from the pool is not used again, and that all disks are used if there were no faults.
     fn check_members(&self, store: &Store, missing: MemberSet) -> Result<(), String> {
+        self.find_added_slots(store)?;
         let live = store.array().live();
         let all = store.array().geometry().all_slots();
         if self.plan.theme == Theme::Healing {
@@ -385,7 +407,7 @@ impl PoolUnderTest {
                 (self.site.oracle.borrow().mapped_blocks(volume), store.volume_used_bytes(VolumeId(volume)));
             let is_followed = !self.plan.forges || volume != forger::VOLUME;
             let is_followed = is_followed && self.site.oracle.borrow().is_tracked(volume);
-            let is_off = match self.plan.tree {
+            let is_off = match store.map_usage() {
                 None => mapped * BLOCK_SIZE as u64 != used,
                 // Overwritten blocks may be counted until they are merged.
                 Some(_) => {
@@ -400,7 +422,7 @@ impl PoolUnderTest {
             }
         }
         let usage = store.usage();
-        if usage.used_bytes > usage.capacity_bytes && self.plan.tree.is_none() {
+        if usage.used_bytes > usage.capacity_bytes && store.map_usage().is_none() {
             return Err(format!("incarnation {incarnation}: usage exceeds capacity: {usage:?}"));
         }
         store.audit().await.map_err(|problem| format!("incarnation {incarnation}: audit: {problem}"))
@@ -441,9 +463,10 @@ impl PoolUnderTest {
         };
         let is_short = select(clients, end);
         let healing = self.heal(executor, random, world, store, lifetime);
+        let healing = try_join(healing, self.grow(executor, random, world, store, lifetime));
         let healing =
             select(Box::pin(healing), executor_sleep(executor, lifetime)).map(|healed| match healed {
-                Either::Left((healed, _)) => healed,
+                Either::Left((healed, _)) => healed.map(drop),
                 Either::Right(_) => Ok(()),
             });
         let (ended, (), healed) = futures::future::join3(is_short, trouble, healing).await;
@@ -604,6 +627,10 @@ impl PoolUnderTest {
             report.rollbacks_ended += self.site.rollbacks_ended.take();
             report.shared_blocks += self.site.shared_blocks.take();
             self.site.rewrites_refused.take();
+            if let Some(fast) = store.fast_tier() {
+                report.promoted_blocks += fast.promoted_bytes / BLOCK_SIZE as u64;
+                report.demoted_blocks += fast.demoted_bytes / BLOCK_SIZE as u64;
+            }
             report.moved_older_blocks += statistics.moved_older_blocks.get();
         });
         self.cut_power(world);
@@ -697,6 +724,8 @@ fn executor_sleep(executor: &Executor, duration: Duration) -> LocalBoxFuture<'st
 pub const TREE_SEEDS: u64 = 1 << 32;
 /// Seeds with this bit use encrypted disks.
 pub const ENCRYPTED_SEEDS: u64 = 1 << 33;
+/// Seeds with this bit expand their pool, and use fast tiers.
+pub const GROWING_SEEDS: u64 = 1 << 34;
 /// Virtual time after which a run counts as hanging.
 const RUN_TIMEOUT: Duration = Duration::from_secs(900);
 const LOG_KEY: LogKey = LogKey([0x5e; 16]);

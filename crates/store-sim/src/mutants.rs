@@ -3,7 +3,7 @@
 //! `MUTANT=Name` selects one mutant, `SEEDS=n` sets the maximum number of seeds for each, and `FIRST=n` the first seed.
 //! The unit tests of `gemel-store` find [`FOUND_BY_UNIT_TESTS`].
 
-use super::{TREE_SEEDS, Theme, run_theme};
+use super::{GROWING_SEEDS, TREE_SEEDS, Theme, run_theme};
 use gemel_array::mutant::{FOUND_BY_SCENARIOS, FOUND_BY_UNIT_TESTS, Mutant, with};
 use gemel_test_support::mutant_search::{self as search, Found};
 
@@ -19,6 +19,7 @@ fn every_mutant_is_found() {
 
 fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
     let offset = if TREE_MUTANTS.contains(&mutant) { TREE_SEEDS } else { 0 };
+    let offset = offset + if GROWTH_MUTANTS.contains(&mutant) { GROWING_SEEDS } else { 0 };
     let run = |seed| run_theme(offset + seed, theme_for(mutant)).map(drop);
     let first = search::first();
     Found::by_seed(first..=first + seeds - 1, |seed| with(mutant, || run(seed)), run)
@@ -35,6 +36,8 @@ fn theme_for(mutant: Mutant) -> Theme {
         | Mutant::RebuildFromUnproven
         | Mutant::RebuildForgetsGeneration
         | Mutant::RebuildingCountsAsWhole
+        | Mutant::NarrowStripeRebuiltAsFull
+        | Mutant::FastUnusedBeforeCheckpoint
         | Mutant::SpareTwice => Theme::Healing,
         Mutant::ScrubRepairsFromGarbage => Theme::TwoFaults,
         Mutant::ReservationLeaks | Mutant::OverwriteNeedsSpace | Mutant::ReleaseUnderReaders => {
@@ -54,7 +57,9 @@ fn theme_for(mutant: Mutant) -> Theme {
 }
 
 /// The mutants that need an on-disk map.
-const TREE_MUTANTS: [Mutant; 10] = [
+const TREE_MUTANTS: [Mutant; 12] = [
+    Mutant::NarrowStripeOverOldHeader,
+    Mutant::DemotedBeforePromoted,
     Mutant::SharersNotMoved,
     Mutant::SharersLostInCheckpoint,
     Mutant::TablesFreedTooEarly,
@@ -65,4 +70,15 @@ const TREE_MUTANTS: [Mutant; 10] = [
     Mutant::LostPlacesNotTold,
     Mutant::MergePositionForgotten,
     Mutant::TableNotRepaired,
+];
+
+/// The mutants that need a pool that grows.
+const GROWTH_MUTANTS: [Mutant; 7] = [
+    Mutant::FlushCoversLaterWrites,
+    Mutant::AddedDiskWinsTie,
+    Mutant::AddedDiskHasNoGeneration,
+    Mutant::ExpansionUsedBeforeCommit,
+    Mutant::ParityClaimedTooEarly,
+    Mutant::DemotedBeforePromoted,
+    Mutant::FastUnusedBeforeCheckpoint,
 ];

@@ -67,6 +67,11 @@ impl Theme {
     pub(super) fn has_faults(self) -> bool {
         matches!(self, Self::OneFault | Self::TwoFaults)
     }
+
+    /// Whether disks may leave the pool.
+    pub(super) fn loses_disks(self) -> bool {
+        self.has_faults() || matches!(self, Self::Healing | Self::AllDisksGone)
+    }
 }
 
 /// The choices of one run.
@@ -110,9 +115,27 @@ pub(super) struct Plan {
     pub(super) encrypts: bool,
     /// Some reads are slow enough for the cleaner to reach their segment.
     pub(super) slow_reads: bool,
+    /// The pool is expanded, and volumes get tier policies.
+    pub(super) grows: bool,
+    /// How many of `disks`, from the end, are formatted as a fast tier.
+    pub(super) fast_disks: usize,
+    /// The store treats the disks as hard disks.
+    pub(super) has_hard_disks: bool,
+    /// The map starts in memory, and becomes this tree if the pool grows enough.
+    pub(super) later_tree: Option<TreeOptions>,
 }
 
 impl Plan {
+    /// The size of a disk with `segments` segments.
+    pub(super) fn disk_bytes(&self, segments: u64) -> u64 {
+        (if self.encrypts { 2 << 20 } else { 1 << 20 }) + segments * super::SEGMENT_BYTES
+    }
+
+    /// A size for the disks of a new fast tier.
+    pub(super) fn fast_bytes(&self, random: &Random) -> u64 {
+        self.disk_bytes(16 + random.below(40))
+    }
+
     pub(super) fn new(theme: Theme, random: &Random) -> Self {
         let disks = match (theme, random.below(8)) {
             (Theme::TwoFaults | Theme::Healing, _) => 3 + random.index(3),
@@ -165,6 +188,10 @@ impl Plan {
             retires: false,
             encrypts: false,
             tree: None,
+            grows: false,
+            fast_disks: 0,
+            has_hard_disks: false,
+            later_tree: None,
         }
     }
 }
@@ -173,6 +200,19 @@ impl Plan {
 pub(super) fn with_tree(plan: &mut Plan, random: &Random) {
     plan.segments = (plan.segments - 14) * 84 / 78 + 14 + 49;
     plan.tree = Some(small_tree(random));
+}
+
+/// Lets the pool grow. Half of the pools have a fast tier from the start, which may be what gets the faults.
+pub(super) fn with_growth(plan: &mut Plan, random: &Random) {
+    (plan.grows, plan.has_hard_disks) = (true, random.coin());
+    plan.later_tree = (plan.tree.is_none() && random.coin()).then(|| small_tree(random));
+    if random.coin() {
+        plan.fast_disks = 2 + usize::from(random.below(4) == 0);
+        if plan.theme.has_faults() && random.coin() {
+            plan.victims = (plan.disks..).take(plan.victims.len().max(1)).collect();
+        }
+        plan.disks += plan.fast_disks;
+    }
 }
 
 /// A tree that flushes and merges all the time.

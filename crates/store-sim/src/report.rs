@@ -55,6 +55,12 @@ pub struct Report {
     pub new_disks_lost: u64,
     pub losses_while_rebuilding: u64,
     pub scrub_repairs: u64,
+    pub expansions: u64,
+    pub interrupted_expansions: u64,
+    pub converted_maps: u64,
+    pub promoted_blocks: u64,
+    pub demoted_blocks: u64,
+    pub lost_fast_tiers: u64,
     pub trace_hash: u64,
 }
 
@@ -112,6 +118,19 @@ impl Report {
             ("new disks that failed too", self.new_disks_lost),
             ("disks that vanished while another was rebuilt", self.losses_while_rebuilding),
             ("blocks that scrubbing repaired", self.scrub_repairs),
+        ]
+    }
+
+    /// The counters of runs with [`crate::GROWING_SEEDS`].
+    #[must_use]
+    pub fn growth_counts(&self) -> [(&'static str, u64); 6] {
+        [
+            ("expansions", self.expansions),
+            ("expansions that did not return", self.interrupted_expansions),
+            ("maps moved to the disks while in use", self.converted_maps),
+            ("blocks promoted", self.promoted_blocks),
+            ("blocks demoted", self.demoted_blocks),
+            ("emptied fast tiers that lost all disks", self.lost_fast_tiers),
         ]
     }
 }

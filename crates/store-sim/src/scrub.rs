@@ -30,14 +30,15 @@ impl PoolUnderTest {
 
     /// Returns how many rows were written.
     fn scrub_segment(&self, store: &Store, index: SegmentIndex, segment: &Segment) -> Result<u32, String> {
-        let offset = |row: u32| store.array().geometry().offset(index, row);
+        let offset = |row: u32| store.array().offset(index, row);
         let block = |slot: Slot, row: u32| block_at(&self.media()[slot.index()], offset(row));
-        let (mut row, mut blocks) = (0, 0);
+        let (mut row, mut blocks, mut incarnation) = (0, 0, 0);
         while row < store.array().geometry().rows {
             let here = |header: &BatchHeader| {
                 header.place.segment == index
                     && header.place.generation == segment.generation
                     && header.first_row == row
+                    && header.incarnation >= incarnation
                     // A batch that recovery discarded may follow the last batch.
                     && header.number <= segment.last_batch
             };
@@ -57,7 +58,7 @@ impl PoolUnderTest {
                 }
                 blocks += 1;
             }
-            row += header.height;
+            (row, incarnation) = (row + header.height, header.incarnation);
             if header.number == segment.last_batch {
                 break; // what follows was discarded by a recovery, whatever its number
             }

@@ -41,7 +41,7 @@ impl PoolUnderTest {
         );
         self.note(|report| report.held_blocks += held);
         // An on-disk map counts live and snapshot blocks together, and may overcount.
-        let is_exact = self.plan.tree.is_none();
+        let is_exact = store.map_usage().is_none();
         if is_exact && held != used && self.site.oracle.borrow().is_tracked(volume) {
             Err(format!("{held} blocks are held for snapshots, and {used} are used"))
         } else {

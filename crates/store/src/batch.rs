@@ -12,7 +12,7 @@
 //! column by column. docs/on-disk-format.md has the layout.
 
 use gemel_array::geometry::{MAX_ROWS, StripeLayout};
-use gemel_array::superblock::{FORMAT_VERSION, LogKey, MIN_FORMAT, Uuid};
+use gemel_array::superblock::{LogKey, MIN_FORMAT, SHARING_FORMAT, Uuid};
 use gemel_array::{Geometry, Location, MemberSet, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
@@ -78,7 +78,7 @@ pub struct BatchHeader {
     pub first_row: u32,
     /// Rows of the stripe.
     pub height: u32,
-    /// Disks of the stripe.
+    /// Disks of the stripe: those of its segment, or some of them in a narrow stripe.
     pub members: MemberSet,
     /// Checksum of the previous header.
     pub previous: Crc32,
@@ -179,7 +179,7 @@ impl Content {
     /// The format version that a release must support to read this.
     #[must_use]
     pub fn format(&self) -> u32 {
-        if matches!(self, Self::Shared { .. } | Self::Unreadable) { FORMAT_VERSION } else { MIN_FORMAT }
+        if matches!(self, Self::Shared { .. } | Self::Unreadable) { SHARING_FORMAT } else { MIN_FORMAT }
     }
 }
 
@@ -410,7 +410,7 @@ impl BatchHeader {
         let payload = self.entries.iter().filter(|entry| entry.has_payload()).count();
         let columns = gemel_array::geometry::data_columns(self.members);
         self.members.width() > 0
-            && self.members.intersection(MemberSet::first(gemel_array::geometry::MAX_DISKS)) == self.members
+            && self.members.width() <= gemel_array::geometry::MAX_DISKS
             && self.height as usize == height(self.entries.len(), payload, columns)
             && self.first_row.checked_add(self.height).is_some_and(|end| end < MAX_ROWS)
     }

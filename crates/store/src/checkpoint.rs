@@ -19,7 +19,7 @@ use futures::future::{Either, select};
 
 use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, MemberSet, SegmentIndex};
+use gemel_array::{Array, MemberSet, SegmentIndex, Tier};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -418,9 +418,9 @@ pub(super) async fn load(
                 && header.incarnation == reference.identity
                 && header.place == place
         };
-        let batches = image.batches(&memberships(array), accept);
+        let batches = image.batches(&memberships(array, place.segment), accept);
         // The segment table in the checkpoint predates the checkpoint's own segments.
-        let members = batches.first().map_or(array.geometry().all_slots(), |header| header.members);
+        let members = batches.first().map_or(array.slots(Tier::Capacity), |header| header.members);
         used.push((place, members));
         for header in batches {
             if header.number != number || number == reference.batches {

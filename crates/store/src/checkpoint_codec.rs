@@ -254,7 +254,7 @@ impl Decoder {
     fn read_table(&mut self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
         let (version, next_generation, count) = (reader.u32()?, reader.u64()?, reader.u32()?);
         let is_known = (1..=STREAM_VERSION).contains(&version);
-        if !is_known || count != self.geometry.segment_count || next_generation > COUNTER_END {
+        if !is_known || count > self.geometry.segment_count || next_generation > COUNTER_END {
             return Ok(false);
         }
         let has_tree = version >= STREAM_VERSION;
@@ -273,6 +273,8 @@ impl Decoder {
             let live_blocks = if has_tree { reader.u32()? } else { 0 };
             segments.push(Segment { state, generation, members, live_blocks, last_batch, ..Segment::FREE });
         }
+        // The pool may have been expanded since.
+        segments.resize(self.geometry.segment_count as usize, Segment::FREE);
         let segments = SegmentTable::restore(segments, next_generation);
         if let Some((tables, options)) = self.tree.take().filter(|_| has_tree) {
             self.map = StoreMap::Tree(TreeMap::new(tables, options, segments.uses()));

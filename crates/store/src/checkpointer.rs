@@ -11,6 +11,7 @@ use super::map::TreeMap;
 use super::map::lsm::TreeOptions;
 use super::pacing;
 use super::shared::Shared;
+use gemel_array::Tier;
 
 /// Starts the task.
 pub(super) fn start(shared: &Rc<Shared>) {
@@ -77,7 +78,7 @@ fn is_due_for_log(shared: &Shared) -> bool {
 fn is_due_for_space(shared: &Shared) -> bool {
     let (free, total, max_emptied) = {
         let segments = &shared.contents.borrow().segments;
-        (segments.free_count(), segments.count(), segments.max_reclaimable())
+        (segments.free_count(), segments.count_of(Tier::Capacity), segments.max_reclaimable())
     };
     if free >= target_free_segments(shared) {
         return false;
@@ -99,15 +100,23 @@ fn is_due_for_space(shared: &Shared) -> bool {
 /// A checkpoint frees the empty segments but writes the whole map, so it should free this many, unless nothing else is
 /// left to do. crates/store-sim/tests/store/amplification.rs shows what the threshold costs.
 pub(super) fn worthwhile_segments(shared: &Shared) -> usize {
-    (shared.contents.borrow().segments.count() / 32).max(2 * shared.checkpoint_segments())
+    (shared.contents.borrow().segments.count_of(Tier::Capacity) / 32).max(2 * shared.checkpoint_segments())
 }
 
-/// The empty log segments that a checkpoint would free now.
+/// The empty log segments of the capacity tier that a checkpoint would free now.
 pub(super) fn emptied_segments(shared: &Shared) -> usize {
+    emptied_of(shared, Tier::Capacity)
+}
+
+/// The same for either tier.
+pub(super) fn emptied_of(shared: &Shared, tier: Tier) -> usize {
     let (contents, durable) = (shared.contents.borrow(), shared.log.borrow().durable);
     let emptied = contents.segments.reclaimable().filter(|(index, segment)| {
         let is_unused = segment.readers == 0 && !shared.sharing.is_pinned(*index);
-        segment.is_empty() && segment.last_batch <= durable && is_unused
+        segment.is_empty()
+            && segment.last_batch <= durable
+            && is_unused
+            && contents.segments.tier_of(*index) == tier
     });
     emptied.count()
 }

@@ -49,7 +49,7 @@ pub(super) struct Merges {
 
 /// Starts the task if the map is on disk.
 pub(super) fn start(shared: &Rc<Shared>) {
-    if shared.has_tree {
+    if shared.has_tree.get() {
         shared.runtime.spawn(Box::pin(run(shared.clone())));
     }
 }
@@ -212,7 +212,7 @@ pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
 /// Compacts the whole map into one run, and writes a checkpoint to free the replaced SSTables. All counts are exact
 /// afterwards.
 pub(super) async fn merge_all(shared: &Rc<Shared>) -> Result<(), StoreError> {
-    if !shared.has_tree {
+    if !shared.has_tree.get() {
         return Ok(());
     }
     // A compaction that is just starting may miss the latest records. Request another only after this checkpoint.

@@ -4,8 +4,9 @@
 //!
 //! It moves blocks in the same safe way as the cleaner: a move keeps the version and checksum, verifies the checksum,
 //! and takes effect only if the block is unchanged. Each pass examines only the data written since the previous one,
-//! and moves only blocks whose layout will improve a lot. It runs at half the speed of the disks, and not while hosts
-//! write or free segments are scarce.
+//! and moves only blocks whose layout will improve a lot. It runs at half the speed of the disks, and not while free
+//! segments are scarce. If hosts never pause, it gets a turn every few minutes at a tenth of that speed, and moves at
+//! most half as much as they have written.
 
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
@@ -13,17 +14,14 @@ use std::time::Duration;
 
 use gemel_array::Location;
 use gemel_array::geometry::data_columns;
-use gemel_array::mutant::{self, Mutant};
-use gemel_base::checksum::Crc32;
 use gemel_base::runtime::RuntimeHandle;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_base::units::{BlockAddress, Version, VolumeId};
 
-use super::batch::{Content, Entry};
 use super::cleaner::min_free_segments;
-use super::log::{CLEANING, FOREGROUND, Item, MAX_BATCH_BLOCKS, Pending, Tracker};
-use super::map::{Lineage, Map, MapEntry, MapValue};
-use super::read::read;
-use super::shared::{Shared, add};
+use super::log::MAX_BATCH_BLOCKS;
+use super::map::{Lineage, Map};
+use super::shared::Shared;
+use super::{background, tiering};
 use gemel_store_api::StoreError;
 
 /// The thresholds at which hosts count as idle.
@@ -47,7 +45,14 @@ impl Default for IdleThreshold {
 /// Starts the task.
 pub(super) fn start(shared: &Rc<Shared>) {
     let Some(quiet) = shared.options.defragment else { return };
-    let sampler = WriteSampler { shared: Rc::downgrade(shared), quiet, written: 0, quiet_looks: 0 };
+    let sampler = WriteSampler {
+        shared: Rc::downgrade(shared),
+        quiet,
+        written: 0,
+        quiet_looks: 0,
+        busy_looks: 0,
+        written_at_turn: 0,
+    };
     shared.runtime.spawn(Box::pin(run(sampler, shared.runtime.clone())));
 }
 
@@ -57,14 +62,16 @@ async fn run(mut sampler: WriteSampler, runtime: RuntimeHandle) {
         // Hold no reference to the store while sleeping, or its disks would stay open after it is closed.
         runtime.sleep(sampler.quiet.look).await;
         let Some(shared) = sampler.shared.upgrade().filter(|shared| !shared.stopped.get()) else { return };
-        let is_due = sampler.look(&shared) && order.needs_pass(&shared, sampler.written);
+        let is_quiet = sampler.look(&shared);
+        let is_due = (is_quiet || sampler.is_overdue()) && order.needs_pass(&shared, sampler.written);
         // Once the log has wrapped around, the cleaner frees only as much as is requested.
         shared.defragment_target.set(if is_due { window_segments(&shared) } else { 0 });
         if is_due && !has_room(&shared) {
             shared.progress.notify();
         } else if is_due {
+            let budget = Some(sampler.begin_turn()).filter(|_| !is_quiet);
             // After a read error, do not retry until new data has been written.
-            if pass(&shared, &sampler, &mut order).await != Ok(false) {
+            if pass(&shared, &sampler, &mut order, budget).await != Ok(false) {
                 order.written = Some(sampler.written);
             }
         }
@@ -96,6 +103,9 @@ struct WriteSampler {
     quiet: IdleThreshold,
     written: u64,
     quiet_looks: u32,
+    /// The samples since the last turn, and the count of written blocks at that time.
+    busy_looks: u32,
+    written_at_turn: u64,
 }
 
 impl WriteSampler {
@@ -104,7 +114,19 @@ impl WriteSampler {
         let written = shared.statistics.written_blocks.get();
         let is_little = written - std::mem::replace(&mut self.written, written) <= self.quiet.most_blocks;
         self.quiet_looks = if is_little { self.quiet_looks.saturating_add(1) } else { 0 };
+        self.busy_looks = self.busy_looks.saturating_add(1);
         self.quiet_looks >= self.quiet.looks
+    }
+
+    /// Whether hosts have left no pause for too long.
+    fn is_overdue(&self) -> bool {
+        self.busy_looks >= self.quiet.looks.saturating_mul(PATIENCE_FACTOR)
+    }
+
+    /// Returns the number of blocks that may be moved if hosts are busy.
+    fn begin_turn(&mut self) -> u64 {
+        self.busy_looks = 0;
+        (self.written - std::mem::replace(&mut self.written_at_turn, self.written)) / 2
     }
 
     fn is_over(&self, shared: &Shared) -> bool {
@@ -113,8 +135,14 @@ impl WriteSampler {
     }
 }
 
-/// Examines the new data of all volumes. Returns whether the pass completed.
-async fn pass(shared: &Rc<Shared>, sampler: &WriteSampler, order: &mut Progress) -> Result<bool, StoreError> {
+/// Examines the new data of all volumes. Returns whether the pass completed. With a `budget` of blocks to move, it
+/// continues while hosts write.
+async fn pass(
+    shared: &Rc<Shared>,
+    sampler: &WriteSampler,
+    order: &mut Progress,
+    mut budget: Option<u64>,
+) -> Result<bool, StoreError> {
     let volumes: BTreeMap<VolumeId, Version> = {
         let contents = shared.contents.borrow();
         contents.volumes.iter().map(|(volume, state)| (*volume, state.newest)).collect()
@@ -126,7 +154,8 @@ async fn pass(shared: &Rc<Shared>, sampler: &WriteSampler, order: &mut Progress)
         let (first, through) = order.stopped_at.get(&volume).copied().unwrap_or((BlockAddress(0), newest));
         let mut next = Some(first).filter(|_| since != through);
         while let Some(at) = next {
-            if sampler.is_over(shared) || !has_room(shared) {
+            let is_over = budget.map_or(sampler.is_over(shared), |left| left == 0 || shared.stopped.get());
+            if is_over || !has_room(shared) {
                 order.stopped_at.insert(volume, (at, through));
                 return Ok(false);
             }
@@ -142,7 +171,11 @@ async fn pass(shared: &Rc<Shared>, sampler: &WriteSampler, order: &mut Progress)
             let began = shared.runtime.now();
             next = Some(window.offset(WINDOW_BLOCKS));
             match defragment_window(shared, volume, window).await? {
-                Outcome::Moved => shared.runtime.sleep(shared.runtime.now().since(began)).await,
+                Outcome::Moved => {
+                    budget = budget.map(|left| left.saturating_sub(WINDOW_BLOCKS));
+                    let pause = shared.runtime.now().since(began) * if budget.is_some() { 9 } else { 1 };
+                    shared.runtime.sleep(pause).await;
+                }
                 Outcome::Unchanged => shared.runtime.give_way().await,
                 Outcome::NoSpace => {
                     order.stopped_at.insert(volume, (window, through));
@@ -173,32 +206,6 @@ fn runs_when_moved(blocks: usize, rows: usize, columns: usize) -> usize {
     blocks / batch * columns + (blocks % batch).min(columns)
 }
 
-/// Reserves free segments against host writes while a window is moved.
-struct SegmentReservation<'a>(&'a Shared);
-
-impl<'a> SegmentReservation<'a> {
-    fn keep(shared: &'a Shared) -> Option<Self> {
-        // Allows for headers, a partly filled last segment, and the next segment.
-        let window = window_segments(shared);
-        let needed = window + window / 8 + 2;
-        let free = shared.contents.borrow().segments.free_count();
-        if mutant::is(Mutant::OrderTakesAllRoom) {
-            return Some(Self(shared));
-        }
-        (free >= shared.keep_free()[FOREGROUND] + needed).then(|| {
-            shared.defragment_reserve.set(needed);
-            Self(shared)
-        })
-    }
-}
-
-impl Drop for SegmentReservation<'_> {
-    fn drop(&mut self) {
-        self.0.defragment_reserve.set(0);
-        self.0.work.notify();
-    }
-}
-
 /// The result of processing a window.
 enum Outcome {
     Unchanged,
@@ -213,66 +220,33 @@ async fn defragment_window(
     volume: VolumeId,
     from: BlockAddress,
 ) -> Result<Outcome, StoreError> {
-    let entries = Rc::new(std::cell::RefCell::new(Vec::new()));
-    let lookup = {
-        let entries = entries.clone();
-        let found = move |address: BlockAddress, shown: Option<(VolumeId, MapEntry)>| {
-            if let Some((_, MapEntry { version, value: MapValue::Data { place, checksum } })) = shown {
-                entries.borrow_mut().push((address, version, place, checksum));
-            }
-        };
-        shared.contents.borrow().map.look_up(&Lineage::newest(volume), from, WINDOW_BLOCKS, found)
-    };
-    lookup.await?;
-    let entries = entries.take();
+    let entries = background::find(shared, Lineage::newest(volume), from, WINDOW_BLOCKS).await?;
+    if tiering::is_in_place(shared, &entries) {
+        return Ok(Outcome::Unchanged);
+    }
     let is_next = |place: Location, next: Location| {
         next == Location::of_row(place.segment(), place.slot(), place.row() + 1)
     };
-    let breaks = entries.windows(2).filter(|pair| !is_next(pair[0].2, pair[1].2)).count();
+    let breaks = entries.windows(2).filter(|pair| !is_next(pair[0].place, pair[1].place)).count();
     let (rows, columns) = (shared.array.geometry().rows, data_columns(shared.members_for_writing()));
     let at_best = runs_when_moved(entries.len(), rows as usize, columns);
     if breaks * SHORT_RUN_BLOCKS < entries.len() || breaks < MIN_IMPROVEMENT * at_best {
         return Ok(Outcome::Unchanged);
     }
-    let pieces = match read(shared, volume, None, from, WINDOW_BLOCKS).await {
-        Ok(pieces) => pieces,
-        // A window with an unreadable block stays where it is.
-        Err(StoreError::Medium { .. }) => return Ok(Outcome::Unchanged),
-        Err(error) => return Err(error),
-    };
-    let blocks: Vec<_> = pieces
-        .iter()
-        .flat_map(|piece| (0..piece.len()).step_by(BLOCK_SIZE).map(|at| piece.slice(at..at + BLOCK_SIZE)))
-        .collect();
-    let mut items = Vec::with_capacity(entries.len());
-    for (address, version, _, checksum) in entries {
-        let entry = Entry { volume, address, version, content: Content::Moved { checksum } };
-        let data = blocks[(address.0 - from.0) as usize].clone();
-        // It may have been overwritten since it was looked up.
-        if Crc32::of(&data).bind(&entry.identity()) == checksum {
-            items.push(Item { entry, payload: Some(data), new_blocks: 0 });
-        }
-    }
-    if items.is_empty() {
+    let items = background::read(shared, &entries).await;
+    // A window with an unreadable block stays where it is.
+    if items.len() < entries.len() {
         return Ok(Outcome::Unchanged);
     }
-    // Once the store has stopped, nothing that is enqueued is ever written.
-    if shared.stopped.get() {
-        return Err(StoreError::Offline);
+    match background::move_down(shared, items).await {
+        Ok(()) => Ok(Outcome::Moved),
+        Err(StoreError::OutOfSpace) => Ok(Outcome::NoSpace),
+        Err(error) => Err(error),
     }
-    // Without a reservation, hosts could take the segments that these moves need. The moves would then take the
-    // cleaner's reserve, and no segment could be freed again.
-    let Some(_room) = SegmentReservation::keep(shared) else { return Ok(Outcome::NoSpace) };
-    add(&shared.statistics.moved_blocks, items.len() as u64);
-    let (tracker, done) = Tracker::new();
-    shared.log.borrow_mut().enqueue(CLEANING, Pending { items: items.into(), tracker });
-    shared.work.notify();
-    if !matches!(done.await, Ok(Ok(()))) {
-        return Err(StoreError::Offline);
-    }
-    Ok(Outcome::Moved)
 }
 
+/// Without a pause in host writes, a turn is due after this many times the idle period.
+const PATIENCE_FACTOR: u32 = 30;
 /// Blocks that are examined and moved together: 4 MiB.
 const WINDOW_BLOCKS: u64 = 1024;
 /// Blocks are scattered if their average run is shorter than this.

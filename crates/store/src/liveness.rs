@@ -31,6 +31,8 @@ pub(super) struct Liveness {
     /// The rows of a segment, and the words of its bitmap.
     shape: (u32, usize),
     max_bitmaps: usize,
+    /// The bytes taken from the map's cache.
+    budget_bytes: usize,
     with_lost_blocks: BTreeSet<VolumeId>,
     scan: Scan,
 }
@@ -61,7 +63,7 @@ impl Bitmap {
     /// Whether the location is referenced.
     pub(super) fn has(&self, place: Location) -> bool {
         let bit = self.bit(place);
-        self.words[bit / 64] >> (bit % 64) & 1 == 1
+        self.words.get(bit / 64).is_some_and(|word| word >> (bit % 64) & 1 == 1)
     }
 
     /// The number of referenced locations.
@@ -71,6 +73,17 @@ impl Bitmap {
 
     fn toggle(&mut self, first: Location, rows: u32) {
         let first = self.bit(first);
+        let words = (first + rows as usize).div_ceil(64);
+        if words > self.words.len() {
+            // Disks were added after the segment was allocated.
+            self.words = self
+                .words
+                .iter()
+                .copied()
+                .chain(std::iter::repeat(0))
+                .take(words.next_multiple_of(64))
+                .collect();
+        }
         (first..first + rows as usize).for_each(|bit| self.words[bit / 64] ^= 1 << (bit % 64));
     }
 
@@ -142,7 +155,10 @@ pub(super) fn enable(shared: &Shared) {
     let liveness = &mut contents.segments.liveness;
     liveness.shape = (geometry.rows, words);
     liveness.max_bitmaps = (budget / bitmap_bytes).min(geometry.segment_count as usize);
-    map.tree().shrink_cache(liveness.max_bitmaps * bitmap_bytes);
+    // This is called again after an expansion.
+    let more = (liveness.max_bitmaps * bitmap_bytes).saturating_sub(liveness.budget_bytes);
+    liveness.budget_bytes += more;
+    map.tree().shrink_cache(more);
 }
 
 /// Starts the scan that rebuilds bitmaps, if `segment` lacks one and the scan is due.

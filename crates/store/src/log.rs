@@ -5,6 +5,9 @@
 //!
 //! Foreground writes and the cleaner's moves go to different heads, to separate hot and cold data, but they form one
 //! chain. The one exception: queued moves may fill the space that a foreground batch would pad with zeros.
+//!
+//! With a fast tier, the foreground head is on that tier whenever it has space. That head also takes promotions, and the
+//! cleaner's head also takes the writes of volumes that are kept off the fast tier.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -15,8 +18,8 @@ use futures::channel::oneshot;
 
 use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::superblock::{LogKey, MIN_FORMAT, Uuid};
-use gemel_array::{Location, MemberSet, SegmentIndex};
+use gemel_array::superblock::{EXPANSION_FORMAT, LogKey, MIN_FORMAT, Uuid};
+use gemel_array::{Location, MemberSet, SegmentIndex, Tier};
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
@@ -25,6 +28,7 @@ use super::batch::{
     BatchHeader, BatchKind, Entry, HEADS, HeadRecord, MAX_ENTRIES, SegmentUse, block_place, header_blocks,
     height,
 };
+use super::narrow;
 use super::queue::{AppendQueue, SMALL_BLOCKS};
 use super::root::{HeadPosition, LogPosition};
 use super::segments::{SegmentState, SegmentTable};
@@ -35,6 +39,8 @@ use gemel_store_api::StoreError;
 pub(super) const FOREGROUND: usize = 0;
 /// The head that the cleaner's moves go to.
 pub(super) const CLEANING: usize = 1;
+/// The queue of moves to the fast tier. The other two queues have the numbers of their heads.
+pub(super) const PROMOTION: usize = 2;
 
 /// Maximum payload blocks in a batch. 1 MiB bounds how long a small write waits behind a large one.
 pub(super) const MAX_BATCH_BLOCKS: usize = 256;
@@ -57,6 +63,7 @@ pub(super) struct Log {
     heads: [Head; HEADS],
     appends: AppendQueue,
     moves: VecDeque<Pending>,
+    promotions: VecDeque<Pending>,
     pub(super) in_flight: VecDeque<InFlight>,
 }
 
@@ -74,6 +81,8 @@ struct OpenSegment {
     segment_use: SegmentUse,
     members: MemberSet,
     row: u32,
+    /// Whether this incarnation of the log has written to it.
+    has_batch: bool,
 }
 
 /// Queued log records that are acknowledged together.
@@ -83,6 +92,7 @@ pub(super) struct Pending {
 }
 
 /// One queued log record.
+#[derive(Clone)]
 pub(super) struct Item {
     pub(super) entry: Entry,
     /// The payload block, if the entry has one: [`BLOCK_SIZE`] bytes, block-aligned.
@@ -136,7 +146,7 @@ pub(super) struct InFlight {
     pub(super) written: bool,
     pub(super) items: Vec<Settling>,
     pub(super) trackers: Vec<Rc<Tracker>>,
-    head: usize,
+    queue: usize,
     began: Instant,
     /// Its blocks of large writes.
     bulk_blocks: usize,
@@ -162,26 +172,26 @@ pub(super) struct Batch {
     pub(super) first_row: u32,
     pub(super) layout: StripeLayout,
     pub(super) columns: Vec<Vec<Bytes>>,
-}
-
-impl Batch {
-    /// Rows times data columns.
-    pub(super) fn blocks(&self) -> u64 {
-        self.columns.iter().map(Vec::len).sum::<usize>() as u64
-    }
+    /// The space that it takes: its rows times the segment's data columns.
+    pub(super) blocks: u64,
 }
 
 /// The pool's resources and limits for building a batch.
 pub(super) struct BatchResources<'a> {
     pub(super) segments: &'a mut SegmentTable,
     pub(super) rows: u32,
-    /// The disks for newly opened segments.
-    pub(super) members: MemberSet,
+    /// By tier: the disks for newly opened segments.
+    pub(super) members: [MemberSet; 2],
     /// The working disks. A segment that is striped across others is sealed.
     pub(super) live: MemberSet,
-    /// Selects the segments to seal as soon as their successor is named, because a newly joined disk lacks their
-    /// contents.
-    pub(super) is_left: &'a dyn Fn(SegmentIndex) -> bool,
+    /// Selects the segments to seal as soon as their successor is named, by head, number and members.
+    pub(super) is_left: &'a dyn Fn(usize, SegmentIndex, MemberSet) -> bool,
+    /// Whether the foreground head may take a segment of the fast tier.
+    pub(super) has_fast_room: bool,
+    /// Selects the volumes whose writes bypass the fast tier.
+    pub(super) bypasses: &'a dyn Fn(VolumeId) -> bool,
+    pub(super) has_hard_disks: bool,
+    pub(super) allows_narrow_stripes: bool,
     /// Free segments that each head has to leave for others.
     pub(super) keep_free: [usize; HEADS],
     pub(super) now: Instant,
@@ -195,6 +205,7 @@ impl Log {
                 segment_use,
                 members: segments.get(segment_use.segment).members,
                 row: head.row,
+                has_batch: false,
             });
             Head { current, next: head.next, next_is_recorded: true }
         };
@@ -210,6 +221,7 @@ impl Log {
             heads: [head(&position.heads[0]), head(&position.heads[1])],
             appends: AppendQueue::default(),
             moves: VecDeque::new(),
+            promotions: VecDeque::new(),
             in_flight: VecDeque::new(),
         }
     }
@@ -229,11 +241,12 @@ impl Log {
         }
     }
 
-    /// Queues records that keep their order with all others of their head.
-    pub(super) fn enqueue(&mut self, head: usize, pending: Pending) {
-        match head {
+    /// Queues records that keep their order with all others of their queue.
+    pub(super) fn enqueue(&mut self, queue: usize, pending: Pending) {
+        match queue {
             FOREGROUND => self.appends.push(None, pending),
-            _ => self.moves.push_back(pending),
+            CLEANING => self.moves.push_back(pending),
+            _ => self.promotions.push_back(pending),
         }
     }
 
@@ -249,7 +262,10 @@ impl Log {
 
     /// Whether nothing is queued or in flight.
     pub(super) fn is_idle(&self) -> bool {
-        self.in_flight.is_empty() && self.appends.is_empty() && self.moves.is_empty()
+        self.in_flight.is_empty()
+            && self.appends.is_empty()
+            && self.moves.is_empty()
+            && self.promotions.is_empty()
     }
 
     /// Whether an acknowledged batch still needs a later batch to prove that it was acknowledged.
@@ -257,12 +273,13 @@ impl Log {
         self.proven < self.acknowledged
     }
 
-    /// Whether the next batch of `head` should start now. A foreground batch starts immediately if none is being
+    /// Whether the next batch of `queue` should start now. A foreground batch starts immediately if none is being
     /// written, otherwise once enough is queued to justify overlapping.
-    pub(super) fn should_start(&self, head: usize, max_in_flight: usize) -> bool {
-        let own = self.in_flight.iter().filter(|batch| batch.head == head);
-        if head == CLEANING {
-            return !self.moves.is_empty() && own.count() < max_in_flight;
+    pub(super) fn should_start(&self, queue: usize, max_in_flight: usize) -> bool {
+        let own = self.in_flight.iter().filter(|batch| batch.queue == queue);
+        if queue != FOREGROUND {
+            let moves = if queue == CLEANING { &self.moves } else { &self.promotions };
+            return !moves.is_empty() && own.count() < max_in_flight;
         }
         // A seal has no trackers, and nothing waits for it.
         let is_writing = own.clone().any(|batch| !batch.written && !batch.trackers.is_empty());
@@ -276,8 +293,8 @@ impl Log {
 
     /// Fails all appends that are queued or in flight.
     pub(super) fn fail_everything(&mut self, error: &StoreError) {
-        let waiting =
-            self.appends.drain().into_iter().chain(self.moves.drain(..)).map(|pending| pending.tracker);
+        let moves = self.moves.drain(..).chain(self.promotions.drain(..));
+        let waiting = self.appends.drain().into_iter().chain(moves).map(|pending| pending.tracker);
         let flying = self.in_flight.drain(..).flat_map(|batch| batch.trackers);
         waiting.chain(flying).for_each(|tracker| tracker.complete(Err(error.clone())));
     }
@@ -316,32 +333,83 @@ impl Log {
         unbroken.by_ref().last().map_or(self.durable, |batch| batch.number)
     }
 
-    /// Builds the next batch of `head` from its queue. If the queue is empty, builds an empty batch, which only proves
-    /// that earlier ones were acknowledged. `None` if no segment is available.
-    pub(super) fn build(&mut self, head: usize, supply: &mut BatchResources<'_>) -> Option<Batch> {
-        let (open, rows) = self.room(head, supply)?;
-        let columns = data_columns(open.members);
-        let is_beside_hosts = head == CLEANING && self.next_number <= self.last_foreground + RECENT_BATCHES;
-        let rows =
-            if is_beside_hosts { rows.min(CONCURRENT_MOVE_BLOCKS.div_ceil(columns) as u32) } else { rows };
-        let (mut load, mut bulk_blocks) = (BatchContents::new(rows as usize, columns), 0);
-        if head == FOREGROUND {
-            let bulk_in_flight = self.bulk_in_flight();
-            bulk_blocks = self.appends.fill(&mut load, bulk_in_flight);
-            load.pad_with(&mut self.moves);
-        } else {
-            load.take(&mut self.moves, |_| true);
+    /// Builds the next batch of `queue`. If the queue is empty, builds an empty batch, which only proves that earlier
+    /// ones were acknowledged. `None` if no segment is available; promotions then fail.
+    pub(super) fn build(&mut self, queue: usize, supply: &mut BatchResources<'_>) -> Option<Batch> {
+        let (bulk_in_flight, bypasses) = (self.bulk_in_flight(), supply.bypasses);
+        let is_bypass = queue == FOREGROUND && self.appends.next_volume(bulk_in_flight).is_some_and(bypasses);
+        let head = if queue == CLEANING || is_bypass { CLEANING } else { FOREGROUND };
+        let room = self.room(head, supply);
+        let tier = room.map(|(open, _)| supply.segments.tier_of(open.segment_use.segment));
+        if queue == PROMOTION && !(tier == Some(Tier::Fast) && supply.has_fast_room) {
+            self.promotions
+                .drain(..)
+                .for_each(|pending| pending.tracker.complete(Err(StoreError::OutOfSpace)));
+            return None;
         }
+        let (open, rows) = room?;
+        let is_on_hard_disks = supply.has_hard_disks && tier == Some(Tier::Capacity);
+        let (mut load, mut bulk_blocks) = (self.empty_batch(queue, open, rows, is_on_hard_disks), 0);
+        match queue {
+            FOREGROUND => {
+                bulk_blocks =
+                    self.appends.fill(&mut load, bulk_in_flight, &|volume| bypasses(volume) == is_bypass);
+                if tier == Some(Tier::Capacity) {
+                    load.pad_with(&mut self.moves);
+                }
+            }
+            CLEANING => load.take(&mut self.moves, |_| true),
+            _ => load.take(&mut self.promotions, |_| true),
+        }
+        Some(self.append((queue, head), open, (load, bulk_blocks), supply))
+    }
+
+    /// The limits of a batch of `queue` that has up to `rows` rows in `open`.
+    fn empty_batch(
+        &self,
+        queue: usize,
+        open: OpenSegment,
+        rows: u32,
+        is_on_hard_disks: bool,
+    ) -> BatchContents {
+        let columns = data_columns(open.members);
+        let is_beside_hosts =
+            queue != FOREGROUND && self.next_number <= self.last_foreground + RECENT_BATCHES;
+        let max_rows = match (is_beside_hosts, is_on_hard_disks) {
+            (true, true) => TALL_ROWS / 2,
+            (true, false) => CONCURRENT_MOVE_BLOCKS.div_ceil(columns),
+            (false, _) => usize::MAX,
+        };
+        let max_blocks = if is_on_hard_disks { TALL_ROWS * columns } else { MAX_BATCH_BLOCKS };
+        BatchContents { max_blocks, ..BatchContents::new(max_rows.min(rows as usize), columns) }
+    }
+
+    /// Appends a batch to the chain, in the segment `open` of `head`.
+    fn append(
+        &mut self,
+        (queue, head): (usize, usize),
+        open: OpenSegment,
+        (load, bulk_blocks): (BatchContents, usize),
+        supply: &mut BatchResources<'_>,
+    ) -> Batch {
+        let may_be_narrow =
+            supply.allows_narrow_stripes && open.has_batch && open.members.is_within(supply.live);
+        let members = match may_be_narrow && header_blocks(load.records()) == 1 {
+            true => narrow::members_for(open.members, open.row, 1 + load.blocks()),
+            false => open.members,
+        };
+        let columns = data_columns(members);
         let is_alone = self.in_flight.is_empty() && load.blocks() <= SMALL_BLOCKS;
         self.in_flight.iter_mut().for_each(|batch| batch.is_alone = false);
         let BatchContents { items, trackers, .. } = load;
         let (entries, payloads, new_blocks) = split_items(items);
         let records = record_payloads(&entries, &payloads);
-        let format = entries.iter().map(|entry| entry.content.format()).max().unwrap_or(MIN_FORMAT);
+        let format = if members == open.members { MIN_FORMAT } else { EXPANSION_FORMAT };
+        let format = entries.iter().map(|entry| entry.content.format()).fold(format, u32::max);
         let payload_count = payloads.iter().flatten().count();
         let batch_height = height(entries.len(), payload_count, columns) as u32;
         let number = self.next_number;
-        let layout = StripeLayout::new(open.members, number);
+        let layout = StripeLayout::new(members, number);
         let header = BatchHeader {
             kind: BatchKind::Log,
             pool: self.identity.0,
@@ -351,7 +419,7 @@ impl Log {
             place: open.segment_use,
             first_row: open.row,
             height: batch_height,
-            members: open.members,
+            members,
             previous: self.previous,
             acknowledged_through: self.durable,
             heads: self.head_records(),
@@ -366,21 +434,23 @@ impl Log {
             written: false,
             items,
             trackers,
-            head,
+            queue,
             began: supply.now,
             bulk_blocks,
             is_alone,
         });
-        if head == FOREGROUND {
+        if queue == FOREGROUND {
             self.last_foreground = number;
         }
         self.next_number += 1;
         self.previous = checksum;
         self.proven = self.durable;
-        self.heads[head].current = Some(OpenSegment { row: open.row + batch_height, ..open });
+        self.heads[head].current =
+            Some(OpenSegment { row: open.row + batch_height, has_batch: true, ..open });
         self.heads.iter_mut().for_each(|head| head.next_is_recorded = true);
         supply.segments.get_mut(segment).last_batch = number;
-        Some(Batch { format, number, segment, first_row: open.row, layout, columns })
+        let blocks = u64::from(batch_height) * data_columns(open.members) as u64;
+        Batch { format, number, segment, first_row: open.row, layout, columns, blocks }
     }
 
     /// The segment that `head` writes to next, and the rows available for a batch. If the current segment is full or
@@ -391,11 +461,12 @@ impl Log {
             let next_is_named = self.heads[head].next.is_some();
             if let Some(open) = self.heads[head].current {
                 let lost = open.members.difference(supply.live);
-                let wanted = supply.members == open.members || !self.heads[head].next_is_recorded;
+                let members = supply.members[supply.segments.tier_of(open.segment_use.segment) as usize];
+                let wanted = members == open.members || !self.heads[head].next_is_recorded;
                 // It was opened while only one of two disks was working.
-                let is_on_one_disk = open.members.width() == 1 && supply.members.width() > 1;
+                let is_on_one_disk = open.members.width() == 1 && members.width() > 1;
                 let is_left = self.heads[head].next_is_recorded
-                    && (is_on_one_disk || (supply.is_left)(open.segment_use.segment));
+                    && (is_on_one_disk || (supply.is_left)(head, open.segment_use.segment, open.members));
                 let usable = !(is_left && next_is_named)
                     && (lost == MemberSet::EMPTY || (wanted && lost.width() == 1));
                 let left = supply.rows - open.row;
@@ -410,16 +481,21 @@ impl Log {
                 supply.segments.get_mut(open.segment_use.segment).state = SegmentState::Sealed;
             }
             let segment_use = self.heads[head].next.take()?;
-            let info = supply.segments.get_mut(segment_use.segment);
-            info.members = supply.members;
-            self.heads[head].current = Some(OpenSegment { segment_use, members: supply.members, row: 0 });
+            let members = supply.members[supply.segments.tier_of(segment_use.segment) as usize];
+            supply.segments.get_mut(segment_use.segment).members = members;
+            self.heads[head].current = Some(OpenSegment { segment_use, members, row: 0, has_batch: false });
         }
     }
 
     /// Allocates the next segment of `head` if it has none yet.
     fn name_next(&mut self, head: usize, supply: &mut BatchResources<'_>) {
-        if self.heads[head].next.is_none() && supply.segments.free_count() > supply.keep_free[head] {
-            self.heads[head].next = supply.segments.take(SegmentState::Open, supply.members);
+        let is_fast = head == FOREGROUND && supply.has_fast_room;
+        if self.heads[head].next.is_none()
+            && (is_fast || supply.segments.free_count() > supply.keep_free[head])
+        {
+            let tier = if is_fast { Tier::Fast } else { Tier::Capacity };
+            self.heads[head].next =
+                supply.segments.take_of(tier, SegmentState::Open, supply.members[tier as usize]);
             self.heads[head].next_is_recorded = false;
         }
     }
@@ -442,11 +518,20 @@ pub(super) struct BatchContents {
     /// The maximum height, and the data columns.
     rows: usize,
     columns: usize,
+    /// The maximum number of payload blocks.
+    pub(super) max_blocks: usize,
 }
 
 impl BatchContents {
     pub(super) fn new(rows: usize, columns: usize) -> Self {
-        Self { items: Vec::new(), payloads: 0, trackers: Vec::new(), rows, columns }
+        Self {
+            items: Vec::new(),
+            payloads: 0,
+            trackers: Vec::new(),
+            rows,
+            columns,
+            max_blocks: MAX_BATCH_BLOCKS,
+        }
     }
 
     pub(super) fn records(&self) -> usize {
@@ -461,7 +546,7 @@ impl BatchContents {
     /// Takes queued records while they fit, and while `may_go` accepts the remaining records of the first append.
     fn take(&mut self, queue: &mut VecDeque<Pending>, may_go: impl Fn(&VecDeque<Item>) -> bool) {
         while let Some(pending) = queue.front_mut().filter(|pending| may_go(&pending.items))
-            && self.take_append(pending, MAX_BATCH_BLOCKS, &may_go)
+            && self.take_append(pending, self.max_blocks, &may_go)
         {
             queue.pop_front();
         }
@@ -572,6 +657,8 @@ const OVERLAP_BLOCKS: usize = 64;
 /// Maximum blocks, including the header, in a batch of moves while hosts write. Batches settle in order, so host
 /// batches wait behind it.
 const CONCURRENT_MOVE_BLOCKS: usize = 96;
+/// The height of a batch on hard disks, if enough is queued: 1 MiB takes about as long to transfer as to seek to.
+const TALL_ROWS: usize = 256;
 /// Hosts count as writing if one of this many latest batches was a foreground batch.
 const RECENT_BATCHES: u64 = 4;
 

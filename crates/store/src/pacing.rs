@@ -76,7 +76,10 @@ impl<'a> Meter<'a> {
         let Some(credit) = self.credit else { return };
         let earned = (credit * done as u64 / total.max(1) as u64).max(self.earned.get());
         let (pacing, geometry) = (&self.shared.pacing, self.shared.array.geometry());
-        let (before, max) = (pacing.credit.get(), geometry.data_blocks(geometry.all_slots()) as i64);
+        let (before, max) = (
+            pacing.credit.get(),
+            geometry.data_blocks(self.shared.array.slots(gemel_array::Tier::Capacity)) as i64,
+        );
         pacing.credit.set((before + (earned - self.earned.replace(earned)) as i64).min(max));
         if before <= 0 && pacing.credit.get() > 0 {
             self.shared.work.notify();

@@ -10,7 +10,7 @@ use futures::future::join_all;
 
 use gemel_array::geometry::data_columns;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, Geometry, OpenError, SegmentIndex};
+use gemel_array::{Array, Geometry, OpenError, SegmentIndex, Tier};
 use gemel_base::buffer::{AlignedBuf, is_block_aligned};
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::event::EventSink;
@@ -30,7 +30,7 @@ use super::root::{LogPosition, MAX_RECOVERY_BOUNDARIES};
 use super::segments::{Segment, SegmentState, SegmentTable};
 use super::shared::{Shared, Statistics, StoreOptions, VolumeState, add};
 use super::sharing::{self, PinnedBlocks, Sharing};
-use super::{checkpoint, checkpointer, cleaner, compaction, liveness, rebuild, writer};
+use super::{checkpoint, checkpointer, cleaner, compaction, liveness, rebuild, restripe, tiering, writer};
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, MAX_SNAPSHOT_RECORD_BYTES, Prepared, SharedBlocks, StoreError,
 };
@@ -101,12 +101,13 @@ impl Store {
         let segments = recovered.contents.segments.iter();
         let checkpoint_segments = segments.filter(|(_, s)| s.state == SegmentState::Checkpoint).count();
         let shared = Rc::new(Shared {
+            allows_narrow_stripes: Cell::new(options.has_narrow_stripes),
             array,
             runtime,
             options,
             events,
             merges: Merges::default(),
-            has_tree: recovered.contents.tree().is_some(),
+            has_tree: Cell::new(recovered.contents.tree().is_some()),
             contents: RefCell::new(recovered.contents),
             log: RefCell::new(log),
             root: RefCell::new(root.clone()),
@@ -120,7 +121,7 @@ impl Store {
             stalled: Default::default(),
             reported_stuck: Cell::new(false),
             defragment_target: Cell::new(0),
-            defragment_reserve: Cell::new(0),
+            move_reserve: Cell::new(0),
             pacing: Default::default(),
             is_narrow: Cell::new(false),
             last_checkpoint: Cell::new(checkpoint_segments),
@@ -132,6 +133,11 @@ impl Store {
             sharing: Sharing::new(progress.clone()),
             healing: Default::default(),
             space: Default::default(),
+            is_paused: Cell::new(false),
+            expanding: Default::default(),
+            restripe: Default::default(),
+            tiering: Default::default(),
+            read_ahead: Default::default(),
         });
         shared.contents.borrow_mut().map.allow_packing(shared.options.packs_map);
         if let Some(map) = shared.contents.borrow().tree() {
@@ -153,6 +159,8 @@ impl Store {
         compaction::start(&shared);
         rebuild::start(&shared);
         defragment::start(&shared);
+        restripe::start(&shared);
+        tiering::start(&shared);
         Ok((Self { shared }, report))
     }
 
@@ -160,6 +168,17 @@ impl Store {
     /// pool.
     pub fn allow_packing(&self, is_allowed: bool) {
         self.shared.contents.borrow_mut().map.allow_packing(is_allowed);
+    }
+
+    /// Sets whether small batches may be written as narrow stripes. Earlier releases cannot open such a pool.
+    pub fn allow_narrow_stripes(&self, is_allowed: bool) {
+        self.shared.allows_narrow_stripes.set(is_allowed);
+    }
+
+    /// Whether the store treats the capacity tier as hard disks.
+    #[must_use]
+    pub fn has_hard_disks(&self) -> bool {
+        self.shared.options.has_hard_disks
     }
 
     /// Shuts down cleanly: waits for writes in flight, writes a checkpoint so that the next open has nothing to replay,
@@ -272,7 +291,7 @@ impl Store {
             used_bytes: contents.used_blocks() * BLOCK_SIZE as u64,
             snapshot_bytes: contents.map.total_held_blocks() * BLOCK_SIZE as u64,
             free_segments: contents.segments.free_count() as u64,
-            segments: contents.segments.count() as u64,
+            segments: contents.segments.count_of(Tier::Capacity) as u64,
         }
     }
 
@@ -527,7 +546,7 @@ impl BlockStore for Store {
 
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
         // The rare steps are boxed, because their state would enlarge the future of every write.
-        if self.shared.has_tree && !self.unknown_space(volume, writes).is_empty() {
+        if self.shared.has_tree.get() && !self.unknown_space(volume, writes).is_empty() {
             Box::pin(self.learn_space(volume, writes)).await;
         }
         // A shared write is always alone in its append.

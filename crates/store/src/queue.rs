@@ -74,16 +74,28 @@ impl AppendQueue {
         writes.chain(behind.into_iter().map(|(_, append)| append)).collect()
     }
 
-    /// Fills a batch. Returns the number of blocks of large writes that it got.
-    pub(super) fn fill(&mut self, batch: &mut BatchContents, bulk_in_flight: usize) -> usize {
+    /// The volume whose write is next, if `bulk_in_flight` blocks of large writes have not settled.
+    pub(super) fn next_volume(&self, bulk_in_flight: usize) -> Option<VolumeId> {
+        let takes_bulk = self.window.allowed(bulk_in_flight) > 0;
+        self.turns.iter().copied().find(|volume| takes_bulk || is_small(&self.lanes[volume][0]))
+    }
+
+    /// Fills a batch with barriers, and with the writes of the volumes that `is_wanted` selects. Returns the number of
+    /// blocks of large writes that it got.
+    pub(super) fn fill(
+        &mut self,
+        batch: &mut BatchContents,
+        bulk_in_flight: usize,
+        is_wanted: &impl Fn(VolumeId) -> bool,
+    ) -> usize {
         let (before, allowed) = (batch.records(), self.window.allowed(bulk_in_flight));
         let mut bulk = 0;
         self.window.batches += 1;
         loop {
-            self.take_turns(batch, MAX_BATCH_BLOCKS / 2, 0);
-            bulk += self.take_turns(batch, MAX_BATCH_BLOCKS, allowed.saturating_sub(bulk));
+            self.take_turns(batch, batch.max_blocks / 2, 0, is_wanted);
+            bulk += self.take_turns(batch, batch.max_blocks, allowed.saturating_sub(bulk), is_wanted);
             let Some((_, barrier)) = self.behind.front_mut().filter(|_| self.turns.is_empty()) else { break };
-            if !batch.take_append(barrier, MAX_BATCH_BLOCKS, |_| true) {
+            if !batch.take_append(barrier, batch.max_blocks, |_| true) {
                 break;
             }
             self.behind.pop_front();
@@ -99,18 +111,24 @@ impl AppendQueue {
 
     /// Takes one append from each volume in turn, until the batch has `max_blocks` blocks. Takes at most `max_bulk`
     /// blocks of large writes, and returns their number.
-    fn take_turns(&mut self, batch: &mut BatchContents, max_blocks: usize, max_bulk: usize) -> usize {
+    fn take_turns(
+        &mut self,
+        batch: &mut BatchContents,
+        max_blocks: usize,
+        max_bulk: usize,
+        is_wanted: &impl Fn(VolumeId) -> bool,
+    ) -> usize {
         // The volumes before this position have had to pass, and keep their places.
         let (mut position, mut bulk) = (0, 0);
         while let Some(volume) = self.turns.get(position).copied().filter(|_| batch.blocks() < max_blocks) {
             let lane = self.lanes.get_mut(&volume).expect("a volume with a turn has a lane");
             let (before, is_small) = ((batch.records(), batch.blocks()), is_small(&lane[0]));
-            if !is_small && bulk >= max_bulk {
+            if (!is_small && bulk >= max_bulk) || !is_wanted(volume) {
                 position += 1;
                 continue;
             }
-            let limit = if is_small { MAX_BATCH_BLOCKS } else { before.1.saturating_add(max_bulk - bulk) };
-            let is_complete = batch.take_append(&mut lane[0], limit.min(MAX_BATCH_BLOCKS), |_| true);
+            let limit = if is_small { batch.max_blocks } else { before.1.saturating_add(max_bulk - bulk) };
+            let is_complete = batch.take_append(&mut lane[0], limit.min(batch.max_blocks), |_| true);
             if batch.records() == before.0 {
                 break; // the batch is full
             }
@@ -234,7 +252,7 @@ pub(crate) mod tests {
     /// The volumes in the next batch, with their numbers of consecutive blocks.
     fn next_batch(queue: &mut AppendQueue, bulk_in_flight: usize) -> Vec<(u32, usize)> {
         let mut batch = BatchContents::new(1000, 3);
-        queue.fill(&mut batch, bulk_in_flight);
+        queue.fill(&mut batch, bulk_in_flight, &|_| true);
         let runs = batch.items.chunk_by(|one, other| one.entry.volume == other.entry.volume);
         runs.map(|run| (run[0].entry.volume.0, run.len())).collect()
     }

@@ -7,16 +7,17 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, Location, MemberSet, SegmentIndex};
+use gemel_array::{Array, ArrayError, Location, MemberSet, SegmentIndex};
+use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::message;
 
-use super::degraded;
 use super::log::zero_block;
 use super::runs::{Run, Source};
 use super::shared::{Shared, add};
+use super::{degraded, narrow, read_ahead, tiering};
 use gemel_store_api::StoreError;
 
 /// Reads `count` blocks of a volume, either current or as of a snapshot.
@@ -30,7 +31,12 @@ pub(super) async fn read(
     if shared.array.is_offline() {
         return Err(StoreError::Offline);
     }
+    let is_watched = shared.options.has_hard_disks || shared.tiering.is_on();
+    // Boxed, because its state would enlarge the future of every read.
+    let is_sequential =
+        is_watched && Box::pin(read_ahead::follow(shared, (volume, at), address, count)).await;
     let runs = plan(shared, volume, at, address, count).await?;
+    tiering::note_read(shared, volume, &runs, is_sequential || at.is_some());
     // Pin the segments right after the lookup, without yielding, so that none is reused during the read.
     let held: Vec<SegmentPin> = runs.iter().filter_map(|run| SegmentPin::of(shared, run)).collect();
     add(&shared.statistics.read_blocks, count);
@@ -83,7 +89,7 @@ pub(super) async fn checksums(
 }
 
 /// Looks up the blocks and coalesces adjacent ones.
-async fn plan(
+pub(super) async fn plan(
     shared: &Shared,
     volume: VolumeId,
     at: Option<Version>,
@@ -120,12 +126,20 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ve
         Source::Lost => return Err(StoreError::Medium { volume, address: run.first }),
         Source::Rows { place, checksums } => (*place, checksums),
     };
+    if shared.read_ahead.has_any()
+        && let Some(data) = Box::pin(read_ahead::take(shared, place, checksums)).await
+    {
+        return Ok(vec![data]);
+    }
     let array = &shared.array;
     let members = || shared.contents.borrow().segments.get(place.segment()).members;
     let expected: Arc<[Crc32]> = checksums[..].into();
     let is_good = move |rows: &[u8]| has_checksums(rows, &expected);
     let column = (place.segment(), place.slot());
-    if let Some(rows) = array.read_rows_verified(column, (place.row(), run.count), members, is_good).await {
+    let by_block = async || reconstruct_each(array, members(), place, checksums).await;
+    if let Some(rows) =
+        array.read_rows_verified(column, (place.row(), run.count), members, is_good, by_block).await
+    {
         return Ok(vec![rows.freeze()]);
     }
     // Some blocks are unreadable or corrupt, so read them one by one.
@@ -141,6 +155,38 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ve
         add(&shared.statistics.rebuilt_blocks, 1);
     }
     Ok(blocks)
+}
+
+/// Reconstructs consecutive blocks one by one, for rows that may be narrow stripes.
+async fn reconstruct_each(
+    array: &Array,
+    members: MemberSet,
+    first: Location,
+    checksums: &[Crc32],
+) -> Option<AlignedBuf> {
+    let mut rows = array.buffers().get(checksums.len() * BLOCK_SIZE);
+    for ((offset, checksum), target) in (0..).zip(checksums).zip(rows.chunks_mut(BLOCK_SIZE)) {
+        target.copy_from_slice(&reconstruct(array, members, first.down(offset), *checksum).await.ok()??);
+    }
+    Some(rows)
+}
+
+/// Reconstructs a block from the other disks; `None` if the result is corrupt.
+async fn reconstruct(
+    array: &Array,
+    members: MemberSet,
+    place: Location,
+    checksum: Crc32,
+) -> Result<Option<Bytes>, ArrayError> {
+    match array.reconstruct_rows(place.segment(), members, place.slot(), place.row(), 1).await {
+        Ok(block) if Crc32::of(&block) == checksum || mutant::is(Mutant::ReconstructUnverified) => {
+            Ok(Some(block.freeze()))
+        }
+        failed => match narrow::read(array, members, place, checksum).await {
+            Some(block) => Ok(Some(block)),
+            None => failed.map(|_| None),
+        },
+    }
 }
 
 fn report_lost(shared: &Shared, volume: VolumeId, address: BlockAddress, place: Location) -> StoreError {
@@ -173,18 +219,14 @@ pub(super) async fn read_verified(
         }
         array.note_read_error(slot);
     }
-    let rebuilt = match array.reconstruct_rows(segment, members, slot, row, 1).await {
-        Ok(rebuilt) => rebuilt,
+    let block = match reconstruct(array, members, place, checksum).await {
+        Ok(block) => block?,
         // Since the first read, this column may have been rebuilt and another disk may have failed.
         Err(_) => {
             let block = array.read_rows(segment, slot, row, 1).await.ok()?;
             return (Crc32::of(&block) == checksum).then(|| block.freeze());
         }
     };
-    if Crc32::of(&rebuilt) != checksum && !mutant::is(Mutant::ReconstructUnverified) {
-        return None;
-    }
-    let block = rebuilt.freeze();
     array.repair_rows(segment, slot, row, block.clone()).await;
     Some(block)
 }

@@ -25,8 +25,6 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::select;
-
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::{RebuildRecord, Uuid};
 use gemel_array::{ArrayError, MemberSet, ReplaceError, SegmentIndex, Slot, parity};
@@ -40,10 +38,8 @@ use gemel_message::message;
 use gemel_store_api::pool::RebuildPriority;
 
 use super::batch::{BatchHeader, Content, Entry, HEADS};
-use super::checkpoint;
 use super::cleaner::DeferredSegments;
 use super::image::SegmentImage;
-use super::log::{Pending, Tracker};
 use super::map::{Map, MapEntry, MapValue};
 use super::pool::Store;
 use super::root::Root;
@@ -51,6 +47,7 @@ use super::scrub::scrub_segment;
 use super::segments::{Segment, SegmentState};
 use super::shared::{Shared, add};
 use super::sharing;
+use super::{background, checkpoint};
 
 /// The progress of a rebuild.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +65,7 @@ pub struct RebuildProgress {
 /// The state of the rebuild, and the blocks that are known to be damaged.
 #[derive(Default)]
 pub(super) struct RepairState {
-    priority: Cell<RebuildPriority>,
+    pub(super) priority: Cell<RebuildPriority>,
     run: Cell<Option<Run>>,
     /// Blocks found to be unrecoverable from parity, to be fetched from the peer.
     pub(super) damaged: RefCell<BTreeSet<(VolumeId, BlockAddress)>>,
@@ -263,6 +260,7 @@ fn mark_unproven(shared: &Shared, rebuild: &RebuildRecord) {
             && ((1..=rebuild.has_through_batch).contains(&segment.last_batch)
                 || (rebuild.has_through_batch > 0 && mutant::is(Mutant::MissedWritesSkipped)));
         segment.state != SegmentState::Free
+            && shared.array.tier_of(index) == shared.array.tier_of_slot(rebuild.slot)
             && !is_on_disk
             && segment.generation < before
             && index.0 >= rebuild.cursor
@@ -358,7 +356,8 @@ async fn save(shared: &Shared, disk: Uuid, rebuild: &mut RebuildRecord) -> Resul
     shared.array.commit_rebuild(disk, *rebuild).await.map_err(drop)
 }
 
-async fn pause(shared: &Shared, worked: Duration) {
+/// Pauses after a step of a rebuild, or of other work at its priority.
+pub(super) async fn pause(shared: &Shared, worked: Duration) {
     let pause = match shared.healing.priority.get() {
         RebuildPriority::High => return,
         RebuildPriority::Normal => worked / 2,
@@ -375,11 +374,7 @@ async fn leave_open_segments(shared: &Rc<Shared>, disk: Uuid) {
         if is_left || !is_there(shared, disk) {
             continue;
         }
-        let (tracker, done) = Tracker::new();
-        shared.log.borrow_mut().enqueue(head, Pending { items: Default::default(), tracker });
-        shared.work.notify();
-        // The append may have to wait for space, and the rebuild must not wait for it.
-        select(done, shared.runtime.sleep(MAX_PAUSE)).await;
+        background::advance_head(shared, head).await;
     }
     shared.runtime.sleep(RETRY).await;
 }
@@ -416,13 +411,16 @@ async fn rebuild_segment(
         SegmentState::Table if shared.is_table_begun(index) => return Outcome::NotYet,
         SegmentState::Open | SegmentState::Sealed | SegmentState::Checkpoint | SegmentState::Table => {}
     }
-    let Ok(image) = SegmentImage::read(&shared.array, index).await else { return Outcome::Ended };
+    let pace = background::pace(shared, index, shared.healing.priority.get() == RebuildPriority::High);
+    let Ok(image) = SegmentImage::read_paced(&shared.array, index, pace, &|_| ()).await else {
+        return Outcome::Ended;
+    };
     // Unreadable rows would be rebuilt as zeros permanently.
     let may_be_given = async || !shared.array.has_predecessor(slot, index) && shared.array.is_silent().await;
     if image.is_partial() && (!was_unread || may_be_given().await) {
         return Outcome::Unread;
     }
-    let mut column = reconstruct(shared, &image, info.members, slot);
+    let mut column = reconstruct(&image, &info, slot);
     if shared.array.has_predecessor(slot, index) {
         keep_what_was_there(&image, &info, slot, &mut column);
     }
@@ -440,10 +438,11 @@ async fn rebuild_segment(
 }
 
 /// Reconstructs the column of `slot` from the other members. A row that is unreadable on one of them becomes zeros.
-fn reconstruct(shared: &Shared, image: &SegmentImage, members: MemberSet, slot: Slot) -> AlignedBuf {
-    let rows = shared.array.geometry().rows;
-    let mut column = AlignedBuf::zeroed(rows as usize * BLOCK_SIZE);
-    for (row, target) in (0..rows).zip(column.chunks_mut(BLOCK_SIZE)) {
+fn reconstruct(image: &SegmentImage, info: &Segment, slot: Slot) -> AlignedBuf {
+    let stripes = image.stripe_members(info);
+    let mut column = AlignedBuf::zeroed(stripes.len() * BLOCK_SIZE);
+    let rows = (0..).zip(stripes).zip(column.chunks_mut(BLOCK_SIZE));
+    for ((row, members), target) in rows.filter(|((_, members), _)| members.contains(slot)) {
         let others = members.without(slot).iter().map(|other| image.raw(other, row, 1));
         match others.collect::<Option<Vec<_>>>() {
             Some(blocks) => blocks.iter().for_each(|block| parity::xor_into(target, block)),

@@ -17,7 +17,7 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, ArrayError, MemberSet, Slot, parity};
+use gemel_array::{Array, ArrayError, MemberSet, SegmentIndex, Slot, Tier, parity};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
@@ -25,9 +25,10 @@ use gemel_message::{Message, ToMessage, message};
 
 use super::batch::{BatchHeader, BatchKind, Content, Entry, SegmentUse};
 use super::checkpoint::{self, LoadError};
+use super::expansion::{self, tree_options};
 use super::image::{SegmentImage, first_header, memberships};
-use super::map::lsm::{TableId, TreeOptions};
-use super::map::{MemoryMap, StoreMap};
+use super::map::StoreMap;
+use super::map::lsm::TableId;
 use super::root::{LogPosition, Root};
 use super::segments::{Segment, SegmentState, SegmentTable};
 use super::shared::{Contents, StoreOptions};
@@ -98,30 +99,12 @@ pub(super) struct Recovered {
 pub(super) async fn recover(array: &Array, options: &StoreOptions) -> Result<Recovered, RecoveryError> {
     let mut recovered = recover_contents(array, options).await?;
     let contents = &mut recovered.contents;
-    if keeps_tree(array, options) {
-        contents.grow_tree(PoolTables::new(array.clone()), tree_options(array, options));
-    }
+    expansion::convert_map_on_opening(contents, array, options);
     if let Some(map) = contents.tree() {
         // No earlier recovery had this incarnation, so no SSTable has these numbers.
         map.tree().number_tables_from(TableId(recovered.position.incarnation << 32));
     }
     Ok(recovered)
-}
-
-/// Whether a pool of this size keeps its map on its disks.
-fn keeps_tree(array: &Array, options: &StoreOptions) -> bool {
-    let geometry = array.geometry();
-    let blocks = geometry.data_blocks(geometry.all_slots()) * u64::from(geometry.segment_count);
-    blocks * MemoryMap::BLOCK_BYTES > options.map_memory_bytes
-}
-
-/// The options for the LSM tree, with SSTables limited to fit in one segment.
-fn tree_options(array: &Array, options: &StoreOptions) -> TreeOptions {
-    let geometry = array.geometry();
-    let segment_blocks = geometry.data_blocks(geometry.all_slots()) as u32;
-    // The footer is at most a twelfth.
-    let table_blocks = (segment_blocks * 7 / 8).clamp(1, options.tree.table_blocks);
-    TreeOptions { table_blocks, ..options.tree.clone() }
 }
 
 async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recovered, RecoveryError> {
@@ -147,6 +130,7 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
         }
         None => Contents::blank(SegmentTable::new(&array.geometry())),
     };
+    contents.segments.grow(array.geometry().segment_count as usize, array.layout());
     if contents.tree().is_some() {
         contents.segments.go_on_counting();
     }
@@ -177,7 +161,9 @@ fn first_opening(array: &Array, mut contents: Contents, root: Root) -> Result<Re
         LogPosition { incarnation: 1, last_number: 0, last_checksum: Crc32(0), heads: Default::default() };
     for head in &mut position.heads {
         for segment in [&mut head.current, &mut head.next] {
-            *segment = contents.segments.take(SegmentState::Open, array.live());
+            *segment = contents
+                .segments
+                .take(SegmentState::Open, array.live().intersection(array.slots(Tier::Capacity)));
             segment.ok_or(RecoveryError::TooSmall)?;
         }
     }
@@ -246,12 +232,17 @@ impl<'a> Walk<'a> {
         self.positions[self.positions.len() - 1]
     }
 
+    /// The working disks of a segment's tier.
+    fn live_for(&self, segment: SegmentIndex) -> MemberSet {
+        self.array.live().intersection(self.array.slots(self.array.tier_of(segment)))
+    }
+
     /// Marks the segments that the heads of a position name as in use.
     fn observe_heads(&self, segments: &mut SegmentTable, position: &LogPosition) {
         for segment_use in position.heads.iter().flat_map(|head| [head.current, head.next]).flatten() {
             let known = *segments.get(segment_use.segment);
             let same = known.generation == segment_use.generation && known.members != MemberSet::EMPTY;
-            let members = if same { known.members } else { self.array.live() };
+            let members = if same { known.members } else { self.live_for(segment_use.segment) };
             let last_batch = if same { known.last_batch } else { 0 };
             segments.observe(segment_use, members, last_batch);
         }
@@ -278,10 +269,20 @@ impl<'a> Walk<'a> {
             self.rereads = 0;
             self.proven = self.proven.max(header.acknowledged_through);
             let position = advance(&self.position(), &header, checksum);
-            segments.observe(header.place, header.members, header.number);
+            // The first batch of a segment is a full stripe, and later ones may be narrow.
+            let known = segments.get(header.place.segment);
+            let is_narrow = header.first_row > 0
+                && known.generation == header.place.generation
+                && header.members.is_within(known.members)
+                && !mutant::is(Mutant::NarrowStripeNarrowsSegment);
+            segments.observe(
+                header.place,
+                if is_narrow { known.members } else { header.members },
+                header.number,
+            );
             for next in position.heads.iter().filter_map(|head| head.next) {
                 if segments.get(next.segment).generation != next.generation {
-                    segments.observe(next, self.array.live(), 0);
+                    segments.observe(next, self.live_for(next.segment), 0);
                 }
             }
             self.headers.push(header);
@@ -303,7 +304,6 @@ impl<'a> Walk<'a> {
             let current = head.current.map(|segment_use| (segment_use, head.row));
             [current, head.next.map(|segment_use| (segment_use, 0))]
         });
-        let memberships = memberships(self.array);
         for (segment_use, row) in candidates.flatten() {
             let array = self.array;
             let image = image_of(array, &mut self.images, segment_use.segment.0).await?;
@@ -315,7 +315,7 @@ impl<'a> Walk<'a> {
                     && header.number == position.last_number + 1
                     && header.previous == position.last_checksum
             };
-            if let Some(found) = image.header_at(row, &memberships, accept) {
+            if let Some(found) = image.header_at(row, &memberships(array, segment_use.segment), accept) {
                 if image.has_wrong_parity(&found.0) && !mutant::is(Mutant::ReplayNotVerified) {
                     self.damaged.push(self.headers.len());
                 }
@@ -433,7 +433,7 @@ async fn image_of<'i>(
     let index = match known {
         Some(index) => index,
         None => {
-            let index = gemel_array::SegmentIndex(segment);
+            let index = SegmentIndex(segment);
             images.push((segment, SegmentImage::read(array, index).await.map_err(offline)?));
             images.len() - 1
         }

@@ -95,6 +95,37 @@ impl Runs {
     }
 }
 
+/// Consecutive rows of one column that one disk read fetches.
+pub(super) struct Piece {
+    pub(super) first: Location,
+    pub(super) rows: u32,
+    /// How many of them were asked for.
+    pub(super) wanted: u32,
+}
+
+/// The reads that cover `ranges` of rows, in the order of their locations. On hard disks, a read includes gaps that take
+/// less time to transfer than to skip.
+pub(super) fn pieces(mut ranges: Vec<(Location, u32)>, is_on_hard_disks: bool) -> Vec<Piece> {
+    let (max_gap, max_rows) = if is_on_hard_disks { (96, 1024) } else { (0, MAX_RUN_BLOCKS as u32) };
+    ranges.sort_unstable();
+    let mut pieces: Vec<Piece> = Vec::new();
+    for (place, rows) in ranges {
+        let is_near = |piece: &&mut Piece| {
+            (piece.first.segment(), piece.first.slot()) == (place.segment(), place.slot())
+                && place.row() <= piece.first.row() + piece.rows + max_gap
+                && place.row() + rows <= piece.first.row() + max_rows
+        };
+        match pieces.last_mut().filter(is_near) {
+            Some(piece) => {
+                piece.rows = piece.rows.max(place.row() + rows - piece.first.row());
+                piece.wanted += rows;
+            }
+            None => pieces.push(Piece { first: place, rows, wanted: rows }),
+        }
+    }
+    pieces
+}
+
 /// Maximum blocks per disk read: 1 MiB.
 const MAX_RUN_BLOCKS: usize = 256;
 

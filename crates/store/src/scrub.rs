@@ -17,6 +17,7 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 
+use super::background;
 use super::batch::{BatchHeader, BatchKind, Entry};
 use super::image::SegmentImage;
 use super::map::lsm::{TableId, is_intact};
@@ -96,7 +97,10 @@ pub(super) async fn scrub_segment(
     let head = heads.iter().find(|head| head.current.is_some_and(|open| open.segment == index));
     // Determined before the segment is read: an SSTable that is finished in the meantime is incomplete in the image.
     let stripes = shared.contents.borrow().tree().and_then(|map| map.tables().stripes_in(index));
-    let image = SegmentImage::read(&shared.array, index).await.map_err(|_| StoreError::Offline)?;
+    let pace = background::pace(shared, index, false);
+    let image = SegmentImage::read_paced(&shared.array, index, pace, &|_| ())
+        .await
+        .map_err(|_| StoreError::Offline)?;
     if info.state == SegmentState::Table {
         // An SSTable without stripes is still being written.
         if let Some((table, stripes)) = stripes {
@@ -130,7 +134,7 @@ pub(super) async fn scrub_segment(
         }
     }
     let is_missing = match head {
-        _ if !shared.has_tree => live_blocks < info.live_blocks,
+        _ if !shared.has_tree.get() => live_blocks < info.live_blocks,
         // The last settled batch in this segment is unknown. The next scrub will check it.
         _ if through < info.last_batch => false,
         Some(head) => rows < head.row,
@@ -280,7 +284,8 @@ impl<'a> Batch<'a> {
         let mut live_blocks = 0;
         for (entry, place) in self.header.entries_with_places() {
             // An on-disk map would need one read per block.
-            let Some(place) = place.filter(|place| !self.shared.has_tree || lost.contains(place)) else {
+            let Some(place) = place.filter(|place| !self.shared.has_tree.get() || lost.contains(place))
+            else {
                 continue;
             };
             if is_live(self.shared, entry.volume, entry.address, entry.version, place).await {

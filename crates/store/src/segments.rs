@@ -6,7 +6,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use gemel_array::{Geometry, Location, MemberSet, SegmentIndex};
+use gemel_array::layout::Layout;
+use gemel_array::{Geometry, Location, MemberSet, SegmentIndex, Tier};
 
 use super::batch::SegmentUse;
 use super::liveness::Liveness;
@@ -85,14 +86,16 @@ pub struct SegmentTable {
     reclaimable: BTreeSet<SegmentIndex>,
     /// The segment that was last borrowed mutably, and whether it is in `reclaimable`.
     changed: Option<(SegmentIndex, bool)>,
-    free: VecDeque<SegmentIndex>,
+    layout: Layout,
+    /// By tier.
+    free: [VecDeque<SegmentIndex>; 2],
     next_generation: u64,
     /// Whether live blocks are counted. Off during replay, when the map may reference segments that replay has not
     /// reached yet.
     counting: bool,
     uses: SegmentGenerations,
-    /// The number of segments that hold SSTables.
-    tables: usize,
+    /// By tier: the number of segments that hold SSTables.
+    tables: [usize; 2],
     sharers: Sharers,
     pub(super) liveness: Liveness,
 }
@@ -125,16 +128,62 @@ impl SegmentTable {
             chunks: segments.chunks(CHUNK_SEGMENTS).map(|chunk| Rc::new(chunk.to_vec())).collect(),
             count: segments.len(),
             changed: None,
-            free: VecDeque::new(),
+            layout: Layout::default(),
+            free: Default::default(),
             next_generation,
             counting: false,
             uses,
-            tables: 0,
+            tables: [0; 2],
             sharers: Sharers::default(),
             liveness: Liveness::default(),
         };
         table.find_free();
         table
+    }
+
+    /// Adds free segments until there are `count`, and sets the tier of each segment.
+    pub(super) fn grow(&mut self, count: usize, layout: Layout) {
+        let added = (self.count..count).map(|index| SegmentIndex(index as u32));
+        let free: Vec<_> = std::mem::take(&mut self.free).into_iter().flatten().chain(added).collect();
+        for _ in self.count..count {
+            match self.chunks.last_mut().filter(|chunk| chunk.len() < CHUNK_SEGMENTS) {
+                Some(chunk) => Rc::make_mut(chunk).push(Segment::FREE),
+                None => self.chunks.push(Rc::new(vec![Segment::FREE])),
+            }
+        }
+        (self.count, self.layout) = (count, layout);
+        free.into_iter().for_each(|segment| self.may_be_taken(segment));
+        let tables = |tier| self.of(tier).filter(|(_, segment)| segment.state == SegmentState::Table).count();
+        self.tables = Tier::ALL.map(tables);
+    }
+
+    /// The tier of a segment.
+    pub(super) fn tier_of(&self, segment: SegmentIndex) -> Tier {
+        self.layout.tier_of(segment)
+    }
+
+    /// The segments of a tier. It visits no others for the fast tier.
+    pub(super) fn of(&self, tier: Tier) -> impl Iterator<Item = (SegmentIndex, &Segment)> {
+        let all = (tier == Tier::Capacity).then_some(0..self.count as u32);
+        let fast = self.layout.fast_segments.iter().filter(move |_| tier == Tier::Fast).cloned();
+        let own = all.into_iter().chain(fast).flatten().map(SegmentIndex);
+        own.filter(move |index| self.tier_of(*index) == tier).map(|index| (index, self.get(index)))
+    }
+
+    /// The number of segments of a tier.
+    pub(super) fn count_of(&self, tier: Tier) -> usize {
+        let fast = self.layout.fast_segments_before(self.count as u32) as usize;
+        if tier == Tier::Fast { fast } else { self.count - fast }
+    }
+
+    /// The number of segments of a tier that are available for allocation.
+    pub(super) fn free_of(&self, tier: Tier) -> usize {
+        self.free[tier as usize].len()
+    }
+
+    /// The number of segments of a tier that hold SSTables.
+    pub(super) fn tables_of(&self, tier: Tier) -> usize {
+        self.tables[tier as usize]
     }
 
     /// The shared ranges: blocks stored in segments whose headers do not list them.
@@ -195,14 +244,14 @@ impl SegmentTable {
     }
 
     fn find_free(&mut self) {
-        let free = self.iter().filter(|(_, segment)| segment.state == SegmentState::Free);
-        self.free = free.map(|(index, _)| index).collect();
+        let free = |tier| self.of(tier).filter(|(_, segment)| segment.state == SegmentState::Free);
+        self.free = Tier::ALL.map(|tier| free(tier).map(|(index, _)| index).collect());
     }
 
-    /// The number of segments available for allocation.
+    /// The number of segments of the capacity tier that are available for allocation.
     #[must_use]
     pub fn free_count(&self) -> usize {
-        self.free.len()
+        self.free_of(Tier::Capacity)
     }
 
     /// Number of all segments.
@@ -265,16 +314,26 @@ impl SegmentTable {
         self.next_generation
     }
 
-    /// Allocates a free segment for `state`, striped across `members`.
+    /// Allocates a free segment of the capacity tier for `state`, striped across `members`.
     pub fn take(&mut self, state: SegmentState, members: MemberSet) -> Option<SegmentUse> {
-        let segment = self.free.pop_front()?;
+        self.take_of(Tier::Capacity, state, members)
+    }
+
+    /// Like [`Self::take`], from either tier.
+    pub(super) fn take_of(
+        &mut self,
+        tier: Tier,
+        state: SegmentState,
+        members: MemberSet,
+    ) -> Option<SegmentUse> {
+        let segment = self.free[tier as usize].pop_front()?;
         let generation = self.next_generation;
         self.next_generation += 1;
         let info = self.get_mut(segment);
         assert_eq!((info.state, info.live_blocks, info.readers), (SegmentState::Free, 0, 0));
         *info = Segment { state, generation, members, ..Segment::FREE };
         self.uses.set(segment, generation);
-        self.tables += usize::from(state == SegmentState::Table);
+        self.tables[tier as usize] += usize::from(state == SegmentState::Table);
         if state == SegmentState::Open {
             self.liveness.track(segment, true);
         }
@@ -300,13 +359,13 @@ impl SegmentTable {
     /// Records that a segment in use holds an SSTable.
     pub fn mark_table(&mut self, segment: SegmentIndex) {
         self.get_mut(segment).state = SegmentState::Table;
-        self.tables += 1;
+        self.tables[self.layout.tier_of(segment) as usize] += 1;
     }
 
-    /// The number of segments that hold SSTables.
+    /// The number of segments of the capacity tier that hold SSTables.
     #[must_use]
     pub fn table_count(&self) -> usize {
-        self.tables
+        self.tables_of(Tier::Capacity)
     }
 
     /// Frees a segment and puts it on the free list.
@@ -323,7 +382,7 @@ impl SegmentTable {
         assert_ne!(info.state, SegmentState::Free);
         let was_table = info.state == SegmentState::Table;
         (info.state, info.live_blocks, info.is_emptied) = (SegmentState::Free, 0, false);
-        self.tables -= usize::from(was_table);
+        self.tables[self.layout.tier_of(segment) as usize] -= usize::from(was_table);
         self.uses.end(segment);
         self.liveness.forget(segment);
         self.sharers.forget(segment);
@@ -331,7 +390,7 @@ impl SegmentTable {
 
     /// Puts a freed segment on the free list, once no operation on it is pending.
     pub fn may_be_taken(&mut self, segment: SegmentIndex) {
-        self.free.push_back(segment);
+        self.free[self.layout.tier_of(segment) as usize].push_back(segment);
     }
 }
 

@@ -231,7 +231,7 @@ async fn look_up_when_pinnable(
 /// Maximum number of pinned segments. A lookup that needs more must be the only one. The proof that cleaning always
 /// gains something (`super::shared`) relies on this limit.
 fn max_pinned(shared: &Shared) -> usize {
-    (shared.contents.borrow().segments.count() / 16).max(3)
+    (shared.contents.borrow().segments.count_of(gemel_array::Tier::Capacity) / 16).max(3)
 }
 
 /// A checksum of the checksums of all blocks.

@@ -15,7 +15,7 @@ use futures::future::{Either, OptionFuture};
 
 use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, Geometry, Location, MemberSet, SegmentIndex};
+use gemel_array::{Array, Geometry, Location, MemberSet, SegmentIndex, Tier};
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::runtime::compute;
 use gemel_base::units::BLOCK_SIZE;
@@ -25,6 +25,7 @@ use super::log::zero_block;
 use super::map::lsm::{TableId, TableStorage, is_intact};
 use super::segments::{SegmentState, SegmentTable};
 use super::shared::{Shared, add};
+use super::tiering;
 use gemel_store_api::StoreError;
 
 /// The SSTables of a pool. Cheap to clone; all clones share the same state.
@@ -299,8 +300,11 @@ impl PoolTables {
         if shared.array.is_offline() {
             return Err(StoreError::Offline); // there may be no disks left to stripe across
         }
-        let members = shared.members_for_writing();
-        let taken = shared.contents.borrow_mut().segments.take(SegmentState::Table, members);
+        let (tier, members) = match tiering::has_room_for_table(&shared) {
+            true => (Tier::Fast, tiering::members(&shared)),
+            false => (Tier::Capacity, shared.members_for_writing()),
+        };
+        let taken = shared.contents.borrow_mut().segments.take_of(tier, SegmentState::Table, members);
         Ok(TableSegment { at: taken.ok_or(StoreError::OutOfSpace)?, members })
     }
 
@@ -326,7 +330,7 @@ impl PoolTables {
             };
             let (column, rows) = ((segment, slot), (row, count as u32));
             let target = &mut data[done * BLOCK_SIZE..(done + count) * BLOCK_SIZE];
-            match array.read_rows_verified(column, rows, || *members, are_good).await {
+            match array.read_rows_verified(column, rows, || *members, are_good, async || None).await {
                 Some(rows) if count == blocks.len() => return Ok(rows.freeze()),
                 Some(rows) => target.copy_from_slice(&rows),
                 None => match Box::pin(array.read_rows(segment, slot, row, count as u32)).await {

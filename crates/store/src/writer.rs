@@ -8,13 +8,15 @@ use std::rc::Rc;
 
 use futures::future::{Either, select};
 
+use gemel_array::Tier;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::runtime::yield_now;
 
-use super::batch::{Content, Entry, HEADS};
-use super::log::{Batch, BatchResources, CLEANING, FOREGROUND, Settling};
+use super::batch::{Content, Entry};
+use super::log::{Batch, BatchResources, CLEANING, FOREGROUND, PROMOTION, Settling};
 use super::map::MapExtent;
 use super::shared::{Shared, add};
+use super::{restripe, tiering};
 use gemel_store_api::StoreError;
 
 /// Starts the tasks.
@@ -30,7 +32,11 @@ async fn run_writer(shared: Rc<Shared>) {
         if shared.array.is_offline() {
             return;
         }
-        if (0..HEADS).any(|head| start_batch(&shared, head)) {
+        if shared.is_paused.get() {
+            work.await;
+            continue;
+        }
+        if [FOREGROUND, CLEANING, PROMOTION].into_iter().any(|queue| start_batch(&shared, queue)) {
             continue;
         }
         // No batch was started: there is nothing to write, or no space until the cleaner is done.
@@ -47,25 +53,31 @@ async fn run_writer(shared: Rc<Shared>) {
     }
 }
 
-/// Starts the next batch of `head` if one is due and there is space for it.
-fn start_batch(shared: &Rc<Shared>, head: usize) -> bool {
+/// Starts the next batch of `queue` if one is due and there is space for it.
+fn start_batch(shared: &Rc<Shared>, queue: usize) -> bool {
     // Host batches settle behind batches of moves, so those overlap only while hosts depend on the cleaner.
     let is_urgent = shared.pacing.is_on() || shared.stalled[FOREGROUND].get();
-    let max_in_flight = if head == FOREGROUND || is_urgent { shared.options.max_in_flight } else { 1 };
-    if !shared.log.borrow().should_start(head, max_in_flight) {
+    // On hard disks, fewer batches are taller.
+    let limit = if shared.options.has_hard_disks && !shared.tiering.is_on() { 2 } else { usize::MAX };
+    let max_in_flight =
+        if queue == FOREGROUND || is_urgent { shared.options.max_in_flight.min(limit) } else { 1 };
+    if !shared.log.borrow().should_start(queue, max_in_flight) {
         return false;
     }
-    if head == FOREGROUND && shared.is_map_behind() {
+    if queue == FOREGROUND && shared.is_map_behind() {
         shared.progress.notify(); // compaction has to catch up
         return false;
     }
-    if head == FOREGROUND && shared.pacing.hold(shared.runtime.now()).is_some() {
+    if queue == FOREGROUND && shared.pacing.hold(shared.runtime.now()).is_some() {
         return false;
     }
-    let started = build(shared, head);
-    shared.stalled[head].set(!started);
+    let started = build(shared, queue);
+    if queue == PROMOTION {
+        return started;
+    }
+    shared.stalled[queue].set(!started);
     if !started {
-        add(&shared.statistics.stalls, u64::from(head == FOREGROUND));
+        add(&shared.statistics.stalls, u64::from(queue == FOREGROUND));
         shared.progress.notify(); // the cleaner has to free space
     }
     started
@@ -81,7 +93,7 @@ fn needs_seal(shared: &Shared) -> bool {
 /// Writes a seal if it is still needed; the batch is empty if nothing is queued. While writes wait for the cleaner, the
 /// cleaner's head has space for it.
 fn seal(shared: &Rc<Shared>) {
-    if needs_seal(shared) && !mutant::is(Mutant::SealOmitted) {
+    if needs_seal(shared) && !shared.is_paused.get() && !mutant::is(Mutant::SealOmitted) {
         // Throttled host writes must not bypass the throttle in this batch.
         let heads = if shared.pacing.hold(shared.runtime.now()).is_some() {
             [CLEANING, FOREGROUND]
@@ -94,36 +106,50 @@ fn seal(shared: &Rc<Shared>) {
     }
 }
 
-fn build(shared: &Rc<Shared>, head: usize) -> bool {
+fn build(shared: &Rc<Shared>, queue: usize) -> bool {
     if shared.array.is_offline() {
         return false;
     }
     let (members, mut keep_free) = (shared.members_for_writing(), shared.keep_free());
-    keep_free[FOREGROUND] += shared.defragment_reserve.get();
-    let now = shared.runtime.now();
+    keep_free[FOREGROUND] += shared.move_reserve.get();
+    let (now, fast) = (shared.runtime.now(), tiering::state(shared));
+    let may_bypass =
+        fast.is_writable && shared.contents.borrow().segments.free_count() > keep_free[FOREGROUND];
+    let is_left = |head, segment, members| {
+        // A disk that has joined lacks the segment's contents.
+        shared.array.is_unproven(segment)
+            || restripe::is_outgrown(shared, members)
+            || (head == FOREGROUND && fast.is_misplaced(shared.array.tier_of(segment)))
+    };
+    let mut by_tier = [members; 2];
+    by_tier[Tier::Fast as usize] = tiering::members(shared);
     let batch = {
         let mut contents = shared.contents.borrow_mut();
         let mut supply = BatchResources {
             segments: &mut contents.segments,
             rows: shared.array.geometry().rows,
-            members,
+            members: by_tier,
             live: shared.array.live(),
             keep_free,
             now,
-            is_left: &|segment| shared.array.is_unproven(segment),
+            is_left: &is_left,
+            has_fast_room: fast.has_room,
+            bypasses: &|volume| may_bypass && shared.tiering.is_kept_off(volume),
+            has_hard_disks: shared.options.has_hard_disks,
+            allows_narrow_stripes: shared.allows_narrow_stripes.get(),
         };
-        shared.log.borrow_mut().build(head, &mut supply)
+        shared.log.borrow_mut().build(queue, &mut supply)
     };
     let Some(batch) = batch else { return false };
-    if head == FOREGROUND {
-        shared.pacing.spend(batch.blocks(), now);
+    if queue == FOREGROUND {
+        shared.pacing.spend(batch.blocks, now);
     }
     shared.runtime.spawn(Box::pin(write_batch(shared.clone(), batch)));
     true
 }
 
 async fn write_batch(shared: Rc<Shared>, batch: Batch) {
-    let blocks = batch.blocks();
+    let blocks = batch.blocks;
     add(&shared.statistics.batches, 1);
     add(&shared.statistics.log_blocks, blocks);
     add(&shared.log_bytes, blocks * gemel_base::units::BLOCK_SIZE as u64);
@@ -156,7 +182,7 @@ async fn run_flusher(shared: Rc<Shared>) {
             continue;
         }
         let began = shared.runtime.now();
-        if !mutant::is(Mutant::AcknowledgeBeforeFlush) && shared.array.flush().await.is_err() {
+        if !mutant::is(Mutant::AcknowledgeBeforeFlush) && shared.array.flush_written().await.is_err() {
             return;
         }
         shared.flush_latency.borrow_mut().record(shared.runtime.now().since(began).as_nanos() as u64);

@@ -14,6 +14,7 @@ use futures::channel::oneshot;
 
 use super::fault::Effect;
 use super::medium::{PAGE_BYTES, Page, ReadFault, SimulatedMedium, WriteTicket};
+use super::spindle::Spindle;
 use gemel_base::buffer::{AlignedBuf, is_block_aligned};
 use gemel_base::runtime::RuntimeHandle;
 use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties, Operation, assert_transfer};
@@ -41,8 +42,20 @@ impl SimulatedDisk {
             is_encrypted: false,
         };
         let generation = medium.generation();
-        let handle = Handle { medium: medium.clone(), generation, runtime, latency };
+        let handle = Handle { medium: medium.clone(), generation, runtime, latency, spindle: None };
         Rc::new(Self { handle, properties })
+    }
+
+    /// Opens `medium` in the world of `runtime`, with the timing of a hard disk.
+    #[must_use]
+    pub fn open_hard_disk(
+        medium: &Rc<SimulatedMedium>,
+        runtime: RuntimeHandle,
+        spindle: Spindle,
+    ) -> Rc<Self> {
+        let plain = Self::open(medium, runtime);
+        let handle = Handle { spindle: Some(Rc::new(spindle)), ..plain.handle.clone() };
+        Rc::new(Self { handle, properties: plain.properties.clone() })
     }
 
     /// The medium under this handle.
@@ -97,7 +110,7 @@ impl Disk for SimulatedDisk {
         let fate = handle.fate_of_write(&context, &data);
         self.handle.start(async move {
             let WriteFate { ticket, stall, error } = fate?;
-            handle.delay(&handle.latency.write, stall).await;
+            handle.delay(handle.service_time(&context, &handle.latency.write) + stall).await;
             handle.check_present(&context)?;
             if let Some(ticket) = &ticket {
                 handle.medium.apply_write(ticket);
@@ -121,7 +134,7 @@ impl Disk for SimulatedDisk {
         let marks: Vec<_> = members.into_iter().map(|member| (member.completion_mark(), member)).collect();
         self.handle.start(async move {
             let strike = handle.medium.strike(Operation::Flush, &context.range());
-            handle.delay(&handle.latency.flush, strike.stall).await;
+            handle.delay(handle.service_time(&context, &handle.latency.flush) + strike.stall).await;
             handle.check_present(&context)?;
             match strike.effect {
                 Some(Effect::Fail(kind)) => {
@@ -136,6 +149,13 @@ impl Disk for SimulatedDisk {
             }
             handle.travel_back(&context).await
         })
+    }
+
+    fn grown(&self) -> Option<Rc<dyn Disk>> {
+        let properties =
+            DiskProperties { size_bytes: self.handle.medium.size_bytes(), ..self.properties.clone() };
+        let has_grown = properties.size_bytes > self.properties.size_bytes;
+        has_grown.then(|| Rc::new(Self { handle: self.handle.clone(), properties }) as _)
     }
 
     fn discard(&self, offset: u64, length: u64) -> DiskFuture<()> {
@@ -176,6 +196,8 @@ struct Handle {
     generation: u64,
     runtime: RuntimeHandle,
     latency: Latency,
+    /// Replaces `latency`.
+    spindle: Option<Rc<Spindle>>,
 }
 
 impl Handle {
@@ -206,7 +228,7 @@ impl Handle {
     /// The request path: applies the latency and injected faults.
     async fn travel(&self, context: &Context, latency: &Range<Duration>) -> Result<(), DiskError> {
         let strike = self.medium.strike(context.operation, &context.range());
-        self.delay(latency, strike.stall).await;
+        self.delay(self.service_time(context, latency) + strike.stall).await;
         self.check_present(context)?;
         match strike.effect {
             Some(Effect::Fail(kind)) => Err(self.error(context, kind)),
@@ -216,18 +238,30 @@ impl Handle {
 
     /// The completion path: a short delay, so that effects are visible before the operation completes.
     async fn travel_back(&self, context: &Context) -> Result<(), DiskError> {
-        self.delay(&RETURN_LATENCY, Duration::ZERO).await;
+        self.delay(self.random_time(&RETURN_LATENCY)).await;
         self.check_present(context)
     }
 
-    async fn delay(&self, latency: &Range<Duration>, stall: Duration) {
+    fn service_time(&self, context: &Context, latency: &Range<Duration>) -> Duration {
+        match (&self.spindle, context.operation) {
+            (None, _) => self.random_time(latency),
+            (Some(_), Operation::Flush | Operation::Discard) => Duration::ZERO,
+            (Some(spindle), _) => spindle.queue(self.runtime.now(), context.offset, context.length),
+        }
+    }
+
+    fn random_time(&self, latency: &Range<Duration>) -> Duration {
         let random = &self.medium.random;
         let spread = u64::try_from((latency.end - latency.start).as_nanos()).unwrap_or(u64::MAX);
         let mut duration = latency.start + Duration::from_nanos(random.below(spread.max(1)));
         if random.chance(SLOW_PER_MILLION) {
             duration *= 10;
         }
-        self.runtime.sleep(duration + stall).await;
+        duration
+    }
+
+    async fn delay(&self, duration: Duration) {
+        self.runtime.sleep(duration).await;
         loop {
             let left = self.medium.stalled_until().since(self.runtime.now());
             if left.is_zero() {

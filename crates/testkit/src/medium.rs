@@ -21,7 +21,7 @@ use gemel_disk::Operation;
 /// The part of a simulated disk that outlives worlds: stable pages, cache, faults, counters.
 pub struct SimulatedMedium {
     name: String,
-    size_bytes: u64,
+    size_bytes: Cell<u64>,
     group: Rc<FlushGroup>,
     pub(super) random: Random,
     state: RefCell<State>,
@@ -44,7 +44,7 @@ impl SimulatedMedium {
     pub fn in_group(name: &str, size_bytes: u64, seed: u64, group: &Rc<FlushGroup>) -> Rc<Self> {
         let medium = Rc::new(Self {
             name: name.to_owned(),
-            size_bytes: size_bytes / PAGE_BYTES * PAGE_BYTES,
+            size_bytes: Cell::new(size_bytes / PAGE_BYTES * PAGE_BYTES),
             group: group.clone(),
             random: Random::new(seed),
             state: RefCell::new(State::default()),
@@ -63,7 +63,12 @@ impl SimulatedMedium {
     /// Size in bytes, a multiple of 4096.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
-        self.size_bytes
+        self.size_bytes.get()
+    }
+
+    /// Enlarges it by `bytes`, a multiple of 4096, as happens to a virtual disk.
+    pub fn grow(&self, bytes: u64) {
+        self.size_bytes.set(self.size_bytes() + bytes);
     }
 
     /// The operations and faults counted so far.

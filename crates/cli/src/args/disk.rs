@@ -36,7 +36,7 @@ pub enum DiskVerb {
         #[arg(long)]
         node: Option<String>,
     },
-    /// Add a disk in place of the failed or missing one (this does not expand the pool).
+    /// Add a disk in place of the failed or missing one (to add capacity, use `gemel pool expand`).
     Add {
         /// Path of the disk on the node.
         path: String,

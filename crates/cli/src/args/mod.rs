@@ -21,8 +21,8 @@ pub use self::disk::{DiskVerb, SpareVerb};
 pub use self::event::EventVerb;
 pub use self::force::ForceVerb;
 pub use self::node::{NodeVerb, Switch};
-pub use self::pool::{PoolVerb, RebuildPriority, ScrubAction};
-pub use self::volume::VolumeVerb;
+pub use self::pool::{ExpandArguments, PoolVerb, RebuildPriority, ScrubAction};
+pub use self::volume::{Tier, VolumeVerb};
 use super::bench::BenchArguments;
 use super::cluster::args::ClusterVerb;
 use super::drill::DrillArguments;
@@ -181,6 +181,25 @@ mod tests {
             ["gemel", "volume", "move"],
         ] {
             assert!(Arguments::try_parse_from(words).is_err(), "{words:?}");
+        }
+    }
+
+    #[test]
+    fn a_tier_policy_may_be_named_by_its_disks() {
+        for (typed, name) in [("auto", "auto"), ("SSD", "fast"), ("flash", "fast"), ("hdd", "capacity")] {
+            let parsed = Arguments::try_parse_from(["gemel", "volume", "set", "v", "--tier", typed]).unwrap();
+            let Noun::Volume(VolumeVerb::Set { tier, .. }) = parsed.noun else { panic!() };
+            assert_eq!(tier.map(Tier::name), Some(name));
+        }
+        assert!(Arguments::try_parse_from(["gemel", "volume", "set", "v", "--tier", "tape"]).is_err());
+    }
+
+    #[test]
+    fn a_pool_is_expanded_with_or_without_disks() {
+        for (words, count) in [("gemel pool expand", 0), ("gemel pool expand /dev/x --fast /dev/y -y", 2)] {
+            let parsed = Arguments::try_parse_from(words.split(' ')).unwrap();
+            let Noun::Pool(PoolVerb::Expand(expand)) = parsed.noun else { panic!() };
+            assert_eq!((expand.disks.len(), expand.fast, expand.yes), (count, count > 0, count > 0));
         }
     }
 

@@ -1,6 +1,6 @@
 //! The commands and options of `gemel pool`.
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 /// `gemel pool`
 #[derive(Debug, Subcommand)]
@@ -11,6 +11,11 @@ pub enum PoolVerb {
         #[arg(long)]
         node: Option<String>,
     },
+    /// Add disks to the pool, or use the new space on disks that have grown.
+    ///
+    /// Volumes stay online and keep their redundancy. The command prints its plan first, and asks for confirmation on a
+    /// terminal. An expansion cannot be undone. In a pair, expand the pool of each node.
+    Expand(ExpandArguments),
     /// Verify all data in the pool in the background, and repair any damage.
     Scrub {
         /// Scrub action.
@@ -19,7 +24,7 @@ pub enum PoolVerb {
         #[arg(long)]
         node: Option<String>,
     },
-    /// Set the share of disk time that a rebuild may use.
+    /// Set the share of disk time that a rebuild or a restripe may use.
     RebuildPriority {
         /// Rebuild priority.
         priority: RebuildPriority,
@@ -27,6 +32,29 @@ pub enum PoolVerb {
         #[arg(long)]
         node: Option<String>,
     },
+}
+
+/// The arguments of `gemel pool expand`.
+#[derive(Debug, Args)]
+pub struct ExpandArguments {
+    /// Paths of the new disks on the node (default: use the new space on disks that have grown).
+    #[arg(value_name = "DISK", value_hint = clap::ValueHint::FilePath)]
+    pub disks: Vec<String>,
+    /// Node name (default: the connected node).
+    #[arg(long)]
+    pub node: Option<String>,
+    /// Add the disks to the fast tier: two or more SSDs that take new writes and data that is read often.
+    #[arg(long)]
+    pub fast: bool,
+    /// Use the disks even if they contain data (destroys that data).
+    #[arg(long)]
+    pub force: bool,
+    /// Print the plan, and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Skip the confirmation prompt on a terminal.
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 /// The argument of `gemel pool scrub`.

@@ -26,6 +26,9 @@ pub enum VolumeVerb {
         /// Initial primary node (default: the node that serves fewer volumes).
         #[arg(long, value_name = "NODE")]
         primary: Option<String>,
+        /// Tier policy, for pools that have a fast tier (default: auto).
+        #[arg(long, ignore_case = true)]
+        tier: Option<Tier>,
     },
     /// Create a volume from another volume or a snapshot, instantly and without copying data.
     Clone(CloneArguments),
@@ -65,7 +68,7 @@ pub enum VolumeVerb {
         #[arg(long)]
         shrink: bool,
     },
-    /// Set a volume's limits and quota.
+    /// Set a volume's limits, quota and tier policy.
     #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
     Set {
         /// Volume name.
@@ -82,6 +85,9 @@ pub enum VolumeVerb {
         /// Pool space reserved for the volume, which other volumes cannot use; 0 for none.
         #[arg(long, group = "what", value_parser = size)]
         reserve: Option<u64>,
+        /// Tier policy, for pools that have a fast tier.
+        #[arg(long, group = "what", ignore_case = true)]
+        tier: Option<Tier>,
     },
     /// Export a volume or snapshot to an image file, in full or incrementally.
     Export(ExportArguments),
@@ -116,4 +122,28 @@ pub enum VolumeVerb {
         #[arg(long, value_name = "VOLUME")]
         confirm: Option<String>,
     },
+}
+
+/// A volume's tier policy.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum Tier {
+    /// Move data between the tiers according to its use.
+    Auto,
+    /// Keep the data on the fast tier (also: ssd, flash).
+    #[value(aliases = ["ssd", "flash"])]
+    Fast,
+    /// Keep the data off the fast tier (also: hdd).
+    #[value(alias = "hdd")]
+    Capacity,
+}
+
+impl Tier {
+    /// Its name in a request.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Auto => "auto",
+            Self::Fast => "fast",
+            Self::Capacity => "capacity",
+        }
+    }
 }

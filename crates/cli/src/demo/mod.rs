@@ -148,6 +148,7 @@ async fn serve(
                 physical_sector_bytes: 4096,
                 local: false,
                 primary: String::new(),
+                tier: String::new(),
             };
             client.create_volume(request).await?.into_inner()
         }

@@ -188,6 +188,7 @@ async fn create(
         physical_sector_bytes: arguments.sector.physical_bytes,
         local: arguments.local,
         primary: arguments.primary.clone().unwrap_or_default(),
+        tier: String::new(),
     };
     Ok(client.create_volume(request).await?.into_inner().size_bytes)
 }

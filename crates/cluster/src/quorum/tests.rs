@@ -20,6 +20,7 @@ use crate::raft::log::{Identity, LogError, Recovered, recover};
 use crate::raft::member::Timing;
 use crate::state::ClusterUuid;
 use crate::state::format::NEWEST_FORMAT;
+use crate::state::tier::Tier;
 use crate::state::volume::{Redundancy, SectorSize, Transition};
 use gemel_base::units::VolumeId;
 use gemel_test_support::mutant_search::{self as search, Found};
@@ -95,9 +96,10 @@ fn founding_state(format: u32) -> ControlState {
     ControlState::in_format(format).beginning_with([create]).unwrap()
 }
 
-/// A command of the newest format, about node `a`.
+/// A command of the newest format, about volume `v`.
 fn newest_command(number: u8) -> Command {
-    Command::ReserveVolumeIds { through: 1000 * u32::from(number) }
+    let tier = if number.is_multiple_of(2) { Tier::Fast } else { Tier::Capacity };
+    Command::SetVolumeTier { volume: "v".parse().unwrap(), tier }
 }
 
 fn create(volume: &str, primary: &str) -> Command {
@@ -553,6 +555,7 @@ fn a_long_log_is_cut_off_and_a_laggard_catches_up() {
 fn a_newer_format_waits_for_the_last_voter() {
     let (older, newest) = (NEWEST_FORMAT - 1, NEWEST_FORMAT);
     let mut world = World::of_format(7, older);
+    world.decide(0, &create("v", "a")).unwrap();
     let upgrade = |world: &mut World, seat: usize| {
         world.crash(seat);
         world.formats[seat] = newest;

@@ -16,6 +16,7 @@ use super::portals::NodePortal;
 use super::recovery::{StoredCopy, VolumeLabel};
 use super::retention::RetentionSeconds;
 use super::schedule::SnapshotSchedule;
+use super::tier::Tier;
 use super::user::{ApiToken, Invitation, KeyDigest, PasswordHash, Role};
 use super::volume::{Redundancy, SectorSize, Transition, Watermark};
 use super::{ClusterUuid, Settings};
@@ -184,6 +185,13 @@ pub enum Command {
         volume: VolumeName,
         /// The complete limits.
         limits: VolumeLimits,
+    },
+    /// Sets a volume's tier policy. Idempotent. Since format 17.
+    SetVolumeTier {
+        /// The volume.
+        volume: VolumeName,
+        /// The policy.
+        tier: Tier,
     },
     /// Turns maintenance mode on or off. A node in maintenance hands its volumes to its peer. Idempotent.
     SetMaintenance {

@@ -16,7 +16,7 @@ use super::secret::{SEALING_FORMAT, Secret, URL_SEALING_FORMAT};
 use super::{Command, ControlState, Outcome, Rejection};
 
 /// The newest format that this release supports.
-pub const NEWEST_FORMAT: u32 = 16;
+pub const NEWEST_FORMAT: u32 = 17;
 
 /// The first format in which pools may share blocks. It adds nothing to the state; it only proves that every member can
 /// open such a pool.
@@ -24,6 +24,9 @@ pub const SHARING_FORMAT: u32 = 11;
 
 /// The first format in which pool checkpoints may pack the map, which earlier releases cannot read.
 pub const PACKING_FORMAT: u32 = 12;
+
+/// The first format with tier policies. It also proves that every member can open an expanded or tiered pool.
+pub const TIERING_FORMAT: u32 = 17;
 
 /// The oldest format that this release writes. Fields missing from older formats are filled in on reading.
 const OLDEST_WRITTEN: u32 = 8;
@@ -112,6 +115,7 @@ impl Command {
             | Self::ForceRecovery { .. }
             | Self::SetImport { .. }
             | Self::ReserveVolumeIds { .. } => IDENTITY_FORMAT,
+            Self::SetVolumeTier { .. } => TIERING_FORMAT,
             _ => OLDEST_WRITTEN,
         }
     }

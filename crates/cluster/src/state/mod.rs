@@ -30,6 +30,7 @@ mod sector;
 mod shared_records;
 #[cfg(test)]
 mod tests;
+pub mod tier;
 pub mod user;
 pub mod volume;
 
@@ -303,6 +304,7 @@ impl ControlState {
             }
             Command::SetRetentionWindow { volume, seconds } => self.set_retention_window(&volume, seconds),
             Command::SetVolumeLimits { volume, limits } => self.set_volume_limits(&volume, limits),
+            Command::SetVolumeTier { volume, tier } => self.set_volume_tier(&volume, tier),
             Command::SetMaintenance { node, is_on } => self.set_maintenance(node, is_on),
             Command::SetPortals { node, portals } => self.set_portals(node, portals),
             Command::SetRoom { member, room } => self.set_room(member, room),

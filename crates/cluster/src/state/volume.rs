@@ -20,6 +20,7 @@ use super::recovery::{IDENTITY_FORMAT, StoredCopy};
 use super::retention::{self, RetentionSeconds};
 use super::schedule::SnapshotSchedules;
 pub use super::sector::{BadSectorSize, SectorSize};
+use super::tier::Tier;
 use super::{ClusterUuid, ControlState, Outcome, Rejection, is_zero};
 use crate::mutant::{self, Mutant};
 use crate::name::{NodeName, VolumeName};
@@ -104,6 +105,9 @@ pub struct VolumeRecord {
     /// The import in progress. Since format 16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub import: Option<Import>,
+    /// Its tier policy. Since format 17.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub tier: Tier,
 }
 
 /// A version that is known to be acknowledged, together with all earlier ones.
@@ -296,6 +300,7 @@ impl ControlState {
             revision: 0,
             recovery: None,
             import: None,
+            tier: Tier::default(),
         })
     }
 

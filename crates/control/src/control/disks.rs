@@ -8,7 +8,9 @@ use super::{Control, Refusal};
 use crate::disk_health::Health;
 use gemel_message::{Message, message};
 use gemel_node::disks::Priority;
-use gemel_node::engine::{DiskChange, DiskReport, DiskState, EngineReport, PoolReport, Request};
+use gemel_node::engine::{
+    DiskChange, DiskReport, DiskState, EngineReport, PoolReport, RebuildReport, Request,
+};
 use gemel_rpc::management as messages;
 use gemel_rpc::text::encode;
 
@@ -164,15 +166,16 @@ impl Control {
             write_errors,
             checksum_errors,
             slot: disk.slot.map(u32::from),
-            rebuild: disk.rebuild.map(|rebuild| messages::Rebuild {
-                total_bytes: rebuild.total_bytes,
-                done_bytes: rebuild.done_bytes,
-                bytes_per_second: rebuild.bytes_per_second,
-                remaining_seconds: rebuild.remaining.map(|remaining| remaining.as_secs()),
-            }),
+            rebuild: disk.rebuild.map(rebuild_message),
             health: health.as_ref().map_or_else(String::new, |health| health.name().to_owned()),
             health_detail,
             health_detail_text,
+            tier: match disk.state {
+                DiskState::Spare => "",
+                _ if disk.is_fast => "fast",
+                _ => "capacity",
+            }
+            .to_owned(),
         }
     }
 
@@ -220,6 +223,16 @@ impl Control {
     }
 }
 
+/// The protocol message for the progress of a rebuild or a restripe.
+pub(super) fn rebuild_message(rebuild: RebuildReport) -> messages::Rebuild {
+    messages::Rebuild {
+        total_bytes: rebuild.total_bytes,
+        done_bytes: rebuild.done_bytes,
+        bytes_per_second: rebuild.bytes_per_second,
+        remaining_seconds: rebuild.remaining.map(|remaining| remaining.as_secs()),
+    }
+}
+
 fn find<'a>(report: &'a EngineReport, disk: &str) -> Result<&'a DiskReport, Refusal> {
     let is_it = |known: &&DiskReport| {
         let is_place = known.slot.is_some_and(|slot| slot.to_string() == disk);
@@ -229,7 +242,7 @@ fn find<'a>(report: &'a EngineReport, disk: &str) -> Result<&'a DiskReport, Refu
     found.ok_or_else(|| Refusal::NotFound(message!("disk-not-in-pool", disk).into()))
 }
 
-fn absolute(path: &str) -> Result<PathBuf, Refusal> {
+pub(super) fn absolute(path: &str) -> Result<PathBuf, Refusal> {
     let path = PathBuf::from(path);
     if path.is_absolute() {
         return Ok(path);

@@ -180,6 +180,7 @@ pub fn spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
         is_new: record.epoch == 0,
         limits: super::volumes::rate_limits(record.limits),
         space: super::volumes::space_rule(record.limits),
+        tier: record.tier.into(),
         origin: record.origin.as_ref().map(|origin| (origin.volume, origin.version())),
         reservations: if encoded.is_empty() { None } else { Some(encoded.clone()) },
         label: (state.format() >= IDENTITY_FORMAT).then(|| state.label(record)),

@@ -10,6 +10,7 @@ pub mod attention;
 mod clones;
 mod decisions;
 mod disks;
+mod expansion;
 mod follow;
 mod groups;
 pub mod images;

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::attention::Kind;
+use super::disks::rebuild_message;
+use super::expansion::fast_tier_message;
 use super::operation::mirrored;
 use super::redundancy::resync;
 use super::schedules::schedule_message;
@@ -91,6 +93,8 @@ impl Control {
                     false => vec![self.pool_message(state, &report.pool)],
                 },
                 witness: self.witness(),
+                // Known only once the other node's status has been merged.
+                limiting_node: String::new(),
             }
         })
     }
@@ -135,6 +139,7 @@ impl Control {
             None if report.is_silent && record.primary == self.node => self.not_responding_message(),
             problem => Message::from(problem.unwrap_or_default()),
         });
+        let (tier_note, tier_note_text) = encode(&self.tier_note(record, report));
         messages::Volume {
             name: record.name.to_string(),
             size_bytes: record.size_bytes,
@@ -169,6 +174,9 @@ impl Control {
             retention_seconds: record.retention_seconds.map_or(0, |seconds| u64::from(seconds.get())),
             kept_since_ms: record.retention_seconds.and_then(|_| served?.kept_since_unix_ms),
             mirrored: Some(record.redundancy == Redundancy::Mirrored),
+            tier: record.tier.name().to_owned(),
+            tier_note,
+            tier_note_text,
         }
     }
 
@@ -290,6 +298,9 @@ impl Control {
             unused_disks: Vec::new(),
             map_damaged: pool.map_damage.is_some(),
             awaited_blocks: pool.awaited_blocks as u64,
+            restripe: pool.restripe.map(rebuild_message),
+            fast_tier: pool.fast_tier.map(fast_tier_message),
+            hard_disks: Some(pool.has_hard_disks),
         }
     }
 }

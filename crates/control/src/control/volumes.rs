@@ -6,6 +6,7 @@ use super::{Control, Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::limits::VolumeLimits;
+use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection};
 use gemel_message::{Message, argument, message};
@@ -27,6 +28,7 @@ impl Control {
             if request.physical_sector_bytes == 0 { 4096 } else { request.physical_sector_bytes };
         let sector = SectorSize::new(sector_bytes, physical_bytes)
             .map_err(|error| Refusal::Invalid(argument!(error).into()))?;
+        let tier = self.requested_tier(&request.tier)?.filter(|tier| *tier != Tier::Auto);
         let is_mirrored = self.machine.quorum().is_some() && !request.local;
         let primary = match request.primary.as_str() {
             "" if is_mirrored => self.machine.read(|state| self.less_busy_node(state)),
@@ -48,7 +50,8 @@ impl Control {
             primary,
             created_unix_ms: now_ms(),
         };
-        self.machine.apply(vec![create]).await?;
+        let set_tier = tier.map(|tier| Command::SetVolumeTier { volume: name.clone(), tier });
+        self.machine.apply([create].into_iter().chain(set_tier).collect()).await?;
         self.serve_new(&name, is_mirrored, &mut change_lock).await?;
         let size = show_size(size_bytes);
         let message = match is_mirrored {
@@ -190,7 +193,7 @@ impl Control {
         self.volume(name.as_str()).await
     }
 
-    /// Sets the rate limits, quota and space reservation of a volume that this node serves.
+    /// Sets the rate limits, quota, space reservation and tier policy of a volume that this node serves.
     ///
     /// `peer` is the other node's pool, if there is another node and it is reachable.
     pub async fn set_volume(
@@ -199,6 +202,7 @@ impl Control {
         peer: Option<messages::Pool>,
     ) -> Result<messages::Volume, Refusal> {
         let name: VolumeName = request.name.parse()?;
+        let tier = self.requested_tier(&request.tier)?;
         let _change_lock = self.change_lock().await;
         let (id, _) = self.find(&name)?;
         let record = self.machine.read(|state| state.volume_by_id(id).cloned());
@@ -239,6 +243,9 @@ impl Control {
                 reserved = show_size(limits.reserved_bytes),
             );
             self.events.log_info("volume-limits", message, &[("volume", name.to_string())]);
+        }
+        if let Some(tier) = tier {
+            self.set_tier(id, &name, tier).await?;
         }
         self.volume(name.as_str()).await
     }

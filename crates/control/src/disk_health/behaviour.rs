@@ -1,8 +1,8 @@
 //! Detects failing disks from their behaviour in the pool: how many of their blocks had to be rebuilt, and their
 //! latency compared with the other disks.
 //!
-//! A disk is flagged only if it is far worse than a healthy disk and than the other disks. All disks carry the same
-//! load, so load slows them all equally.
+//! A disk is flagged only if it is far worse than a healthy disk and than the other disks of its tier. Those carry
+//! the same load, so load slows them all equally.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -41,7 +41,8 @@ impl DiskBehaviour {
             .collect();
         let mut blamed = BTreeMap::new();
         for (index, disk) in members.iter().enumerate() {
-            let others = lately.iter().enumerate().filter(|(other, _)| *other != index);
+            let is_comparable = |other: usize| other != index && members[other].is_fast == disk.is_fast;
+            let others = lately.iter().enumerate().filter(|(other, _)| is_comparable(*other));
             let others = median(others.filter_map(|(_, time)| *time).collect());
             let Some(record) = self.disks.get_mut(&disk.id) else { continue };
             if let (Some(own), Some(others)) = (lately[index], others) {
@@ -159,6 +160,15 @@ mod tests {
                 disk.operations.1 += Duration::from_millis(millis * count);
             }
             self.conduct.observe(self.now, &self.disks).into_values().collect()
+        }
+    }
+
+    #[test]
+    fn a_hard_disk_is_not_compared_with_the_fast_tier() {
+        let mut pool = Pool::new();
+        (pool.disks[0].is_fast, pool.disks[2].is_fast) = (true, true);
+        for _ in 0..2 * POLLS_TO_FLAG {
+            assert!(pool.poll(100, [1, 80, 1]).is_empty());
         }
     }
 

@@ -1,6 +1,6 @@
 //! Finds the disks of a node's pool: at startup, when some may appear late, and when a missing disk returns.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -10,6 +10,7 @@ use super::disk_registry::{DiskRegistry, RegistryContents};
 use super::driver::{DrivenDisk, Kick};
 use super::encryption::{Encryption, Refusal};
 use gemel_array::superblock::Cause;
+use gemel_array::{pool_of, read_hints};
 use gemel_disk::open::OpenRefusal;
 use gemel_disk::{Disk, Engine, OpenOptions, Opened};
 use gemel_message::{Message, ToMessage, message};
@@ -38,11 +39,12 @@ impl Discovery {
     /// Opens the disks in the configuration and in the disk registry. While the pool is incomplete and a path does not
     /// exist, waits for up to `pool.wait_for_disks_s`.
     pub(super) async fn find(&self, config: &PoolConfig, known: &RegistryContents) -> Result<Found, Message> {
-        let added = known.disks.iter().filter(|path| !config.disks.contains(path));
-        // A former member may have become a spare.
-        let others = config.disks.iter().chain(added).filter(|path| !known.spares.contains(path));
-        let mut wanted: Vec<_> =
-            others.map(|path| (path, false)).chain(known.spares.iter().map(|path| (path, true))).collect();
+        let expected = known.expected(config);
+        let mut wanted: Vec<_> = expected
+            .iter()
+            .map(|path| (path, false))
+            .chain(known.spares.iter().map(|path| (path, true)))
+            .collect();
         let (limit, began) = (Duration::from_secs(config.wait_for_disks_s.get()), Instant::now());
         let (mut found, mut is_announced) = (Found::default(), false);
         loop {
@@ -53,15 +55,24 @@ impl Discovery {
                     wanted.push((path, is_spare));
                 }
             }
+            let awaited = self.find_optional(known, &mut found).await;
             let all = [&found.disks[..], &found.spares].concat();
-            if absent.is_empty() || began.elapsed() >= limit || gemel_array::is_complete(&all).await {
+            if (absent.is_empty() && awaited.is_empty())
+                || began.elapsed() >= limit
+                || gemel_array::is_complete(&all).await
+            {
                 absent
                     .iter()
                     .for_each(|error| self.events.log_warning("disk-missing", open_failed(error), &[]));
                 return Ok(found);
             }
             if !std::mem::replace(&mut is_announced, true) {
-                let paths: Vec<_> = wanted.iter().map(|(path, _)| path.display().to_string()).collect();
+                let paths: Vec<_> = wanted
+                    .iter()
+                    .map(|(path, _)| *path)
+                    .chain(&awaited)
+                    .map(|path| path.display().to_string())
+                    .collect();
                 let waiting = format!(
                     "waiting up to {} s for {} (pool.wait_for_disks_s)",
                     limit.as_secs(),
@@ -72,6 +83,33 @@ impl Discovery {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// While the pool is incomplete, adds its disks that are at the registry's optional paths, or at paths that the other
+    /// disks name. Anything else at these paths is left alone. Returns the named paths that do not exist yet.
+    async fn find_optional(&self, known: &RegistryContents, found: &mut Found) -> Vec<PathBuf> {
+        let (mut pools, mut hinted) = (Vec::new(), BTreeSet::new());
+        if gemel_array::is_complete(&[&found.disks[..], &found.spares].concat()).await {
+            return Vec::new();
+        }
+        for disk in &found.disks {
+            pools.extend(pool_of(disk).await.map(|pool| pool.to_string()));
+            hinted.extend(read_hints(disk).await.into_iter().map(PathBuf::from));
+        }
+        pools.extend(known.pool.iter().map(|pool| pool.id.clone()));
+        for path in known.optional.iter().chain(&hinted) {
+            // A disk that is open already, under any name, is locked.
+            let is_open = |disk: &Rc<dyn Disk>| is_same_file(Path::new(&disk.properties().path), path);
+            if !found.disks.iter().chain(&found.spares).any(is_open)
+                && let Ok(disk) = gemel_disk::open(&self.engine, path, &OpenOptions::default())
+                && let Ok(disk) = self.unlock(disk).await
+                && pool_of(&disk).await.is_some_and(|pool| pools.contains(&pool.to_string()))
+            {
+                found.disks.push(disk);
+            }
+        }
+        // The registry knows better than the hints which paths to wait for.
+        hinted.into_iter().filter(|path| known.pool.is_none() && !path.exists()).collect()
     }
 
     /// Adds the disk at `path` to `found`. Returns the open error if the disk may still appear.
@@ -147,6 +185,13 @@ impl Discovery {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Whether two paths lead to the same file or device.
+pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
+    one == other
+        || std::fs::canonicalize(one)
+            .is_ok_and(|one| std::fs::canonicalize(other).is_ok_and(|other| one == other))
 }
 
 /// The message for a disk that cannot be opened.

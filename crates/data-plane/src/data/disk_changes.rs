@@ -3,21 +3,23 @@
 //! A path is added to the disk registry before its disk joins the pool, so that it is probed after a restart. A
 //! rejected disk is not modified.
 
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::discovery::open_failed;
-use super::disk_pool::DiskPool;
+use super::disk_pool::{DiskPool, note_disks};
 use super::driver::DrivenDisk;
 use super::new_pool;
 use super::pool::PoolError;
 use gemel_array::superblock::Uuid;
-use gemel_array::{DiskState, DiskStatus, ReplaceError, Slot, pool_of};
+use gemel_array::{DiskState, DiskStatus, ReplaceError, Slot, Tier, pool_of};
 use gemel_disk::encrypted::record::DATA_START;
 use gemel_disk::{Disk, OpenOptions, Opened};
 use gemel_message::{ToMessage, message};
 use gemel_node::disks::DiskChange;
+use gemel_store::Store;
 
 impl DiskPool {
     pub(super) async fn do_change(&self, change: DiskChange) -> Result<(), PoolError> {
@@ -25,7 +27,7 @@ impl DiskPool {
             DiskChange::Fail { disk, force } => self.fail(&disk, force).await,
             DiskChange::Retire { disk, reason, is_read } => self.retire(&disk, &reason, is_read).await,
             DiskChange::Replace { disk, path, force } => self.replace(disk.as_deref(), path, force).await,
-            DiskChange::AddSpare(path) => self.add_spare(path, false).await,
+            DiskChange::AddSpare(path) => self.add_spare(path, None, false).await,
             DiskChange::RemoveSpare(path) => self.remove_spare(&path).await,
             DiskChange::SetPriority(priority) => {
                 self.store.set_rebuild_priority(priority.into());
@@ -69,6 +71,11 @@ impl DiskPool {
     async fn retire(&self, disk: &str, reason: &str, is_read: bool) -> Result<(), PoolError> {
         let slot = self.find(disk)?.slot;
         let retired = match is_read {
+            _ if self.store.array().tier_of_slot(slot) == Tier::Fast
+                && !self.store.array().has_spare_for(slot) =>
+            {
+                Err(gemel_array::ArrayError::Offline)
+            }
             true => self.store.retire_disk(slot, reason).await,
             false => self.store.array().fail(slot, reason).await,
         };
@@ -81,7 +88,6 @@ impl DiskPool {
             Some(disk) => self.find(disk)?.slot,
             None => self.empty_slot()?,
         };
-        let before = array.status()[slot.index()].path.clone().map(PathBuf::from);
         if array.live().contains(slot) {
             self.replace_online(slot, &path, force).await?;
         } else {
@@ -92,17 +98,11 @@ impl DiskPool {
                 self.join(slot, &path, force).await?;
             }
         }
-        // Forget the old path: it may be used for something else by the next start.
-        if let Some(before) = before.filter(|before| *before != path) {
-            let forgotten = self.registry.change(|pages| pages.disks.retain(|known| *known != before)).await;
-            forgotten.map_err(PoolError::Failed)?;
-            if self.configured.contains(&before) {
-                let message =
-                    message!("disk-configuration-outdated", old = before.display(), new = path.display());
-                self.events.log_info("disk-configuration", message, &[]);
-            }
-        }
-        Ok(())
+        // This makes the old path optional: it may be used for something else by the next start.
+        self.registry
+            .change(|pages| note_disks(array, &self.configured, pages))
+            .await
+            .map_err(PoolError::Failed)
     }
 
     /// Replaces a working disk with the one at `path`. The old disk is still read until the rebuild is complete.
@@ -112,7 +112,7 @@ impl DiskPool {
             return Err(message!("disk-replace-while-degraded").into());
         }
         let new = path.display().to_string();
-        self.add_spare(path.to_owned(), force).await?;
+        self.add_spare(path.to_owned(), Some(array.tier_of_slot(slot)), force).await?;
         let refused = match array.try_spare(&new).await {
             Err(error) => Some(message!("disk-replacement-not-writable", new, error)),
             Ok(()) => {
@@ -137,13 +137,15 @@ impl DiskPool {
     /// Adds the disk at `path` to an empty slot. The path stays in the registry unless the disk is rejected, because
     /// the contents of a rejected disk would prevent the node from starting.
     async fn join(&self, slot: Slot, path: &Path, force: bool) -> Result<(), PoolError> {
-        let (disk, uuid) = (self.open_disk(path, force).await?, new_uuid()?);
+        let (disk, uuid) =
+            (self.open_disk(path, Some(self.store.array().tier_of_slot(slot)), force).await?, new_uuid()?);
         let is_encrypted = disk.properties().is_encrypted;
         let is_in = |paths: &[PathBuf]| paths.iter().any(|known| known == path);
         let known = self.registry.pages();
         let (is_known, was_spare) = (is_in(&self.configured) || is_in(&known.disks), is_in(&known.spares));
         let written = self.registry.change(|pages| {
             pages.spares.retain(|spare| spare != path);
+            pages.optional.retain(|optional| optional != path);
             pages.disks.extend((!is_known).then(|| path.to_owned()));
         });
         written.await.map_err(PoolError::Failed)?;
@@ -166,8 +168,10 @@ impl DiskPool {
         slot.ok_or_else(|| message!("pool-no-empty-slot").into())
     }
 
-    async fn add_spare(&self, path: PathBuf, force: bool) -> Result<(), PoolError> {
-        let disk = self.open_disk(&path, force).await?;
+    /// Adds a spare for `tier`, or for the tier that it suits.
+    async fn add_spare(&self, path: PathBuf, tier: Option<Tier>, force: bool) -> Result<(), PoolError> {
+        let disk = self.open_disk(&path, tier, force).await?;
+        let tier = tier.unwrap_or_else(|| tier_for_spare(&self.store, &disk));
         let is_encrypted = disk.properties().is_encrypted;
         // Record it first: a spare can join the pool at any time.
         let written = self.registry.change(|pages| {
@@ -175,7 +179,7 @@ impl DiskPool {
             pages.spares.push(path.clone());
         });
         written.await.map_err(PoolError::Failed)?;
-        let added = self.store.array().add_spare(disk, new_uuid()?, force).await;
+        let added = self.store.array().add_spare_for(tier, disk, new_uuid()?, force).await;
         if added.is_err() {
             let forgotten = self.registry.change(|pages| pages.spares.retain(|spare| *spare != path)).await;
             forgotten.map_err(PoolError::Failed)?;
@@ -199,7 +203,30 @@ impl DiskPool {
             .map_err(PoolError::Failed)
     }
 
-    async fn open_disk(&self, path: &Path, force: bool) -> Result<Rc<dyn Disk>, PoolError> {
+    /// Opens a disk that is to join the pool, and wipes the signatures of other software if it fits.
+    async fn open_disk(
+        &self,
+        path: &Path,
+        tier: Option<Tier>,
+        force: bool,
+    ) -> Result<Rc<dyn Disk>, PoolError> {
+        let (disk, has_contents) = self.open_unchanged(path, force).await?;
+        if has_contents {
+            let tier = tier.unwrap_or_else(|| tier_for_spare(&self.store, &disk));
+            let fits = self.store.array().refuse_unfit_for(tier, &disk, force).await;
+            fits.map_err(|error| with_hint(&error, disk.properties().is_encrypted))?;
+            new_pool::wipe_signatures(&disk.properties().path)?;
+        }
+        Ok(disk)
+    }
+
+    /// Opens a disk that is to join the pool, without writing to it. Also returns whether it has contents, which only
+    /// `force` allows.
+    pub(super) async fn open_unchanged(
+        &self,
+        path: &Path,
+        force: bool,
+    ) -> Result<(Rc<dyn Disk>, bool), PoolError> {
         let at = path.to_owned();
         // Opening must not block this thread: it waits for a claimed device, and takes minutes if the adapter is
         // recovering.
@@ -221,14 +248,18 @@ impl DiskPool {
             return Err(message!("disk-needs-force", contents).into());
         }
         let opened = self.encryption.open_new(disk, Some(array.pool()), force).await;
-        let disk = opened.map_err(|refusal| refusal.to_message())?;
-        if contents.is_some() {
-            let fits = array.refuse_unfit(&disk, force).await;
-            fits.map_err(|error| with_hint(&error, disk.properties().is_encrypted))?;
-            new_pool::wipe_signatures(&disk.properties().path)?;
-        }
-        Ok(disk)
+        Ok((opened.map_err(|refusal| refusal.to_message())?, contents.is_some()))
     }
+}
+
+/// The tier that a spare is for: the fast one if it fits only there, or if it is an SSD beside hard disks.
+pub(super) fn tier_for_spare(store: &Store, disk: &Rc<dyn Disk>) -> Tier {
+    let (array, path) = (store.array(), Path::new(&disk.properties().path));
+    let fits =
+        |tier| array.segment_count(tier) > 0 && disk.properties().size_bytes >= array.needed_bytes(tier);
+    let is_device = std::fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device());
+    let is_flash = store.has_hard_disks() && is_device && !gemel_disk::is_rotational(path);
+    if fits(Tier::Fast) && (is_flash || !fits(Tier::Capacity)) { Tier::Fast } else { Tier::Capacity }
 }
 
 /// Maximum time for a disk to join the pool.
@@ -237,7 +268,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Explains why a disk was rejected. In a pool that was created unencrypted, a disk of equal size may be too small once
 /// it is encrypted.
-fn with_hint(error: &ReplaceError, is_encrypted: bool) -> PoolError {
+pub(super) fn with_hint(error: &ReplaceError, is_encrypted: bool) -> PoolError {
     match error {
         ReplaceError::TooSmall { path, bytes, needed } if is_encrypted => {
             let bytes = bytes + DATA_START;

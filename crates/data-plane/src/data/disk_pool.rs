@@ -1,6 +1,7 @@
 //! The pool on real disks: opens it, and implements [`Pool`] for its store.
 
 mod blocks;
+mod expansion;
 mod report;
 
 use std::cell::Cell;
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 
 use super::discovery::{Discovery, Found};
-use super::disk_changes::new_uuid;
+use super::disk_changes::{new_uuid, tier_for_spare};
 use super::disk_registry::{DiskRegistry, RegistryContents};
 use super::driver::Kick;
 use super::encryption::Encryption;
@@ -23,23 +24,24 @@ use super::pool::{Pool, PoolError};
 use super::scrubber::Scrubber;
 use super::volume_records::VolumeRecords;
 use crate::memory;
-use gemel_array::Array;
+use gemel_array::{Array, Tier};
 use gemel_base::buffer::BufferPool;
 use gemel_base::event::{Event, EventSink, Severity};
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::{PACKING_FORMAT, SHARING_FORMAT};
+use gemel_cluster::state::format::{PACKING_FORMAT, SHARING_FORMAT, TIERING_FORMAT};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_disk::{Disk, Engine};
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::Coverage;
 use gemel_node::config::Config;
 use gemel_node::disks::DiskChange;
-use gemel_node::engine::{PerformanceReport, PoolReport};
+use gemel_node::engine::{ExpandRequest, ExpansionPlan, PerformanceReport, PoolReport};
 use gemel_node::event_log::EventReporter;
 use gemel_store::{IdleThreshold, Store, StoreOptions};
+use gemel_store_api::pool::TierPolicy;
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 use gemel_store_api::{SnapshotSummary, StoreError};
 
@@ -139,11 +141,13 @@ impl DiskPool {
         }
         let defragment = config.defragment.then(IdleThreshold::default);
         let defaults = memory::store_options(config, memory::available_bytes());
-        let mut options = StoreOptions { discard: config.discard, defragment, ..defaults };
+        let has_hard_disks = array.measure_hard_disks().await;
+        let mut options = StoreOptions { discard: config.discard, defragment, has_hard_disks, ..defaults };
         if has_peer {
             // Keep all holes until the version up to which the peer is in sync is known.
             options.forget_holes_through = Version::default();
-            options.packs_map = false; // until the cluster's format allows it
+            // Until the cluster's format allows them.
+            (options.packs_map, options.has_narrow_stripes) = (false, false);
         }
         let (store, report) = Store::open(array, runtime, options, sink)
             .await
@@ -158,9 +162,11 @@ impl DiskPool {
             let path = spare.properties().path.clone();
             let uuid = new_uuid().map_err(|error| error.to_message())?;
             let added = match encryption.renewed(spare, store.array().pool()).await {
-                Ok(spare) => {
-                    store.array().add_spare(spare, uuid, false).await.map_err(|error| error.to_message())
-                }
+                Ok(spare) => store
+                    .array()
+                    .add_spare_for(tier_for_spare(&store, &spare), spare, uuid, false)
+                    .await
+                    .map_err(|error| error.to_message()),
                 Err(refusal) => Err(refusal.to_message()),
             };
             if let Err(error) = added {
@@ -174,7 +180,7 @@ impl DiskPool {
         let pool = Self {
             discovery,
             events: events.clone(),
-            configured: config.disks.clone(),
+            configured: [&config.disks[..], &config.fast_disks].concat(),
             scrubber: Scrubber::new(store.clone(), registry.clone(), events.clone(), interval),
             registry,
             encryption,
@@ -259,24 +265,33 @@ async fn follow_members(
     configured: Vec<PathBuf>,
     events: EventReporter,
 ) {
-    let mut has_failed = false;
+    let (mut has_failed, mut hinted) = (false, Vec::new());
     while !array.is_offline() {
         let changed = array.changed().wait();
-        let change = |pages: &mut RegistryContents| {
-            let disks = array.status().into_iter();
-            let disks: Vec<_> =
-                disks.map(|disk| (disk.uuid.to_string(), disk.path.map(PathBuf::from))).collect();
-            pages.note_members(disks.iter().filter_map(|(_, path)| path.clone()), &configured);
-            pages.note_paths(disks);
-            ownership::note_generation(&array, pages);
-        };
-        let noted = registry.change(change).await;
+        let noted = registry.change(|pages| note_disks(&array, &configured, pages)).await;
+        let known = registry.pages();
+        let paths: Vec<_> = known.last_paths.values().map(|path| path.display().to_string()).collect();
+        if !known.disks.is_empty() && paths != hinted && array.write_hints(&paths).await.is_ok() {
+            hinted = paths;
+        }
         if let (Err(error), false) = (&noted, has_failed) {
             events.log_warning("disk-book", message!("disk-registry-members-not-saved", error), &[]);
         }
         has_failed = noted.is_err();
         changed.await;
     }
+}
+
+/// Brings the registry's contents in line with the array's members.
+pub(super) fn note_disks(array: &Array, configured: &[PathBuf], pages: &mut RegistryContents) {
+    let disks = array.status();
+    let paths: Vec<_> =
+        disks.iter().map(|disk| (disk.uuid.to_string(), disk.path.as_ref().map(PathBuf::from))).collect();
+    pages.note_members(paths.iter().filter_map(|(_, path)| path.clone()), configured);
+    pages.note_paths(paths);
+    let fast = disks.iter().filter(|disk| array.tier_of_slot(disk.slot) == Tier::Fast);
+    pages.fast = fast.filter_map(|disk| pages.last_paths.get(&disk.uuid.to_string()).cloned()).collect();
+    ownership::note_generation(array, pages);
 }
 
 fn with_hint(error: &gemel_array::OpenError, has_peer: bool) -> PoolOpenError {
@@ -401,6 +416,15 @@ impl Pool for DiskPool {
     fn allow_format(&self, format: u32) {
         self.may_share.set(format >= SHARING_FORMAT);
         self.store.allow_packing(format >= PACKING_FORMAT);
+        self.store.allow_narrow_stripes(format >= TIERING_FORMAT);
+    }
+
+    fn set_tier_policy(&self, volume: VolumeId, policy: TierPolicy) {
+        self.store.set_tier_policy(volume, policy);
+    }
+
+    async fn expand(&self, request: ExpandRequest) -> Result<ExpansionPlan, PoolError> {
+        self.expand_pool(request).await
     }
 
     fn set_space_rule(&self, volume: VolumeId, rule: SpaceRule) {
@@ -429,6 +453,7 @@ impl Pool for DiskPool {
 
     async fn delete_volume(&self, volume: VolumeId) -> Result<(), PoolError> {
         self.store.set_space_rule(volume, SpaceRule::default());
+        self.store.set_tier_policy(volume, TierPolicy::Auto);
         self.store.bind_space(volume, false);
         self.store.set_on_both(volume, false);
         match self.records.drop_volume(volume).await {

@@ -12,6 +12,7 @@ use futures::lock::Mutex;
 use serde::{Deserialize, Serialize};
 
 use gemel_message::{argument, message};
+use gemel_node::config::PoolConfig;
 use gemel_node::disks::{Priority, ScrubProgress};
 use gemel_peer::authority::write_secret;
 
@@ -29,6 +30,11 @@ pub struct DiskRegistry {
 pub struct RegistryContents {
     /// Pool disks that are not in the configuration.
     pub disks: Vec<PathBuf>,
+    /// Paths that are used only if they hold a disk of the pool: those of replaced disks, even if the configuration still
+    /// lists them, and those of disks that are being added.
+    pub optional: Vec<PathBuf>,
+    /// The last paths of the fast tier's disks.
+    pub fast: Vec<PathBuf>,
     /// Spare disks.
     pub spares: Vec<PathBuf>,
     /// The last path of each pool disk by its UUID, to identify a missing disk.
@@ -62,6 +68,7 @@ impl RegistryContents {
     pub fn note_members(&mut self, members: impl Iterator<Item = PathBuf>, configured: &[PathBuf]) {
         for path in members {
             self.spares.retain(|spare| *spare != path);
+            self.optional.retain(|optional| *optional != path);
             if !configured.contains(&path) && !self.disks.contains(&path) {
                 self.disks.push(path);
             }
@@ -70,14 +77,39 @@ impl RegistryContents {
 }
 
 impl RegistryContents {
-    /// Records the paths of the pool's disks. Missing disks keep their last path, and former members are removed.
+    /// Records the paths of the pool's disks. Missing disks keep their last path, and former members are removed. Their
+    /// paths become optional, unless another member or a spare has them now.
     pub fn note_paths(&mut self, disks: Vec<(String, Option<PathBuf>)>) {
         let mut before = std::mem::take(&mut self.last_paths);
+        // A disk that is still a member may only be missing, or have several names.
+        let has_left = |(id, _): &(&String, &PathBuf)| disks.iter().all(|(member, _)| member != *id);
+        let of_former_members: Vec<_> =
+            before.iter().filter(has_left).map(|(_, path)| path.clone()).collect();
         let known = disks.into_iter().filter_map(|(id, path)| {
             let path = path.or_else(|| before.remove(&id))?;
             Some((id, path))
         });
         self.last_paths = known.collect();
+        for former in of_former_members {
+            if !self.last_paths.values().chain(&self.spares).chain(&self.optional).any(|path| *path == former)
+            {
+                self.disks.retain(|path| *path != former);
+                self.optional.push(former);
+            }
+        }
+    }
+
+    /// The paths at which the pool's disks are expected, each once.
+    #[must_use]
+    pub fn expected(&self, config: &PoolConfig) -> Vec<PathBuf> {
+        let mut expected = Vec::new();
+        for path in config.disks.iter().chain(&config.fast_disks).chain(&self.disks) {
+            // A former member may have become a spare.
+            if ![&expected, &self.optional, &self.spares].iter().any(|paths| paths.contains(path)) {
+                expected.push(path.clone());
+            }
+        }
+        expected
     }
 }
 

@@ -99,6 +99,10 @@ impl Disk for DrivenDisk {
         self.issue(0, |disk| disk.flush())
     }
 
+    fn grown(&self) -> Option<Rc<dyn Disk>> {
+        Some(Rc::new(Self::new(self.disk.grown()?, self.kick.clone())))
+    }
+
     fn discard(&self, offset: u64, length: u64) -> DiskFuture<()> {
         self.kick.kick();
         self.disk.discard(offset, length)

@@ -3,7 +3,7 @@
 //!
 //! Guarantees: nothing is written unless all of these conditions hold.
 //! - The pool belonged to this node.
-//! - For a lost pool: every configured disk is present, and is either blank or a member of that pool, so the pool
+//! - For a lost pool: every configured disk that was not replaced is present, and each disk is either blank or a member of that pool, so the pool
 //!   cannot reappear ([`find_lost`]). For a damaged pool: exactly its own disks are present.
 //! - A quorum confirms that this node is not in sync for any volume, so it holds no only copy.
 //! - The other node serves every mirrored volume and knows of no unreadable data. It then has all data, regardless of
@@ -16,13 +16,13 @@
 //! `pool_renewal` decides when a damaged pool is recreated.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use super::discovery::open_failed;
+use super::discovery::{is_same_file, open_failed};
 use super::disk_changes::new_uuid;
 use super::disk_registry::{DiskRegistry, RegistryContents};
 use super::driver::{DrivenDisk, Kick};
@@ -100,10 +100,10 @@ impl<'a> PoolRecreator<'a> {
         let last = known.last_paths.values().filter(|path| path.exists());
         // A disk may have several paths, but can be opened only once.
         let real = |path: &PathBuf| std::fs::canonicalize(path).unwrap_or_else(|_| path.clone());
-        let configured: BTreeSet<PathBuf> = self.config.pool.disks.iter().map(real).collect();
-        let others: BTreeSet<PathBuf> =
-            known.disks.iter().chain(&known.spares).chain(last).map(real).collect();
-        let disks = self.open(&self.config.pool.disks)?;
+        let places = self.places(&known);
+        let configured: BTreeSet<PathBuf> = places.iter().map(real).collect();
+        let others: BTreeSet<PathBuf> = known.spares.iter().chain(last).map(real).collect();
+        let disks = self.open(&places)?;
         let others = self.open(others.difference(&configured))?;
         let lost = {
             let (places, others) = (self.unlocked(&disks).await?, self.unlocked(&others).await?);
@@ -117,7 +117,7 @@ impl<'a> PoolRecreator<'a> {
             pools: vec![lost.to_string()],
             trouble: "lost",
             disks,
-            pages: RegistryContents::default(),
+            pages: self.pages_for(&places),
             check_other: pool_recreation::check_readable,
         })
         .await
@@ -214,10 +214,16 @@ impl<'a> PoolRecreator<'a> {
         // Other disks in the registry belong to the old pool. Their last paths are kept until the new pool exists.
         let begin = |old: &mut RegistryContents| {
             (old.disks, old.spares) = (pages.disks.clone(), pages.spares.clone());
+            old.optional.clone_from(&pages.optional);
             old.being_made = pools;
         };
         self.registry.change(begin).await?;
-        make_pool(&disks, pool, &self.encryption, true).await?;
+        let is_fast =
+            |disk: &Rc<dyn Disk>| pages.fast.iter().any(|path| *path == *Path::new(&disk.properties().path));
+        let (fast, capacity): (Vec<_>, Vec<_>) = disks.into_iter().partition(is_fast);
+        // A single fast disk cannot be a tier, and stays unused.
+        make_pool((&capacity, if fast.len() > 1 { &fast } else { &[] }), pool, &self.encryption, true)
+            .await?;
         self.registry.change(|old| *old = pages).await?;
         lease.set_store_health(StoreHealth::Well);
         Ok(())
@@ -225,18 +231,45 @@ impl<'a> PoolRecreator<'a> {
 
     /// The disks of this node's pool, without spares, and the registry contents for a new pool on them.
     fn own_disks(&self) -> Result<(Vec<Rc<dyn Disk>>, RegistryContents), Message> {
-        let RegistryContents { disks: added, spares, rebuild_priority, .. } = self.registry.pages();
-        let known = self.config.pool.disks.iter().chain(&added).filter(|path| !spares.contains(path));
-        let disks = self.open(known.collect::<BTreeSet<_>>())?;
-        Ok((
-            disks,
-            RegistryContents { disks: added, spares, rebuild_priority, ..RegistryContents::default() },
-        ))
+        let known = self.registry.pages();
+        let paths = known.expected(&self.config.pool);
+        let RegistryContents { spares, rebuild_priority, .. } = known;
+        Ok((self.open(&paths)?, RegistryContents { spares, rebuild_priority, ..self.pages_for(&paths) }))
+    }
+
+    /// The paths for the successor of a lost pool: the configured ones that were not replaced, and the added ones that
+    /// exist. If these are too few, the replaced ones that exist again are used too.
+    fn places(&self, known: &RegistryContents) -> Vec<PathBuf> {
+        let configured = [&self.config.pool.disks[..], &self.config.pool.fast_disks].concat();
+        let mut places: Vec<PathBuf> = Vec::new();
+        for path in known.expected(&self.config.pool) {
+            let is_new = path.exists() && !places.iter().any(|place| is_same_file(place, &path));
+            places.extend((configured.contains(&path) || is_new).then_some(path));
+        }
+        let again: Vec<_> =
+            configured.into_iter().filter(|path| !places.contains(path) && path.exists()).collect();
+        let missing = known.last_paths.len().saturating_sub(places.len());
+        places.into_iter().chain(again.into_iter().take(missing)).collect()
+    }
+
+    /// The registry contents for a new pool on `paths`.
+    fn pages_for(&self, paths: &[PathBuf]) -> RegistryContents {
+        let (config, known) = (&self.config.pool, self.registry.pages());
+        let configured = [&config.disks[..], &config.fast_disks].concat();
+        let those = |all: &[PathBuf], is_wanted: &dyn Fn(&PathBuf) -> bool| {
+            all.iter().filter(|path| is_wanted(path)).cloned().collect()
+        };
+        RegistryContents {
+            disks: those(paths, &|path| !configured.contains(path)),
+            optional: those(&configured, &|path| !paths.contains(path) && !known.spares.contains(path)),
+            fast: those(paths, &|path| config.fast_disks.contains(path) || known.fast.contains(path)),
+            ..RegistryContents::default()
+        }
     }
 
     fn open<'p>(&self, paths: impl IntoIterator<Item = &'p PathBuf>) -> Result<Vec<Rc<dyn Disk>>, Message> {
         let open = |path: &PathBuf| -> Result<Rc<dyn Disk>, Message> {
-            let disk = gemel_disk::open(self.engine, path, &OpenOptions::default());
+            let disk = gemel_disk::open(self.engine, path, &OpenOptions { lock_patience: LOCK_TIMEOUT });
             let disk = disk.map_err(|error| open_failed(&error))?;
             Ok(Rc::new(DrivenDisk::new(disk, self.kick.clone())))
         };
@@ -319,5 +352,7 @@ async fn why_needed(
 
 /// How long to wait for the other node to run solo: a lease, an election, and a margin.
 const SOLO_TIMEOUT: Duration = Duration::from_secs(20);
+/// On a busy machine, the kernel takes seconds to release the disks of the process that has just restarted.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

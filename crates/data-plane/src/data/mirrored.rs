@@ -492,6 +492,7 @@ impl<P: Pool> Mirrored<P> {
             }
             lun.unit.rate_limiter().set(spec.limits);
             self.pool.set_space_rule(record.id, spec.space);
+            self.pool.set_tier_policy(record.id, spec.tier);
             self.pool.set_on_both(record.id, record.in_sync.len() == 2);
             if !lun.unit.has_device() {
                 lun.unit.set_geometry(DeviceGeometry::of_bytes(record.size_bytes, record.sector.bytes()));

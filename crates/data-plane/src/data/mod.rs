@@ -475,6 +475,10 @@ impl<P: Pool> DataThread<P> {
                 Request::SetLimits(id, limits, space, reply) => {
                     answer(reply, self.volumes.limit(id, limits, space));
                 }
+                Request::SetTierPolicy(id, policy, reply) => {
+                    self.pool.set_tier_policy(id, policy);
+                    answer(reply, Ok(()));
+                }
                 Request::DeleteVolume(id, reply) => {
                     self.server.end_sessions_of(id).await;
                     self.volumes.close(id).await;
@@ -504,6 +508,9 @@ impl<P: Pool> DataThread<P> {
                 }
                 Request::ChangeDisks(change, reply) => {
                     answer(reply, self.pool.change_disks(change).await.map_err(EngineError::from));
+                }
+                Request::ExpandPool(request, reply) => {
+                    answer(reply, self.pool.expand(request).await.map_err(EngineError::from));
                 }
                 // `serve` handles these itself.
                 Request::StopVolumes(..)

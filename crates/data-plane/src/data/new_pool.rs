@@ -23,7 +23,7 @@ pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), S
     let encryption = Encryption::load(config.key_file.as_deref(), BufferPool::new(0));
     let encryption = encryption.map_err(|error| error.to_message())?;
     let (mut opened, mut unusable, mut used) = (Vec::new(), Vec::new(), Vec::<Message>::new());
-    for path in &config.disks {
+    for path in config.disks.iter().chain(&config.fast_disks) {
         match gemel_disk::open(engine, path, &OpenOptions::default()) {
             Ok(disk) => {
                 used.extend(engine.block_on(contents(&disk, &encryption)));
@@ -43,7 +43,7 @@ pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), S
         disks.push(disk.map_err(|refusal| refusal.to_message())?);
     }
     let pool = new_uuid().map_err(|error| error.to_message())?;
-    engine.block_on(make_pool(&disks, pool, &encryption, force))?;
+    engine.block_on(make_pool(disks.split_at(config.disks.len()), pool, &encryption, force))?;
     used.iter().for_each(|contents| tracing::warn!("overwritten: {contents}"));
     Ok(())
 }
@@ -75,9 +75,11 @@ pub(super) fn wipe_signatures(path: &str) -> Result<(), Message> {
     signature::wipe(Path::new(path)).map_err(|error| message!("disk-signatures-not-wiped", path, error))
 }
 
-/// Creates a new, empty pool on disks from `Encryption::open_new`.
+type Disks = [Rc<dyn Disk>];
+
+/// Creates a new, empty pool on disks from `Encryption::open_new`: those of the capacity tier, and those of the fast one.
 pub(super) async fn make_pool(
-    disks: &[Rc<dyn Disk>],
+    (capacity, fast): (&Disks, &Disks),
     pool: Uuid,
     encryption: &Encryption,
     force: bool,
@@ -86,11 +88,12 @@ pub(super) async fn make_pool(
     // Leave space for the encryption header, so that disks of the same size fit if the pool is encrypted later.
     let unused_bytes = if encryption.is_wanted() { 0 } else { DATA_START };
     let options = FormatOptions { overwrite_foreign: force, unused_bytes, ..FormatOptions::default() };
-    Array::plan(disks, &options).map_err(|error| error.to_message())?;
+    Array::plan_tiers(capacity, fast, &options).map_err(|error| error.to_message())?;
+    let disks = &[capacity, fast].concat();
     if force {
         disks.iter().try_for_each(|disk| wipe_signatures(&disk.properties().path))?;
     }
-    let formatted = Array::format(disks, &options, pool, LogKey(log_key)).await;
+    let formatted = Array::format_tiers(capacity, fast, &options, pool, LogKey(log_key)).await;
     formatted.map_err(|error| error.to_message())?;
     if encryption.is_wanted() {
         discard_old_contents(disks).await;

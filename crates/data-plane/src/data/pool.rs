@@ -9,7 +9,8 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_message::{Message, ToMessage, message};
-use gemel_node::engine::{DiskChange, PerformanceReport, PoolReport};
+use gemel_node::engine::{DiskChange, ExpandRequest, ExpansionPlan, PerformanceReport, PoolReport};
+use gemel_store_api::pool::TierPolicy;
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 use gemel_store_api::{ChangeLog, SnapshotStore, SnapshotSummary};
 
@@ -90,6 +91,8 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     fn allow_format(&self, format: u32);
     /// Sets a volume's quota and reservation.
     fn set_space_rule(&self, volume: VolumeId, rule: SpaceRule);
+    /// Sets the tier on which a volume's data is kept. The policy is not stored: it is set whenever the volume is opened.
+    fn set_tier_policy(&self, _volume: VolumeId, _policy: TierPolicy) {}
     /// Sets whether space limits are enforced for a volume. They are while this node serves it.
     fn bind_space(&self, volume: VolumeId, is_bound: bool);
     /// Sets whether a volume is in sync on the other node, whose pool then also limits its space.
@@ -110,6 +113,10 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), String>;
     /// Applies a change to the disks.
     async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError>;
+    /// Adds disks, or takes the space of disks that have grown. A dry run only returns the plan.
+    async fn expand(&self, _request: ExpandRequest) -> Result<ExpansionPlan, PoolError> {
+        Err(gemel_node::expansion::unsupported().into())
+    }
     /// Closes the pool cleanly, so that the next start needs no recovery.
     async fn close(&self) -> Result<(), PoolError>;
 }

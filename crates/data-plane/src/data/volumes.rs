@@ -204,6 +204,7 @@ impl<P: Pool> Volumes<P> {
     fn add(&self, spec: VolumeSpec, unit: Rc<Unit<P>>) {
         unit.rate_limiter().set(spec.limits);
         self.pool.set_space_rule(spec.id, spec.space);
+        self.pool.set_tier_policy(spec.id, spec.tier);
         let served = ServedVolume { id: spec.id, name: spec.name, target: spec.target, unit };
         self.served.borrow_mut().insert(served.id, Rc::new(served));
     }

@@ -76,11 +76,13 @@ fn forget(config: &Config, path: &Path) -> Result<String, Failure> {
         return Ok(format!("{} has no old keys", path.display()));
     }
     let present = keys.present().name();
-    for disk in disks(config)? {
+    // A disk that was replaced needs no key, even if the configuration still lists it.
+    let pages = DiskRegistry::open(&config.state_dir)?.pages();
+    for disk in pages.expected(&config.pool).into_iter().chain(pages.spares) {
         let record = record_at(&disk).map_err(|error| {
             format!(
-                "cannot read disk {} ({error}), which may need an old key. If it is permanently lost, put the path of its \
-                 replacement in pool.disks instead, or run: gemel disk spare remove",
+                "cannot read disk {} ({error}), which may need an old key. If it is permanently lost, replace it with \
+                 `gemel disk replace`, or run: gemel disk spare remove",
                 disk.display()
             )
         })?;
@@ -140,7 +142,7 @@ pub fn erase(config: &Path, confirm: &str) -> Result<String, Failure> {
 /// All disks in the configuration and the disk registry.
 fn disks(config: &Config) -> Result<Vec<PathBuf>, String> {
     let pages = DiskRegistry::open(&config.state_dir)?.pages();
-    let mut disks = config.pool.disks.clone();
+    let mut disks = config.pool.all_disks();
     for disk in pages.disks.into_iter().chain(pages.spares) {
         if !disks.contains(&disk) {
             disks.push(disk);

@@ -295,6 +295,13 @@ impl Disk for EncryptedDisk {
         })
     }
 
+    fn grown(&self) -> Option<Rc<dyn Disk>> {
+        let (found, key) = (self.found.borrow().clone(), self.key.clone());
+        let grown = Self::new(self.disk.grown()?, found, key, true, self.buffers.clone());
+        let grown = Self { found: self.found.clone(), change: self.change.clone(), ..grown };
+        self.is_recorded.get().then(|| Rc::new(grown) as _)
+    }
+
     fn discard(&self, offset: u64, length: u64) -> DiskFuture<()> {
         if !self.is_recorded.get() {
             return Box::pin(async { Ok(()) });

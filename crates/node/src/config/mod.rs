@@ -3,6 +3,7 @@
 //! Values are validated during parsing, so errors name the line and the daemon can start from any [`Config`].
 //! `deploy/gemeld.toml` documents each key, and a test parses it.
 
+mod fast_disks;
 pub mod floating;
 pub mod snapshots;
 pub mod timeouts;
@@ -85,6 +86,9 @@ pub struct Config {
 pub struct PoolConfig {
     /// Block devices or files.
     pub disks: Vec<PathBuf>,
+    /// SSDs that become the fast tier when the pool is formatted: none, or 2 to 8.
+    #[serde(default)]
+    pub fast_disks: Vec<PathBuf>,
     /// The key file for disk encryption. Without it, new disks are unencrypted.
     #[serde(default)]
     pub key_file: Option<PathBuf>,
@@ -125,6 +129,12 @@ pub struct PoolConfig {
 }
 
 impl PoolConfig {
+    /// The configured disks of both tiers.
+    #[must_use]
+    pub fn all_disks(&self) -> Vec<PathBuf> {
+        [&self.disks[..], &self.fast_disks].concat()
+    }
+
     /// Whether `map_memory` was left at its default, so that the map's cache follows the machine's memory.
     #[must_use]
     pub fn is_map_memory_automatic(&self) -> bool {
@@ -407,6 +417,9 @@ impl Config {
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let mut config: Self =
             gemel_service::config::parse(text).map_err(|error| ConfigError::new(path, error))?;
+        if let Some(reason) = fast_disks::conflict(text) {
+            return Err(ConfigError::new(path, LoadError::Conflict(reason)));
+        }
         let keys = text.parse::<toml::Table>().unwrap_or_default();
         config.pool.lacks_map_memory = keys.get("pool").is_some_and(|pool| pool.get("map_memory").is_none());
         Ok(config)
@@ -575,6 +588,7 @@ mod tests {
         assert_eq!(shown.pool.scrub_interval_days, smallest.pool.scrub_interval_days);
         assert_eq!(shown.pool.engine, smallest.pool.engine);
         assert_eq!(shown.pool.discard, smallest.pool.discard);
+        assert_eq!(shown.pool.fast_disks, smallest.pool.fast_disks);
         let text = |config: &Config| {
             let Config { iscsi, management, console, events, snapshots, .. } = config;
             format!("{iscsi:?}{management:?}{console:?}{events:?}{snapshots:?}")

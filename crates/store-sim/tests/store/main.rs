@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // a failure in a helper fails the test too
 
 mod amplification;
+mod hard_disks;
 mod scenarios;
 mod seeds;
 

@@ -5,7 +5,7 @@ use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use gemel_store_sim::{ENCRYPTED_SEEDS, Report, TREE_SEEDS, Theme, run, run_theme};
+use gemel_store_sim::{ENCRYPTED_SEEDS, GROWING_SEEDS, Report, TREE_SEEDS, Theme, run, run_theme};
 use gemel_test_support::seed_offset;
 
 #[test]
@@ -19,7 +19,8 @@ fn random_seeds_lose_nothing() {
     let seeds = number("SEEDS").unwrap_or(CI_SEEDS);
     let first = number("FIRST").unwrap_or(1 + seed_offset());
     let (totals, failures) = run_all(first..first + seeds);
-    for (name, count) in &totals {
+    let totals = &totals[..Report::default().counts().len()];
+    for (name, count) in totals {
         println!("{count:>10} {name}");
     }
     if seeds >= COVERAGE_SEEDS {
@@ -62,6 +63,28 @@ fn random_seeds_lose_nothing_on_encrypted_disks() {
     assert!(failures.is_empty(), "failing seeds: {failures:?}");
 }
 
+/// The same runs on pools that grow. Two in five have the map on disk from the start, and one in five is encrypted.
+#[test]
+fn random_seeds_lose_nothing_while_the_pool_grows() {
+    if number("SEED").or(number("FIRST")).is_some() {
+        return; // specific seeds are requested, which the first test runs
+    }
+    let seeds = number("SEEDS").map_or(CI_GROWING_SEEDS, |seeds| seeds.div_ceil(2));
+    let (mut failures, mut totals) = (Vec::new(), Report::default().growth_counts());
+    for (kind, fifths) in [(0, 2), (TREE_SEEDS, 2), (ENCRYPTED_SEEDS, 1)] {
+        let first = GROWING_SEEDS + kind + seed_offset();
+        let (counts, failed) = run_all(first..first + (seeds * fifths).div_ceil(5));
+        totals.iter_mut().rev().zip(counts.iter().rev()).for_each(|(total, (_, count))| total.1 += count);
+        failures.extend(failed);
+    }
+    for (name, count) in totals {
+        println!("{count:>10} {name}");
+        assert!(count > 0 || seeds < COVERAGE_SEEDS, "no run ever reached: {name}");
+    }
+    println!("sim: {seeds} seeds on growing pools, {} failed", failures.len());
+    assert!(failures.is_empty(), "failing seeds: {failures:?}");
+}
+
 #[test]
 fn an_offline_pool_does_not_report_that_it_is_full() {
     run_theme(19, Theme::Healing).unwrap();
@@ -70,7 +93,7 @@ fn an_offline_pool_does_not_report_that_it_is_full() {
 #[test]
 fn a_seed_run_twice_gives_the_same_trace() {
     for (seed, theme) in (1..).zip(Theme::ALL) {
-        for seed in [seed, TREE_SEEDS + seed, ENCRYPTED_SEEDS + seed] {
+        for seed in [seed, TREE_SEEDS + seed, ENCRYPTED_SEEDS + GROWING_SEEDS + seed] {
             assert_eq!(run_theme(seed, theme).unwrap(), run_theme(seed, theme).unwrap(), "{theme:?}");
         }
     }
@@ -88,7 +111,8 @@ fn is_reached_with_two_faults(number: usize, first: u64) -> bool {
 /// Runs seeds on two threads. Returns the summed counters and the failing seeds.
 fn run_all(seeds: std::ops::Range<u64>) -> (Vec<(&'static str, u64)>, Vec<u64>) {
     let next = AtomicU64::new(seeds.start);
-    let totals = Mutex::new(Report::default().counts().to_vec());
+    let counts = |report: &Report| [&report.counts()[..], &report.growth_counts()].concat();
+    let totals = Mutex::new(counts(&Report::default()));
     let failures = Mutex::new(Vec::new());
     let work = || {
         loop {
@@ -100,7 +124,7 @@ fn run_all(seeds: std::ops::Range<u64>) -> (Vec<(&'static str, u64)>, Vec<u64>) 
             match outcome.unwrap_or_else(|_| Err(format!("seed {seed} ({:?}): panicked", Theme::of(seed)))) {
                 Ok(report) => {
                     let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
-                    for (total, (_, count)) in totals.iter_mut().zip(report.counts()) {
+                    for (total, (_, count)) in totals.iter_mut().zip(counts(&report)) {
                         total.1 += count;
                     }
                 }
@@ -135,5 +159,7 @@ const CI_SEEDS: u64 = 140;
 const CI_TREE_SEEDS: u64 = 50;
 /// Additional seeds on encrypted disks.
 const CI_ENCRYPTED_SEEDS: u64 = 10;
+/// Additional seeds on pools that grow.
+const CI_GROWING_SEEDS: u64 = 40;
 /// With at least this many seeds, as in `make test-full`, every counted situation must be reached.
 const COVERAGE_SEEDS: u64 = 1000;

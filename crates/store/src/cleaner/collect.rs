@@ -8,20 +8,21 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::batch::{BatchHeader, BatchKind, Content, Entry};
+use crate::background::{self, Block};
+use crate::batch::{BatchHeader, BatchKind, Content};
 use crate::image::SegmentImage;
 use crate::liveness;
-use crate::log::Item;
+use crate::log::{FOREGROUND, Item};
 use crate::map::{Map, MapEntry, MapValue};
 use crate::segments::Segment;
 use crate::shared::{Shared, add};
 use crate::sharing;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Location, MemberSet, SegmentIndex};
+use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::buffer::BufferPool;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::compute;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, VolumeId};
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_store_api::StoreError;
 
 /// The live blocks of a segment.
@@ -30,29 +31,10 @@ pub(super) struct Collected {
     pub(super) moves: Vec<Item>,
     /// The volumes that have moves for which no lookup was made.
     pub(super) not_looked_up: BTreeSet<VolumeId>,
+    /// The blocks that lookups found to be kept only for snapshots.
+    pub(super) older: Vec<Block>,
     /// Some blocks are lost, but a disk that is present had read errors, so a retry may recover them.
     pub(super) may_be_more: bool,
-}
-
-/// A block version and its data in the victim.
-#[derive(Clone, Copy)]
-struct Block {
-    identity: BlockIdentity,
-    place: Location,
-    /// Bound to the identity.
-    checksum: Crc32,
-}
-
-impl Block {
-    fn of_entry((volume, address, entry): (VolumeId, BlockAddress, MapEntry)) -> Option<Self> {
-        let MapValue::Data { place, checksum } = entry.value else { return None };
-        Some(Self { identity: BlockIdentity { volume, address, version: entry.version }, place, checksum })
-    }
-
-    fn item(&self, content: Content, payload: Option<bytes::Bytes>) -> Item {
-        let BlockIdentity { volume, address, version } = self.identity;
-        Item { entry: Entry { volume, address, version, content }, payload, new_blocks: 0 }
-    }
 }
 
 /// Collects the live blocks of a pinned segment. `on_read` is called with the number of blocks of each disk read.
@@ -63,18 +45,19 @@ pub(super) async fn collect(
 ) -> Result<Collected, StoreError> {
     liveness::rebuild_for(shared, segment);
     let info = *shared.contents.borrow().segments.get(segment);
-    let image = SegmentImage::read_reporting(&shared.array, segment, on_read).await;
+    let pace = background::pace(shared, segment, shared.pacing.is_on() || shared.stalled[FOREGROUND].get());
+    let image = SegmentImage::read_paced(&shared.array, segment, pace, on_read).await;
     let image = Arc::new(image.map_err(|_| StoreError::Offline)?);
     let (listing, live) = (image.clone(), shared.array.live());
     let header_bytes = shared.array.geometry().data_blocks(info.members) as usize * ENTRY_COST_BYTES;
     let (listed, has_all_headers) =
         compute(&*shared.runtime, header_bytes, move || list(&listing, &info, live)).await;
     let (mut referenced, unknown) = sort_out(shared, segment, listed);
-    let mut live = look_up(shared, &unknown).await?;
+    let (mut live, older) = look_up(shared, &unknown).await?;
     if !mutant::is(Mutant::SharersNotMoved) {
         live.extend(sharing::live_in(shared, segment).await?.into_iter().filter_map(Block::of_entry));
     }
-    let is_all = match shared.has_tree {
+    let is_all = match shared.has_tree.get() {
         // The live count is not exact here.
         true => has_all_headers,
         // Some may have been overwritten since they were found.
@@ -89,9 +72,9 @@ pub(super) async fn collect(
     let not_looked_up = not_looked_up.map(|blocks| blocks[0].identity.volume).collect();
     let (mut moves, mut lost) = copy_out(shared, &image, info.members, &live).await;
     let (more, unverified) = copy_out(shared, &image, info.members, &referenced).await;
-    lost.extend(look_up(shared, &unverified).await?);
+    lost.extend(look_up(shared, &unverified).await?.0);
     moves.extend(more.into_iter().chain(lost.iter().map(|block| block.item(Content::Lost, None))));
-    Ok(Collected { moves, not_looked_up, may_be_more: !lost.is_empty() && image.is_partial() })
+    Ok(Collected { moves, not_looked_up, older, may_be_more: !lost.is_empty() && image.is_partial() })
 }
 
 /// The blocks that the segment's headers list, in address order, and whether every header was found.
@@ -120,8 +103,9 @@ fn sort_out(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> (
         return (Vec::new(), blocks);
     };
     blocks.retain(|block| bitmap.has(block.place) && contents.volumes.contains_key(&block.identity.volume));
-    // A set bit may stand for a copy of the block instead of the block itself.
-    if segments.sharers().of(segment).next().is_some() {
+    // A set bit may stand for a copy of the block instead of the block itself. On the fast tier, many blocks have been
+    // overwritten too recently for the bitmap to know, and lookups are cheap.
+    if segments.sharers().of(segment).next().is_some() || segments.tier_of(segment) == Tier::Fast {
         return (Vec::new(), blocks);
     }
     blocks
@@ -129,9 +113,9 @@ fn sort_out(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> (
         .partition(|block| !segments.liveness.with_lost_blocks().contains(&block.identity.volume))
 }
 
-/// Those of `blocks` that the map has at their location.
-async fn look_up(shared: &Shared, blocks: &[Block]) -> Result<Vec<Block>, StoreError> {
-    let mut live = Vec::new();
+/// Those of `blocks` that the map has at their location, and those among them that have a newer version.
+async fn look_up(shared: &Shared, blocks: &[Block]) -> Result<(Vec<Block>, Vec<Block>), StoreError> {
+    let (mut live, mut older) = (Vec::new(), Vec::new());
     for some in blocks.chunks(BLOCKS_PER_SLICE) {
         let lookups =
             shared.contents.borrow().map.look_up_versions(some.iter().map(|block| block.identity).collect());
@@ -142,11 +126,12 @@ async fn look_up(shared: &Shared, blocks: &[Block]) -> Result<Vec<Block>, StoreE
             if place == block.place {
                 add(&shared.statistics.moved_older_blocks, u64::from(is_older));
                 live.push(Block { checksum, ..*block });
+                older.extend(is_older.then_some(*block));
             }
         }
         shared.runtime.give_way().await;
     }
-    Ok(live)
+    Ok((live, older))
 }
 
 /// Verifies and copies blocks. Returns their moves, and the blocks that are unrecoverable.

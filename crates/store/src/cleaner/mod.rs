@@ -13,18 +13,22 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
 
+use gemel_array::Tier;
 use gemel_base::event::{Event, Severity};
 use gemel_message::message;
 
+use super::capacity::CLEANER_SEGMENTS;
 use super::checkpointer::{self, emptied_segments, retired_tables, worthwhile_segments};
 use super::compaction;
 use super::log::FOREGROUND;
 use super::pacing;
 use super::segments::Segment;
-use super::shared::{CLEANER_SEGMENTS, Shared};
+use super::shared::Shared;
+use super::tiering;
 pub(super) use deferred::DeferredSegments;
-use round::Round;
+pub(super) use round::Round;
 use victims::Shortlist;
+pub(super) use victims::may_clean;
 
 /// Starts the task.
 pub(super) fn start(shared: &Rc<Shared>) {
@@ -77,14 +81,17 @@ enum Next<'a> {
 async fn collect_next<'a>(shared: &'a Rc<Shared>, shortlist: &mut Shortlist) -> Next<'a> {
     let (free, total) = {
         let segments = &shared.contents.borrow().segments;
-        (segments.free_count(), segments.count())
+        (segments.free_count(), segments.count_of(Tier::Capacity))
     };
     let (needed, wanted) = (min_free_segments(shared), target_free_segments(shared));
-    let (victims, gain) = if free >= wanted {
+    let to_restripe = (free >= needed).then(|| shared.restripe.take_victim()).flatten();
+    let (victims, gain) = if let Some(segment) = to_restripe.filter(|segment| may_clean(shared, *segment)) {
+        (vec![segment], None)
+    } else if free >= wanted {
         let Some(segment) = victims::on_one_disk(shared) else { return Next::Wait };
         (vec![segment], None)
     } else {
-        let (emptied, moving) = (emptied_segments(shared), shared.healing.cleaned.borrow().len());
+        let (emptied, moving) = (emptied_segments(shared), victims_in_progress(shared));
         if free + emptied + moving >= wanted && emptied + moving >= worthwhile_segments(shared) {
             return Next::Wait;
         }
@@ -101,6 +108,11 @@ async fn collect_next<'a>(shared: &'a Rc<Shared>, shortlist: &mut Shortlist) -> 
         (victims, is_behind.then_some(gain))
     };
     Round::collect(shared, victims, gain).await.map_or(Next::Wait, Next::Collected)
+}
+
+fn victims_in_progress(shared: &Shared) -> usize {
+    let cleaned = shared.healing.cleaned.borrow();
+    cleaned.iter().filter(|segment| shared.array.tier_of(**segment) == Tier::Capacity).count()
 }
 
 /// Moves the live blocks of `victims`. Returns false if the pool has stopped.
@@ -156,7 +168,8 @@ pub(super) fn has_room(shared: &Shared, head: usize) -> bool {
 
 /// Cleaning starts when fewer segments than this are free.
 pub(super) fn min_free_segments(shared: &Shared) -> usize {
-    shared.keep_free()[FOREGROUND] + CLEANER_SEGMENTS + shared.contents.borrow().segments.count() / 64
+    let share = shared.contents.borrow().segments.count_of(Tier::Capacity) / 64;
+    shared.keep_free()[FOREGROUND] + CLEANER_SEGMENTS.max(tiering::demotion_segments(shared)) + share
 }
 
 /// The free segments that writes and defragmentation need.

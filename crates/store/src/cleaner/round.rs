@@ -12,7 +12,8 @@ use futures::future::{Either, select};
 use super::collect::collect;
 use super::deferred::should_defer;
 use super::{has_room, report_if_stuck};
-use crate::batch::Content;
+use crate::background;
+use crate::batch::{Content, Entry};
 use crate::checkpointer;
 use crate::log::{CLEANING, Item, Pending, Tracker};
 use crate::pacing::Meter;
@@ -21,17 +22,19 @@ use crate::rebuild::note_damaged;
 use crate::shared::{Shared, add};
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{MemberSet, SegmentIndex};
-use gemel_base::units::VolumeId;
+use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::StoreError;
 
 /// A round in progress. Its victims count as being cleaned until it is dropped.
-pub(super) struct Round<'a> {
+pub(crate) struct Round<'a> {
     shared: &'a Rc<Shared>,
     victims: Vec<SegmentIndex>,
     /// The victims that the moves empty, with their generations: an empty victim may be freed and reused meanwhile.
     collected: Vec<(SegmentIndex, u64)>,
     moves: Vec<Item>,
     not_looked_up: BTreeSet<VolumeId>,
+    /// The moves that lookups found to be only for snapshots.
+    older: BTreeSet<(VolumeId, BlockAddress, Version)>,
     /// The victims were chosen for moves across these disks.
     members: MemberSet,
     /// Reading and moving each count for half.
@@ -40,7 +43,7 @@ pub(super) struct Round<'a> {
 
 impl<'a> Round<'a> {
     /// Collects the live blocks of `victims`; `None` if the pool is offline. `gain` is as for [`Meter::begin`].
-    pub(super) async fn collect(
+    pub(crate) async fn collect(
         shared: &'a Rc<Shared>,
         victims: Vec<SegmentIndex>,
         gain: Option<u64>,
@@ -48,14 +51,14 @@ impl<'a> Round<'a> {
         shared.sharing.begin_cleaning(&victims);
         shared.healing.cleaned.borrow_mut().extend(&victims);
         let (members, meter) = (shared.members_for_writing(), Meter::begin(shared, gain));
-        let (collected, moves, not_looked_up) = Default::default();
-        let mut round = Self { shared, victims, collected, moves, not_looked_up, members, meter };
+        let (collected, moves, not_looked_up, older) = Default::default();
+        let mut round = Self { shared, victims, collected, moves, not_looked_up, older, members, meter };
         // Pin the victims: the data read and the map lookups must refer to the same generation, however slow the disks
         // are.
         let _pins: Vec<_> = round.victims.iter().map(|victim| SegmentPin::segment(shared, *victim)).collect();
         add(&shared.statistics.read_segments, round.victims.len() as u64);
         let geometry = shared.array.geometry();
-        let (read, all) = (Cell::new(0), round.victims.len() * geometry.disk_count * geometry.rows as usize);
+        let (read, all) = (Cell::new(0), round.victims.len() * members.width() * geometry.rows as usize);
         let on_read = |blocks: usize| {
             read.set(all.min(read.get() + blocks));
             round.meter.reach(read.get(), 2 * all);
@@ -69,6 +72,8 @@ impl<'a> Round<'a> {
                     round.collected.push(victim);
                     round.moves.extend(found.moves);
                     round.not_looked_up.extend(found.not_looked_up);
+                    let older = found.older.iter().map(|block| block.identity);
+                    round.older.extend(older.map(|block| (block.volume, block.address, block.version)));
                 }
                 Err(StoreError::Offline) => return None,
                 Err(_) if should_defer(shared, victim).await => {}
@@ -79,8 +84,27 @@ impl<'a> Round<'a> {
         Some(round)
     }
 
-    /// Moves the collected blocks. Returns false if the pool has stopped.
-    pub(super) async fn finish(mut self) -> bool {
+    /// The number of blocks that are left to move.
+    pub(crate) fn blocks(&self) -> usize {
+        self.moves.len()
+    }
+
+    /// Moves the current blocks that `is_kept` selects to the fast tier. If it has no space, they stay in the round.
+    pub(crate) async fn keep_on_fast_tier(&mut self, is_kept: impl Fn(&Entry) -> bool) {
+        let name = |item: &Item| (item.entry.volume, item.entry.address, item.entry.version);
+        let is_kept =
+            |item: &Item| item.payload.is_some() && !self.older.contains(&name(item)) && is_kept(&item.entry);
+        let (mut kept, others): (Vec<_>, _) = std::mem::take(&mut self.moves).into_iter().partition(is_kept);
+        self.moves = others;
+        kept.sort_by_key(name);
+        if !background::move_up(self.shared, kept.clone()).await && !mutant::is(Mutant::DemotedBeforePromoted)
+        {
+            self.moves.extend(kept);
+        }
+    }
+
+    /// Moves the collected blocks to the capacity tier. Returns false if the pool has stopped.
+    pub(crate) async fn finish(mut self) -> bool {
         let shared = self.shared;
         // Once the store has stopped, nothing that is enqueued is ever written.
         if shared.stopped.get() || self.collected.is_empty() || self.is_outdated() {
@@ -123,7 +147,7 @@ impl<'a> Round<'a> {
             let segment = contents.segments.get_mut(*victim);
             let is_same = segment.generation == *generation;
             // A victim whose blocks were shared in the meantime must be cleaned again.
-            segment.is_emptied |= is_same && shared.has_tree && shared.sharing.is_cleaned(*victim);
+            segment.is_emptied |= is_same && shared.has_tree.get() && shared.sharing.is_cleaned(*victim);
         }
     }
 

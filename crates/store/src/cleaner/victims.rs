@@ -11,7 +11,7 @@ use crate::segments::{Segment, SegmentState};
 use crate::shared::Shared;
 use gemel_array::geometry::data_columns;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{MemberSet, SegmentIndex};
+use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::runtime::Instant;
 
 /// The best candidates at the last ranking.
@@ -54,7 +54,10 @@ impl Shortlist {
                 let Some(cost) = ranking.cost(segment) else { continue };
                 let is_better =
                     best.len() < length || best.peek().is_some_and(|worst| (cost, index) < *worst);
-                if is_better && ranking.is_available(index, segment) {
+                if is_better
+                    && contents.segments.tier_of(index) == Tier::Capacity
+                    && ranking.is_available(index, segment)
+                {
                     best.push((cost, index));
                     if best.len() > length {
                         best.pop();
@@ -88,6 +91,10 @@ impl Shortlist {
         let is_sure = rows_to_move(live_sum as usize, data_columns(ranking.members)) < rows;
         let is_worth_it =
             gain * 100 > ranking.output * min_gain && (is_sure || shared.stalled[FOREGROUND].get());
+        // In this order, hard disks seek least.
+        if shared.options.has_hard_disks {
+            victims.sort_unstable();
+        }
         is_worth_it.then_some((victims, gain))
     }
 }
@@ -106,7 +113,7 @@ struct Ranking<'a> {
 impl<'a> Ranking<'a> {
     fn new(shared: &'a Shared) -> Self {
         let members = match mutant::is(Mutant::CleanForWorkingDisks) {
-            true => shared.array.live(),
+            true => shared.live(Tier::Capacity),
             false => shared.members_for_writing(),
         };
         let output = shared.array.geometry().data_blocks(members) * 95 / 100;
@@ -135,11 +142,17 @@ impl<'a> Ranking<'a> {
     }
 }
 
+/// Whether a segment has live blocks, and nothing keeps them from being moved now.
+pub(crate) fn may_clean(shared: &Shared, index: SegmentIndex) -> bool {
+    let (ranking, segment) = (Ranking::new(shared), *shared.contents.borrow().segments.get(index));
+    ranking.cost(&segment).is_some() && ranking.is_available(index, &segment)
+}
+
 /// Finds a segment that an earlier release wrote to the one surviving disk of a two-disk pool. Moving its blocks puts
 /// them on both disks again.
 pub(super) fn on_one_disk(shared: &Shared) -> Option<SegmentIndex> {
     let is_none = &shared.healing.is_none_on_one_disk;
-    if is_none.get() || shared.members_for_writing().width() < 2 || shared.array.live().width() < 2 {
+    if is_none.get() || shared.members_for_writing().width() < 2 || shared.live(Tier::Capacity).width() < 2 {
         return None;
     }
     let is_on_one = |(_, segment): &(SegmentIndex, &Segment)| {

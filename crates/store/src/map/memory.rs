@@ -151,11 +151,22 @@ impl MemoryMap {
 
     /// The newest entry of each block, in address order.
     pub(crate) fn newest_entries(&self) -> impl Iterator<Item = (VolumeId, BlockAddress, MapEntry)> {
-        self.pages.iter().flat_map(|((volume, page), slots)| {
+        self.newest_entries_from(VolumeId(0), BlockAddress(0))
+    }
+
+    /// The same, starting at a block.
+    pub(crate) fn newest_entries_from(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+    ) -> impl Iterator<Item = (VolumeId, BlockAddress, MapEntry)> {
+        let pages = self.pages.range((volume, address.0 / PAGE_BLOCKS as u64)..);
+        let entries = pages.flat_map(|((volume, page), slots)| {
             slots.iter().enumerate().filter_map(move |(index, slot)| {
                 Some((*volume, BlockAddress(page * PAGE_BLOCKS as u64 + index as u64), slot.unpack()?))
             })
-        })
+        });
+        entries.skip_while(move |(own, block, _)| (*own, *block) < (volume, address))
     }
 
     /// Every location that the map references, once each.

@@ -1,8 +1,10 @@
 //! Volumes: sizes, numbers and deletion.
 
 use super::*;
+use crate::state::format::TIERING_FORMAT;
 use crate::state::limits::VolumeLimits;
 use crate::state::schedule::{SCHEDULES_FORMAT, ScheduleChange, SnapshotSchedule};
+use crate::state::tier::Tier;
 
 #[test]
 fn sizes_have_limits_and_shrinking_must_be_asked_for() {
@@ -46,6 +48,25 @@ fn limits_that_would_time_out_hosts_are_refused() {
     assert_eq!(refused, Err(Rejection::QuotaBelowReservation));
     assert_eq!(machine.apply(set("x", 0, 0)), Ok(Outcome::Changed));
     assert!(matches!(machine.apply(set("y", 500, 0)), Err(Rejection::NoSuchVolume(_))));
+}
+
+#[test]
+fn a_tier_policy_needs_its_format_and_is_stored_only_if_set() {
+    let mut machine = Machine::with_nodes(&["a"]);
+    machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
+    let set = |name: &str, tier| Command::SetVolumeTier { volume: name.parse().unwrap(), tier };
+    let is_stored = |machine: &Machine| String::from_utf8(machine.state.encode()).unwrap().contains("tier");
+    machine.state.format = TIERING_FORMAT - 1;
+    let refused = Rejection::NewerFormat { needed: TIERING_FORMAT, present: TIERING_FORMAT - 1 };
+    assert_eq!(machine.apply(set("x", Tier::Fast)), Err(refused));
+    assert!(!is_stored(&machine));
+    machine.must(Command::RaiseFormat { format: TIERING_FORMAT });
+    assert_eq!(machine.apply(set("x", Tier::Fast)), Ok(Outcome::Changed));
+    assert_eq!(machine.apply(set("x", Tier::Fast)), Ok(Outcome::Unchanged));
+    assert_eq!((machine.record("x").tier, is_stored(&machine)), (Tier::Fast, true));
+    assert_eq!(machine.apply(set("x", Tier::Auto)), Ok(Outcome::Changed));
+    assert!(!is_stored(&machine));
+    assert!(matches!(machine.apply(set("y", Tier::Fast)), Err(Rejection::NoSuchVolume(_))));
 }
 
 #[test]

@@ -1,24 +1,23 @@
 //! Describes the pool on disks to the control thread: its space, its disks and its performance counters.
 
 use super::DiskPool;
-use gemel_array::{DiskState, DiskStatus};
+use gemel_array::{DiskState, DiskStatus, Tier};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_node::engine::{
-    DiskReport, DiskState as ReportedState, PerformanceReport, PoolReport, RebuildReport,
+    DiskReport, DiskState as ReportedState, FastTierReport, PerformanceReport, PoolReport, RebuildReport,
 };
 
 impl DiskPool {
     pub(super) fn pool_report(&self) -> PoolReport {
         let (usage, statistics) = (self.store.usage(), self.store.statistics());
         let array = self.store.array();
-        let disk_count = array.geometry().disk_count;
         let pages = self.registry.pages();
         PoolReport {
             id: array.pool().to_string(),
             offline: self.store.is_offline(),
             capacity_bytes: usage.capacity_bytes,
             used_bytes: usage.used_bytes,
-            redundancy: u32::from(array.is_whole() && disk_count > 1),
+            redundancy: u32::from(array.is_redundant()),
             cleaned_bytes: statistics.moved_blocks.get() * BLOCK_SIZE as u64,
             repaired_blocks: statistics.rebuilt_blocks.get(),
             disks: self.disks(),
@@ -28,6 +27,23 @@ impl DiskPool {
             is_to_be_encrypted: self.encryption.is_wanted(),
             map_damage: self.store.map_damage(),
             awaited_blocks: pages.awaited.len(),
+            former_paths: pages.optional,
+            restripe: self.store.restripe_progress().map(|progress| RebuildReport {
+                total_bytes: progress.total_bytes,
+                done_bytes: progress.done_bytes,
+                bytes_per_second: progress.bytes_per_second,
+                remaining: progress.remaining,
+            }),
+            fast_tier: self.store.fast_tier().map(|fast| FastTierReport {
+                capacity_bytes: fast.capacity_bytes,
+                used_bytes: fast.used_bytes,
+                is_writable: fast.is_writable,
+                fast_read_bytes: fast.fast_read_bytes,
+                capacity_read_bytes: fast.capacity_read_bytes,
+                promoted_bytes: fast.promoted_bytes,
+                demoted_bytes: fast.demoted_bytes,
+            }),
+            has_hard_disks: self.store.has_hard_disks(),
         }
     }
 
@@ -46,6 +62,7 @@ impl DiskPool {
         let members = self.store.array().status();
         let spares = self.store.array().spares().into_iter().map(|spare| DiskReport {
             id: spare.path.clone(),
+            is_fast: self.store.array().tier_of_spare(&spare.path) == Some(Tier::Fast),
             path: spare.path,
             size_bytes: spare.size_bytes,
             is_encrypted: spare.is_encrypted,
@@ -75,6 +92,7 @@ impl DiskPool {
             is_encrypted: status.is_encrypted,
             path: status.path.clone().unwrap_or_default(),
             slot: Some(status.slot.0),
+            is_fast: self.store.array().tier_of_slot(status.slot) == Tier::Fast,
             state: match status.state {
                 DiskState::Ok => ReportedState::Ok,
                 DiskState::Failed => ReportedState::Failed,

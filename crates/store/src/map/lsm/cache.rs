@@ -23,6 +23,8 @@ pub(super) type BlockKey = (TableId, u32);
 pub(super) struct Cache {
     capacity: usize,
     index_capacity: usize,
+    /// Room for blocks beyond `capacity`, from another budget.
+    extra_bytes: usize,
     /// Each block, and whether it was used since it was last considered for eviction.
     blocks: HashMap<BlockKey, (Bytes, bool)>,
     eviction_order: VecDeque<BlockKey>,
@@ -46,6 +48,7 @@ impl Cache {
             eviction_order: VecDeque::new(),
             indexed: VecDeque::new(),
             index_bytes: 0,
+            extra_bytes: 0,
             block_reads: 0,
             index_reads: 0,
             hits: 0,
@@ -57,6 +60,11 @@ impl Cache {
     pub(super) fn shrink(&mut self, bytes: usize) {
         self.capacity = self.capacity.saturating_sub(bytes);
         self.index_capacity = self.index_capacity.saturating_sub(bytes);
+        self.bound_blocks();
+    }
+
+    pub(super) fn set_extra(&mut self, bytes: usize) {
+        self.extra_bytes = bytes;
         self.bound_blocks();
     }
 
@@ -76,7 +84,9 @@ impl Cache {
     }
 
     fn bound_blocks(&mut self) {
-        while self.blocks.len() * CACHED_BLOCK_BYTES > self.capacity.saturating_sub(self.index_bytes) {
+        while self.blocks.len() * CACHED_BLOCK_BYTES
+            > self.capacity.saturating_sub(self.index_bytes) + self.extra_bytes
+        {
             let Some(key) = self.eviction_order.pop_front() else { break };
             match self.blocks.get_mut(&key).is_some_and(|(_, is_used)| std::mem::take(is_used)) {
                 true => self.eviction_order.push_back(key),
@@ -200,6 +210,27 @@ impl Pins {
                 Ok(())
             }
         }
+    }
+
+    /// Reads adjacent blocks among `wanted` together, and removes those that it gets.
+    pub(super) async fn fetch_adjacent<S: TableStorage>(&self, storage: &S, wanted: &mut Vec<Missing>) {
+        let key = |missing: &Missing| match missing {
+            Missing::Blocks(table, blocks) if blocks.len() == 1 => Some((table.meta.id, blocks.start)),
+            _ => None,
+        };
+        let is_pinned = |key: &BlockKey| self.blocks.borrow().contains_key(key);
+        let new: Vec<_> = wanted.iter().map(|missing| key(missing).filter(|key| !is_pinned(key))).collect();
+        let (mut ranges, mut index) = (Vec::new(), 0);
+        for run in new.chunk_by(|one, next| one.is_some_and(|(id, number)| *next == Some((id, number + 1)))) {
+            if let (Missing::Blocks(table, first), 2..) = (&wanted[index], run.len()) {
+                ranges.push(Missing::Blocks(table.clone(), first.start..first.start + run.len() as u32));
+            }
+            index += run.len();
+        }
+        // After an error the blocks are read one by one, which tells the bad ones.
+        futures::future::join_all(ranges.iter().map(|range| self.fetch(storage, range))).await;
+        let mut new = new.into_iter();
+        wanted.retain(|_| !new.next().flatten().is_some_and(|key| is_pinned(&key)));
     }
 
     /// Pins a block that was read. The cache gets a copy if the block is a slice of a larger read.

@@ -302,6 +302,9 @@ impl<S: TableStorage> Attempt<'_, S> {
                 wanted.push(missing);
             }
         }
+        if wanted.len() > 1 {
+            self.pins.fetch_adjacent(&self.tree.storage, &mut wanted).await;
+        }
         let reads = wanted.iter().map(|missing| self.pins.fetch(&self.tree.storage, missing));
         let results: Vec<Result<(), Unreadable>> = join_all(reads).await;
         for (missing, result) in wanted.iter().zip(results) {

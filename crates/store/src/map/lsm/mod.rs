@@ -129,6 +129,11 @@ impl<S: TableStorage> LsmMap<S> {
         !self.tree.state.borrow().jobs.is_empty()
     }
 
+    /// Sets [`TreeOptions::table_blocks`] for future tables.
+    pub(crate) fn set_table_blocks(&self, blocks: u32) {
+        self.tree.state.borrow_mut().options.table_blocks = blocks;
+    }
+
     /// Makes all future table numbers at least `first`.
     pub fn number_tables_from(&self, first: TableId) {
         let mut state = self.tree.state.borrow_mut();
@@ -291,6 +296,11 @@ impl<S: TableStorage> LsmMap<S> {
     /// Reduces the memory for cached blocks and indexes by `bytes`.
     pub(crate) fn shrink_cache(&self, bytes: usize) {
         self.tree.cache.borrow_mut().shrink(bytes);
+    }
+
+    /// Lets the cache exceed its limit by `bytes`.
+    pub(crate) fn extend_cache(&self, bytes: usize) {
+        self.tree.cache.borrow_mut().set_extra(bytes);
     }
 
     /// The blocks that lookups have found in the cache, and those that they had to read.

@@ -1,0 +1,207 @@
+//! What expansions have added to a pool: its fast tier, and the widths that older segments may have.
+//!
+//! Each tier is a RAID 5 of its own, and a segment lies on the disks of one tier. Both tiers share the numbering of
+//! slots and segments, which only grows. A tier's segments lie on its disks in the order of their numbers.
+
+use std::ops::Range;
+
+use gemel_base::codec::{CutShort, Reader, Writer};
+use gemel_base::units::BLOCK_SIZE;
+
+use super::geometry::{Geometry, MAX_DISKS, MAX_FAST_DISKS, MemberSet, SegmentIndex, Slot};
+use super::superblock::PoolRecord;
+use crate::mutant::{self, Mutant};
+
+/// A group of disks of one kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tier {
+    /// The disks that the pool's capacity comes from. They can hold all of its data.
+    Capacity,
+    /// Faster disks for new and often read data.
+    Fast,
+}
+
+impl Tier {
+    /// Both tiers.
+    pub const ALL: [Self; 2] = [Self::Capacity, Self::Fast];
+}
+
+/// The part of a pool's record that expansions change. The default describes a pool as it was formatted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Layout {
+    /// The slots of the fast tier.
+    pub fast: MemberSet,
+    /// The segments of the fast tier, in ascending order. At most [`MAX_FAST_RANGES`] ranges.
+    pub fast_segments: Vec<Range<u32>>,
+    /// The first slot of each group of disks that was added.
+    pub added_from: MemberSet,
+    /// The pool was expanded from one disk, and some data is still on that disk alone.
+    pub is_unprotected: bool,
+    /// The fast tier holds nothing, so the pool can lose all of its disks.
+    pub is_fast_unused: bool,
+}
+
+/// Maximum number of ranges in [`Layout::fast_segments`].
+pub const MAX_FAST_RANGES: usize = 32;
+
+impl Layout {
+    /// The tier of a segment.
+    #[must_use]
+    #[inline]
+    pub fn tier_of(&self, segment: SegmentIndex) -> Tier {
+        let is_fast = self.fast_segments.iter().any(|range| range.contains(&segment.0));
+        if is_fast { Tier::Fast } else { Tier::Capacity }
+    }
+
+    /// The tier of a slot.
+    #[must_use]
+    pub fn tier_of_slot(&self, slot: Slot) -> Tier {
+        if self.fast.contains(slot) { Tier::Fast } else { Tier::Capacity }
+    }
+
+    /// The number of fast segments below `end`.
+    #[must_use]
+    pub fn fast_segments_before(&self, end: u32) -> u32 {
+        self.fast_segments.iter().map(|range| range.end.min(end).saturating_sub(range.start)).sum()
+    }
+
+    /// The position of a segment on the disks of its tier.
+    fn position_of(&self, segment: SegmentIndex) -> u32 {
+        match self.tier_of(segment) {
+            Tier::Fast => self.fast_segments_before(segment.0),
+            Tier::Capacity => segment.0 - self.fast_segments_before(segment.0),
+        }
+    }
+
+    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
+        bytes.put_u32(self.added_from.0);
+        bytes.put_u32(self.fast.0);
+        bytes.put_u8(u8::from(self.is_unprotected));
+        bytes.put_u8(u8::from(self.is_fast_unused));
+        bytes.put_u8(self.fast_segments.len() as u8);
+        for range in &self.fast_segments {
+            bytes.put_u32(range.start);
+            bytes.put_u32(range.end);
+        }
+    }
+
+    /// Reads what [`Self::encode`] wrote; `None` if it does not fit `geometry`.
+    pub(super) fn decode(reader: &mut Reader<'_>, geometry: &Geometry) -> Result<Option<Self>, CutShort> {
+        let (added_from, fast) = (MemberSet(reader.u32()?), MemberSet(reader.u32()?));
+        let (is_unprotected, is_fast_unused) = (reader.u8()? == 1, reader.u8()? == 1);
+        let ranges = (0..reader.u8()?).map(|_| Ok(reader.u32()?..reader.u32()?));
+        let fast_segments = ranges.collect::<Result<_, CutShort>>()?;
+        let layout = Self { fast, fast_segments, added_from, is_unprotected, is_fast_unused };
+        Ok(layout.fits(geometry).then_some(layout))
+    }
+
+    fn fits(&self, geometry: &Geometry) -> bool {
+        let (ranges, all) = (&self.fast_segments, geometry.all_slots());
+        let is_sound = |range: &Range<u32>| 0 < range.start && range.start < range.end;
+        self.fast.union(self.added_from).is_within(all.without(Slot(0)))
+            && all.difference(self.fast).width() <= MAX_DISKS
+            && matches!(self.fast.width(), 0 | 2..=MAX_FAST_DISKS)
+            && ranges.is_empty() == (self.fast == MemberSet::EMPTY)
+            && ranges.len() <= MAX_FAST_RANGES
+            && ranges.iter().all(|range| is_sound(range) && range.end <= geometry.segment_count)
+            && ranges.is_sorted_by(|one, next| one.end <= next.start)
+    }
+}
+
+/// Maximum size of an encoded [`Layout`].
+pub(super) const LAYOUT_BYTES: usize = 11 + 8 * MAX_FAST_RANGES;
+
+impl PoolRecord {
+    /// The slots of a tier, including empty ones.
+    #[must_use]
+    pub fn slots(&self, tier: Tier) -> MemberSet {
+        match tier {
+            Tier::Capacity => self.geometry.all_slots().difference(self.layout.fast),
+            Tier::Fast => self.layout.fast,
+        }
+    }
+
+    /// The number of segments of a tier.
+    #[must_use]
+    pub fn segment_count(&self, tier: Tier) -> u32 {
+        let fast = self.layout.fast_segments_before(self.geometry.segment_count);
+        if tier == Tier::Fast { fast } else { self.geometry.segment_count - fast }
+    }
+
+    /// The byte offset of a segment's row on the disks of its tier.
+    #[must_use]
+    pub fn offset(&self, segment: SegmentIndex, row: u32) -> u64 {
+        self.geometry.offset(SegmentIndex(self.layout.position_of(segment)), row)
+    }
+
+    /// The minimum size of a disk of a tier. Saturates if a corrupt record would overflow it.
+    #[must_use]
+    pub fn needed_bytes(&self, tier: Tier) -> u64 {
+        let rows = u64::from(self.segment_count(tier)) * u64::from(self.geometry.rows);
+        rows.saturating_mul(BLOCK_SIZE as u64).saturating_add(Geometry::RESERVED_BYTES)
+    }
+
+    /// The slots that a tier has now and had before each of its expansions, widest first.
+    pub fn widths(&self, tier: Tier) -> impl Iterator<Item = MemberSet> + use<> {
+        let (all, added) = (self.slots(tier), self.layout.added_from.intersection(self.slots(tier)));
+        let mut former: Vec<_> =
+            added.iter().map(|slot| all.intersection(MemberSet::first(slot.index()))).collect();
+        former.push(all);
+        former.into_iter().rev().filter(|slots| *slots != MemberSet::EMPTY)
+    }
+
+    /// A tier that lacks data if only the disks in `whole` can be read, with the number of its disks that are missing
+    /// and the number that may be.
+    pub(super) fn shortfall(&self, whole: MemberSet) -> Option<(usize, usize)> {
+        let is_unprotected = self.layout.is_unprotected && !mutant::is(Mutant::ParityClaimedTooEarly);
+        Tier::ALL.into_iter().find_map(|tier| {
+            let (all, lost) = (self.slots(tier), self.slots(tier).difference(whole));
+            let tolerated = match tier {
+                Tier::Fast if self.layout.is_fast_unused => all.width(),
+                Tier::Capacity if is_unprotected && lost.contains(Slot(0)) => 0,
+                _ => usize::from(all.width() > 1),
+            };
+            (lost.width() > tolerated).then_some((lost.width(), tolerated))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn layout() -> Layout {
+        Layout { fast: MemberSet(0b1_1000), fast_segments: vec![30..40, 50..55], ..Layout::default() }
+    }
+
+    #[test]
+    fn each_tier_has_its_segments_in_order_without_gaps() {
+        for (tier, count) in [(Tier::Capacity, 45), (Tier::Fast, 15)] {
+            let own = (0..60).map(SegmentIndex).filter(|segment| layout().tier_of(*segment) == tier);
+            assert!(own.map(|segment| layout().position_of(segment)).eq(0..count), "{tier:?}");
+        }
+    }
+
+    #[test]
+    fn a_layout_that_does_not_fit_the_pool_is_rejected() {
+        let decoded = |layout: &Layout, disk_count, segment_count| {
+            let mut bytes = Vec::new();
+            layout.encode(&mut bytes);
+            Layout::decode(&mut Reader::new(&bytes), &Geometry { disk_count, rows: 8, segment_count })
+                .unwrap()
+        };
+        assert_eq!(decoded(&layout(), 5, 55), Some(layout()));
+        assert_eq!(decoded(&layout(), 4, 55), None);
+        assert_eq!(decoded(&layout(), 5, 54), None);
+        assert_eq!(decoded(&Layout { fast_segments: vec![30..40, 39..55], ..layout() }, 5, 55), None);
+        assert_eq!(decoded(&Layout::default(), 25, 55), None);
+    }
+
+    #[test]
+    fn narrow_stripes_use_all_members_equally() {
+        let members = MemberSet(0b1101_1011);
+        for slot in members.iter() {
+            assert_eq!((0..6).filter(|row| members.narrowed(*row, 3).contains(slot)).count(), 3);
+        }
+    }
+}

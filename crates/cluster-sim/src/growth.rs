@@ -1,0 +1,46 @@
+//! Each node expands its pool by itself, and moves volumes between tiers, whatever else is going on.
+
+use std::rc::Rc;
+
+use super::room::DISKS;
+use super::{Cluster, NAMES, VOLUMES};
+use gemel_array::superblock::Uuid;
+use gemel_array::{NewDisks, Tier};
+use gemel_base::runtime::Runtime;
+use gemel_disk::Disk;
+use gemel_store_api::pool::TierPolicy;
+use gemel_testkit::disk::SimulatedDisk;
+
+/// Sometimes begins an expansion or changes a tier policy. The fault that follows may interrupt that.
+pub(super) fn maybe_grow(cluster: &Rc<Cluster>, node: usize) {
+    let (random, room) = (&cluster.random, &cluster.rooms[node]);
+    let Some((life, data)) = cluster.incarnation(node).and_then(|life| Some((life.clone(), life.data()?)))
+    else {
+        return;
+    };
+    let array = data.store.array();
+    if array.slots(Tier::Fast).width() > 0 {
+        cluster.count_event("tier policies set");
+        let policy = [TierPolicy::Auto, TierPolicy::Fast, TierPolicy::Capacity][random.index(3)];
+        data.store.set_tier_policy(VOLUMES[random.index(2)], policy);
+    }
+    let (tier, disks) =
+        if random.coin() { (Tier::Capacity, DISKS..DISKS + 1) } else { (Tier::Fast, DISKS + 1..DISKS + 3) };
+    let is_done = array.slots(tier).width() > if tier == Tier::Fast { 0 } else { DISKS };
+    if is_done || random.below(12) > 0 || room.expanded_by.replace(Some(life.number)) == Some(life.number) {
+        return;
+    }
+    cluster.trace(|| format!("{} expands its {tier:?} tier", NAMES[node]));
+    let open = |disk: usize| -> (Rc<dyn Disk>, Uuid) {
+        (
+            SimulatedDisk::open(&room.media[disk], life.world.clone()),
+            Uuid(u128::from(random.next()).to_le_bytes()),
+        )
+    };
+    let new = NewDisks { tier, disks: disks.map(open).collect(), overwrite_foreign: true, unused_bytes: 0 };
+    life.world.spawn(Box::pin(async move {
+        if data.store.expand(new).await.is_ok() {
+            data.cluster.count_event("pools expanded");
+        }
+    }));
+}

@@ -1,0 +1,91 @@
+//! Expands the pool on real disks. Every disk is checked before the first one is written.
+//!
+//! The new paths are recorded as optional before the disks join, so that the next start finds them after a crash, and is
+//! not hindered by them if they never joined.
+
+use std::path::Path;
+
+use super::super::discovery::is_same_file;
+use super::super::disk_changes::{new_uuid, with_hint};
+use super::super::new_pool;
+use super::super::pool::PoolError;
+use super::{DiskPool, note_disks};
+use gemel_array::{ExpandError, NewDisks, ReplaceError, Tier};
+use gemel_disk::DiskProperties;
+use gemel_disk::encrypted::record::DATA_START;
+use gemel_message::{ToMessage, message};
+use gemel_node::engine::{ExpandRequest, ExpansionPlan};
+
+impl DiskPool {
+    pub(super) async fn expand_pool(&self, request: ExpandRequest) -> Result<ExpansionPlan, PoolError> {
+        let ExpandRequest { paths, is_fast, force, is_dry_run } = request;
+        let tier = if is_fast { Tier::Fast } else { Tier::Capacity };
+        // As in a new pool, leave space for an encryption header on later replacements.
+        let mut new =
+            NewDisks { tier, disks: Vec::new(), overwrite_foreign: force, unused_bytes: DATA_START };
+        let mut to_wipe = Vec::new();
+        for (index, path) in paths.iter().enumerate() {
+            if paths[..index].iter().any(|earlier| is_same_file(earlier, path)) {
+                return Err(message!("pool-expand-disk-twice", path = path.display()).into());
+            }
+            self.refuse_own(path)?;
+            let (disk, has_contents) = self.open_unchanged(path, force).await?;
+            to_wipe.extend(has_contents.then(|| disk.properties().path.clone()));
+            new.disks.push((disk, new_uuid()?));
+        }
+        let properties: Vec<_> = new.disks.iter().map(|(disk, _)| disk.properties().clone()).collect();
+        let refusal = |error: ExpandError| match error {
+            ExpandError::Disk(error) => with_hint(&error, self.encryption.is_wanted()),
+            error => error.to_message().into(),
+        };
+        let plan = self.store.plan_expansion(tier, &properties, new.unused_bytes).map_err(refusal)?;
+        if !is_dry_run {
+            let recorded = self.registry.change(|pages| {
+                pages.optional.retain(|path| !paths.contains(path));
+                pages.optional.extend(paths.iter().cloned());
+            });
+            recorded.await.map_err(PoolError::Failed)?;
+            to_wipe.iter().try_for_each(|path| new_pool::wipe_signatures(path))?;
+            self.store.expand(new).await.map_err(refusal)?;
+            self.drop_outgrown_spares();
+            // If this fails, the paths stay optional, and are still found.
+            let _ =
+                self.registry.change(|pages| note_disks(self.store.array(), &self.configured, pages)).await;
+        }
+        let count = |(before, after): (usize, usize)| (before as u32, after as u32);
+        Ok(ExpansionPlan {
+            disks: count(plan.disks),
+            fast_disks: count(plan.fast_disks),
+            capacity_bytes: plan.capacity_bytes,
+            fast_bytes: plan.fast_bytes,
+            restripe_bytes: plan.restripe_bytes,
+            unused_bytes: plan.unused_bytes,
+            moves_map: plan.moves_map,
+            raises_format: plan.raises_format,
+        })
+    }
+
+    /// Reports the spares that are too small now, and stops counting on them.
+    fn drop_outgrown_spares(&self) {
+        let array = self.store.array();
+        for DiskProperties { path, size_bytes: bytes, .. } in array.spares() {
+            let needed = array.needed_bytes(array.tier_of_spare(&path).unwrap_or(Tier::Capacity));
+            if bytes < needed && array.remove_spare(&path) {
+                let error = ReplaceError::TooSmall { path: path.clone(), bytes, needed }.to_message();
+                self.events.log_warning("spare-unusable", message!("pool-spare-unusable", path, error), &[]);
+            }
+        }
+    }
+
+    /// Refuses a disk that is a member or a spare.
+    fn refuse_own(&self, path: &Path) -> Result<(), PoolError> {
+        let (array, is_it) = (self.store.array(), |other: &String| is_same_file(Path::new(other), path));
+        if array.status().iter().filter_map(|disk| disk.path.as_ref()).any(is_it) {
+            return Err(message!("pool-expand-disk-is-member", path = path.display()).into());
+        }
+        match array.spares().iter().any(|spare| is_it(&spare.path)) {
+            true => Err(message!("pool-expand-disk-is-spare", path = path.display()).into()),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! Read-ahead for sequential readers on hard disks.
+//!
+//! Blocks that a reader is about to ask for are fetched with one large read for each disk. The data is kept by its
+//! location, and a read uses it only after its own lookup and checksum verification, so it can never be stale. At most
+//! [`MAX_BYTES`] are kept.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{self, Either, LocalBoxFuture, select};
+
+use gemel_array::{Location, Tier};
+use gemel_base::checksum::Crc32;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+
+use super::read::{has_checksums, plan};
+use super::runs::{Piece, Run, Source, pieces};
+use super::shared::Shared;
+
+/// The readers, and what has been fetched for them.
+#[derive(Default)]
+pub(super) struct ReadAhead {
+    streams: RefCell<Vec<Stream>>,
+    /// By first location.
+    fetched: RefCell<BTreeMap<Location, Fetched>>,
+    bytes: Cell<usize>,
+    /// The time of the last sequential read, until everything has been dropped for lack of one.
+    last_use: Cell<Option<u64>>,
+    /// Counts reads and fetches, to tell their order.
+    clock: Cell<u64>,
+}
+
+/// A volume, either current or as of a snapshot.
+type View = (VolumeId, Option<Version>);
+type Pending<T> = future::Shared<LocalBoxFuture<'static, T>>;
+
+/// Reads that follow each other.
+struct Stream {
+    view: View,
+    /// The time of its first read, which identifies it, and of its last.
+    began: u64,
+    used: u64,
+    reads: u32,
+    /// The blocks that it has read.
+    blocks: Range<u64>,
+    /// The end of what has been requested ahead.
+    requested: u64,
+    /// The maximum blocks to request at a time. It is low where the data is scattered.
+    max_chunk: u64,
+    /// The lookups of the requests that the reader has not passed yet.
+    lookups: Vec<(Range<u64>, Pending<()>)>,
+}
+
+struct Fetched {
+    generation: u64,
+    rows: u32,
+    /// The blocks that have yet to be read. It is dropped when there are none.
+    wanted: u32,
+    time: u64,
+    data: Pending<Option<Bytes>>,
+}
+
+impl ReadAhead {
+    pub(super) fn has_any(&self) -> bool {
+        self.bytes.get() > 0
+    }
+
+    fn tick(&self) -> u64 {
+        self.clock.replace(self.clock.get() + 1)
+    }
+
+    fn insert(&self, first: Location, new: Fetched) {
+        self.remove(first);
+        self.bytes.set(self.bytes.get() + new.rows as usize * BLOCK_SIZE);
+        self.fetched.borrow_mut().insert(first, new);
+        while self.bytes.get() > MAX_BYTES || self.fetched.borrow().len() > MAX_PIECES {
+            let oldest =
+                self.fetched.borrow().iter().min_by_key(|(_, old)| old.time).map(|(first, _)| *first);
+            oldest.into_iter().for_each(|first| self.remove(first));
+        }
+    }
+
+    fn remove(&self, first: Location) {
+        let rows = self.fetched.borrow_mut().remove(&first).map_or(0, |old| old.rows);
+        self.bytes.set(self.bytes.get() - rows as usize * BLOCK_SIZE);
+    }
+}
+
+impl Stream {
+    fn is_sequential(&self) -> bool {
+        self.reads >= 3 && self.blocks.end - self.blocks.start >= MIN_CHUNK_BLOCKS
+    }
+
+    /// Whether a read continues it. Commands that are in flight together may arrive out of order.
+    fn is_continued_by(&self, view: View, read: &Range<u64>) -> bool {
+        let length = read.end - read.start;
+        self.view == view
+            && read.start > self.blocks.start
+            && read.start.abs_diff(self.blocks.end) <= 8 * length
+    }
+
+    /// The next blocks to request, if this is one of `readers` sequential readers. Requests grow with the stream.
+    fn next_chunk(&mut self, readers: u64) -> Option<Range<u64>> {
+        let share = (MAX_CHUNK_BLOCKS / readers).min(self.max_chunk);
+        let chunk = ((self.blocks.end - self.blocks.start) / 2).min(share).max(MIN_CHUNK_BLOCKS);
+        let start = self.requested.max(self.blocks.end);
+        (start + chunk <= self.blocks.end + CHUNKS_AHEAD * chunk).then(|| {
+            // Aligned, so that few reads span two requests.
+            let alignment = (1 << chunk.ilog2()).min(256);
+            self.requested = (start + chunk) / alignment * alignment;
+            start..self.requested
+        })
+    }
+}
+
+/// Notes a read, and reads ahead if it is part of a sequential stream. Returns whether it is, as soon as the requests
+/// that cover it have been issued.
+pub(super) async fn follow(shared: &Rc<Shared>, view: View, address: BlockAddress, count: u64) -> bool {
+    let (read, now) = (address.0..address.0 + count, shared.read_ahead.tick());
+    if shared.read_ahead.last_use.get().is_some_and(|then| then + RECENT_READS < now) {
+        set_last_use(shared, None);
+    }
+    let lookups: Vec<_> = {
+        let mut streams = shared.read_ahead.streams.borrow_mut();
+        let Some(index) = streams.iter().position(|stream| stream.is_continued_by(view, &read)) else {
+            let (requested, max_chunk, lookups) = (0, MAX_CHUNK_BLOCKS, Vec::new());
+            let new =
+                Stream { view, began: now, used: now, reads: 1, blocks: read, requested, max_chunk, lookups };
+            // Random reads displace each other before they displace a recent stream.
+            let age =
+                |stream: &&mut Stream| stream.used + if stream.is_sequential() { RECENT_READS } else { 0 };
+            match streams.len() < MAX_STREAMS {
+                true => streams.push(new),
+                false => streams
+                    .iter_mut()
+                    .min_by_key(age)
+                    .into_iter()
+                    .zip([new])
+                    .for_each(|(old, new)| *old = new),
+            }
+            return false;
+        };
+        // Measured by this stream's pace, so that a reader that has finished soon gives up its share.
+        let window = ((now - streams[index].used) * ACTIVE_TURNS).min(RECENT_READS);
+        let is_active = |stream: &&Stream| stream.is_sequential() && stream.used + window > now;
+        let readers = streams.iter().filter(is_active).count().max(1) as u64;
+        let stream = &mut streams[index];
+        (stream.used, stream.reads, stream.blocks.end) =
+            (now, stream.reads.saturating_add(1), stream.blocks.end.max(read.end));
+        if !stream.is_sequential() {
+            return false;
+        }
+        set_last_use(shared, Some(now));
+        stream.lookups.retain(|(blocks, lookup)| blocks.end > read.start && lookup.peek().is_none());
+        while let Some(chunk) = shared.options.has_hard_disks.then(|| stream.next_chunk(readers)).flatten() {
+            let lookup = request(shared.clone(), (view, stream.began), chunk.clone()).boxed_local().shared();
+            shared.runtime.spawn(Box::pin(lookup.clone()));
+            stream.lookups.push((chunk, lookup));
+        }
+        stream
+            .lookups
+            .iter()
+            .filter(|(blocks, _)| blocks.start < read.end)
+            .map(|(_, lookup)| lookup.clone())
+            .collect()
+    };
+    future::join_all(lookups).await;
+    true
+}
+
+/// While there are sequential readers, even the smallest cache keeps the map's blocks until they get there.
+fn set_last_use(shared: &Shared, now: Option<u64>) {
+    let read_ahead = &shared.read_ahead;
+    if read_ahead.last_use.replace(now).is_some() == now.is_some() {
+        return;
+    }
+    read_ahead.fetched.take();
+    read_ahead.bytes.set(0);
+    if let Some(map) = shared.contents.borrow().tree() {
+        map.tree().extend_cache(if now.is_some() { MAP_BYTES } else { 0 });
+    }
+}
+
+/// Looks up `blocks` for the stream that began at `began`, and starts to read them.
+async fn request(shared: Rc<Shared>, ((volume, at), began): (View, u64), blocks: Range<u64>) {
+    let (array, count) = (&shared.array, blocks.end - blocks.start);
+    let Ok(runs) = plan(&shared, volume, at, BlockAddress(blocks.start), count).await else { return };
+    let rows = |run: &Run| {
+        let Source::Rows { place, .. } = run.source else { return None };
+        let is_useful = array.tier_of(place.segment()) == Tier::Capacity
+            && !array.lacks_column(place.slot(), place.segment())
+            && !array.is_bypassed(place.slot());
+        is_useful.then_some((place, run.count))
+    };
+    let all = pieces(runs.iter().filter_map(rows).collect(), true);
+    // Thousands of small reads would keep other hosts waiting for seconds.
+    let max_pieces = PIECES_PER_DISK * array.slots(Tier::Capacity).width();
+    if let Some(stream) =
+        shared.read_ahead.streams.borrow_mut().iter_mut().find(|stream| stream.began == began)
+    {
+        stream.max_chunk = count * max_pieces as u64 / all.len().max(1) as u64;
+        if all.len() > 2 * max_pieces {
+            stream.requested = stream.requested.min(blocks.start);
+        }
+    }
+    if all.len() > 2 * max_pieces.max(MIN_CHUNK_BLOCKS as usize) {
+        return;
+    }
+    for Piece { first, rows, wanted } in all {
+        let array = array.clone();
+        let read = async move {
+            Some(array.read_rows(first.segment(), first.slot(), first.row(), rows).await.ok()?.freeze())
+        };
+        let data = read.boxed_local().shared();
+        let generation = shared.contents.borrow().segments.get(first.segment()).generation;
+        shared.runtime.spawn(Box::pin(data.clone().map(drop)));
+        shared
+            .read_ahead
+            .insert(first, Fetched { generation, rows, wanted, time: shared.read_ahead.tick(), data });
+    }
+}
+
+/// The verified data of consecutive blocks, if they have been requested ahead.
+pub(super) async fn take(shared: &Shared, place: Location, checksums: &[Crc32]) -> Option<Bytes> {
+    let (rows, generation) =
+        (checksums.len() as u32, shared.contents.borrow().segments.get(place.segment()).generation);
+    let (first, start, mut data, is_used_up) = {
+        let mut all = shared.read_ahead.fetched.borrow_mut();
+        let covers = |(first, fetched): &(&Location, &mut Fetched)| {
+            fetched.generation == generation && place.row() + rows <= first.row() + fetched.rows
+        };
+        let column = Location::of_row(place.segment(), place.slot(), 0)..=place;
+        let (first, fetched) = all.range_mut(column).rev().find(covers)?;
+        fetched.wanted = fetched.wanted.saturating_sub(rows);
+        (*first, (place.row() - first.row()) as usize * BLOCK_SIZE, fetched.data.clone(), fetched.wanted == 0)
+    };
+    if is_used_up {
+        shared.read_ahead.remove(first);
+    }
+    while !shared.array.is_bypassed(place.slot()) {
+        if let Either::Left((data, _)) = select(&mut data, shared.runtime.sleep(LAG_POLL)).await {
+            let data = data?.slice(start..start + checksums.len() * BLOCK_SIZE);
+            return has_checksums(&data, checksums).then_some(data);
+        }
+    }
+    None
+}
+
+/// The maximum that is kept.
+const MAX_BYTES: usize = 96 << 20;
+/// The map of that much data, with a margin.
+const MAP_BYTES: usize = MAX_BYTES / 256;
+const MAX_PIECES: usize = 2048;
+/// The range of the size of a request: 128 KiB to 16 MiB.
+const MIN_CHUNK_BLOCKS: u64 = 32;
+const MAX_CHUNK_BLOCKS: u64 = 4096;
+/// Requests are this far ahead, so that the disks stay busy while the map is read for the later ones.
+const CHUNKS_AHEAD: u64 = 4;
+/// The reads per disk that a request should take at most.
+const PIECES_PER_DISK: usize = 4;
+const MAX_STREAMS: usize = 32;
+/// A stream counts as active for this many reads of the pool, or of another stream.
+const RECENT_READS: u64 = 1024;
+const ACTIVE_TURNS: u64 = 64;
+/// How often a waiting read checks whether its disk has fallen behind.
+const LAG_POLL: Duration = Duration::from_millis(100);

@@ -1,0 +1,182 @@
+//! Restriping: after disks were added, rewrites the older, narrower segments across all disks, at the rebuild priority.
+//!
+//! This task only names the segments; the cleaner moves their blocks whenever it has no other work. A segment's members
+//! tell whether it is due, so nothing has to be saved for a restart. It pauses while the pool is degraded.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::select;
+
+use gemel_array::{MemberSet, SegmentIndex, Tier};
+use gemel_base::event::{Event, Severity};
+use gemel_base::runtime::Instant;
+use gemel_base::units::BLOCK_SIZE;
+use gemel_message::message;
+
+use super::batch::HEADS;
+use super::pool::Store;
+use super::segments::{Segment, SegmentState};
+use super::shared::Shared;
+use super::{background, checkpoint, compaction, rebuild};
+
+/// The progress of restriping, since it began or the pool was opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestripeProgress {
+    /// The data to rewrite.
+    pub total_bytes: u64,
+    /// How much of it has been rewritten.
+    pub done_bytes: u64,
+    /// The rate so far.
+    pub bytes_per_second: u64,
+    /// Estimated time remaining at that rate; `None` until there is an estimate.
+    pub remaining: Option<Duration>,
+}
+
+/// The state of restriping.
+#[derive(Default)]
+pub(super) struct Restripe {
+    /// The capacity tier's slots before its last expansion.
+    former: Cell<MemberSet>,
+    /// While the task runs: when it began, and the live blocks that were due then.
+    run: Cell<Option<(Instant, u64)>>,
+    /// The segment that the cleaner should rewrite next.
+    victim: Cell<Option<SegmentIndex>>,
+}
+
+impl Restripe {
+    pub(super) fn take_victim(&self) -> Option<SegmentIndex> {
+        self.victim.take()
+    }
+}
+
+impl Store {
+    /// The progress of restriping, if it is under way.
+    #[must_use]
+    pub fn restripe_progress(&self) -> Option<RestripeProgress> {
+        let shared = self.shared();
+        let (since, total) = shared.restripe.run.get()?;
+        let left = due_blocks(shared).min(total);
+        let (done, elapsed) = (total - left, shared.runtime.now().since(since).as_secs_f64().max(0.001));
+        Some(RestripeProgress {
+            total_bytes: total * BLOCK_SIZE as u64,
+            done_bytes: done * BLOCK_SIZE as u64,
+            bytes_per_second: ((done * BLOCK_SIZE as u64) as f64 / elapsed) as u64,
+            remaining: (done > 0).then(|| Duration::from_secs_f64(elapsed * left as f64 / done as f64)),
+        })
+    }
+}
+
+/// Starts the task if there is work for it, or makes it start over.
+pub(super) fn start(shared: &Rc<Shared>) {
+    let Some(former) = shared.array.widths(Tier::Capacity).nth(1) else { return };
+    if shared.restripe.former.replace(former) == former {
+        return;
+    }
+    let blocks = due_blocks(shared);
+    let is_due = blocks > 0 || shared.array.layout().is_unprotected;
+    if is_due && shared.restripe.run.replace(Some((shared.runtime.now(), blocks))).is_none() {
+        shared.runtime.spawn(Box::pin(run(shared.clone())));
+    }
+}
+
+/// Whether a segment across `members` lacks the disks that were added last, and a new one would have them.
+pub(super) fn is_outgrown(shared: &Shared, members: MemberSet) -> bool {
+    members.is_within(shared.restripe.former.get()) && shared.array.is_whole()
+}
+
+fn is_due(shared: &Shared, segment: &Segment) -> bool {
+    let has_data = segment.state == SegmentState::Sealed && !segment.is_empty()
+        || segment.state == SegmentState::Open && segment.last_batch > 0;
+    has_data && !segment.is_unknown && segment.members.is_within(shared.restripe.former.get())
+}
+
+fn due_blocks(shared: &Shared) -> u64 {
+    let contents = shared.contents.borrow();
+    let due = contents.segments.iter().filter(|(_, segment)| is_due(shared, segment));
+    due.map(|(_, segment)| u64::from(segment.live_blocks)).sum()
+}
+
+async fn run(shared: Rc<Shared>) {
+    loop {
+        shared.array.changed().until(|| shared.array.is_whole() || shared.stopped.get()).await;
+        if shared.stopped.get() {
+            return;
+        }
+        let former = shared.restripe.former.get();
+        leave_narrow_segments(&shared).await;
+        if !pass(&shared).await && protect(&shared).await && former == shared.restripe.former.get() {
+            break;
+        }
+        shared.runtime.sleep(RETRY).await;
+    }
+    shared.restripe.run.set(None);
+    (shared.events)(Event {
+        severity: Severity::Info,
+        kind: "pool-restriped",
+        message: message!("store-restriped", disks = shared.array.slots(Tier::Capacity).width()).into(),
+    });
+}
+
+async fn leave_narrow_segments(shared: &Shared) {
+    for head in 0..HEADS {
+        let current = shared.log.borrow().position().heads[head].current;
+        let members = current.map(|open| shared.contents.borrow().segments.get(open.segment).members);
+        if members.is_some_and(|members| is_outgrown(shared, members)) {
+            background::advance_head(shared, head).await;
+        }
+    }
+}
+
+/// Offers each segment that is due to the cleaner once. Returns whether there were any.
+async fn pass(shared: &Shared) -> bool {
+    let (mut is_any, count) = (false, shared.contents.borrow().segments.count() as u32);
+    for index in (0..count).map(SegmentIndex) {
+        if index.0 % SEGMENTS_PER_SLICE == SEGMENTS_PER_SLICE - 1 {
+            shared.runtime.give_way().await;
+        }
+        if !is_due(shared, shared.contents.borrow().segments.get(index)) {
+            continue;
+        }
+        is_any = true;
+        if shared.stopped.get() || !shared.array.is_whole() {
+            break;
+        }
+        let began = shared.runtime.now();
+        shared.restripe.victim.set(Some(index));
+        shared.progress.notify();
+        let is_over = || shared.restripe.victim.get().is_none() && !shared.healing.is_cleaned(index);
+        while !is_over() && !shared.stopped.get() {
+            // The cleaner does not signal a segment that it has passed over.
+            select(shared.progress.wait(), shared.runtime.sleep(RETRY)).await;
+        }
+        rebuild::pause(shared, shared.runtime.now().since(began)).await;
+    }
+    is_any
+}
+
+/// In a pool that had one disk: frees the last segments that are on it alone, and records that the pool can lose that
+/// disk. Returns whether this is done.
+async fn protect(shared: &Rc<Shared>) -> bool {
+    if !shared.array.layout().is_unprotected {
+        return true;
+    }
+    let is_any = |wanted: fn(SegmentState) -> bool| {
+        let (contents, heads) = (shared.contents.borrow(), shared.log.borrow().position().heads);
+        // A head's next segment gets its members when it is opened.
+        let is_next = |index| heads.iter().any(|head| head.next.is_some_and(|next| next.segment == index));
+        let mut all = contents.segments.iter();
+        all.any(|(index, segment)| wanted(segment.state) && segment.members.width() == 1 && !is_next(index))
+    };
+    let is_written = match is_any(|state| state == SegmentState::Table) {
+        true => compaction::merge_all(shared).await.is_ok(),
+        false => checkpoint::write(shared).await.is_ok(),
+    };
+    is_written && !is_any(|state| state != SegmentState::Free) && shared.array.set_protected().await.is_ok()
+}
+
+const RETRY: Duration = Duration::from_millis(200);
+/// Segments examined before yielding to other tasks.
+const SEGMENTS_PER_SLICE: u32 = 4096;
