@@ -46,8 +46,9 @@ fn a_thousand_sessions_with_full_queues_are_served_in_bounded_memory() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let settings = NodeSettings {
         disk_bytes: 512 << 20,
+        // While one session is verified, the others answer no pings.
         iscsi: format!(
-            "memory = \"{}M\"\nqueue_depth = {QUEUE_DEPTH}\nmax_sessions = 1024",
+            "memory = \"{}M\"\nqueue_depth = {QUEUE_DEPTH}\nmax_sessions = 1024\nkeepalive_interval_s = 300",
             MEMORY_BYTES >> 20
         ),
         ..NodeSettings::default()
