@@ -221,6 +221,33 @@ fn roles_are_enforced_and_actions_are_audited() {
 }
 
 #[test]
+fn a_pool_is_expanded_only_after_its_plan_was_shown() {
+    let service = Service::serving();
+    let disk = service.folder.path().join("new-disk");
+    service::create_disk(&disk, 256 << 20);
+    let disk = disk.display().to_string();
+    let preview = |web: &mut Web, paths: &str, force: &str| {
+        let key = web.form_key("/disks");
+        web.post("/disks/expand", &[("form_key", &key), ("node", "a"), ("paths", paths), ("force", force)])
+            .body
+    };
+    let is_refused = |page: String| page.contains("notice bad") && !page.contains("/act/expand_pool");
+    let (mut viewer, mut operator) = (signed_in(&service, "viewer"), signed_in(&service, "operator"));
+    assert!(is_refused(preview(&mut viewer, &disk, "false")));
+    assert!(is_refused(preview(&mut operator, &disk, "true")), "only an administrator erases disks");
+    assert!(is_refused(preview(&mut operator, "new-disk", "false")));
+    assert_eq!(operator.post("/disks/expand", &[("paths", &disk)]).status, 403, "without the form's key");
+    let plan = preview(&mut operator, &disk, "false");
+    assert!(plan.contains("<li>disks: from 4 to 5</li>") && plan.contains("/act/expand_pool"), "{plan}");
+    assert_eq!(service.json(&["disk", "list"]).len(), 4);
+    operator.act("/disks", "expand_pool", &[("node", "a"), ("paths", &disk), ("force", "false")]);
+    assert_eq!(operator.notice("/disks"), "Done.");
+    assert_eq!(service.json(&["disk", "list"]).len(), 5);
+    let act = format!("pool expand {disk} --node a");
+    service::wait_until("it is audited", || audit(&service).iter().any(|entry| entry.contains(&act)));
+}
+
+#[test]
 fn a_viewer_cannot_flood_the_log_or_read_credentials() {
     let service = Service::serving();
     let url = "http://127.0.0.1:1/services/in-the-path";

@@ -48,6 +48,7 @@ mod pair_reservations;
 mod pair_slow_link;
 mod pair_soak;
 mod persistent_reservations;
+mod pool_expansion;
 mod pool_space;
 mod power;
 mod quorum_processes;

@@ -1,0 +1,55 @@
+#!/bin/sh
+# Writes a stopped node, with its disks and state, to tests/system/fixtures/NAME.tar.gz. tests/system/pool_expansion.rs
+# opens these. Usage: pool-fixture.sh PROGRAMS NAME [grown]
+# PROGRAMS is the folder with a release's gemeld and gemel. With `grown`, the pool also gets a fifth disk and a fast tier.
+set -eu
+programs=$(realpath "$1")
+archive=$(realpath "$(dirname "$0")/..")/tests/system/fixtures/$2.tar.gz
+folder=$(mktemp -d)
+trap 'kill "$daemon" 2>/dev/null || true; wait; rm -rf "$folder"' EXIT
+cd "$folder"
+
+truncate -s 40M disk-0 disk-1 disk-2 disk-3
+cat >gemeld.toml <<END
+node = "a"
+cluster = "test"
+state_dir = "$folder/state"
+[pool]
+disks = ["$folder/disk-0", "$folder/disk-1", "$folder/disk-2", "$folder/disk-3"]
+[iscsi]
+portals = ["127.0.0.1:23260"]
+[management]
+socket = "$folder/gemeld.sock"
+[console]
+listen = ["127.0.0.1:23262"]
+END
+"$programs/gemeld" --config gemeld.toml format
+"$programs/gemeld" --config gemeld.toml 2>log &
+daemon=$!
+gemel() { "$programs/gemel" --cluster "unix:$folder/gemeld.sock" "$@"; }
+until gemel status >/dev/null 2>&1; do kill -0 "$daemon" && sleep 0.2; done
+
+# fill WORD BLOCKS: each block is the word and its number, padded with spaces
+fill() {
+    for block in $(seq 0 $(($2 - 1))); do printf '%-4096s' "$1 $block"; done >contents
+    gemel volume import contents data --confirm data
+}
+gemel volume create data --size 4M
+fill first 1024
+gemel snapshot create data@first
+fill second 1024
+if [ "${3:-}" = grown ]; then
+    truncate -s 40M disk-4 disk-5 disk-6
+    gemel pool expand "$folder/disk-4" --yes
+    gemel pool expand "$folder/disk-5" "$folder/disk-6" --fast --yes
+    # Its records are narrow stripes.
+    gemel volume create cold --size 1M --tier capacity
+    gemel volume set data --tier fast
+    sleep 3
+fi
+kill "$daemon"
+wait "$daemon" || true
+mkdir -p "$(dirname "$archive")"
+# The registry and the event log name this folder.
+rm -f state/disks.json state/events*
+tar --sparse --owner 0 --group 0 -czf "$archive" disk-* state
