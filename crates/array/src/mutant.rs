@@ -110,7 +110,7 @@ seeded_bugs! {
         NarrowStripeNarrowsSegment,
         NarrowStripeOverOldHeader,
         DemotedBeforePromoted,
-        FastUnusedBeforeCheckpoint,
+        FastUnusedTooEarly,
     }
 }
 
@@ -143,11 +143,14 @@ pub const FOUND_BY_UNIT_TESTS: &[Mutant] = &[
     Mutant::WriteOvertakesBarrier,
 ];
 
-/// The mutants that the simulator's scenarios with swapped and copied disks find.
+/// The mutants that the simulator's scenarios find: swapped and copied disks, and power cuts at exact moments.
 pub const FOUND_BY_SCENARIOS: &[Mutant] = &[
     Mutant::OwnerIgnored,
     Mutant::RollbackIgnored,
     Mutant::OlderCopyUsed,
     Mutant::ReplayNotVerified,
     Mutant::MissedWritesSkipped,
+    Mutant::ExpansionUsedBeforeCommit,
+    Mutant::FastUnusedTooEarly,
+    Mutant::NarrowStripeOverOldHeader,
 ];

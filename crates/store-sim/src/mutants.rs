@@ -37,7 +37,6 @@ fn theme_for(mutant: Mutant) -> Theme {
         | Mutant::RebuildForgetsGeneration
         | Mutant::RebuildingCountsAsWhole
         | Mutant::NarrowStripeRebuiltAsFull
-        | Mutant::FastUnusedBeforeCheckpoint
         | Mutant::SpareTwice => Theme::Healing,
         Mutant::ScrubRepairsFromGarbage => Theme::TwoFaults,
         Mutant::ReservationLeaks | Mutant::OverwriteNeedsSpace | Mutant::ReleaseUnderReaders => {
@@ -57,8 +56,7 @@ fn theme_for(mutant: Mutant) -> Theme {
 }
 
 /// The mutants that need an on-disk map.
-const TREE_MUTANTS: [Mutant; 12] = [
-    Mutant::NarrowStripeOverOldHeader,
+const TREE_MUTANTS: [Mutant; 11] = [
     Mutant::DemotedBeforePromoted,
     Mutant::SharersNotMoved,
     Mutant::SharersLostInCheckpoint,
@@ -73,12 +71,10 @@ const TREE_MUTANTS: [Mutant; 12] = [
 ];
 
 /// The mutants that need a pool that grows.
-const GROWTH_MUTANTS: [Mutant; 7] = [
+const GROWTH_MUTANTS: [Mutant; 5] = [
     Mutant::FlushCoversLaterWrites,
     Mutant::AddedDiskWinsTie,
     Mutant::AddedDiskHasNoGeneration,
-    Mutant::ExpansionUsedBeforeCommit,
     Mutant::ParityClaimedTooEarly,
     Mutant::DemotedBeforePromoted,
-    Mutant::FastUnusedBeforeCheckpoint,
 ];

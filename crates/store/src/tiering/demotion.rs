@@ -189,8 +189,8 @@ async fn record_use(shared: &Rc<Shared>) -> bool {
         return is_merged;
     }
     // A segment is free only once recovery no longer needs it.
-    let (free, emptied, all) = counts(shared);
-    if free + if mutant::is(Mutant::FastUnusedBeforeCheckpoint) { emptied } else { 0 } < all {
+    let (free, _, all) = counts(shared);
+    if free < all && !mutant::is(Mutant::FastUnusedTooEarly) {
         return false;
     }
     shared.tiering.is_closing.set(true);

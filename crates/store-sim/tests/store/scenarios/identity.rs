@@ -137,6 +137,13 @@ fn every_mutant_of_these_is_found() {
             Mutant::RollbackIgnored => an_older_copy_of_the_pool_is_stale,
             Mutant::OlderCopyUsed => an_older_copy_of_one_disk_is_not_used,
             Mutant::ReplayNotVerified => a_copy_of_one_disk_from_after_the_last_commit_is_repaired,
+            Mutant::ExpansionUsedBeforeCommit => {
+                expansion::an_interrupted_expansion_loses_nothing_with_a_disk_gone
+            }
+            Mutant::FastUnusedTooEarly => expansion::an_unused_fast_tier_is_not_needed_after_a_power_cut,
+            Mutant::NarrowStripeOverOldHeader => {
+                expansion::a_discarded_header_does_not_hide_the_batch_beside_it
+            }
             _ => a_disk_that_was_absent_takes_only_what_it_missed,
         };
         with(mutant, || Found::by_test(scenario))
