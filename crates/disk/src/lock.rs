@@ -10,11 +10,13 @@
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::Duration;
 
 use gemel_message::message;
 
-/// Locks `file` exclusively, waiting at most `timeout` for another holder to release it.
+/// Locks `file` exclusively, waiting at most `timeout` for another process to release it. If that has exited, the wait
+/// is extended by [`RELEASE_TIMEOUT`], unless `timeout` is zero.
 ///
 /// # Errors
 /// [`LockError`].
@@ -29,7 +31,12 @@ pub(super) fn lock(file: &File, timeout: Duration) -> Result<(), LockError> {
             return Err(error);
         }
     };
-    while_busy(libc::EWOULDBLOCK, timeout, attempt).map_err(|error| match error.raw_os_error() {
+    let is_running = |process: String| Path::new("/proc").join(process).exists();
+    let mut locked = while_busy(libc::EWOULDBLOCK, timeout, attempt);
+    if locked.is_err() && !timeout.is_zero() && !process_of(file).is_some_and(is_running) {
+        locked = while_busy(libc::EWOULDBLOCK, RELEASE_TIMEOUT, attempt);
+    }
+    locked.map_err(|error| match error.raw_os_error() {
         Some(libc::EWOULDBLOCK) => LockError::Held { holder: holder_of(file) },
         _ => LockError::System(error),
     })
@@ -64,18 +71,23 @@ pub(super) enum LockError {
     System(std::io::Error),
 }
 
-/// The lock holder of `file` according to /proc/locks. Only for messages: the process may have exited since.
-fn holder_of(file: &File) -> Option<String> {
+/// The ID of the process that locked `file`, according to /proc/locks. It may have exited since.
+fn process_of(file: &File) -> Option<String> {
     let metadata = file.metadata().ok()?;
     let (major, minor) = (libc::major(metadata.dev()), libc::minor(metadata.dev()));
     let inode = format!("{major:02x}:{minor:02x}:{}", metadata.ino());
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
     // "1: FLOCK  ADVISORY  WRITE 1234 fe:00:5678 0 EOF"
-    let process = locks.lines().find_map(|line| {
+    locks.lines().find_map(|line| {
         let fields: Vec<_> = line.split_whitespace().collect();
         (fields.get(1) == Some(&"FLOCK") && fields.get(5) == Some(&inode.as_str()))
             .then(|| fields[4].to_owned())
-    })?;
+    })
+}
+
+/// The lock holder of `file`, for messages.
+fn holder_of(file: &File) -> Option<String> {
+    let process = process_of(file)?;
     let name = std::fs::read_to_string(format!("/proc/{process}/comm")).unwrap_or_default();
     let process = format!("{process} {}", name.trim());
     Some(message!("disk-lock-holder", process = process.trim_end()).into())
@@ -83,3 +95,24 @@ fn holder_of(file: &File) -> Option<String> {
 
 /// Interval between attempts to take a held lock.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// On a busy machine, the kernel takes seconds to close the io_uring of a killed process.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_that_outlives_its_process_is_waited_for() {
+        let disk = tempfile::NamedTempFile::new().unwrap();
+        let held = disk.reopen().unwrap();
+        let locked = std::process::Command::new("flock").arg("0").stdin(held.try_clone().unwrap()).status();
+        assert!(locked.unwrap().success());
+        assert!(lock(disk.as_file(), Duration::ZERO).is_err());
+        std::thread::spawn(move || {
+            std::thread::sleep(20 * RETRY_INTERVAL);
+            drop(held);
+        });
+        assert!(lock(disk.as_file(), RETRY_INTERVAL).is_ok());
+    }
+}
