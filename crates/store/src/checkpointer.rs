@@ -43,8 +43,13 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
     let is_written = checkpoint::write(shared).await.is_ok();
     if !is_written {
         // Otherwise writes that wait for space would cause an endless series of immediate retries.
+        let free = || shared.contents.borrow().segments.free_count();
+        let before = free();
         shared.runtime.sleep(RETRY).await;
-        report_if_stuck(shared, if shared.stalled[CLEANING].get() { CLEANING } else { FOREGROUND });
+        // With the segments whose discards have completed since, the next attempt may succeed.
+        if free() <= before {
+            report_if_stuck(shared, if shared.stalled[CLEANING].get() { CLEANING } else { FOREGROUND });
+        }
     }
     is_written
 }

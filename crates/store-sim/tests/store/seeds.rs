@@ -91,6 +91,11 @@ fn an_offline_pool_does_not_report_that_it_is_full() {
 }
 
 #[test]
+fn a_checkpoint_that_waits_for_discards_is_not_reported_as_stuck() {
+    run(ENCRYPTED_SEEDS + 68).unwrap();
+}
+
+#[test]
 fn a_seed_run_twice_gives_the_same_trace() {
     for (seed, theme) in (1..).zip(Theme::ALL) {
         for seed in [seed, TREE_SEEDS + seed, ENCRYPTED_SEEDS + GROWING_SEEDS + seed] {
