@@ -57,6 +57,7 @@ seeded_bugs! {
         CloneLostInCheckpoint,
         CloneHoleNotRecorded,
         CloneHoleForgotten,
+        DetachIgnoresSnapshots,
         OriginDropped,
         RollbackNotShown,
         RollbackReturnsLaterWrites,

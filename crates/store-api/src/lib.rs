@@ -389,6 +389,10 @@ pub const MAX_SNAPSHOT_RECORD_BYTES: usize = BLOCK_SIZE;
 /// Maximum number of ancestors of a clone: its origin, the origin's origin, and so on.
 pub const MAX_ANCESTORS: usize = 8;
 
+/// The version of the blocks that a clone has copied from its origin. Epoch 0 has no writes, so every view shows them,
+/// and only a full resync lists them.
+pub const INHERITED: Version = Version { epoch: 0, sequence: 1 };
+
 /// Maximum number of snapshots per volume, excluding recovery points.
 pub const MAX_SNAPSHOTS: usize = 4096;
 

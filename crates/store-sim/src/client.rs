@@ -40,6 +40,7 @@ pub(super) struct SharedState {
     pub(super) snapshot_reads: Cell<u64>,
     pub(super) late_writes: Cell<u64>,
     pub(super) clones: Cell<u64>,
+    pub(super) detached_clones: Cell<u64>,
     pub(super) drops_refused: Cell<u64>,
     pub(super) rollbacks: Cell<u64>,
     pub(super) rollbacks_ended: Cell<u64>,
@@ -71,6 +72,7 @@ impl SharedState {
             snapshot_reads,
             late_writes,
             clones,
+            detached_clones: Cell::default(),
             drops_refused,
             rollbacks,
             rollbacks_ended,
@@ -156,24 +158,20 @@ impl Client {
     async fn run_one_tenant(&self) -> Result<(), End> {
         let blocks = (self.site.blocks / 8).max(1);
         let volume = self.site.oracle.borrow().unused_volume();
-        if !(self.keeps_snapshots && self.random.coin() && self.create_clone(volume, blocks).await?) {
+        let is_clone =
+            self.keeps_snapshots && self.random.coin() && self.create_clone(volume, blocks).await?;
+        if !is_clone {
             self.site.oracle.borrow_mut().create(volume, blocks);
             let version = Version { epoch: self.epoch, sequence: 0 };
             let created = self.store.put_volume(VolumeId(volume), version, b"tenant").await;
             self.expect(created, "creation of a volume")?;
         }
         self.site.oracle.borrow_mut().set_state(volume, VolumeState::Exists);
-        for _ in 0..self.random.below(30) {
-            let extent = self.extent(volume, blocks);
-            match self.random.below(16) {
-                0 if self.rolls_back && self.site.oracle.borrow().rollback(volume).is_some() => {}
-                0 if self.keeps_snapshots => self.take_snapshot(volume).await?,
-                1 if self.rolls_back => self.roll_back(volume, blocks).await?,
-                6 | 7 => self.share(volume, blocks).await?,
-                0..=3 => self.read(extent).await?,
-                4 | 5 if self.keeps_snapshots => self.unmap(extent).await?,
-                _ => self.write(extent).await?,
-            }
+        self.use_tenant(volume, blocks).await?;
+        if is_clone && self.random.coin() {
+            let (detached, used) =
+                futures::join!(self.detach_clone(volume, blocks), self.use_tenant(volume, blocks));
+            detached.and(used)?;
         }
         if self.random.chance(700_000) {
             self.site.oracle.borrow_mut().set_state(volume, VolumeState::Dropping);
@@ -184,6 +182,22 @@ impl Client {
             let read = self.store.read(VolumeId(volume), BlockAddress(0), 1).await;
             if read != Err(StoreError::NoSuchVolume(VolumeId(volume))) && !self.store.is_offline() {
                 return Err(End::Problem(format!("volume {volume} was dropped and still reads: {read:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    async fn use_tenant(&self, volume: u32, blocks: u64) -> Result<(), End> {
+        for _ in 0..self.random.below(30) {
+            let extent = self.extent(volume, blocks);
+            match self.random.below(16) {
+                0 if self.rolls_back && self.site.oracle.borrow().rollback(volume).is_some() => {}
+                0 if self.keeps_snapshots => self.take_snapshot(volume).await?,
+                1 if self.rolls_back => self.roll_back(volume, blocks).await?,
+                6 | 7 => self.share(volume, blocks).await?,
+                0..=3 => self.read(extent).await?,
+                4 | 5 if self.keeps_snapshots => self.unmap(extent).await?,
+                _ => self.write(extent).await?,
             }
         }
         Ok(())

@@ -407,6 +407,10 @@ impl PoolUnderTest {
                 (self.site.oracle.borrow().mapped_blocks(volume), store.volume_used_bytes(VolumeId(volume)));
             let is_followed = !self.plan.forges || volume != forger::VOLUME;
             let is_followed = is_followed && self.site.oracle.borrow().is_tracked(volume);
+            let link = self.site.oracle.borrow().link(volume);
+            if link == oracle::Link::Detached && store.origin(VolumeId(volume)).is_some() {
+                return Err(format!("incarnation {incarnation}: clone {volume} has its origin again"));
+            }
             let is_off = match store.map_usage() {
                 None => mapped * BLOCK_SIZE as u64 != used,
                 // Overwritten blocks may be counted until they are merged.
@@ -622,6 +626,7 @@ impl PoolUnderTest {
             report.snapshot_reads += self.site.snapshot_reads.take();
             report.late_writes += self.site.late_writes.take();
             report.clones += self.site.clones.take();
+            report.detached_clones += self.site.detached_clones.take();
             report.drops_refused += self.site.drops_refused.take();
             report.rollbacks += self.site.rollbacks.take();
             report.rollbacks_ended += self.site.rollbacks_ended.take();

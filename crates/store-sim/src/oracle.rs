@@ -19,10 +19,21 @@ struct Volume {
     past: SnapshotOracle,
     /// For a clone: its origin volume and snapshot.
     origin: Option<(u32, Version)>,
+    link: Link,
     /// The marker and target of the latest rollback, if that may still be in progress.
     rollback: Option<(Version, Version)>,
     /// The volume has been rolled back, so its map entries are no longer tracked.
     was_rolled_back: bool,
+}
+
+/// How far a clone has been detached from its origin.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Link {
+    #[default]
+    Attached,
+    /// It may have copies of inherited blocks, and may have lost its link.
+    Detaching,
+    Detached,
 }
 
 /// What is known of a volume.
@@ -77,9 +88,9 @@ impl Oracle {
     pub(super) fn create(&mut self, volume: u32, blocks: u64) {
         let blank = || Block { candidates: BTreeMap::from([(0, true)]), ..Block::default() };
         let blocks = (0..blocks).map(|_| blank()).collect();
-        let (past, origin, rollback, was_rolled_back) = Default::default();
+        let (past, origin, link, rollback, was_rolled_back) = Default::default();
         let state = VolumeState::Creating;
-        self.volumes.insert(volume, Volume { state, blocks, past, origin, rollback, was_rolled_back });
+        self.volumes.insert(volume, Volume { state, blocks, past, origin, link, rollback, was_rolled_back });
     }
 
     /// Registers a clone of `blocks` blocks before it is created. Returns false if the snapshot's contents are in
@@ -102,14 +113,22 @@ impl Oracle {
         self.volumes[&volume].blocks[address as usize].origin
     }
 
-    /// The states of the undropped clones of this snapshot or a later one.
-    pub(super) fn clones_from(&self, volume: u32, snapshot: Version) -> Vec<(Version, VolumeState)> {
+    /// The clones that may need this snapshot or a later one, and whether each certainly does.
+    pub(super) fn clones_from(&self, volume: u32, snapshot: Version) -> Vec<(Version, bool)> {
         let clone = |clone: &Volume| {
-            let (of, at) = clone.origin?;
+            let (of, at) = clone.origin.filter(|_| clone.link != Link::Detached)?;
             (of == volume && at >= snapshot && clone.state != VolumeState::Dropped)
-                .then_some((at, clone.state))
+                .then_some((at, clone.state == VolumeState::Exists && clone.link == Link::Attached))
         };
         self.volumes.values().filter_map(clone).collect()
+    }
+
+    pub(super) fn link(&self, volume: u32) -> Link {
+        self.volumes[&volume].link
+    }
+
+    pub(super) fn set_link(&mut self, volume: u32, link: Link) {
+        self.volume_mut(volume).link = link;
     }
 
     pub(super) fn set_state(&mut self, volume: u32, state: VolumeState) {
@@ -227,7 +246,7 @@ impl Oracle {
 
     /// Whether a volume's map entries are tracked.
     pub(super) fn is_tracked(&self, number: u32) -> bool {
-        !self.volumes[&number].was_rolled_back
+        !self.volumes[&number].was_rolled_back && self.link(number) == Link::Attached
     }
 
     fn volume_mut(&mut self, number: u32) -> &mut Volume {

@@ -34,6 +34,8 @@ pub struct Report {
     pub snapshot_reads: u64,
     pub late_writes: u64,
     pub clones: u64,
+    /// Clones that were made independent.
+    pub detached_clones: u64,
     pub drops_refused: u64,
     /// Rollbacks that were acknowledged.
     pub rollbacks: u64,
@@ -67,7 +69,7 @@ pub struct Report {
 impl Report {
     /// Every counter with its name, except the trace hash.
     #[must_use]
-    pub fn counts(&self) -> [(&'static str, u64); 49] {
+    pub fn counts(&self) -> [(&'static str, u64); 50] {
         [
             ("writes", self.writes),
             ("reads", self.reads),
@@ -99,6 +101,7 @@ impl Report {
             ("reads of snapshots", self.snapshot_reads),
             ("late writes", self.late_writes),
             ("clones", self.clones),
+            ("clones detached", self.detached_clones),
             ("drops refused for clones", self.drops_refused),
             ("rollbacks", self.rollbacks),
             ("rollbacks completed", self.rollbacks_ended),

@@ -1,7 +1,7 @@
 //! Checks snapshots after a restart: which exist, their contents, their lists of changed blocks, and their space usage.
 
 use super::PoolUnderTest;
-use super::oracle::Extent;
+use super::oracle::{Extent, Link};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store::Store;
 use gemel_store_api::SnapshotStore;
@@ -98,13 +98,18 @@ impl PoolUnderTest {
             next = part.next;
             changed.extend(part.runs);
         }
+        // Without its link, a clone starts empty, and what it inherited counts as a change.
+        let is_unlinked = self.site.oracle.borrow().link(volume) != Link::Attached
+            && store.origin(VolumeId(volume)).is_none();
         for address in 0..blocks {
             let block = self.site.block_address(address);
             let run = changed.iter().find(|run| run.address <= block && block < run.end());
             let certain = |view| self.site.oracle.borrow().past(volume).certain(view, address);
             let Some(now) = certain(at) else { continue };
             let is_first = since == Version::default();
-            let before = if is_first {
+            let before = if is_first && is_unlinked {
+                Some(0)
+            } else if is_first {
                 Some(self.site.oracle.borrow().origin(volume, address))
             } else {
                 certain(since)

@@ -1,9 +1,9 @@
-//! The snapshot workload: takes, reads, backfills (late writes), clones and drops snapshots.
+//! The snapshot workload: takes, reads, backfills (late writes), clones and drops snapshots, and detaches clones.
 
 use bytes::Bytes;
 
 use super::client::{Client, End};
-use super::oracle::{Extent, Oracle, VolumeState};
+use super::oracle::{Extent, Link, Oracle};
 use super::snapshot_oracle::{self, SnapshotState};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
@@ -44,9 +44,10 @@ impl Client {
 
     async fn drop_snapshot(&self, volume: u32, snapshot: Version) -> Result<(), End> {
         let clones = self.site.oracle.borrow().clones_from(volume, snapshot);
-        let mut own = clones.iter().filter(|(at, _)| *at == snapshot).map(|(_, state)| *state).peekable();
+        let mut own =
+            clones.iter().filter(|(at, _)| *at == snapshot).map(|(_, is_certain)| *is_certain).peekable();
         if own.peek().is_some() {
-            let is_certain = own.any(|state| state == VolumeState::Exists);
+            let is_certain = own.any(|is_certain| is_certain);
             return if is_certain { self.fail_to_drop(volume, snapshot).await } else { Ok(()) };
         }
         let version = {
@@ -100,6 +101,23 @@ impl Client {
         self.expect(created.await, "creation of a clone")?;
         self.site.clones.set(self.site.clones.get() + 1);
         Ok(true)
+    }
+
+    /// Makes a clone independent. Its origin snapshot may then be dropped.
+    pub(super) async fn detach_clone(&self, clone: u32, blocks: u64) -> Result<(), End> {
+        self.site.oracle.borrow_mut().set_link(clone, Link::Detaching);
+        // The copies take space while they are being written.
+        let pending = &self.site.pending_blocks;
+        pending.set(pending.get() + blocks);
+        let unlinked = self.store.unlink_clone(VolumeId(clone)).await;
+        pending.set(pending.get() - blocks);
+        match unlinked {
+            Err(StoreError::OutOfSpace) => return Ok(()),
+            done => self.expect(done, "detaching a clone")?,
+        }
+        self.site.oracle.borrow_mut().set_link(clone, Link::Detached);
+        self.site.detached_clones.set(self.site.detached_clones.get() + 1);
+        Ok(())
     }
 
     async fn read_snapshot(&self, volume: u32, snapshot: Version, blocks: u64) -> Result<(), End> {

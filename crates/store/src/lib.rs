@@ -26,6 +26,7 @@ mod cleaner;
 mod compaction;
 mod defragment;
 mod degraded;
+mod detach;
 mod expansion;
 mod image;
 mod liveness;

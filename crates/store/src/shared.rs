@@ -188,6 +188,8 @@ pub(super) struct VolumeState {
     pub(super) is_unswept: bool,
     /// For a clone: the view that it shows where it has not been written.
     pub(super) parent: Option<View>,
+    /// The parent that was removed, until a checkpoint has made that durable.
+    pub(super) former_parent: Option<View>,
     /// Clones that were appended but have not settled, and their origin snapshots.
     pub(super) pending_clones: Vec<(VolumeId, Version)>,
     /// Its deletion has been appended.

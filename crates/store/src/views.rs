@@ -235,7 +235,10 @@ impl Contents {
         let pending = &self.volumes.get(&volume)?.pending_clones;
         let pending = pending.iter().find(|(_, at)| is_of(*at)).map(|(clone, _)| *clone);
         let is_clone = |state: &VolumeState| {
-            state.parent.is_some_and(|parent| parent.volume == volume && is_of(parent.at))
+            state
+                .parent
+                .or(state.former_parent)
+                .is_some_and(|parent| parent.volume == volume && is_of(parent.at))
         };
         pending.or_else(|| Some(*self.volumes.iter().find(|(_, state)| is_clone(state))?.0))
     }
