@@ -23,6 +23,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let withheld = ["ChapCredential", "JoinToken", "Backup", "MailAlert", "WebhookAlert"];
     let secret = ["ApiToken", "AddUserRequest", "SetPasswordRequest", "UserAccess"];
     let mut builder = tonic_prost_build::configure()
+        .btree_map(".")
         // Secrets must not reach a log through `{:?}`.
         .skip_debug(withheld.iter().chain(&secret).map(|name| format!("{PACKAGE}.{name}")));
     for message in &management.message_type {
@@ -69,6 +70,11 @@ fn is_in_json(message: &DescriptorProto, field: &FieldDescriptorProto) -> bool {
         && (!is_text(field) || ["Event", "Attention", "TextArgument"].contains(&message.name()))
 }
 
+/// The only maps are labels, from text to text.
+fn is_map(field: &FieldDescriptorProto) -> bool {
+    field.type_name().ends_with(".LabelsEntry")
+}
+
 fn is_text(field: &FieldDescriptorProto) -> bool {
     field.type_name().strip_prefix(PACKAGE) == Some(".Text")
 }
@@ -89,7 +95,7 @@ fn schema(file: &FileDescriptorProto) -> Result<String, std::fmt::Error> {
                 "Field {{ name: {:?}, about: {about:?}, kind: {}, is_list: {}, is_optional: {}, is_hidden: {is_hidden} }},",
                 field.name(),
                 kind(file, message, field),
-                field.label() == Label::Repeated,
+                field.label() == Label::Repeated && !is_map(field),
                 field.proto3_optional(),
             )?;
         }
@@ -118,6 +124,7 @@ fn kind(file: &FileDescriptorProto, message: &DescriptorProto, field: &FieldDesc
         Type::Bool => "Kind::YesNo".to_owned(),
         Type::Uint32 => "Kind::Number(u32::MAX as u64)".to_owned(),
         Type::Uint64 => "Kind::Number(u64::MAX)".to_owned(),
+        Type::Message if is_map(field) => "Kind::Map".to_owned(),
         Type::Message => format!("Kind::Message({name:?})"),
         Type::Enum => {
             let found = file.enum_type.iter().find(|kind| kind.name() == name);

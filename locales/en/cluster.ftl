@@ -111,6 +111,7 @@ cluster-limit-reached =
         [volumes] volumes
         [volume-numbers] volumes, including deleted ones,
         [epochs] epochs
+        [labels] labels on this volume
         [access-entries] entries on this volume's access list
         [chap-initiators] initiators with CHAP credentials
         [host-groups] host groups
@@ -205,3 +206,8 @@ role-name-administrator = administrator
 api-token-exists = this user already has a token { $token }: remove it first, or choose another name
 password-link-invalid = this link is no longer valid: it was used, has expired, or was replaced; an administrator can create a new one with `gemel user password NAME --link`
 credential-hash-invalid = invalid credential: a password must be an argon2id hash, and a key a SHA-256 digest
+deleted-volume-not-found = no deleted volume { $volume } is kept: see `gemel volume list --deleted`
+clone-origin-deleted = volume { $volume } is a clone of { $origin }, which is deleted too: undelete { $origin } first
+volume-description-invalid = a description is one line of at most { $limit } characters
+volume-label-invalid = label "{ $key }" is invalid: a key has 1 to 63 letters, digits and the characters - _ . /, and a value has at most 128 characters and no comma
+snapshot-export-read-only = volume { $volume } exports a snapshot, which hosts can only read: add --read-only, or clone the snapshot

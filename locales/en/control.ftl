@@ -319,7 +319,7 @@ volume-rollback-in-progress = volume { $volume } is being rolled back: until tha
 volume-cloned = volume { $clone } was cloned from { $volume }@{ $snapshot }
 clone-source-ambiguous = specify either a snapshot or a time as the source of a clone, not both
 snapshot-clone-pending = a clone of { $volume }@{ $snapshot } may still be in progress: `gemel volume list` will show whether it was created
-snapshot-needed-by-clone = snapshot { $volume }@{ $snapshot } cannot be deleted while its clone { $clone } exists: delete volume { $clone } first
+snapshot-needed-by-clone = snapshot { $volume }@{ $snapshot } cannot be deleted while its clone { $clone } exists: delete volume { $clone } first, or make it independent with `gemel volume detach { $clone }`
 snapshot-needed-by-deleted-clone = snapshot { $volume }@{ $snapshot } cannot be deleted until all nodes have reclaimed the space of its deleted clone { $clone }: try again later (`gemel status` shows whether a node is down)
 
 ## Group snapshots
@@ -417,3 +417,43 @@ next-loss-vote-missing = All mirrored volumes are in sync, but not all three mem
 next-loss-single-copy = Some volumes are up to date on only one node. If that node fails, they are offline until it is back. Service continues if the other node or the witness fails.
 next-loss-single-node = Node { $node } is the only node available. If it fails, all volumes are offline until it is back. Service continues if the witness fails.
 next-loss-single-member = Node { $node } is the only member available. If it stops, it cannot resume service until node { $other } or the witness is back.
+
+## Renaming, describing, undeleting and detaching volumes
+request-fields-conflict = { $one } and { $other } contradict each other: give only one of them
+volume-exists-with-other-properties = volume { $volume } already exists with another size, sector size or mirroring
+volume-renamed = volume { $volume } was renamed to { $new_name }; its target name and WWID are unchanged
+volume-description-set = the description of volume { $volume } was changed
+volume-labels-set = the labels of volume { $volume } were changed: { $labels }
+volume-deleted-and-kept = volume { $volume } ({ $size }) was deleted; `gemel volume undelete { $volume }` restores it within a day
+volume-undeleted = deleted volume { $volume } was restored
+volume-purged = deleted volume { $volume } was purged: { $reason }
+purge-reason-request = an administrator requested it
+purge-reason-expired = it was kept for a day
+purge-reason-space = the pool of node { $node } needs its space
+purge-reason-snapshot = its origin, snapshot { $snapshot }, is being deleted
+clone-detach-started = clone { $volume } is being made independent of its origin
+clone-detach-cancelled = clone { $volume } keeps its origin
+clone-detached = volume { $volume } is now independent, and its origin can be deleted
+detach-waits-for-other-node = waiting for the other node to finish
+detach-waits-for-resync = waiting until both nodes are in sync
+detach-waits-for-space = paused because the pool of node { $node } is nearly full: free some space, or cancel
+snapshot-export-not-detachable = volume { $volume } only exports a snapshot: clone the snapshot instead
+snapshot-not-exported = no host has access to snapshot { $volume }@{ $snapshot }
+access-allowed-read-only = { $initiator } can now read volume { $volume }, but not write to it
+
+## Hosts
+status-single-path = host { $host } reaches { $volumes } only through node { $node }, and hangs if that node stops
+action-add-path = log the host in to the other node too, with multipath. If one path is intended, run `gemel host acknowledge { $host }`
+single-path-alert-off = { $host } may reach only one node without an alert
+single-path-alert-on = an alert is raised again if { $host } reaches only one node
+next-loss-single-path-hosts = All mirrored volumes are in sync, but these hosts reach only one node and hang if it fails: { $hosts }.
+stop-warning-only-node = node { $node } is the only node running, so all volumes would go offline
+stop-warning-volumes = { $volumes } would go offline
+stop-warning-hosts = { $count ->
+        [one] this host would lose its last path
+       *[other] these hosts would lose their last path
+    }: { $hosts }
+status-maintenance-still-needed = node { $node } is in maintenance, but is not safe to shut down: { $warning }
+hosts-lose-last-path = these hosts lose their last path to a volume when node { $node } stops: { $hosts }
+reservations-cleared = all reservations and registrations of volume { $volume } were cleared
+load-period-too-long = the load is kept for one day at most

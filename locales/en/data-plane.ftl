@@ -168,3 +168,4 @@ host-action-set-mutual-secret = Run gemel access chap set { $initiator } with --
 host-reason-session-limit = this node has reached its session limit
 host-action-free-sessions = Log out hosts that need no volume, or raise iscsi.max_sessions
 host-action-check-initiator = Check the initiator settings on the host
+pool-cannot-detach-clones = this kind of pool cannot make clones independent

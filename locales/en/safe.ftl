@@ -54,3 +54,5 @@ safe-map-merging = all acknowledged writes, on the other node, which serves the 
 safe-login-refused = all data. Only this host is refused.
 safe-chap-unreadable = all data. Only this host is unable to log in.
 safe-certificate-expires = all data, and hosts are not affected. Once the certificate expires, browsers warn about the console, and scripts that use the REST API fail.
+safe-single-path = all data. Only this host is affected, and only while that node is down.
+safe-last-path = all data. The hosts wait, or report I/O errors, until the node is back.

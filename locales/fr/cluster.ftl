@@ -110,6 +110,7 @@ cluster-limit-reached =
         [volumes] volumes
         [volume-numbers] volumes, y compris ceux qui ont été supprimés,
         [epochs] époques
+        [labels] étiquettes sur ce volume
         [access-entries] entrées dans la liste d’accès de ce volume
         [chap-initiators] initiateurs avec des identifiants CHAP
         [host-groups] groupes d’hôtes
@@ -204,3 +205,8 @@ role-name-administrator = administrateur
 api-token-exists = cet utilisateur a déjà un jeton { $token } : le supprimer d’abord, ou choisir un autre nom
 password-link-invalid = ce lien n’est plus valable : il a servi, a expiré ou a été remplacé ; un administrateur peut en créer un autre avec `gemel user password NAME --link`
 credential-hash-invalid = identifiant non valide : un mot de passe doit être une empreinte argon2id, et une clé une empreinte SHA-256
+deleted-volume-not-found = aucun volume supprimé { $volume } n'est conservé : voir `gemel volume list --deleted`
+clone-origin-deleted = le volume { $volume } est un clone de { $origin }, lui aussi supprimé : restaurez d'abord { $origin }
+volume-description-invalid = une description tient sur une ligne de { $limit } caractères au plus
+volume-label-invalid = l'étiquette « { $key } » est invalide : une clé a de 1 à 63 lettres, chiffres et caractères - _ . /, et une valeur a 128 caractères au plus, sans virgule
+snapshot-export-read-only = le volume { $volume } exporte un instantané, que les hôtes peuvent seulement lire : ajoutez --read-only, ou clonez l'instantané

@@ -318,7 +318,7 @@ volume-rollback-in-progress = le volume { $volume } est en cours de restauration
 volume-cloned = le volume { $clone } a été cloné à partir de { $volume }@{ $snapshot }
 clone-source-ambiguous = indiquer soit un instantané, soit un instant comme source du clone, mais pas les deux
 snapshot-clone-pending = un clonage de { $volume }@{ $snapshot } est peut-être encore en cours : `gemel volume list` indiquera s’il a abouti
-snapshot-needed-by-clone = l’instantané { $volume }@{ $snapshot } ne peut pas être supprimé tant que son clone { $clone } existe : supprimer d’abord le volume { $clone }
+snapshot-needed-by-clone = l’instantané { $volume }@{ $snapshot } ne peut pas être supprimé tant que son clone { $clone } existe : supprimez d’abord le volume { $clone }, ou rendez-le indépendant avec `gemel volume detach { $clone }`
 snapshot-needed-by-deleted-clone = l’instantané { $volume }@{ $snapshot } ne peut pas être supprimé avant que tous les nœuds aient libéré l’espace de son clone supprimé { $clone } : réessayer plus tard (`gemel status` indique si un nœud est arrêté)
 
 ## Group snapshots
@@ -416,3 +416,43 @@ next-loss-vote-missing = Tous les volumes en miroir sont synchronisés, mais les
 next-loss-single-copy = Des volumes ne sont à jour que sur un nœud. S’il tombe en panne, ils sont hors ligne jusqu’à son retour. Le service continue si l’autre nœud ou le témoin tombe en panne.
 next-loss-single-node = Le nœud { $node } est le seul nœud disponible. S’il tombe en panne, tous les volumes sont hors ligne jusqu’à son retour. Le service continue si le témoin tombe en panne.
 next-loss-single-member = Le nœud { $node } est le seul membre disponible. S’il s’arrête, il ne peut pas reprendre le service avant le retour du nœud { $other } ou du témoin.
+
+## Renaming, describing, undeleting and detaching volumes
+request-fields-conflict = { $one } et { $other } se contredisent : n’en indiquez qu’un
+volume-exists-with-other-properties = le volume { $volume } existe déjà avec une autre taille, taille de secteur ou mise en miroir
+volume-renamed = le volume { $volume } a été renommé en { $new_name } ; son nom de cible et son WWID sont inchangés
+volume-description-set = la description du volume { $volume } a été modifiée
+volume-labels-set = les étiquettes du volume { $volume } ont été modifiées : { $labels }
+volume-deleted-and-kept = le volume { $volume } ({ $size }) a été supprimé ; `gemel volume undelete { $volume }` le restaure pendant un jour
+volume-undeleted = le volume supprimé { $volume } a été restauré
+volume-purged = le volume supprimé { $volume } a été purgé : { $reason }
+purge-reason-request = à la demande d’un administrateur
+purge-reason-expired = il a été conservé un jour
+purge-reason-space = le pool du nœud { $node } a besoin de son espace
+purge-reason-snapshot = son origine, l’instantané { $snapshot }, est en cours de suppression
+clone-detach-started = le clone { $volume } devient indépendant de son origine
+clone-detach-cancelled = le clone { $volume } garde son origine
+clone-detached = le volume { $volume } est maintenant indépendant, et son origine peut être supprimée
+detach-waits-for-other-node = en attente de l’autre nœud
+detach-waits-for-resync = en attente de la synchronisation des deux nœuds
+detach-waits-for-space = en pause car le pool du nœud { $node } est presque plein : libérez de l’espace, ou annulez
+snapshot-export-not-detachable = le volume { $volume } ne fait qu’exporter un instantané : clonez plutôt l’instantané
+snapshot-not-exported = aucun hôte n’a accès à l’instantané { $volume }@{ $snapshot }
+access-allowed-read-only = { $initiator } peut maintenant lire le volume { $volume }, sans y écrire
+
+## Hosts
+status-single-path = l’hôte { $host } n’atteint { $volumes } que par le nœud { $node }, et se bloque si ce nœud s’arrête
+action-add-path = connectez aussi l’hôte à l’autre nœud, en multichemin. Si un seul chemin est voulu, lancez `gemel host acknowledge { $host }`
+single-path-alert-off = { $host } peut n’atteindre qu’un nœud sans alerte
+single-path-alert-on = une alerte est de nouveau émise si { $host } n’atteint qu’un nœud
+next-loss-single-path-hosts = Tous les volumes en miroir sont synchronisés, mais ces hôtes n’atteignent qu’un nœud et se bloquent s’il tombe : { $hosts }.
+stop-warning-only-node = le nœud { $node } est le seul en marche, donc tous les volumes passeraient hors ligne
+stop-warning-volumes = mise hors ligne pour { $volumes }
+stop-warning-hosts = { $count ->
+        [one] cet hôte perdrait son dernier chemin
+       *[other] ces hôtes perdraient leur dernier chemin
+    } : { $hosts }
+status-maintenance-still-needed = le nœud { $node } est en maintenance, mais son arrêt n’est pas sans risque : { $warning }
+hosts-lose-last-path = ces hôtes perdent leur dernier chemin vers un volume à l’arrêt du nœud { $node } : { $hosts }
+reservations-cleared = toutes les réservations et tous les enregistrements du volume { $volume } ont été effacés
+load-period-too-long = la charge est conservée un jour au plus

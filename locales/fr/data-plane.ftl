@@ -168,3 +168,4 @@ host-action-set-mutual-secret = Exécuter gemel access chap set { $initiator } a
 host-reason-session-limit = ce nœud a atteint son nombre maximal de sessions
 host-action-free-sessions = Déconnecter les hôtes qui n’ont besoin d’aucun volume, ou augmenter iscsi.max_sessions
 host-action-check-initiator = Vérifier les réglages de l’initiateur sur l’hôte
+pool-cannot-detach-clones = ce type de pool ne peut pas rendre un clone indépendant

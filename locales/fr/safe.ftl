@@ -54,3 +54,5 @@ safe-map-merging = toutes les écritures acquittées, sur l’autre nœud, qui s
 safe-login-refused = toutes les données. Seul cet hôte est refusé.
 safe-chap-unreadable = toutes les données. Seul cet hôte ne peut pas se connecter.
 safe-certificate-expires = toutes les données, et les hôtes ne sont pas touchés. Une fois le certificat expiré, les navigateurs affichent un avertissement pour la console, et les scripts qui utilisent l’API REST échouent.
+safe-single-path = toutes les données. Seul cet hôte est touché, et seulement tant que ce nœud est arrêté.
+safe-last-path = toutes les données. Les hôtes attendent, ou signalent des erreurs d’E/S, jusqu’au retour du nœud.

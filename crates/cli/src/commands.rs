@@ -1,36 +1,35 @@
 //! Runs each command: sends its request to the node and prints the result.
 
-use std::io::{BufRead, IsTerminal, Write};
+use std::io::{BufRead, Write};
 use std::path::Path;
 
 use serde::Serialize;
-use tonic::Response;
+use serde_json::json;
 use tonic::transport::Channel;
 
 use super::args::{
     AccessVerb, AlertVerb, Arguments, ChapVerb, DiskVerb, EventVerb, ForceVerb, GroupVerb, NodeVerb, Noun,
-    PoolVerb, RebuildPriority, ScrubAction, SpareVerb, Switch, Tier, VolumeVerb,
+    PoolVerb, RebuildPriority, ScrubAction, SpareVerb, Switch, VolumeVerb,
 };
 use super::cluster::args::{AdministratorVerb, ClusterVerb};
 use super::error::{CliError, REFUSED};
 use super::snapshot::CloneVerb;
 use super::support::{self, SupportVerb};
 use super::{
-    RunSetup, alert, bench, client, cluster, demo, drill, expand, image, locate, manual, show, snapshot, user,
+    RunSetup, alert, bench, client, cluster, demo, drill, expand, host, locate, manual, prompt, show,
+    snapshot, top, user, volume,
 };
 use gemel_rpc::NODE_FILTER_KEY;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
-    AdoptVolumesRequest, AllowAccessRequest, ChangeHostGroupRequest, ChangeSettingsRequest,
+    AllowAccessRequest, AllowAccessResponse, ChangeHostGroupRequest, ChangeSettingsRequest,
     ChangeSpareRequest, ChapCredential, ClearChapRequest, ControlScrubRequest, CreateAdministratorRequest,
-    CreateJoinTokenRequest, CreateVolumeRequest, DeleteVolumeRequest, DenyAccessRequest, FailDiskRequest,
-    ForcePrimaryRequest, GetBackupRequest, GetClusterRequest, GetPoolRequest, GetStatusRequest,
-    GetVolumeRequest, Health, ListAccessRequest, ListAlertsRequest, ListDisksRequest, ListHostGroupsRequest,
-    ListVolumesRequest, MoveVolumeRequest, RemoveAlertRequest, RemoveHostGroupRequest, RemoveMemberRequest,
-    ReplaceDiskRequest, ReplaceMemberRequest, ResizeVolumeRequest, RevokeAdministratorRequest,
-    SetAlertRequest, SetChapRequest, SetMaintenanceRequest, SetRebuildPriorityRequest, SetRoomRequest,
-    SetVolumeHomeRequest, SetVolumeRequest, ShutdownClusterRequest, ShutdownNodeRequest, StreamEventsRequest,
-    TestAlertsRequest, Volume,
+    CreateJoinTokenRequest, DenyAccessRequest, FailDiskRequest, ForcePrimaryRequest, GetBackupRequest,
+    GetClusterRequest, GetPoolRequest, GetStatusRequest, Health, ListAccessRequest, ListAlertsRequest,
+    ListDisksRequest, ListHostGroupsRequest, RemoveAlertRequest, RemoveHostGroupRequest, RemoveMemberRequest,
+    ReplaceDiskRequest, ReplaceMemberRequest, RevokeAdministratorRequest, SetAlertRequest, SetChapRequest,
+    SetMaintenanceRequest, SetRebuildPriorityRequest, SetRoomRequest, ShutdownClusterRequest,
+    ShutdownNodeRequest, StreamEventsRequest, TestAlertsRequest,
 };
 
 /// A connection to a node, and the output format.
@@ -130,16 +129,20 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
             let cluster = session.client.replace_member(request).await?.into_inner();
             output.one(&cluster, show::cluster)?;
         }
-        Noun::Node(NodeVerb::Maintenance { switch, node }) => {
+        Noun::Node(NodeVerb::Maintenance { switch, node, yes }) => {
+            if switch == Switch::On {
+                host::check_last_paths(&mut session.client, node.as_deref(), yes).await?;
+            }
             let request = SetMaintenanceRequest { node: node.unwrap_or_default(), on: switch == Switch::On };
             let node = session.client.set_maintenance(request).await?.into_inner();
-            output.one(&node, |node| show::nodes(std::slice::from_ref(node)))?;
+            output.one(&node, show::maintenance)?;
         }
         Noun::Node(NodeVerb::Room { name, room }) => {
             session.client.set_room(SetRoomRequest { name: name.clone(), room }).await?;
             output.done("changed", &name)?;
         }
-        Noun::Node(NodeVerb::Shutdown { node, force }) => {
+        Noun::Node(NodeVerb::Shutdown { node, force, yes }) => {
+            host::check_last_paths(&mut session.client, node.as_deref(), yes || force).await?;
             let request = ShutdownNodeRequest {
                 node: node.clone().unwrap_or_default(),
                 force,
@@ -153,7 +156,7 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
             output.done_with_text("stops", node.as_deref().unwrap_or("the node"), &text)?;
         }
         Noun::Force(ForceVerb::Primary { volume, on, confirm }) => {
-            confirm_by_name(&volume, confirm, || {
+            prompt::confirm_by_name(&volume, confirm, || {
                 format!(
                     "Node {on} is missing the latest writes to volume {volume}. They will be permanently lost, even if \
                      the node that has them comes back.\nThat node must be powered off now, or hosts may write to both."
@@ -163,12 +166,17 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
             let volume = session.client.force_primary(request).await?.into_inner();
             output.one(&volume, show::volume)?;
         }
-        Noun::Volume(verb) => session.volume(verb).await?,
+        Noun::Volume(verb) => volume::run(&mut session.client, output, verb).await?,
         Noun::Snapshot(verb) => snapshot::run(&mut session.client, output, verb).await?,
-        Noun::Clone(CloneVerb::Create(arguments)) => session.volume(VolumeVerb::Clone(arguments)).await?,
+        Noun::Clone(CloneVerb::Create(arguments)) => {
+            volume::run(&mut session.client, output, VolumeVerb::Clone(arguments)).await?
+        }
         Noun::Disk(verb) => session.disk(verb).await?,
         Noun::Pool(verb) => session.pool(verb).await?,
         Noun::Access(verb) => session.access(verb).await?,
+        Noun::Host(verb) => host::run(&mut session.client, output, verb).await?,
+        Noun::Reservation(verb) => host::reservations(&mut session.client, output, verb).await?,
+        Noun::Top(arguments) => top::run(&mut session.client, output, arguments).await?,
         Noun::Event(verb) => session.event(verb).await?,
         Noun::Alert(verb) => return session.alert(verb).await,
         Noun::User(verb) => user::run(&mut session.client, output, verb).await?,
@@ -193,74 +201,6 @@ impl Session {
             Health::Degraded => 1,
             Health::Down | Health::Unspecified => 2,
         })
-    }
-
-    async fn volume(&mut self, verb: VolumeVerb) -> Result<(), CliError> {
-        let volume = match verb {
-            VolumeVerb::Create { name, size, sector, local, primary, tier } => {
-                let request = CreateVolumeRequest {
-                    name,
-                    size_bytes: size,
-                    sector_bytes: sector.bytes,
-                    physical_sector_bytes: sector.physical_bytes,
-                    local,
-                    primary: primary.unwrap_or_default(),
-                    tier: tier.map_or("", Tier::name).to_owned(),
-                };
-                with_tier(self.client.create_volume(request).await?, tier)?
-            }
-            VolumeVerb::Clone(arguments) => self.client.clone_volume(arguments.request()).await?,
-            VolumeVerb::Move { name, to } => self.client.move_volume(MoveVolumeRequest { name, to }).await?,
-            VolumeVerb::Home { name, node } => {
-                let home = if node == "none" { String::new() } else { node };
-                self.client.set_volume_home(SetVolumeHomeRequest { name, home }).await?
-            }
-            VolumeVerb::Set { name, iops, bandwidth, quota, reserve, tier } => {
-                let request = SetVolumeRequest {
-                    name,
-                    iops,
-                    bandwidth_bytes_per_second: bandwidth,
-                    quota_bytes: quota,
-                    reserved_bytes: reserve,
-                    tier: tier.map_or("", Tier::name).to_owned(),
-                };
-                with_tier(self.client.set_volume(request).await?, tier)?
-            }
-            VolumeVerb::Show { name } => self.client.get_volume(GetVolumeRequest { name }).await?,
-            VolumeVerb::Resize { name, size, shrink } => {
-                let request = ResizeVolumeRequest { name, size_bytes: size, shrink };
-                self.client.resize_volume(request).await?
-            }
-            VolumeVerb::List => {
-                let response = self.client.list_volumes(ListVolumesRequest {}).await?.into_inner();
-                return self.output.list(&response.volumes, show::volumes);
-            }
-            VolumeVerb::Adopt { name, new_name, size, node } => {
-                let [name, new_name, node] = [name, new_name, node].map(Option::unwrap_or_default);
-                let request = AdoptVolumesRequest { name, new_name, size_bytes: size.unwrap_or(0), node };
-                let response = self.client.adopt_volumes(request).await?.into_inner();
-                return self.output.list(&response.volumes, show::volumes);
-            }
-            VolumeVerb::Export(arguments) => {
-                return image::export(&mut self.client, self.output, arguments).await;
-            }
-            VolumeVerb::Import(arguments) => {
-                return image::import(&mut self.client, self.output, arguments).await;
-            }
-            VolumeVerb::Delete { name, force, confirm } => {
-                // Scripts are not prompted.
-                if confirm.is_some() || std::io::stdin().is_terminal() {
-                    confirm_by_name(&name, confirm, || {
-                        format!(
-                            "All data on volume {name}, including its snapshots, will be permanently lost."
-                        )
-                    })?;
-                }
-                self.client.delete_volume(DeleteVolumeRequest { name: name.clone(), force }).await?;
-                return self.output.done("deleted", &name);
-            }
-        };
-        self.output.one(&volume.into_inner(), show::volume)
     }
 
     async fn disk(&mut self, verb: DiskVerb) -> Result<(), CliError> {
@@ -355,10 +295,21 @@ impl Session {
 
     async fn access(&mut self, verb: AccessVerb) -> Result<(), CliError> {
         match verb {
-            AccessVerb::Allow { volume, initiator } => {
-                let shown = format!("{initiator} on {volume}");
-                self.client.allow_access(AllowAccessRequest { volume, initiator }).await?;
-                self.output.done("allowed", &shown)
+            AccessVerb::Allow { volume, initiator, read_only } => {
+                let (shown, is_snapshot) = (format!("{initiator} on {volume}"), volume.contains('@'));
+                volume::require_upgrade(&mut self.client, read_only).await?;
+                let allowed =
+                    self.client.allow_access(AllowAccessRequest { volume, initiator, read_only }).await?;
+                let AllowAccessResponse { volume, target, wwid } = allowed.into_inner();
+                let text = match (is_snapshot, read_only) {
+                    (true, _) => format!(
+                        "allowed {shown}, read-only, as volume {volume}\n  target {target}\n  WWID   {wwid}\n"
+                    ),
+                    (false, true) => format!("allowed {shown}, read-only\n"),
+                    (false, false) => format!("allowed {shown}\n"),
+                };
+                let result = json!({ "result": "allowed", "name": shown, "volume": volume, "target": target, "wwid": wwid });
+                self.output.one(&result, |_| text.clone())
             }
             AccessVerb::Deny { volume, initiator } => {
                 let shown = format!("{initiator} on {volume}");
@@ -378,7 +329,12 @@ impl Session {
                 let items = |typed: Vec<String>| {
                     gemel_rpc::schema::list(&typed.join(",")).map(str::to_owned).collect()
                 };
-                let request = ChangeHostGroupRequest { name, added: items(add), removed: items(remove) };
+                let request = ChangeHostGroupRequest {
+                    name,
+                    added: items(add),
+                    removed: items(remove),
+                    ..Default::default()
+                };
                 let group = self.client.change_host_group(request).await?.into_inner();
                 self.output.one(&group, |group| show::host_groups(std::slice::from_ref(group)))
             }
@@ -470,41 +426,6 @@ impl Session {
     }
 }
 
-/// Checks that the node has applied a tier policy. An older release ignores the field, and reports no policy.
-fn with_tier(answer: Response<Volume>, tier: Option<Tier>) -> Result<Response<Volume>, CliError> {
-    let volume = answer.get_ref();
-    if matches!(tier, None | Some(Tier::Auto)) || !volume.tier.is_empty() {
-        return Ok(answer);
-    }
-    Err(CliError::Refused(format!(
-        "the node runs an older release, which ignored --tier but carried out the rest of the command: upgrade all \
-         members, then set the tier policy of volume {}",
-        volume.name
-    )))
-}
-
-/// Requires the volume's name as confirmation before an operation that loses data.
-fn confirm_by_name(
-    volume: &str,
-    given: Option<String>,
-    warning: impl FnOnce() -> String,
-) -> Result<(), CliError> {
-    let given = match given {
-        Some(given) => given,
-        None => {
-            eprintln!("{}\nType the volume name to continue:", warning());
-            let mut line = String::new();
-            let read = std::io::stdin().lock().read_line(&mut line);
-            read.map_err(|error| CliError::Local(format!("cannot read from standard input: {error}")))?;
-            line.trim().to_owned()
-        }
-    };
-    if given == volume {
-        return Ok(());
-    }
-    Err(CliError::Usage(format!("the name does not match {volume}: nothing was done")))
-}
-
 /// The first line of `file`, or of standard input.
 pub(super) fn read_secret(file: Option<&Path>) -> Result<String, CliError> {
     let mut line = String::new();
@@ -563,8 +484,8 @@ impl Output {
     }
 
     /// Like [`Self::done`], with different text for human-readable output.
-    fn done_with_text(self, result: &str, name: &str, text: &str) -> Result<(), CliError> {
-        self.one(&serde_json::json!({ "result": result, "name": name }), |_| format!("{text}\n"))
+    pub(super) fn done_with_text(self, result: &str, name: &str, text: &str) -> Result<(), CliError> {
+        self.one(&json!({ "result": result, "name": name }), |_| format!("{text}\n"))
     }
 }
 

@@ -2,13 +2,12 @@
 //!
 //! With `--json`, standard output gets one object: the plan of a dry run, or else the result.
 
-use std::io::{BufRead, IsTerminal};
-
 use tonic::transport::Channel;
 
 use super::args::ExpandArguments;
 use super::commands::Output;
 use super::error::CliError;
+use super::prompt;
 use gemel_message::Message;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{ExpandPoolRequest, PoolExpansion};
@@ -28,8 +27,8 @@ pub async fn run(
     if dry_run {
         return output.one(&plan, |_| format!("{text}Dry run: nothing was changed.\n"));
     }
-    if !yes && std::io::stdin().is_terminal() {
-        confirm(&text)?;
+    if !yes && prompt::is_interactive() {
+        prompt::confirm(&format!("{text}Expand the pool?"))?;
     } else if !output.is_json() {
         // A closed pipe normally counts as success, but the pool has not been expanded yet.
         let printed = output.one(&plan, |_| text.clone());
@@ -37,18 +36,6 @@ pub async fn run(
     }
     let done = client.expand_pool(ExpandPoolRequest { dry_run: false, ..request }).await?.into_inner();
     output.one(&done, result_text)
-}
-
-/// Shows the plan with the prompt, so that it is visible even if standard output is redirected.
-fn confirm(plan: &str) -> Result<(), CliError> {
-    eprint!("{plan}Expand the pool? [y/N] ");
-    let mut line = String::new();
-    let read = std::io::stdin().lock().read_line(&mut line);
-    read.map_err(|error| CliError::Local(format!("cannot read from standard input: {error}")))?;
-    match line.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(CliError::Usage("not confirmed: nothing was done".to_owned())),
-    }
 }
 
 fn plan_text(plan: &PoolExpansion, request: &ExpandPoolRequest) -> String {

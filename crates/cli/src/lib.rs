@@ -14,11 +14,13 @@ mod demo;
 mod drill;
 pub mod error;
 mod expand;
+mod host;
 mod image;
 mod local_socket;
 mod locate;
 mod manual;
 mod portals;
+mod prompt;
 pub mod setup_args;
 mod show;
 mod snapshot;
@@ -26,7 +28,9 @@ mod support;
 mod test_host;
 #[cfg(test)]
 mod tests;
+mod top;
 mod user;
+mod volume;
 
 use std::process::ExitCode;
 

@@ -5,8 +5,8 @@ use std::fmt::Write;
 use gemel_rpc::in_room;
 use gemel_rpc::json::name;
 use gemel_rpc::management::{
-    AccessEntry, AloneVolume, Cluster, Disk, DiskState, Event, Health, HostGroup, JoinToken, Node, NodeState,
-    Pool, PoolState, Rebuild, Scrub, Severity, ShutdownClusterResponse, Snapshot, Status, Volume,
+    AccessEntry, AloneVolume, Cluster, Detach, Disk, DiskState, Event, Health, HostGroup, JoinToken, Node,
+    NodeState, Pool, PoolState, Rebuild, Scrub, Severity, ShutdownClusterResponse, Snapshot, Status, Volume,
     VolumeState, WitnessState,
 };
 use gemel_rpc::size::show as size;
@@ -71,6 +71,17 @@ pub fn nodes(nodes: &[Node]) -> String {
         ]
     });
     table(&["NAME", "STATE", "VERSION", "UP", "SESSIONS", "DISK I/O", "ROOM", "PORTALS"], rows)
+}
+
+/// A node that has entered or left maintenance, and whether it can be switched off.
+pub fn maintenance(node: &Node) -> String {
+    let note = match node.stop_warning.as_str() {
+        warning if node.state() == NodeState::Maintenance && !warning.is_empty() => {
+            format!("Not safe to switch off: {warning}\n")
+        }
+        _ => String::new(),
+    };
+    nodes(std::slice::from_ref(node)) + &note
 }
 
 /// The command for joining with a token.
@@ -309,6 +320,31 @@ pub fn volumes(volumes: &[Volume]) -> String {
     table(&head, rows)
 }
 
+/// A table of deleted volumes.
+pub fn deleted_volumes(volumes: &[Volume]) -> String {
+    let time = |unix_ms: Option<u64>| unix_ms.map(gemel_rpc::time::show_seconds).unwrap_or_default();
+    let rows = volumes.iter().map(|volume| {
+        let used = size(volume.used_bytes + volume.snapshot_bytes);
+        vec![
+            volume.name.clone(),
+            size(volume.size_bytes),
+            used,
+            volume.snapshots.to_string(),
+            time(volume.deleted_ms),
+            time(volume.purge_ms),
+        ]
+    });
+    table(&["NAME", "SIZE", "USED", "SNAPSHOTS", "DELETED", "KEPT UNTIL"], rows)
+}
+
+/// The progress of making a clone independent.
+pub fn detach(detach: &Detach) -> String {
+    match detach.waiting.as_str() {
+        "" => format!("{} % copied", detach.percent),
+        waiting => format!("{} % copied, {waiting}", detach.percent),
+    }
+}
+
 /// Whether a volume is mirrored; empty if unknown.
 fn mirrored(volume: &Volume) -> &'static str {
     match volume.mirrored {
@@ -328,19 +364,33 @@ fn sector(volume: &Volume) -> String {
 pub fn volume(volume: &Volume) -> String {
     let facts = [
         ("name", volume.name.clone()),
+        ("about", volume.description.clone()),
+        (
+            "labels",
+            volume.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(", "),
+        ),
         ("state", name::<VolumeState>(volume.state)),
         ("mirrored", mirrored(volume).to_owned()),
         ("size", format!("{} ({} bytes)", size(volume.size_bytes), volume.size_bytes)),
         ("used", format!("{} ({} bytes)", size(volume.used_bytes), volume.used_bytes)),
         ("snapshots", snapshots_of(volume)),
         ("window", window_of(volume)),
-        ("clone of", volume.origin.clone()),
+        (if volume.snapshot_export { "exports" } else { "clone of" }, volume.origin.clone()),
+        ("detaching", volume.detach.as_ref().map(detach).unwrap_or_default()),
         ("limits", limits_of(volume)),
         ("quota", some_size(volume.quota_bytes)),
         ("reserved", some_size(volume.reserved_bytes)),
         ("tier", tier_of(volume)),
         ("sector", sector(volume)),
         ("target", format!("{} LUN 0", volume.target)),
+        (
+            "WWID",
+            if volume.wwid.is_empty() {
+                String::new()
+            } else {
+                format!("{} (multipath), {} (ESXi)", volume.wwid, volume.naa)
+            },
+        ),
         ("primary", volume.primary.clone()),
         ("epoch", volume.epoch.to_string()),
         ("id", volume.id.to_string()),
@@ -408,9 +458,14 @@ pub fn access(entries: &[AccessEntry]) -> String {
             (true, false) => "one-way",
             (false, false) => "no",
         };
-        vec![entry.volume.clone(), entry.initiator.clone(), chap.to_owned()]
+        vec![
+            entry.volume.clone(),
+            entry.initiator.clone(),
+            chap.to_owned(),
+            if entry.read_only { "read-only" } else { "read-write" }.to_owned(),
+        ]
     });
-    table(&["VOLUME", "INITIATOR", "CHAP"], rows)
+    table(&["VOLUME", "INITIATOR", "CHAP", "MODE"], rows)
 }
 
 /// Host groups.

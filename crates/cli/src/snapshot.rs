@@ -126,7 +126,13 @@ impl CloneArguments {
         let Self { source, name, at } = self;
         let (volume, snapshot) = source.split_once('@').unwrap_or((&source, ""));
         let at_ms = at.map(since_epoch_ms);
-        CloneVolumeRequest { volume: volume.to_owned(), snapshot: snapshot.to_owned(), name, at_ms }
+        CloneVolumeRequest {
+            volume: volume.to_owned(),
+            snapshot: snapshot.to_owned(),
+            name,
+            at_ms,
+            if_not_exists: false,
+        }
     }
 }
 
@@ -173,12 +179,23 @@ pub(super) async fn run(
             if !snapshots.is_empty() {
                 snapshots.push(volume);
                 let volumes = snapshots;
-                let request =
-                    CreateSnapshotGroupRequest { volumes, name, protected_until_ms, crash_consistent };
+                let request = CreateSnapshotGroupRequest {
+                    volumes,
+                    name,
+                    protected_until_ms,
+                    crash_consistent,
+                    if_not_exists: false,
+                };
                 let taken = client.create_snapshot_group(request).await?.into_inner();
                 return output.list(&taken.snapshots, show::snapshots);
             }
-            let request = CreateSnapshotRequest { volume, name, protected_until_ms, crash_consistent };
+            let request = CreateSnapshotRequest {
+                volume,
+                name,
+                protected_until_ms,
+                crash_consistent,
+                if_not_exists: false,
+            };
             let taken = client.create_snapshot(request).await?.into_inner();
             output.one(&taken, |taken| show::snapshots(std::slice::from_ref(taken)))
         }

@@ -33,7 +33,9 @@ pub async fn allow(
     client
         .set_chap(SetChapRequest { initiator: initiator.clone(), incoming, ..SetChapRequest::default() })
         .await?;
-    client.allow_access(AllowAccessRequest { volume: volume.to_owned(), initiator }).await?;
+    client
+        .allow_access(AllowAccessRequest { volume: volume.to_owned(), initiator, read_only: false })
+        .await?;
     Ok(())
 }
 

@@ -135,7 +135,8 @@ pub(super) async fn run(
             output.list(&listed.users, users)
         }
         UserVerb::Add { name, role, password } => {
-            let request = AddUserRequest { name, role: role.name(), password: password.read()? };
+            let request =
+                AddUserRequest { name, role: role.name(), password: password.read()?, if_not_exists: false };
             output.one(&client.add_user(request).await?.into_inner(), access)
         }
         UserVerb::Remove { name } => {

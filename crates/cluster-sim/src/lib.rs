@@ -18,6 +18,7 @@
 #![cfg(test)]
 
 mod command;
+mod detach;
 mod growth;
 mod hosts;
 mod identity;

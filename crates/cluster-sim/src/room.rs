@@ -309,6 +309,9 @@ impl DataPlane {
         *life.data.borrow_mut() = Some(data.clone());
         life.world.spawn(Box::pin(network::connect_mirrors(data.clone())));
         life.world.spawn(Box::pin(data.clone().report_pool()));
+        if cluster.setting.has_clones {
+            life.world.spawn(Box::pin(data.clone().detach_clones()));
+        }
         life.world.spawn(Box::pin(data.follow()));
         Ok(())
     }
@@ -401,7 +404,7 @@ impl DataPlane {
         let is_new = !is_promised && record.in_sync.contains(&own) && record.epoch <= 1;
         let coverage = if is_new { Coverage::Whole } else { Coverage::through(Version::default()) };
         let (version, coverage) = (Version::default(), coverage.encode());
-        let created = match &record.origin {
+        let created = match record.inherited_origin() {
             None => self.store.put_volume(record.id, version, &coverage).await,
             Some(origin) => {
                 let is_member = |of: &VolumeRecord| of.in_sync.contains(&own);

@@ -410,12 +410,14 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// The situations that a full set of seeds must reach at least once.
-const REQUIRED_COVERAGE: [&str; 53] = [
+const REQUIRED_COVERAGE: [&str; 55] = [
     "foreign pools refused",
     "pools that were rolled back",
     "unwritable logs",
     "members upgraded",
     "clones read",
+    "clones unlinked",
+    "clones made independent",
     "writes to clones",
     "rollbacks",
     "recovery points taken",

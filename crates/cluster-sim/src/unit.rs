@@ -56,6 +56,13 @@ impl DataPlane {
             |record: &&VolumeRecord| record.redundancy == Redundancy::Mirrored && record.recovery.is_none();
         for record in state.volumes().filter(is_served) {
             let is_known = self.luns.borrow().contains_key(&record.id);
+            if record.must_unlink_first(is_known) && self.store.origin(record.id).is_some() {
+                self.cluster.count_event("links removed at the start");
+                if self.store.unlink_clone(record.id).await.is_err() {
+                    self.is_awaiting.set(true);
+                    continue;
+                }
+            }
             if !is_known {
                 if let Err(error) = self.create_replica(state, record).await {
                     self.cluster.trace(|| format!("{} cannot export a volume: {error}", NAMES[own]));

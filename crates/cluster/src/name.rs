@@ -283,7 +283,8 @@ fn is_month(text: &str) -> bool {
 
 const MAX_CLUSTER_NAME_BYTES: usize = 63;
 const MAX_NODE_NAME_BYTES: usize = 63;
-const MAX_VOLUME_NAME_BYTES: usize = 128;
+/// Maximum length of a volume's name.
+pub const MAX_VOLUME_NAME_BYTES: usize = 128;
 const MAX_ROOM_NAME_BYTES: usize = 64;
 
 const _: () = assert!(

@@ -1,7 +1,7 @@
 //! Authorization and auditing for the management service. The command line, the console and the REST API all enter
 //! here.
 //!
-//! The table below gives each call's required role and its text in the audit log.
+//! The table in `table` gives each call's required role and its text in the audit log.
 //!
 //! Guarantees:
 //! - No call runs for a caller who lacks the required role.
@@ -28,7 +28,6 @@ use gemel_node::event_log::EventReporter;
 use gemel_rpc::error;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::*;
-use gemel_rpc::size::show as size;
 
 /// The caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -343,211 +342,7 @@ macro_rules! calls {
     };
 }
 
-calls! {
-    json {
-        get_status(GetStatusRequest) -> gemel_rpc::management::Status, view, not_audited;
-        get_cluster(GetClusterRequest) -> Cluster, view, not_audited;
-        list_volumes(ListVolumesRequest) -> ListVolumesResponse, view, not_audited;
-        get_volume(GetVolumeRequest) -> Volume, view, not_audited;
-        list_snapshots(ListSnapshotsRequest) -> ListSnapshotsResponse, view, not_audited;
-        list_disks(ListDisksRequest) -> ListDisksResponse, view, not_audited;
-        get_pool(GetPoolRequest) -> Pool, view, not_audited;
-        get_performance(GetPerformanceRequest) -> Performance, view, not_audited;
-        list_access(ListAccessRequest) -> ListAccessResponse, view, not_audited;
-        list_host_groups(ListHostGroupsRequest) -> ListHostGroupsResponse, view, not_audited;
-        list_alerts(ListAlertsRequest) -> ListAlertsResponse, view, not_audited;
-
-        create_volume(CreateVolumeRequest) -> Volume, operate, |m| {
-            let local = if m.local { " --local" } else { "" };
-            audited(format!("volume create {} --size {}{local}{}", m.name, size(m.size_bytes), tier(&m.tier)))
-        };
-        resize_volume(ResizeVolumeRequest) -> Volume,
-            |m, _| if m.shrink { Role::Administrator } else { Role::Operator }, |m| {
-            let shrink = if m.shrink { " --shrink" } else { "" };
-            audited(format!("volume resize {} --size {}{shrink}", m.name, size(m.size_bytes)))
-        };
-        move_volume(MoveVolumeRequest) -> Volume, operate, |m| audited(format!("volume move {} --to {}", m.name, m.to));
-        set_volume_home(SetVolumeHomeRequest) -> Volume, operate,
-            |m| audited(format!("volume home {} {}", m.name, if m.home.is_empty() { "none" } else { &m.home }));
-        set_volume(SetVolumeRequest) -> Volume, operate, |m| {
-            let iops = m.iops.map(|limit| format!(" --iops {limit}"));
-            let bytes = m.bandwidth_bytes_per_second.map(|limit| format!(" --bandwidth {}", size(limit)));
-            let quota = m.quota_bytes.map(|bytes| format!(" --quota {}", size(bytes)));
-            let reserved = m.reserved_bytes.map(|bytes| format!(" --reserve {}", size(bytes)));
-            let limits = [iops, bytes, quota, reserved].map(Option::unwrap_or_default);
-            audited(format!("volume set {}{}{}", m.name, limits.concat(), tier(&m.tier)))
-        };
-        delete_volume(DeleteVolumeRequest) -> DeleteVolumeResponse, administer,
-            |m| audited(format!("volume delete {}{}", m.name, forced(m.force)));
-        adopt_volumes(AdoptVolumesRequest) -> ListVolumesResponse, administer,
-            |m| audited(format!("volume adopt {}", m.name).trim_end().to_owned());
-        force_primary(ForcePrimaryRequest) -> Volume, administer,
-            |m| audited(format!("force primary {} --on {}", m.name, m.node));
-
-        create_snapshot(CreateSnapshotRequest) -> Snapshot, operate, |m| {
-            let name = if m.name.is_empty() { String::new() } else { format!("@{}", m.name) };
-            let until = m.protected_until_ms.map(gemel_rpc::time::show_seconds);
-            let until = until.map_or_else(String::new, |until| format!(" --protect-until {until}"));
-            audited(format!("snapshot create {}{name}{until}", m.volume))
-        };
-        create_snapshot_group(CreateSnapshotGroupRequest) -> ListSnapshotsResponse, operate,
-            |m| audited(format!("snapshot create {}@{}", m.volumes.join(" "), m.name));
-        roll_back_snapshot(RollBackSnapshotRequest) -> Snapshot, administer,
-            |m| audited(format!("snapshot rollback {}{}{}", m.volume, source_argument(&m.name, m.at_ms), forced(m.force)));
-        clone_volume(CloneVolumeRequest) -> Volume, operate, |m| {
-            audited(format!("volume clone {}{} {}", m.volume, source_argument(&m.snapshot, m.at_ms), m.name))
-        };
-        delete_snapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse, administer,
-            |m| audited(format!("snapshot delete {}@{}", m.volume, m.name));
-        // Keeping fewer snapshots, or shortening the window, deletes data.
-        set_retention_window(SetRetentionWindowRequest) -> Volume, administer,
-            |m| audited(format!("snapshot window {} {}s", m.volume, m.seconds.unwrap_or_default()));
-        set_snapshot_schedule(SetSnapshotScheduleRequest) -> Volume, administer, |m| {
-            let when = match (&m.schedule, m.every_seconds) {
-                (Some(when), _) if when.protect_seconds > 0 => {
-                    let (every, keep, protect) = (when.every_seconds, when.keep, when.protect_seconds);
-                    format!("--every {every}s --keep {keep} --protect-for {protect}s")
-                }
-                (Some(when), _) => format!("--every {}s --keep {}", when.every_seconds, when.keep),
-                (None, 0) => "--off".to_owned(),
-                (None, every) => format!("--every {every}s --off"),
-            };
-            audited(format!("snapshot schedule {} {when}", m.volume))
-        };
-
-        allow_access(AllowAccessRequest) -> AllowAccessResponse, operate,
-            |m| audited(format!("access allow {} {}", m.volume, m.initiator));
-        deny_access(DenyAccessRequest) -> DenyAccessResponse, operate,
-            |m| audited(format!("access deny {} {}", m.volume, m.initiator));
-        change_host_group(ChangeHostGroupRequest) -> HostGroup, operate, |m| {
-            let part = |what: &str, names: &[String]| match names {
-                [] => String::new(),
-                names => format!(" {what} {}", names.join(" ")),
-            };
-            audited(format!("access group change {}{}{}", m.name, part("--add", &m.added), part("--remove", &m.removed)))
-        };
-        remove_host_group(RemoveHostGroupRequest) -> RemoveHostGroupResponse, operate,
-            |m| audited(format!("access group remove {}", m.name));
-        set_chap(SetChapRequest) -> SetChapResponse, operate, |m| audited(format!("access chap set {}", m.initiator));
-        clear_chap(ClearChapRequest) -> ClearChapResponse, operate,
-            |m| audited(format!("access chap clear {}", m.initiator));
-
-        fail_disk(FailDiskRequest) -> Disk, administer,
-            |m| audited(format!("disk fail {}{}{}", m.disk, on(&m.node), forced(m.force)));
-        replace_disk(ReplaceDiskRequest) -> Disk,
-            |m, _| if m.force { Role::Administrator } else { Role::Operator },
-            |m| audited(format!("disk replace {} {}{}{}", m.disk, m.path, on(&m.node), forced(m.force)));
-        change_spare(ChangeSpareRequest) -> Pool, operate, |m| {
-            let verb = if m.keep { "add" } else { "remove" };
-            audited(format!("disk spare {verb} {}{}", m.path, on(&m.node)))
-        };
-        set_rebuild_priority(SetRebuildPriorityRequest) -> Pool, operate,
-            |m| audited(format!("pool rebuild-priority {}{}", m.priority, on(&m.node)));
-        control_scrub(ControlScrubRequest) -> Scrub,
-            |m, _| if m.action == "status" { Role::Viewer } else { Role::Operator },
-            |m| (m.action != "status").then(|| format!("pool scrub {}{}", m.action, on(&m.node)));
-        expand_pool(ExpandPoolRequest) -> PoolExpansion,
-            |m, _| if m.force { Role::Administrator } else { Role::Operator }, |m| {
-            let paths: String = m.paths.iter().map(|path| format!(" {path}")).collect();
-            let fast = if m.fast { " --fast" } else { "" };
-            (!m.dry_run).then(|| format!("pool expand{paths}{}{fast}{}", on(&m.node), forced(m.force)))
-        };
-
-        set_maintenance(SetMaintenanceRequest) -> Node, operate,
-            |m| audited(format!("node maintenance {} {}", if m.on { "on" } else { "off" }, m.node));
-        set_room(SetRoomRequest) -> SetRoomResponse, operate, |m| audited(format!("node room {} '{}'", m.name, m.room));
-        shutdown_node(ShutdownNodeRequest) -> ShutdownNodeResponse, administer,
-            |m| audited(format!("node shutdown {}{}", m.node, forced(m.force)));
-        shutdown_cluster(ShutdownClusterRequest) -> ShutdownClusterResponse, administer,
-            |m| audited(format!("cluster shutdown{}", forced(m.force)));
-        change_settings(ChangeSettingsRequest) -> Cluster, administer, |m| {
-            let limit = m.resync_limit_bytes_per_second.map(|limit| format!(" --resync-limit {}", size(limit)));
-            let warning = m.space_warning_percent.map(|percent| format!(" --space-warning {percent}"));
-            let error = m.space_error_percent.map(|percent| format!(" --space-error {percent}"));
-            let settings = [limit, warning, error].map(Option::unwrap_or_default);
-            audited(format!("cluster set{}", settings.concat()))
-        };
-        replace_member(ReplaceMemberRequest) -> Cluster, administer, |m| audited(format!("node replace {}", m.name));
-        remove_member(RemoveMemberRequest) -> Cluster, administer, |m| audited(format!("cluster remove {}", m.name));
-        revoke_administrator(RevokeAdministratorRequest) -> RevokeAdministratorResponse, administer,
-            |m| audited(format!("cluster administrator revoke {}", m.name));
-        create_join_token(CreateJoinTokenRequest) -> JoinToken, administer,
-            |m| audited(format!("cluster token {}", m.name));
-
-        set_alert(SetAlertRequest) -> Alert, administer, |m| {
-            audited(format!("alert add {}", m.alert.as_ref().map_or("", |alert| alert.name.as_str())))
-        };
-        remove_alert(RemoveAlertRequest) -> RemoveAlertResponse, administer,
-            |m| audited(format!("alert remove {}", m.name));
-        test_alerts(TestAlertsRequest) -> TestAlertsResponse, operate, |m| audited(format!("alert test {}", m.name));
-
-        list_users(ListUsersRequest) -> ListUsersResponse, administer, not_audited;
-        add_user(AddUserRequest) -> UserAccess, administer, |m| audited(format!("user add {} --role {}", m.name, m.role));
-        remove_user(RemoveUserRequest) -> RemoveUserResponse, administer, |m| audited(format!("user remove {}", m.name));
-        set_user_role(SetUserRoleRequest) -> User, administer, |m| audited(format!("user role {} {}", m.name, m.role));
-        set_password(SetPasswordRequest) -> UserAccess, administer, |m| {
-            let link = if m.password.is_empty() { " --link" } else { "" };
-            audited(format!("user password {}{link}", m.name))
-        };
-        create_api_token(CreateApiTokenRequest) -> ApiToken, |m, actor| own(&m.user, actor),
-            |m| audited(format!("user token create {} {}", m.user, m.name));
-        remove_api_token(RemoveApiTokenRequest) -> RemoveApiTokenResponse, |m, actor| own(&m.user, actor),
-            |m| audited(format!("user token remove {} {}", m.user, m.name));
-    }
-    other {
-        get_activity(GetActivityRequest) -> GetActivityResponse, view, not_audited;
-        create_administrator(CreateAdministratorRequest) -> Administrator, administer,
-            |m| audited(format!("cluster administrator add {}", m.name));
-        get_backup(GetBackupRequest) -> Backup, administer, |_| audited("cluster backup".to_owned());
-        stop_volumes(StopVolumesRequest) -> StopVolumesResponse, administer, |_| audited("volumes stopped".to_owned());
-    }
-}
-
-fn view<T>(_: &T, _: &Actor) -> Role {
-    Role::Viewer
-}
-
-fn operate<T>(_: &T, _: &Actor) -> Role {
-    Role::Operator
-}
-
-fn administer<T>(_: &T, _: &Actor) -> Role {
-    Role::Administrator
-}
-
-fn audited(act: String) -> Option<String> {
-    Some(act.trim_end().to_owned())
-}
-
-fn not_audited<T>(_: &T) -> Option<String> {
-    None
-}
-
-fn forced(force: bool) -> &'static str {
-    if force { " --force" } else { "" }
-}
-
-/// The command-line form of a source: a snapshot or a point in time.
-fn source_argument(snapshot: &str, at_ms: Option<u64>) -> String {
-    match at_ms {
-        Some(at_ms) => format!(" --at {}", gemel_rpc::time::show_seconds(at_ms)),
-        None if snapshot.is_empty() => String::new(),
-        None => format!("@{snapshot}"),
-    }
-}
-
-fn on(node: &str) -> String {
-    if node.is_empty() { String::new() } else { format!(" --node {node}") }
-}
-
-fn tier(policy: &str) -> String {
-    if policy.is_empty() { String::new() } else { format!(" --tier {policy}") }
-}
-
-/// Any console user may create and remove their own API tokens. A token does not grant that right.
-fn own(user: &str, actor: &Actor) -> Role {
-    if user == actor.name && actor.way == CallSource::Console { Role::Viewer } else { Role::Administrator }
-}
+mod table;
 
 #[cfg(test)]
 mod tests {

@@ -278,6 +278,7 @@ mod tests {
             id: VolumeId(1),
             name: "v".to_owned(),
             sessions: 0,
+            reserved_by: None,
             commands: 0,
             used_bytes: 0,
             snapshots: 0,

@@ -362,6 +362,7 @@ mod tests {
             id: VolumeId(1),
             name: "data".to_owned(),
             sessions: 2,
+            reserved_by: None,
             commands: 0,
             snapshots: 0,
             snapshot_bytes: 0,

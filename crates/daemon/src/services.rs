@@ -114,7 +114,8 @@ impl Services {
             consoles,
             history.clone(),
         );
-        let calls = Arc::new(Calls::new(Arc::new(service), events.clone()));
+        let service = Arc::new(service);
+        let calls = Arc::new(Calls::new(service.clone(), events.clone()));
         let management = ManagementServer::from_arc(calls.clone());
         let is_served = config.console.tls && !config.console.listen.is_empty();
         let console = Console {
@@ -152,6 +153,8 @@ impl Services {
             }
         });
         let mut background = vec![looking, watching, keeping, asking, tokio::task::spawn_local(alerts.run())];
+        background.push(tokio::task::spawn_local(service.watch_hosts()));
+        background.push(tokio::task::spawn_local(control.clone().sample_load()));
         background.extend(power.map(|power| tokio::task::spawn_local(power.run())));
         if !config.events.syslog.is_empty() {
             let sending =

@@ -273,10 +273,14 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         return Err(error.into());
     }
 
-    let following = tokio::task::spawn_local(control.clone().follow(OwnPortals::new(&config)));
-    let scheduling = tokio::task::spawn_local(control.clone().keep_schedules());
-    let retaining = tokio::task::spawn_local(control.clone().keep_windows());
-    let undoing = tokio::task::spawn_local(control.clone().finish_abandoned_imports());
+    let tasks = [
+        tokio::task::spawn_local(control.clone().follow(OwnPortals::new(&config))),
+        tokio::task::spawn_local(control.clone().keep_schedules()),
+        tokio::task::spawn_local(control.clone().keep_windows()),
+        tokio::task::spawn_local(control.clone().finish_abandoned_imports()),
+        tokio::task::spawn_local(control.clone().expire_deleted_volumes()),
+        tokio::task::spawn_local(control.clone().detach_clones()),
+    ];
     let services = Services::start(&config, &control, log, &events, &late)?;
     announce(&config, &events);
     notify::notify(notify::READY);
@@ -300,10 +304,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if renewal.is_none() {
         notify::notify(notify::STOPPING);
     }
-    following.abort();
-    scheduling.abort();
-    retaining.abort();
-    undoing.abort();
+    tasks.iter().for_each(tokio::task::JoinHandle::abort);
     control.begin_stop();
     let stopped = engine.ask(gemel_node::engine::Request::Stop).await;
     events.log_info("node-stopped", message!("node-service-stopping", node = config.node), &[]);

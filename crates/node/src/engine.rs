@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 pub use crate::disks::DiskChange;
 use crate::disks::{Priority, ScrubProgress};
 pub use crate::expansion::{ExpandRequest, ExpansionPlan, FastTierReport};
+use crate::sessions::{LoadReport, SessionsReport};
 use gemel_base::histogram::Histogram;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
@@ -21,9 +22,10 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_mirror_stream::DirectionStatus;
 use gemel_pair::ReplicaReport;
 use gemel_scsi::rate_limit::RateLimits;
+use gemel_scsi::write_access::WriteAccess;
 use gemel_store_api::BlockRun;
 use gemel_store_api::pool::{MapDamage, TierPolicy};
-use gemel_store_api::space::SpaceRule;
+use gemel_store_api::space::{Headroom, SpaceRule};
 use gemel_volume::device::DeviceError;
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::statistics::VolumeStatistics;
@@ -74,6 +76,8 @@ pub struct AccessRules {
     pub allowed: Vec<(VolumeId, Vec<String>)>,
     /// CHAP credentials by initiator name.
     pub chap: Vec<ChapRule>,
+    /// The volumes that some initiators may only read, and who may write to them.
+    pub write_access: Vec<(VolumeId, WriteAccess)>,
 }
 
 /// CHAP credentials of an initiator.
@@ -104,6 +108,7 @@ impl std::fmt::Debug for ChapRule {
 pub type Reply<T> = oneshot::Sender<Result<T, EngineError>>;
 
 /// A request to the data plane.
+#[allow(clippy::large_enum_variant)] // requests are rare, and never on the I/O path
 pub enum Request {
     /// Serve a new or existing volume.
     OpenVolume(VolumeSpec, Reply<()>),
@@ -125,6 +130,20 @@ pub enum Request {
     /// Make this node the primary of a volume although it lacks acknowledged writes. The control state shows when this
     /// is complete.
     ForcePrimary(VolumeId, Reply<()>),
+    /// Change a volume's name in messages and reports.
+    RenameVolume(VolumeId, String, Reply<()>),
+    /// Copy the next part of what a clone inherits from its origin, starting at the given block.
+    CopyInherited(VolumeId, u64, Reply<InheritedCopy>),
+    /// Remove a clone's link to its origin.
+    UnlinkClone(VolumeId, Reply<()>),
+    /// Remove all reservations and registrations of a volume that this node serves.
+    ClearReservations(VolumeId, Reply<()>),
+    /// Report the sessions.
+    Sessions(Reply<SessionsReport>),
+    /// Report the hosts' reads and writes since the last such request.
+    TakeLoad(Reply<LoadReport>),
+    /// Report the pool's capacity, and the space that is neither used nor reserved. `None` while that is unknown.
+    FreeSpace(Reply<Option<Headroom>>),
     /// Change the pool's disks.
     ChangeDisks(DiskChange, Reply<()>),
     /// Expand the pool, or only plan that.
@@ -179,6 +198,17 @@ pub enum Request {
     Report(Reply<Box<EngineReport>>),
     /// Shut down: log out initiators, drain commands and close the pool cleanly.
     Stop(Reply<()>),
+}
+
+/// The result of [`Request::CopyInherited`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InheritedCopy {
+    /// Continue at this block.
+    ContinueAt(u64),
+    /// Nothing is left.
+    Done,
+    /// The replica is not ready yet.
+    NotReady,
 }
 
 /// Failure of a request to the data plane.
@@ -371,6 +401,8 @@ pub struct VolumeReport {
     pub rollback: Option<(u64, u64)>,
     /// The state of this node's replica, if the volume is mirrored.
     pub part: Option<ReplicaReport>,
+    /// The initiator that holds a reservation made with RESERVE. Only the primary knows it.
+    pub reserved_by: Option<String>,
     /// I/O statistics since startup.
     pub statistics: VolumeStatistics,
 }
@@ -386,6 +418,8 @@ pub struct PoolReport {
     pub capacity_bytes: u64,
     /// Capacity in use.
     pub used_bytes: u64,
+    /// The space of deleted volumes that are still kept. The control thread moves it here from `used_bytes`.
+    pub deleted_bytes: u64,
     /// Number of disks that can fail without data loss.
     pub redundancy: u32,
     /// Bytes moved by the cleaner since startup.

@@ -13,6 +13,7 @@ pub mod ldap;
 pub mod own_addresses;
 pub mod peer_clients;
 pub mod pool_recreation;
+pub mod sessions;
 pub mod state_directory;
 pub mod steady_clock;
 pub mod syslog;

@@ -13,13 +13,13 @@ use super::sealing::seal;
 use super::settings::PeerAddress;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{ClusterName, NodeName, VolumeName};
-use gemel_cluster::state::format::TIERING_FORMAT;
+use gemel_cluster::state::format::{LIFECYCLE_FORMAT, TIERING_FORMAT};
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::node::{Description, KeyFingerprint};
 use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::secret::{SEALING_FORMAT, URL_SEALING_FORMAT};
 use gemel_cluster::state::tier::Tier;
-use gemel_cluster::state::volume::Redundancy;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
 
 /// A backup. It is stored as a JSON file, which must be protected like a private key.
@@ -78,6 +78,7 @@ impl Backup {
                 SEALING_FORMAT..URL_SEALING_FORMAT => 2,
                 URL_SEALING_FORMAT..IDENTITY_FORMAT => 3,
                 IDENTITY_FORMAT..TIERING_FORMAT => 4,
+                TIERING_FORMAT..LIFECYCLE_FORMAT => 5,
                 _ => FORMAT,
             },
             cluster: cluster.name.clone(),
@@ -173,21 +174,10 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
                 created_unix_ms: record.created_unix_ms,
             });
         }
-        let allow = |initiator: &_| Command::AllowInitiator {
-            volume: record.name.clone(),
-            initiator: Clone::clone(initiator),
-        };
-        commands.extend(record.access.iter().map(allow));
-        let set_home =
-            |home: &NodeName| Command::SetHome { volume: record.name.clone(), home: Some(home.clone()) };
-        commands.extend(record.home.as_ref().map(set_home));
-        if record.limits != VolumeLimits::default() {
-            commands.push(Command::SetVolumeLimits { volume: record.name.clone(), limits: record.limits });
-        }
-        if record.tier != Tier::Auto {
-            commands.push(Command::SetVolumeTier { volume: record.name.clone(), tier: record.tier });
-        }
+        commands.extend(volume_settings(record));
     }
+    let accept = |host: &_| Command::AcceptSinglePath { host: Clone::clone(host), is_accepted: true };
+    commands.extend(state.accepted_single_paths().map(accept));
     if state.format() >= IDENTITY_FORMAT {
         commands.push(Command::ReserveVolumeIds { through: state.last_volume_id() });
     }
@@ -214,6 +204,34 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
     }
     commands.push(Command::ChangeSettings { settings: state.settings().clone() });
     Ok(commands)
+}
+
+/// The commands that give a new volume the settings of `record`.
+fn volume_settings(record: &VolumeRecord) -> Vec<Command> {
+    let volume = || record.name.clone();
+    let allow = |entry: &_| match (record.read_only.contains(entry), Clone::clone(entry)) {
+        (true, initiator) => Command::AllowReading { volume: volume(), initiator },
+        (false, initiator) => Command::AllowInitiator { volume: volume(), initiator },
+    };
+    let is_described = !record.description.is_empty() || !record.labels.is_empty();
+    let settings = [
+        record.home.is_some().then(|| Command::SetHome { volume: volume(), home: record.home.clone() }),
+        (record.limits != VolumeLimits::default())
+            .then(|| Command::SetVolumeLimits { volume: volume(), limits: record.limits }),
+        (record.tier != Tier::Auto).then(|| Command::SetVolumeTier { volume: volume(), tier: record.tier }),
+        is_described.then(|| Command::DescribeVolume {
+            volume: volume(),
+            description: Some(record.description.clone()),
+            labels: record.labels.clone(),
+        }),
+        record.is_snapshot_export.then(|| Command::ExportSnapshot { volume: volume() }),
+        record.deleted_unix_ms.map(|deleted_unix_ms| Command::TrashVolume {
+            name: volume(),
+            force: true,
+            deleted_unix_ms,
+        }),
+    ];
+    record.access.iter().map(allow).chain(settings.into_iter().flatten()).collect()
 }
 
 /// Skips a volume ID by creating a volume and deleting it at once.
@@ -248,7 +266,7 @@ struct Header {
 }
 
 /// The newest backup format. Older ones can still be read.
-const FORMAT: u32 = 5;
+const FORMAT: u32 = 6;
 
 #[cfg(test)]
 mod tests {
@@ -300,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_restore_keeps_targets_and_logical_units() {
-        for format in [15, IDENTITY_FORMAT, TIERING_FORMAT] {
+        for format in [15, IDENTITY_FORMAT, TIERING_FORMAT, LIFECYCLE_FORMAT] {
             let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
             let backup = Backup::new(&state(format), Vec::new(), &authority).unwrap().encode().unwrap();
             let backup = Backup::decode(&backup).unwrap();
@@ -340,6 +358,39 @@ mod tests {
             check_restored(&backup);
             assert_eq!(backup.format, 5);
             assert_eq!(backup.state().unwrap().volume(&volume).unwrap().tier, Tier::Fast);
+        }
+    }
+
+    #[test]
+    fn a_restore_keeps_target_names_labels_read_only_access_and_deletions() {
+        let (volume, mut state) = ("five".parse::<VolumeName>().unwrap(), state(LIFECYCLE_FORMAT));
+        let labels = [("owner".to_owned(), "radiology".to_owned())].into();
+        let commands = [
+            Command::RenameVolume { name: "four".parse().unwrap(), new_name: volume.clone() },
+            Command::DescribeVolume { volume: volume.clone(), description: Some("PACS".to_owned()), labels },
+            Command::AllowReading { volume: volume.clone(), initiator: HOST.parse().unwrap() },
+            Command::AcceptSinglePath { host: HOST.parse().unwrap(), is_accepted: true },
+            Command::TrashVolume { name: "passed-over-0".parse().unwrap(), force: false, deleted_unix_ms: 9 },
+        ];
+        for (index, command) in (2..).zip(commands) {
+            state.apply(index, command).unwrap();
+        }
+        let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
+        let new = Backup::new(&state, Vec::new(), &authority).unwrap();
+        // The fixture holds no key.
+        let stored = Backup {
+            authority_certificate: authority.certificate_pem().to_owned(),
+            authority_key: authority.key_pem(),
+            ..Backup::decode(include_str!("fixtures/backup-6.json")).unwrap()
+        };
+        let facts = |state: &ControlState| {
+            let record = state.volume(&volume).unwrap();
+            let described = (record.description.clone(), record.labels.clone());
+            let hosts = (state.write_access(record), state.is_single_path_accepted(HOST));
+            (state.target_of(record), described, hosts, state.deleted_volumes().count())
+        };
+        for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
+            assert_eq!((backup.format, facts(&backup.state().unwrap())), (6, facts(&state)));
         }
     }
 

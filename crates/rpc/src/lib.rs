@@ -5,11 +5,13 @@
 
 pub mod error;
 pub mod json;
+mod load;
 pub mod pool;
 pub mod schema;
 pub mod size;
 pub mod text;
 pub mod time;
+mod volume_search;
 
 use tonic::transport::Channel;
 

@@ -50,6 +50,8 @@ pub enum Kind {
     Word(&'static [&'static str]),
     /// A message of this name.
     Message(&'static str),
+    /// Text values by text keys.
+    Map,
 }
 
 /// An RPC method of the service.
@@ -102,7 +104,7 @@ pub fn call(name: &str) -> Option<&'static Call> {
 }
 
 /// Builds the JSON of the message `name` from text fields. Nested fields use a dot (`schedule.keep`). Sizes may have
-/// units, times may be dates, and lists are comma-separated. Empty fields are omitted. Surrounding whitespace is
+/// units, times may be dates, lists are comma-separated, and maps are `key=value,key=value`. Empty fields are omitted. Surrounding whitespace is
 /// trimmed, except in passwords and secrets.
 ///
 /// # Errors
@@ -165,6 +167,7 @@ fn value(path: &str, field: &Field, text: &str) -> Result<Value, ReadError> {
                 let choices = words.join(", ");
                 return Err(refused(message!("value-not-a-choice", text = text.escape_debug(), choices)));
             }
+            Kind::Map => pairs(text).map(|(key, value)| (key, Value::from(value))).collect(),
             Kind::Word(_) | Kind::Text | Kind::Message(_) => text.into(),
         })
     };
@@ -172,6 +175,14 @@ fn value(path: &str, field: &Field, text: &str) -> Result<Value, ReadError> {
         return one(text);
     }
     Ok(Value::Array(list(text).map(one).collect::<Result<_, _>>()?))
+}
+
+/// Splits `key=value,key=value`. A key without a value gets an empty one.
+pub fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    let pairs = text.split([',', '\n']).filter(|pair| !pair.trim().is_empty());
+    pairs
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+        .map(|(key, value)| (key.trim(), value.trim()))
 }
 
 /// Splits a list at commas, semicolons and whitespace.
@@ -189,6 +200,10 @@ pub fn read_strings(name: &str, object: &mut Map<String, Value>) -> Result<(), R
         let Some(given) = object.get_mut(field.name) else { continue };
         match (field.kind, &mut *given) {
             (Kind::Message(inner), Value::Object(object)) => read_strings(inner, object)?,
+            // As in a JSON merge patch, null removes an entry.
+            (Kind::Map, Value::Object(map)) => {
+                map.values_mut().filter(|value| value.is_null()).for_each(|value| *value = "".into())
+            }
             (kind, Value::String(text)) if field.is_list || matches!(kind, Kind::Number(_)) => {
                 *given = value(field.name, field, text.trim())?;
             }
@@ -200,7 +215,7 @@ pub fn read_strings(name: &str, object: &mut Map<String, Value>) -> Result<(), R
 
 /// Parses a number. The field's name determines the unit.
 fn number(name: &str, text: &str) -> Result<u64, gemel_message::Message> {
-    if name.ends_with("_bytes") || name.ends_with("_bytes_per_second") {
+    if name.ends_with("_bytes") || name.contains("bytes_per_second") {
         return super::size::parse(text).map_err(|error| error.to_message());
     }
     if (name == "seconds" || name.ends_with("_seconds")) && !text.bytes().all(|byte| byte.is_ascii_digit()) {

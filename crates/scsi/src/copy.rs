@@ -152,6 +152,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.sanitizer().check(access)?;
         if access == Access::Write {
             self.check_writable()?;
+            if self.is_read_only_for(&initiator.name) {
+                return Err(Sense::new(SenseKey::DataProtect, AdditionalSense::WRITE_PROTECTED).into());
+            }
         }
         if !self.initiator_has_access(initiator, access) {
             let code = AdditionalSense::COPY_TARGET_NOT_REACHABLE;

@@ -1,7 +1,7 @@
 //! Command execution: the checks that precede every command, and the dispatch to its handler.
 //!
-//! The checks run in this order: task abort, unit attention, operation code, the port's access state, a sanitize
-//! operation in progress, reservations, and then the command's own checks.
+//! The checks run in this order: task abort, unit attention, operation code, read-only access, the port's access
+//! state, a sanitize operation in progress, reservations, and then the command's own checks.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -53,6 +53,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let control = operation.usage.len() - 1;
         if command.cdb.bit(control, 2) {
             return Err(Sense::invalid_cdb_bit(control as u16, 2).into()); // NACA
+        }
+        if self.is_forbidden(nexus, operation.kind) {
+            return Err(Sense::new(SenseKey::DataProtect, AdditionalSense::WRITE_PROTECTED).into());
         }
         self.check_access(nexus, operation.kind)?;
         if !AccessState::Standby.allows(operation.kind) {
@@ -115,9 +118,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             Kind::ReadCapacity10 => self.read_capacity_10(cdb),
             Kind::ReadCapacity16 => self.read_capacity_16(cdb),
             Kind::ModeSelect6 => self.mode_select_6(context, cdb, data_out),
-            Kind::ModeSense6 => self.mode_sense_6(cdb),
+            Kind::ModeSense6 => self.mode_sense_6(nexus, cdb),
             Kind::ModeSelect10 => self.mode_select_10(context, cdb, data_out),
-            Kind::ModeSense10 => self.mode_sense_10(cdb),
+            Kind::ModeSense10 => self.mode_sense_10(nexus, cdb),
             Kind::LogSense => self.log_sense(cdb),
             Kind::Release => self.release(context, cdb),
             Kind::PersistentReserveIn => self.persistent_reserve_in(cdb),

@@ -24,14 +24,7 @@ impl Identity {
     /// locally administered bit set, so it cannot collide with an assigned one.
     #[must_use]
     pub fn naa(&self) -> [u8; 16] {
-        let mut naa = self.uuid;
-        let last = self.uuid[15] ^ self.uuid[0] ^ self.uuid[1] ^ self.uuid[2] ^ self.uuid[3];
-        naa[0] = 0x60 | LOCAL_COMPANY[0] >> 4;
-        naa[1] = LOCAL_COMPANY[0] << 4 | LOCAL_COMPANY[1] >> 4;
-        naa[2] = LOCAL_COMPANY[1] << 4 | LOCAL_COMPANY[2] >> 4;
-        naa[3] = LOCAL_COMPANY[2] << 4 | self.uuid[3] & 0x0f;
-        naa[15] = last;
-        naa
+        naa(self.uuid)
     }
 
     /// The serial number: the UUID in hexadecimal.
@@ -39,6 +32,19 @@ impl Identity {
     pub fn serial_number(&self) -> String {
         hex::encode(self.uuid)
     }
+}
+
+/// [`Identity::naa`] of the volume with this UUID.
+#[must_use]
+pub fn naa(uuid: [u8; 16]) -> [u8; 16] {
+    let mut naa = uuid;
+    let last = uuid[15] ^ uuid[0] ^ uuid[1] ^ uuid[2] ^ uuid[3];
+    naa[0] = 0x60 | LOCAL_COMPANY[0] >> 4;
+    naa[1] = LOCAL_COMPANY[0] << 4 | LOCAL_COMPANY[1] >> 4;
+    naa[2] = LOCAL_COMPANY[1] << 4 | LOCAL_COMPANY[2] >> 4;
+    naa[3] = LOCAL_COMPANY[2] << 4 | uuid[3] & 0x0f;
+    naa[15] = last;
+    naa
 }
 
 /// An I_T nexus: one initiator port and one target port (SAM-5 section 4.7).

@@ -29,6 +29,7 @@ pub mod space;
 pub mod statistics;
 pub mod target;
 pub mod task_set;
+pub mod write_access;
 
 mod atomic;
 mod capacity;

@@ -37,6 +37,7 @@ use super::sense::{AdditionalSense, Sense, SenseKey};
 use super::space::{PoolSpace, SpaceWatch};
 use super::statistics::Statistics;
 use super::task_set::{Abort, Drain, Task, TaskAttribute, TaskSet};
+use super::write_access::WriteAccess;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_volume::device::{BlockDevice, DeviceGeometry};
 
@@ -48,6 +49,7 @@ pub struct LogicalUnit<D> {
     geometry: Cell<DeviceGeometry>,
     services: Services<D>,
     pub(super) nexuses: Nexuses,
+    pub(super) write_access: RefCell<WriteAccess>,
     mode_pages: RefCell<ModePages>,
     tasks: TaskSet,
     reservations: Reservations,
@@ -114,6 +116,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             geometry: Cell::new(geometry),
             services,
             nexuses: Nexuses::default(),
+            write_access: RefCell::default(),
             mode_pages: RefCell::default(),
             tasks: TaskSet::default(),
             reservations: Reservations::default(),

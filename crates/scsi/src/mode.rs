@@ -3,6 +3,7 @@
 use super::cdb::Cdb;
 use super::command::{Outcome, Reply, joined, total_length};
 use super::execution::Context;
+use super::identity::NexusId;
 use super::limits;
 use super::logical_unit::LogicalUnit;
 use super::mode_page::PageControl;
@@ -12,10 +13,10 @@ use gemel_volume::device::{BlockDevice, DeviceGeometry};
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// MODE SENSE (6).
-    pub(super) fn mode_sense_6(&self, cdb: &Cdb) -> Outcome {
+    pub(super) fn mode_sense_6(&self, nexus: NexusId, cdb: &Cdb) -> Outcome {
         let descriptor = if cdb.bit(1, 3) { Vec::new() } else { short_descriptor(self.geometry()) };
         let pages = self.mode_pages_for(cdb)?;
-        let mut data = vec![0, 0, self.device_specific(), 0];
+        let mut data = vec![0, 0, self.device_specific(nexus), 0];
         data[3] = u8::try_from(descriptor.len()).expect("0 or 8");
         data.extend_from_slice(&descriptor);
         data.extend_from_slice(&pages);
@@ -25,7 +26,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// MODE SENSE (10).
-    pub(super) fn mode_sense_10(&self, cdb: &Cdb) -> Outcome {
+    pub(super) fn mode_sense_10(&self, nexus: NexusId, cdb: &Cdb) -> Outcome {
         let long = cdb.bit(1, 4); // LLBAA
         let descriptor = match (cdb.bit(1, 3), long) {
             (true, _) => Vec::new(),
@@ -34,7 +35,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         };
         let pages = self.mode_pages_for(cdb)?;
         let mut data =
-            vec![0, 0, 0, self.device_specific(), u8::from(long && !descriptor.is_empty()), 0, 0, 0];
+            vec![0, 0, 0, self.device_specific(nexus), u8::from(long && !descriptor.is_empty()), 0, 0, 0];
         data[7] = u8::try_from(descriptor.len()).expect("0, 8 or 16");
         data.extend_from_slice(&descriptor);
         data.extend_from_slice(&pages);
@@ -118,9 +119,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         pages.ok_or(Sense::invalid_cdb_field(if subpage == 0 { 2 } else { 3 }))
     }
 
-    /// DEVICE-SPECIFIC PARAMETER: WP as the software write protect says, DPOFUA.
-    fn device_specific(&self) -> u8 {
-        0x10 | u8::from(self.mode_pages().borrow().write_protected()) << 7
+    /// DEVICE-SPECIFIC PARAMETER: WP and DPOFUA.
+    fn device_specific(&self, nexus: NexusId) -> u8 {
+        0x10 | u8::from(self.mode_pages().borrow().write_protected() || self.is_read_only(nexus)) << 7
     }
 }
 

@@ -118,6 +118,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.nexuses.attached.borrow().contains_key(&nexus)
     }
 
+    pub(super) fn attached_nexuses(&self) -> Vec<NexusId> {
+        self.nexuses.attached.borrow().keys().copied().collect()
+    }
+
     /// Applies `look` to a nexus, if it is attached.
     pub(super) fn with_nexus<T>(&self, nexus: NexusId, look: impl FnOnce(&Nexus) -> T) -> Option<T> {
         self.nexuses.attached.borrow().get(&nexus).map(|attached| look(&attached.nexus))

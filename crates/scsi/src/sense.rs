@@ -60,6 +60,7 @@ impl AdditionalSense {
     pub const UNSUPPORTED_SEGMENT_DESCRIPTOR: Self = Self(0x2609);
     pub const UNEXPECTED_INEXACT_SEGMENT: Self = Self(0x260a);
     pub const INLINE_DATA_LENGTH_EXCEEDED: Self = Self(0x260b);
+    pub const WRITE_PROTECTED: Self = Self(0x2700);
     pub const SOFTWARE_WRITE_PROTECTED: Self = Self(0x2702);
     pub const SPACE_ALLOCATION_FAILED_WRITE_PROTECT: Self = Self(0x2707);
     pub const POWER_ON_RESET: Self = Self(0x2900);

@@ -233,7 +233,12 @@ async fn wait_for_members(setup: &Setup, socket: &Path, progress: &mut Progress)
 async fn add_user(plan: &Plan, name: String, host: &str) -> Result<String, CliError> {
     let places = MemberPaths::new(plan.kind(), plan.local())?;
     let mut client = client::connect(&[format!("unix:{}", places.socket.display())], None).await?;
-    let request = AddUserRequest { name, role: "administrator".to_owned(), password: String::new() };
+    let request = AddUserRequest {
+        if_not_exists: false,
+        name,
+        role: "administrator".to_owned(),
+        password: String::new(),
+    };
     let access = client.add_user(request).await?.into_inner();
     // Use the address that the browser used, because it may not be able to resolve host names.
     let site = match plan.local().console {

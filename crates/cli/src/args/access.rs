@@ -7,17 +7,20 @@ use clap::Subcommand;
 /// `gemel access`
 #[derive(Debug, Subcommand)]
 pub enum AccessVerb {
-    /// Allow an initiator to access a volume.
+    /// Allow an initiator to access a volume, or to read a snapshot.
     Allow {
-        /// Volume name.
+        /// Volume name, or VOLUME@SNAPSHOT. A snapshot is exported read-only, with a target of its own.
         volume: String,
         /// iSCSI name of the initiator, 'group:NAME' for a host group, or '*' for all initiators.
         #[arg(value_name = "IQN")]
         initiator: String,
+        /// Allow reading only. Without this option, an existing read-only entry becomes writable.
+        #[arg(long)]
+        read_only: bool,
     },
     /// Revoke access to a volume, and end the sessions that depended on it.
     Deny {
-        /// Volume name.
+        /// Volume name, or VOLUME@SNAPSHOT.
         volume: String,
         /// iSCSI name of the initiator, 'group:NAME' or '*'.
         #[arg(value_name = "IQN")]

@@ -26,9 +26,11 @@ pub use self::volume::{Tier, VolumeVerb};
 use super::bench::BenchArguments;
 use super::cluster::args::ClusterVerb;
 use super::drill::DrillArguments;
+use super::host::{HostVerb, ReservationVerb};
 use super::setup_args::SetupArguments;
 use super::snapshot::{CloneVerb, SnapshotVerb};
 use super::support::SupportVerb;
+use super::top::TopArguments;
 use super::user::UserVerb;
 
 /// Administer a gemel storage array.
@@ -97,6 +99,16 @@ pub enum Noun {
     /// Control which initiators can access which volumes.
     #[command(subcommand)]
     Access(AccessVerb),
+    /// Show the connected hosts and their paths.
+    #[command(subcommand)]
+    Host(HostVerb),
+    /// Show and clear SCSI reservations.
+    #[command(subcommand)]
+    Reservation(ReservationVerb),
+    /// Show which volumes and hosts make the load.
+    ///
+    /// On a terminal, the page refreshes until Ctrl-C.
+    Top(TopArguments),
     /// Show the event log.
     #[command(subcommand)]
     Event(EventVerb),
@@ -200,6 +212,30 @@ mod tests {
             let parsed = Arguments::try_parse_from(words.split(' ')).unwrap();
             let Noun::Pool(PoolVerb::Expand(expand)) = parsed.noun else { panic!() };
             assert_eq!((expand.disks.len(), expand.fast, expand.yes), (count, count > 0, count > 0));
+        }
+    }
+
+    #[test]
+    fn a_new_size_is_absolute_or_added_with_or_without_its_option() {
+        for (typed, sizes) in [
+            ("+10G", (0, 10 << 30)),
+            ("--size +1M", (0, 1 << 20)),
+            ("--size 2G", (2 << 30, 0)),
+            ("2G", (2 << 30, 0)),
+        ] {
+            let parsed =
+                Arguments::try_parse_from(format!("gemel volume resize v {typed}").split(' ')).unwrap();
+            let Noun::Volume(VolumeVerb::Resize { size, .. }) = parsed.noun else { panic!() };
+            assert_eq!(
+                size.size.or(size.positional).map(|size| (size.size_bytes, size.add_bytes)),
+                Some(sizes)
+            );
+        }
+        for typed in ["", " +0", " ++1G", " 1G --size 1G"] {
+            assert!(
+                Arguments::try_parse_from(format!("gemel volume resize v{typed}").split(' ')).is_err(),
+                "{typed}"
+            );
         }
     }
 

@@ -15,6 +15,9 @@ pub enum NodeVerb {
         switch: Switch,
         /// Node name (default: the connected node).
         node: Option<String>,
+        /// Do not ask, even if hosts would lose their last path.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Set the room in which a node or the witness is located.
     ///
@@ -32,6 +35,9 @@ pub enum NodeVerb {
         /// Shut down even if volumes go offline.
         #[arg(long)]
         force: bool,
+        /// Do not ask, even if hosts would lose their last path.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Give a node or the witness its vote back after it has lost its Raft log or its machine was replaced.
     Replace {

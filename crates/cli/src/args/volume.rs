@@ -1,6 +1,6 @@
 //! The commands and options of `gemel volume`.
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use super::{Sector, sector, size};
 use crate::image::{ExportArguments, ImportArguments};
@@ -29,9 +29,40 @@ pub enum VolumeVerb {
         /// Tier policy, for pools that have a fast tier (default: auto).
         #[arg(long, ignore_case = true)]
         tier: Option<Tier>,
+        /// A description, on one line.
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
+        /// A label, by which lists can be filtered; may be repeated.
+        #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
+        label: Vec<(String, String)>,
+        /// Succeed if the volume already exists with this size, sector size and mirroring.
+        #[arg(long)]
+        if_not_exists: bool,
     },
     /// Create a volume from another volume or a snapshot, instantly and without copying data.
     Clone(CloneArguments),
+    /// Make a clone independent, so that its origin can be deleted.
+    ///
+    /// The data that the clone shares with its origin is copied in the background and takes space. Hosts keep working,
+    /// and the clone keeps its snapshots.
+    #[command(visible_alias = "flatten")]
+    Detach {
+        /// Name of the clone.
+        name: String,
+        /// Wait until the clone is independent, and show the progress.
+        #[arg(long)]
+        wait: bool,
+        /// Stop copying, and keep the origin.
+        #[arg(long, conflicts_with = "wait")]
+        cancel: bool,
+    },
+    /// Rename a volume. Its target name and WWID stay, so hosts are not affected.
+    Rename {
+        /// Volume name.
+        name: String,
+        /// New name.
+        new_name: String,
+    },
     /// Move a mirrored volume to the other node while it stays online.
     Move {
         /// Volume name.
@@ -50,25 +81,33 @@ pub enum VolumeVerb {
         #[arg(value_name = "NODE")]
         node: String,
     },
-    /// List all volumes.
-    List,
+    /// List volumes.
+    List {
+        /// Words that must all occur in the name, description, labels or WWID.
+        search: Vec<String>,
+        /// List only volumes with this label; may be repeated.
+        #[arg(long, value_name = "KEY[=VALUE]", value_parser = |text: &str| label(text).or_else(|_| label_key(text)))]
+        label: Vec<(String, String)>,
+        /// List the deleted volumes that can still be restored.
+        #[arg(long)]
+        deleted: bool,
+    },
     /// Show the details of a volume.
     Show {
-        /// Volume name.
+        /// Volume name, target name, or WWID as any host shows it.
         name: String,
     },
     /// Resize a volume while it stays online.
     Resize {
         /// Volume name.
         name: String,
-        /// New size, such as 20G.
-        #[arg(long, value_parser = size)]
-        size: u64,
+        #[command(flatten)]
+        size: SizeArguments,
         /// Allow shrinking (destroys all data beyond the new size).
         #[arg(long)]
         shrink: bool,
     },
-    /// Set a volume's limits, quota and tier policy.
+    /// Set a volume's description, labels, limits, quota and tier policy.
     #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
     Set {
         /// Volume name.
@@ -88,6 +127,15 @@ pub enum VolumeVerb {
         /// Tier policy, for pools that have a fast tier.
         #[arg(long, group = "what", ignore_case = true)]
         tier: Option<Tier>,
+        /// A description, on one line; '' removes it.
+        #[arg(long, group = "what", value_name = "TEXT")]
+        description: Option<String>,
+        /// A label to set; may be repeated.
+        #[arg(long, group = "what", value_name = "KEY=VALUE", value_parser = label)]
+        label: Vec<(String, String)>,
+        /// A label to remove; may be repeated.
+        #[arg(long, group = "what", value_name = "KEY", value_parser = label_key)]
+        remove_label: Vec<(String, String)>,
     },
     /// Export a volume or snapshot to an image file, in full or incrementally.
     Export(ExportArguments),
@@ -111,7 +159,9 @@ pub enum VolumeVerb {
         #[arg(long)]
         node: Option<String>,
     },
-    /// Delete a volume and all its data.
+    /// Delete a volume.
+    ///
+    /// It is kept for a day with its snapshots, unless its space or its name is needed earlier.
     Delete {
         /// Volume name.
         name: String,
@@ -121,7 +171,60 @@ pub enum VolumeVerb {
         /// Repeat the volume name to skip the confirmation prompt on a terminal.
         #[arg(long, value_name = "VOLUME")]
         confirm: Option<String>,
+        /// Free its space at once, so that it cannot be restored.
+        #[arg(long)]
+        purge: bool,
     },
+    /// Restore a deleted volume, with its snapshots and its access list.
+    Undelete {
+        /// Volume name, as listed by `gemel volume list --deleted`.
+        name: String,
+    },
+    /// Free the space of a deleted volume and of its deleted clones at once. This cannot be undone.
+    Purge {
+        /// Volume name, as listed by `gemel volume list --deleted`.
+        name: String,
+        /// Repeat the volume name to skip the confirmation prompt on a terminal.
+        #[arg(long, value_name = "VOLUME")]
+        confirm: Option<String>,
+    },
+}
+
+/// The size for `gemel volume resize`, with or without `--size`.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct SizeArguments {
+    /// New size, such as 20G, or the amount to add, such as +10G.
+    #[arg(value_name = "SIZE", value_parser = new_size)]
+    pub positional: Option<NewSize>,
+    /// The same as SIZE.
+    #[arg(long, value_parser = new_size)]
+    pub size: Option<NewSize>,
+}
+
+/// A size, or an amount to add.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NewSize {
+    pub size_bytes: u64,
+    pub add_bytes: u64,
+}
+
+fn new_size(text: &str) -> Result<NewSize, String> {
+    match text.trim().strip_prefix('+').map(size).transpose()? {
+        Some(0) => Err("the amount to add must not be zero".to_owned()),
+        Some(add_bytes) => Ok(NewSize { size_bytes: 0, add_bytes }),
+        None => Ok(NewSize { size_bytes: size(text)?, add_bytes: 0 }),
+    }
+}
+
+fn label(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("write a label as KEY=VALUE")?;
+    Ok((key.trim().to_owned(), value.trim().to_owned()))
+}
+
+/// A label with an empty value, which matches any value in a filter and removes the label otherwise.
+fn label_key(text: &str) -> Result<(String, String), String> {
+    Ok((text.trim().to_owned(), String::new()))
 }
 
 /// A volume's tier policy.

@@ -104,7 +104,7 @@ impl Bench<'_> {
         retry_request(endpoints, *identity, TIMEOUT, async |mut client| {
             if self.is_temporary() {
                 client
-                    .delete_volume(DeleteVolumeRequest { name: volume.clone(), force: true })
+                    .delete_volume(DeleteVolumeRequest { name: volume.clone(), force: true, purge: true })
                     .await
                     .map(drop)
             } else {

@@ -149,12 +149,14 @@ async fn serve(
                 local: false,
                 primary: String::new(),
                 tier: String::new(),
+                ..CreateVolumeRequest::default()
             };
             client.create_volume(request).await?.into_inner()
         }
         Err(status) => return Err(status.into()),
     };
-    let everyone = AllowAccessRequest { volume: VOLUME.to_owned(), initiator: "*".to_owned() };
+    let everyone =
+        AllowAccessRequest { volume: VOLUME.to_owned(), initiator: "*".to_owned(), read_only: false };
     client.allow_access(everyone).await?;
     let primary = members.iter().find(|member| member.seat.name == volume.primary).unwrap_or(&members[0]);
     wait_for_login(ports, &volume.target, primary).await?;
@@ -177,6 +179,7 @@ async fn create_first_user(
         name: "admin".to_owned(),
         role: "administrator".to_owned(),
         password: String::new(),
+        ..AddUserRequest::default()
     };
     let access = client.add_user(request).await?.into_inner();
     Ok(Some(format!("https://{}:{}{}", seat.address, ports.console(), access.link)))

@@ -55,6 +55,9 @@ pub struct DrillArguments {
     /// Write the report to this file, in Markdown.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
+    /// Do not ask, even if hosts would lose their last path.
+    #[arg(long, short)]
+    yes: bool,
 }
 
 /// A running drill.
@@ -82,6 +85,14 @@ pub async fn run(
     let mut drill = Drill { arguments, endpoints, identity, volume, initiator, nodes, acts, out_of_service };
     let status = drill.client().await?.get_status(GetStatusRequest {}).await?.into_inner();
     drill.check(&status)?;
+    if !arguments.only_moves || arguments.start.is_some() {
+        let nodes = crate::host::nodes_with_hosts(&mut drill.client().await?).await?;
+        // Maintenance alone keeps all paths, so there is nothing to ask.
+        crate::host::warn_of_last_paths(
+            nodes.iter(),
+            arguments.yes || (arguments.stop.is_none() && arguments.kill.is_none()),
+        )?;
+    }
     let portals = match &arguments.portal[..] {
         [] => portals::find(&status.nodes, endpoints, identity).await?,
         named => named.to_vec(),

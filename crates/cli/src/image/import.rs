@@ -103,7 +103,9 @@ pub async fn import(
     let sent = send(client, &arguments, first, source, size_bytes).await;
     if sent.is_err() && is_new_volume {
         // The node has already deleted it, unless the import never started there.
-        let _ = client.delete_volume(DeleteVolumeRequest { name: volume.clone(), force: false }).await;
+        let _ = client
+            .delete_volume(DeleteVolumeRequest { name: volume.clone(), force: false, purge: true })
+            .await;
     }
     let file = arguments.file.display().to_string();
     let done = Imported { volume: arguments.volume, file, format, size_bytes, data_bytes: sent? };
@@ -189,6 +191,7 @@ async fn create(
         local: arguments.local,
         primary: arguments.primary.clone().unwrap_or_default(),
         tier: String::new(),
+        ..CreateVolumeRequest::default()
     };
     Ok(client.create_volume(request).await?.into_inner().size_bytes)
 }

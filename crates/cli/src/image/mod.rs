@@ -66,6 +66,7 @@ impl TemporarySnapshot {
             protected_until_ms: None,
             // For an application-consistent export, the user takes a snapshot and exports it by name.
             crash_consistent: true,
+            ..CreateSnapshotRequest::default()
         };
         client.create_snapshot(request).await?;
         Ok(Self { volume: volume.to_owned(), name })

@@ -1,4 +1,5 @@
-//! The clone workload and its oracle. Clones are created during faults, and read and written through the serving node.
+//! The clone workload and its oracle. Clones are created and made independent during faults, and are read
+//! and written through the serving node.
 //!
 //! An unwritten sector of a clone must match the origin snapshot, so reading it counts as reading the snapshot. An
 //! acknowledged write persists and affects only the clone. An unacknowledged write may or may not take effect.
@@ -12,6 +13,7 @@ use super::{KnownSnapshot, State, USED};
 use crate::command;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_volume::device::BlockDevice;
@@ -37,12 +39,13 @@ impl Cluster {
     fn clones_of(&self, volume: VolumeId) -> Vec<(VolumeRecord, Rc<KnownSnapshot>)> {
         let state = self.newest_state.borrow();
         let all = self.snapshots.known.borrow();
-        let of = |record: &VolumeRecord| {
-            let origin = record.origin.as_ref()?;
-            let mut known = all.iter().filter(|known| known.volume == volume);
-            known.find(|known| known.version.get() == Some(origin.version())).cloned()
-        };
-        state.clones(volume).filter_map(|record| Some((record.clone(), of(record)?))).collect()
+        // By name, because an independent clone has no origin.
+        let clone_of =
+            |known: &Rc<KnownSnapshot>| Some((state.volume(&clone_name(known))?.clone(), known.clone()));
+        all.iter()
+            .filter(|known| known.volume == volume && known.is_cloned.get())
+            .filter_map(clone_of)
+            .collect()
     }
 
     /// Reads or writes a random clone of a volume, or creates another.
@@ -59,7 +62,13 @@ impl Cluster {
         let (first, count) = USED[self.random.index(2)];
         let skipped = self.random.below(count);
         let blocks = (first + skipped, count - skipped);
-        if self.random.coin() {
+        if record.origin.is_some() && self.random.below(6) == 0 {
+            let detach =
+                Command::SetDetaching { volume: record.name.clone(), is_on: self.random.below(5) > 0 };
+            if let Some(life) = self.incarnation(self.random.index(2)) {
+                life.world.clone().spawn(Box::pin(async move { drop(life.propose(detach).await) }));
+            }
+        } else if self.random.coin() {
             self.read_clone(record.id, known, blocks).await;
         } else {
             self.write_to_clone(record.id, known.volume, blocks.0 * 8 + self.random.below(8)).await;
@@ -76,7 +85,7 @@ impl Cluster {
         };
         known.is_cloned.set(true);
         let clone = Command::CloneVolume {
-            name: format!("{}-of-{}", known.name, known.volume.0).parse().expect("a name"),
+            name: clone_name(known),
             origin: known.volume,
             expected_epoch: record.epoch,
             snapshot: version.into(),
@@ -151,6 +160,17 @@ impl Cluster {
             let clone = record.id;
             let is_well = || self.in_sync(clone) == 2 && self.server(clone).is_some();
             self.until("a clone is served and in sync", 3000, is_well).await?;
+            let is_settled = || self.record(clone).is_some_and(|record| record.detach.is_none());
+            self.until("a clone has become independent", 3000, is_settled).await?;
+            if self.record(clone).is_some_and(|record| record.origin.is_none()) {
+                self.count_event("clones made independent");
+                let is_linked = |node| self.incarnation(node)?.data()?.store.origin(clone);
+                if let Some(origin) = (0..2).find_map(is_linked) {
+                    return Err(format!(
+                        "clone {clone:?} has released its origin, but is linked to {origin:?}"
+                    ));
+                }
+            }
             for blocks in USED {
                 let mut tries = 0;
                 while !self.read_clone(clone, &known, blocks).await {
@@ -167,4 +187,8 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+fn clone_name(known: &KnownSnapshot) -> VolumeName {
+    format!("{}-of-{}", known.name, known.volume.0).parse().expect("a name")
 }

@@ -20,7 +20,6 @@ use crate::raft::log::{Identity, LogError, Recovered, recover};
 use crate::raft::member::Timing;
 use crate::state::ClusterUuid;
 use crate::state::format::NEWEST_FORMAT;
-use crate::state::tier::Tier;
 use crate::state::volume::{Redundancy, SectorSize, Transition};
 use gemel_base::units::VolumeId;
 use gemel_test_support::mutant_search::{self as search, Found};
@@ -98,8 +97,8 @@ fn founding_state(format: u32) -> ControlState {
 
 /// A command of the newest format, about volume `v`.
 fn newest_command(number: u8) -> Command {
-    let tier = if number.is_multiple_of(2) { Tier::Fast } else { Tier::Capacity };
-    Command::SetVolumeTier { volume: "v".parse().unwrap(), tier }
+    let description = Some(number.to_string());
+    Command::DescribeVolume { volume: "v".parse().unwrap(), description, labels: Default::default() }
 }
 
 fn create(volume: &str, primary: &str) -> Command {

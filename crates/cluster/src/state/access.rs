@@ -1,11 +1,13 @@
 //! Volume access lists, and CHAP authentication of initiators.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 use super::secret::Secret;
+use super::volume::VolumeRecord;
 use super::{ControlState, Outcome, Rejection};
 use crate::name::{HostGroupName, InitiatorName, NameError, VolumeName};
 
@@ -85,6 +87,32 @@ impl ControlState {
         })
     }
 
+    /// The initiators of [`Self::let_in`], each with whether it may write. An initiator's own entry takes precedence
+    /// over its groups, of which any one can allow writing.
+    #[must_use]
+    pub fn write_access(&self, record: &VolumeRecord) -> BTreeMap<String, bool> {
+        let precedence = |entry: &AllowedInitiator| {
+            (!matches!(entry, AllowedInitiator::Group(_)), !record.read_only.contains(entry))
+        };
+        let mut entries: Vec<_> = record.access.iter().map(|entry| (precedence(entry), entry)).collect();
+        entries.sort();
+        let names =
+            |((_, may_write), entry)| self.expand(entry).into_iter().map(move |name| (name, may_write));
+        entries.into_iter().flat_map(names).collect()
+    }
+
+    /// The hosts for which an administrator has accepted that they reach only one node.
+    pub fn accepted_single_paths(&self) -> impl Iterator<Item = &AllowedInitiator> {
+        self.accepted_single_paths.iter()
+    }
+
+    /// Whether one of [`Self::accepted_single_paths`] covers `initiator`.
+    #[must_use]
+    pub fn is_single_path_accepted(&self, initiator: &str) -> bool {
+        let mut names = self.accepted_single_paths().flat_map(|entry| self.expand(entry));
+        names.any(|name| name == initiator || name == EVERYONE)
+    }
+
     /// The CHAP credentials of `initiator`.
     #[must_use]
     pub fn chap(&self, initiator: &InitiatorName) -> Option<&InitiatorChap> {
@@ -100,18 +128,22 @@ impl ControlState {
         &mut self,
         volume: &VolumeName,
         initiator: AllowedInitiator,
+        is_read_only: bool,
     ) -> Result<Outcome, Rejection> {
-        if let AllowedInitiator::Group(group) = &initiator
-            && self.host_group(group).is_none()
-        {
-            return Err(Rejection::NoSuchHostGroup(group.clone()));
-        }
+        self.check_group_exists(&initiator)?;
         let record = self.volume_mut(volume)?;
+        if record.is_snapshot_export && !is_read_only {
+            return Err(Rejection::SnapshotIsReadOnly(volume.clone()));
+        }
         if record.access.len() >= MAX_ACCESS_ENTRIES && !record.access.contains(&initiator) {
             return Err(Rejection::LimitReached { what: "access-entries", limit: MAX_ACCESS_ENTRIES });
         }
         let is_everyone = initiator == AllowedInitiator::Everyone;
-        let is_new = record.access.insert(initiator);
+        let is_mode_new = match is_read_only {
+            true => record.read_only.insert(initiator.clone()),
+            false => record.read_only.remove(&initiator),
+        };
+        let is_new = record.access.insert(initiator) | is_mode_new;
         Ok(match (is_everyone, is_new) {
             (true, is_new) => Outcome::OpenToEveryone { is_new },
             (false, true) => Outcome::Changed,
@@ -124,8 +156,38 @@ impl ControlState {
         volume: &VolumeName,
         initiator: &AllowedInitiator,
     ) -> Result<Outcome, Rejection> {
-        let removed = self.volume_mut(volume)?.access.remove(initiator);
+        let removed = self.volume_mut(volume)?.deny(initiator);
         Ok(if removed { Outcome::Changed } else { Outcome::Unchanged })
+    }
+
+    pub(super) fn export_snapshot(&mut self, volume: &VolumeName) -> Result<Outcome, Rejection> {
+        let record = self.volume_mut(volume)?;
+        record.read_only.clone_from(&record.access);
+        let was_export = std::mem::replace(&mut record.is_snapshot_export, true);
+        Ok(if was_export { Outcome::Unchanged } else { Outcome::Changed })
+    }
+
+    pub(super) fn accept_single_path(
+        &mut self,
+        host: AllowedInitiator,
+        is_accepted: bool,
+    ) -> Result<Outcome, Rejection> {
+        self.check_group_exists(&host)?;
+        let accepted = &mut self.accepted_single_paths;
+        if is_accepted && accepted.len() >= MAX_ACCESS_ENTRIES && !accepted.contains(&host) {
+            return Err(Rejection::LimitReached { what: "access-entries", limit: MAX_ACCESS_ENTRIES });
+        }
+        let is_changed = if is_accepted { accepted.insert(host) } else { accepted.remove(&host) };
+        Ok(if is_changed { Outcome::Changed } else { Outcome::Unchanged })
+    }
+
+    fn check_group_exists(&self, entry: &AllowedInitiator) -> Result<(), Rejection> {
+        match entry {
+            AllowedInitiator::Group(group) if self.host_group(group).is_none() => {
+                Err(Rejection::NoSuchHostGroup(group.clone()))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn set_chap(
@@ -165,6 +227,14 @@ impl ControlState {
 
     pub(super) fn clear_chap(&mut self, initiator: &InitiatorName) -> Outcome {
         if self.chap.remove(initiator).is_some() { Outcome::Changed } else { Outcome::Unchanged }
+    }
+}
+
+impl VolumeRecord {
+    /// Removes an entry from the access list. Returns whether it was there.
+    pub(super) fn deny(&mut self, entry: &AllowedInitiator) -> bool {
+        self.read_only.remove(entry);
+        self.access.remove(entry)
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) struct NewClone {
 }
 
 impl ControlState {
-    /// Volumes that are clones of this one, by number.
+    /// Volumes that are clones of this one, by number, including deleted ones that are still kept.
     pub fn clones(&self, volume: VolumeId) -> impl Iterator<Item = &VolumeRecord> {
         let is_clone = move |record: &&VolumeRecord| {
             record.origin.as_ref().is_some_and(|origin| origin.volume == volume)
@@ -71,13 +71,17 @@ impl ControlState {
         present.chain(deleted).filter(|origin| origin.volume == volume).map(Origin::version).collect()
     }
 
-    /// A clone that pins a snapshot: its name, and whether it is deleted and waiting for a node to purge it.
+    /// A clone that pins a snapshot: its name, and whether it is deleted and waiting to be purged.
     #[must_use]
     pub fn clone_of_snapshot(&self, volume: VolumeId, snapshot: Version) -> Option<(&VolumeName, bool)> {
         let is_of = |origin: &Option<Origin>| {
             origin.as_ref().is_some_and(|origin| (origin.volume, origin.version()) == (volume, snapshot))
         };
-        let present = self.volumes().find(|record| is_of(&record.origin)).map(|record| (&record.name, false));
+        let present = self
+            .volumes()
+            .filter(|record| is_of(&record.origin))
+            .map(|record| (&record.name, record.is_deleted()));
+        let present = present.min_by_key(|(_, is_deleted)| *is_deleted);
         let deleted = || self.tombstones().find(|(_, tombstone)| is_of(&tombstone.origin));
         present.or_else(|| deleted().map(|(_, tombstone)| (&tombstone.name, true)))
     }
@@ -85,6 +89,9 @@ impl ControlState {
     pub(super) fn clone_volume(&mut self, new: NewClone) -> Result<Outcome, Rejection> {
         let NewClone { name, origin, expected_epoch, created_unix_ms } = new;
         let of = self.volume_by_id(origin.volume).ok_or(Rejection::NoSuchVolumeId(origin.volume))?.clone();
+        if of.is_deleted() {
+            return Err(Rejection::NoSuchVolume(of.name));
+        }
         of.check_epoch(expected_epoch)?;
         if !SnapshotRecord::is_name(&origin.snapshot_name) {
             return Err(Rejection::BadSnapshotName);

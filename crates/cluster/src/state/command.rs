@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
 use super::alert::AlertTarget;
+use super::detach::DetachStep;
 use super::history::KeptThrough;
 use super::import::Import;
 use super::limits::VolumeLimits;
@@ -110,7 +111,7 @@ pub enum Command {
         /// Whether to allow shrinking, which loses data.
         may_shrink: bool,
     },
-    /// Deletes a volume.
+    /// Deletes and purges a volume.
     DeleteVolume {
         /// The volume.
         name: VolumeName,
@@ -118,6 +119,59 @@ pub enum Command {
         force: bool,
         /// The time, in milliseconds since the Unix epoch.
         deleted_unix_ms: u64,
+    },
+    /// Deletes a volume, but keeps it so that this can be undone. Since format 18.
+    TrashVolume {
+        /// The volume.
+        name: VolumeName,
+        /// Delete even if hosts have persistent registrations on it.
+        force: bool,
+        /// The time, in milliseconds since the Unix epoch.
+        deleted_unix_ms: u64,
+    },
+    /// Restores a deleted volume that is still kept. Since format 18.
+    UndeleteVolume {
+        /// The volume.
+        name: VolumeName,
+    },
+    /// Purges a deleted volume and its clones. Idempotent. Since format 18.
+    PurgeDeletedVolume {
+        /// The volume.
+        volume: VolumeId,
+        /// When it was deleted, so that a late command does not affect a later deletion.
+        deleted_unix_ms: u64,
+    },
+    /// Renames a volume. Its target name stays. Since format 18.
+    RenameVolume {
+        /// The volume.
+        name: VolumeName,
+        /// Its new name, which must be unused.
+        new_name: VolumeName,
+    },
+    /// Changes a volume's description and labels. Idempotent. Since format 18.
+    DescribeVolume {
+        /// The volume.
+        volume: VolumeName,
+        /// The description, if it changes.
+        description: Option<String>,
+        /// The labels that change. An empty value removes a label.
+        labels: BTreeMap<String, String>,
+    },
+    /// Begins or cancels making a clone independent ([`super::detach`]). Idempotent. Since format 18.
+    SetDetaching {
+        /// The clone.
+        volume: VolumeName,
+        /// True to begin.
+        is_on: bool,
+    },
+    /// A node has completed a step of making a clone independent. Ignored if that is no longer due. Since format 18.
+    ReportDetach {
+        /// The clone.
+        volume: VolumeId,
+        /// The node.
+        node: NodeName,
+        /// The step.
+        step: DetachStep,
     },
     /// Records that a node has freed the space of a deleted volume.
     VolumePurged {
@@ -220,6 +274,25 @@ pub enum Command {
         volume: VolumeName,
         /// The access list entry.
         initiator: AllowedInitiator,
+    },
+    /// Like [`Command::AllowInitiator`], for reading only. Idempotent. Since format 18.
+    AllowReading {
+        /// The volume.
+        volume: VolumeName,
+        /// The access list entry.
+        initiator: AllowedInitiator,
+    },
+    /// Marks a clone as the read-only export of its origin snapshot. Idempotent. Since format 18.
+    ExportSnapshot {
+        /// The clone.
+        volume: VolumeName,
+    },
+    /// Turns the alert about hosts that reach only one node off or on. Idempotent. Since format 18.
+    AcceptSinglePath {
+        /// The hosts.
+        host: AllowedInitiator,
+        /// True to turn the alert off.
+        is_accepted: bool,
     },
     /// Removes an entry from a volume's access list. Idempotent.
     DenyInitiator {

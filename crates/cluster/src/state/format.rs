@@ -16,7 +16,7 @@ use super::secret::{SEALING_FORMAT, Secret, URL_SEALING_FORMAT};
 use super::{Command, ControlState, Outcome, Rejection};
 
 /// The newest format that this release supports.
-pub const NEWEST_FORMAT: u32 = 17;
+pub const NEWEST_FORMAT: u32 = 18;
 
 /// The first format in which pools may share blocks. It adds nothing to the state; it only proves that every member can
 /// open such a pool.
@@ -27,6 +27,9 @@ pub const PACKING_FORMAT: u32 = 12;
 
 /// The first format with tier policies. It also proves that every member can open an expanded or tiered pool.
 pub const TIERING_FORMAT: u32 = 17;
+
+/// The first format with undeletion, renaming, labels, read-only access and independent clones.
+pub const LIFECYCLE_FORMAT: u32 = 18;
 
 /// The oldest format that this release writes. Fields missing from older formats are filled in on reading.
 const OLDEST_WRITTEN: u32 = 8;
@@ -110,12 +113,23 @@ impl Command {
             }
             Self::SetPortals { .. } => PORTALS_FORMAT,
             Self::SetRoom { .. } => ROOMS_FORMAT,
+            Self::AdoptVolume { label, .. } if label.target.is_some() => LIFECYCLE_FORMAT,
             Self::ReportPool { .. }
             | Self::AdoptVolume { .. }
             | Self::ForceRecovery { .. }
             | Self::SetImport { .. }
             | Self::ReserveVolumeIds { .. } => IDENTITY_FORMAT,
             Self::SetVolumeTier { .. } => TIERING_FORMAT,
+            Self::TrashVolume { .. }
+            | Self::UndeleteVolume { .. }
+            | Self::PurgeDeletedVolume { .. }
+            | Self::RenameVolume { .. }
+            | Self::DescribeVolume { .. }
+            | Self::SetDetaching { .. }
+            | Self::ReportDetach { .. }
+            | Self::AllowReading { .. }
+            | Self::ExportSnapshot { .. }
+            | Self::AcceptSinglePath { .. } => LIFECYCLE_FORMAT,
             _ => OLDEST_WRITTEN,
         }
     }

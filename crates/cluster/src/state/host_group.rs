@@ -24,19 +24,23 @@ impl ControlState {
     /// Names of the volumes whose access lists include the group.
     pub fn volumes_of_group(&self, name: &HostGroupName) -> impl Iterator<Item = &VolumeName> {
         let entry = AllowedInitiator::Group(name.clone());
-        self.volumes().filter(move |record| record.access.contains(&entry)).map(|record| &record.name)
+        self.live_volumes().filter(move |record| record.access.contains(&entry)).map(|record| &record.name)
     }
 
     /// A volume's access list with groups expanded: initiator names, and `*` for all initiators.
     #[must_use]
     pub fn let_in(&self, record: &VolumeRecord) -> BTreeSet<String> {
-        let names = |entry: &AllowedInitiator| match entry {
+        record.access.iter().flat_map(|entry| self.expand(entry)).collect()
+    }
+
+    /// The initiator names that an entry stands for, or `*`.
+    pub(super) fn expand(&self, entry: &AllowedInitiator) -> Vec<String> {
+        match entry {
             AllowedInitiator::Everyone | AllowedInitiator::Named(_) => vec![entry.to_string()],
             AllowedInitiator::Group(group) => {
                 self.host_group(group).into_iter().flatten().map(ToString::to_string).collect()
             }
-        };
-        record.access.iter().flat_map(names).collect()
+        }
     }
 
     pub(super) fn change_host_group(
@@ -66,6 +70,11 @@ impl ControlState {
         if let Some(volume) = self.volumes_of_group(name).next() {
             return Err(Rejection::HostGroupInUse { group: name.clone(), volume: volume.clone() });
         }
+        let entry = AllowedInitiator::Group(name.clone());
+        for deleted in self.volumes.values_mut().filter(|record| record.access.contains(&entry)) {
+            std::sync::Arc::make_mut(deleted).deny(&entry);
+        }
+        self.accepted_single_paths.remove(&entry);
         Ok(if self.host_groups.remove(name).is_some() { Outcome::Changed } else { Outcome::Unchanged })
     }
 

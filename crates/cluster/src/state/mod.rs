@@ -12,12 +12,15 @@ pub mod administrator;
 pub mod alert;
 pub mod clone;
 mod command;
+pub mod deletion;
+pub mod detach;
 pub mod format;
 mod hexadecimal;
 pub mod history;
 pub mod host_group;
 pub mod import;
 pub mod limits;
+mod naming;
 pub mod node;
 pub mod portals;
 mod reason;
@@ -41,17 +44,14 @@ use std::sync::Arc;
 use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
-use self::access::InitiatorChap;
+use self::access::{AllowedInitiator, InitiatorChap};
 use self::alert::AlertTarget;
 use self::clone::{NewClone, Origin};
 use self::format::NEWEST_FORMAT;
 use self::node::{Description, KeyFingerprint, Node};
 use self::user::User;
 use self::volume::{NewVolume, Proposal, Tombstone, VolumeRecord};
-use super::name::{
-    AlertName, ClusterName, HostGroupName, InitiatorName, NodeName, RoomName, UserName, VolumeName,
-    target_name,
-};
+use super::name::{AlertName, ClusterName, HostGroupName, InitiatorName, NodeName, RoomName, UserName};
 use gemel_base::units::VolumeId;
 
 pub use self::command::{Command, Outcome};
@@ -94,6 +94,9 @@ pub struct ControlState {
     /// 15.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     rooms: BTreeMap<NodeName, RoomName>,
+    /// Since format 18.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    accepted_single_paths: BTreeSet<AllowedInitiator>,
 }
 
 impl ControlState {
@@ -118,6 +121,7 @@ impl ControlState {
             revoked_administrators: BTreeSet::new(),
             clear_secrets_revision: 0,
             rooms: BTreeMap::new(),
+            accepted_single_paths: BTreeSet::new(),
         }
     }
 
@@ -185,12 +189,6 @@ impl ControlState {
         &self.settings
     }
 
-    /// The iSCSI target name of a volume; `None` before the cluster exists.
-    #[must_use]
-    pub fn target_name(&self, volume: &VolumeName) -> Option<String> {
-        self.cluster.as_ref().map(|cluster| target_name(&cluster.name, volume))
-    }
-
     /// Encodes the state; equal states give equal bytes. On a single node, the result contains unencrypted secrets.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -218,11 +216,12 @@ impl ControlState {
     fn violated_invariant(&self) -> Option<&'static str> {
         let is_empty = self.nodes.is_empty() && self.volumes.is_empty() && self.tombstones.is_empty();
         let names: BTreeSet<_> = self.volumes.values().map(|record| &record.name).collect();
+        let targets: BTreeSet<_> = self.volumes().map(VolumeRecord::target_suffix).collect();
         let greatest = self.volumes.keys().chain(self.tombstones.keys()).max();
         let dead = |id| self.tombstones.contains_key(id);
         if self.cluster.is_none() && !is_empty {
             Some("no-cluster")
-        } else if names.len() < self.volumes.len() {
+        } else if names.len().min(targets.len()) < self.volumes.len() {
             Some("duplicate-name")
         } else if greatest.is_some_and(|id| id.0 > self.last_volume_id) {
             Some("unassigned-number")
@@ -273,6 +272,19 @@ impl ControlState {
             Command::DeleteVolume { name, force, deleted_unix_ms } => {
                 self.delete_volume(&name, force, deleted_unix_ms)
             }
+            Command::TrashVolume { name, force, deleted_unix_ms } => {
+                self.trash_volume(&name, force, deleted_unix_ms)
+            }
+            Command::UndeleteVolume { name } => self.undelete_volume(&name),
+            Command::PurgeDeletedVolume { volume, deleted_unix_ms } => {
+                Ok(self.purge_deleted_volume(volume, deleted_unix_ms))
+            }
+            Command::RenameVolume { name, new_name } => self.rename_volume(&name, new_name),
+            Command::DescribeVolume { volume, description, labels } => {
+                self.describe_volume(&volume, description, labels)
+            }
+            Command::SetDetaching { volume, is_on } => self.set_detaching(&volume, is_on),
+            Command::ReportDetach { volume, node, step } => Ok(self.report_detach(volume, node, step)),
             Command::VolumePurged { volume, node } => Ok(self.volume_purged(volume, &node)),
             Command::BeginEpoch {
                 volume,
@@ -319,7 +331,10 @@ impl ControlState {
             Command::SetImport { volume, expected, import } => self.set_import(volume, expected, import),
             Command::ReserveVolumeIds { through } => Ok(self.reserve_volume_ids(through)),
             Command::RecordWatermarks { watermarks } => Ok(self.record_watermarks(watermarks)),
-            Command::AllowInitiator { volume, initiator } => self.allow_initiator(&volume, initiator),
+            Command::AllowInitiator { volume, initiator } => self.allow_initiator(&volume, initiator, false),
+            Command::AllowReading { volume, initiator } => self.allow_initiator(&volume, initiator, true),
+            Command::ExportSnapshot { volume } => self.export_snapshot(&volume),
+            Command::AcceptSinglePath { host, is_accepted } => self.accept_single_path(host, is_accepted),
             Command::DenyInitiator { volume, initiator } => self.deny_initiator(&volume, &initiator),
             Command::ChangeHostGroup { name, added, removed } => {
                 self.change_host_group(name, added, &removed)

@@ -243,16 +243,19 @@ impl ControlState {
         if !self.nodes.contains_key(name) {
             return Ok(Outcome::Unchanged);
         }
-        let user =
-            self.volumes.values().find(|record| record.primary == *name || record.in_sync.contains(name));
-        if let Some(record) = user {
+        let is_there = |record: &&super::volume::VolumeRecord| record.in_sync.contains(name);
+        if let Some(record) = self.live_volumes().find(is_there) {
             return Err(Rejection::NodeInUse { node: name.clone(), volume: record.name.clone() });
+        }
+        for id in self.deleted_volumes().filter(is_there).map(|record| record.id).collect::<Vec<_>>() {
+            self.purge(id, 0);
         }
         if let Some(removed) = self.nodes.remove(name) {
             self.revoke_key(removed.description.key);
         }
         for record in self.volumes.values_mut().map(std::sync::Arc::make_mut) {
             record.home = record.home.take().filter(|home| home != name);
+            record.unlinked(name);
         }
         // Its copies of deleted volumes are gone with it.
         let deleted: Vec<VolumeId> = self.tombstones.keys().copied().collect();

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::clone::Origin;
+use super::detach::Detach;
 use super::reason;
 use super::volume::{NewVolume, Redundancy, SectorSize, Transition, VolumeRecord, Watermark};
 use super::{ClusterUuid, Command, ControlState, Outcome, Rejection};
@@ -41,6 +42,9 @@ pub struct VolumeLabel {
     pub revision: u32,
     /// Its origin, if it is a clone.
     pub origin: Option<Origin>,
+    /// [`VolumeRecord::target`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<VolumeName>,
 }
 
 impl VolumeLabel {
@@ -134,6 +138,7 @@ impl ControlState {
             redundancy: record.redundancy,
             revision: record.revision,
             origin: record.origin.clone(),
+            target: record.target.clone(),
         }
     }
 
@@ -219,8 +224,17 @@ impl ControlState {
         label: VolumeLabel,
         primary: NodeName,
     ) -> Result<Outcome, Rejection> {
-        let VolumeLabel { name, uuid, created_unix_ms, size_bytes, sector, redundancy, revision, origin: _ } =
-            label;
+        let VolumeLabel {
+            name,
+            uuid,
+            created_unix_ms,
+            size_bytes,
+            sector,
+            redundancy,
+            revision,
+            origin: _,
+            target,
+        } = label;
         if self.knows_volume(id) {
             return Err(Rejection::VolumeIdTaken(id));
         }
@@ -228,12 +242,12 @@ impl ControlState {
         let record = VolumeRecord {
             uuid: Some(uuid).filter(|uuid| *uuid != self.derived_uuid(id)),
             revision,
+            target,
             recovery: Some(BTreeMap::new()),
             ..self.new_record(id, new)?
         };
         self.reserve_volume_ids(id.0);
-        self.volumes.insert(id, Arc::new(record));
-        Ok(Outcome::VolumeCreated { id })
+        Ok(self.add_volume(record))
     }
 
     /// Ends a recovery with the copy on `node`, whatever the other node has.
@@ -292,6 +306,8 @@ impl ControlState {
         (record.primary, record.in_sync) = (node.clone(), BTreeSet::from([node.clone()]));
         record.watermark = Watermark::default();
         record.origin = copy.origin.clone().filter(|origin| origin.is_valid_for(record.id, &self.volumes));
+        // The copy may be older than the reports.
+        record.detach = record.detach.take().and(record.origin.as_ref()).map(|_| Detach::begun());
     }
 }
 

@@ -58,6 +58,27 @@ pub enum Rejection {
     NoSuchVolume(VolumeName),
     /// No volume has this number.
     NoSuchVolumeId(VolumeId),
+    /// No deleted volume with this name is kept.
+    NoDeletedVolume(VolumeName),
+    /// A deleted clone cannot be restored before its origin.
+    OriginDeleted {
+        /// The clone.
+        volume: VolumeName,
+        /// Its origin.
+        origin: VolumeName,
+    },
+    /// A volume's description is too long, or is not one line.
+    BadVolumeDescription {
+        /// The maximum number of characters.
+        limit: usize,
+    },
+    /// A label's key or value is invalid.
+    BadLabel {
+        /// The key.
+        key: String,
+    },
+    /// Write access to the export of a snapshot was requested.
+    SnapshotIsReadOnly(VolumeName),
     /// The volume size is invalid.
     BadSize {
         /// The requested size.
@@ -249,6 +270,11 @@ impl ToMessage for Rejection {
             Self::VolumeExists(volume) => message!("volume-exists", volume),
             Self::NoSuchVolume(volume) => message!("volume-not-found", volume),
             Self::NoSuchVolumeId(id) => message!("volume-number-not-found", number = id.0),
+            Self::NoDeletedVolume(volume) => message!("deleted-volume-not-found", volume),
+            Self::OriginDeleted { volume, origin } => message!("clone-origin-deleted", volume, origin),
+            Self::BadVolumeDescription { limit } => message!("volume-description-invalid", limit),
+            Self::BadLabel { key } => message!("volume-label-invalid", key = key.escape_debug()),
+            Self::SnapshotIsReadOnly(volume) => message!("snapshot-export-read-only", volume),
             Self::BadSize { size_bytes } => message!("volume-size-invalid", size_bytes),
             Self::WouldShrink { volume, from_bytes, to_bytes } => {
                 message!("volume-would-shrink", volume, from_bytes, to_bytes)

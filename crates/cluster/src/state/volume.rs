@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::access::AllowedInitiator;
 use super::clone::Origin;
+pub use super::deletion::Tombstone;
+use super::detach::Detach;
 use super::history::KeptThrough;
 use super::import::Import;
 use super::limits::VolumeLimits;
@@ -108,6 +110,27 @@ pub struct VolumeRecord {
     /// Its tier policy. Since format 17.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub tier: Tier,
+    /// The last part of its target name, if that differs from its name. Since format 18.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub target: Option<VolumeName>,
+    /// A description for administrators. Since format 18.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub description: String,
+    /// Keys and values that administrators filter by. Since format 18.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub labels: BTreeMap<String, String>,
+    /// The entries of the access list that may only read. Since format 18.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub read_only: BTreeSet<AllowedInitiator>,
+    /// Whether it is a clone that exists only to give hosts read access to a snapshot. Since format 18.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub is_snapshot_export: bool,
+    /// For a clone that is being made independent: the progress. Since format 18.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub detach: Option<Detach>,
+    /// When it was deleted, if it is only kept so that this can be undone. Since format 18.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub deleted_unix_ms: Option<u64>,
 }
 
 /// A version that is known to be acknowledged, together with all earlier ones.
@@ -179,20 +202,6 @@ pub struct SavedReservations {
     pub encoded: Vec<u8>,
 }
 
-/// A deleted volume that some node has not purged yet.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tombstone {
-    /// The name it had, for messages.
-    pub name: VolumeName,
-    /// When it was deleted, in milliseconds since the Unix epoch.
-    pub deleted_unix_ms: u64,
-    /// Nodes that may still hold blocks of it.
-    pub awaiting: BTreeSet<NodeName>,
-    /// Its origin, if it was a clone. The origin is kept until every node has purged the clone.
-    #[serde(default)]
-    pub origin: Option<Origin>,
-}
-
 /// Parameters of a new volume.
 pub(super) struct NewVolume {
     pub name: VolumeName,
@@ -216,10 +225,10 @@ pub(super) struct Proposal {
 }
 
 impl ControlState {
-    /// The volume with this name.
+    /// The volume with this name, unless it is deleted.
     #[must_use]
     pub fn volume(&self, name: &VolumeName) -> Option<&VolumeRecord> {
-        self.volumes().find(|record| record.name == *name)
+        self.live_volumes().find(|record| record.name == *name)
     }
 
     /// The volume with this number.
@@ -228,7 +237,7 @@ impl ControlState {
         self.volumes.get(&id).map(Arc::as_ref)
     }
 
-    /// All volumes, by number.
+    /// All volumes, by number, including deleted ones that are still kept.
     pub fn volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
         self.shared_volumes().map(Arc::as_ref)
     }
@@ -236,11 +245,6 @@ impl ControlState {
     /// All volumes as shared records. An unchanged record is the same `Arc` in later states, so it compares quickly.
     pub fn shared_volumes(&self) -> impl Iterator<Item = &Arc<VolumeRecord>> {
         self.volumes.values()
-    }
-
-    /// Deleted volumes that some node has not purged yet.
-    pub fn tombstones(&self) -> impl Iterator<Item = (VolumeId, &Tombstone)> {
-        self.tombstones.iter().map(|(id, tombstone)| (*id, tombstone))
     }
 
     pub(super) fn create_volume(&mut self, new: NewVolume) -> Result<Outcome, Rejection> {
@@ -251,8 +255,21 @@ impl ControlState {
         );
         let record = self.new_record(id, new)?;
         self.last_volume_id = id.0;
+        Ok(self.add_volume(record))
+    }
+
+    /// Adds a record from [`Self::new_record`]. A deleted volume gives up its name or its place for it.
+    pub(super) fn add_volume(&mut self, mut record: VolumeRecord) -> Outcome {
+        self.free_name(&record.name);
+        if self.volumes.len() >= MAX_VOLUMES
+            && let Some(oldest) = self.oldest_deleted_volume().map(|oldest| oldest.id)
+        {
+            self.purge(oldest, record.created_unix_ms);
+        }
+        self.choose_target(&mut record);
+        let id = record.id;
         self.volumes.insert(id, Arc::new(record));
-        Ok(Outcome::VolumeCreated { id })
+        Outcome::VolumeCreated { id }
     }
 
     pub(super) fn new_record(&self, id: VolumeId, new: NewVolume) -> Result<VolumeRecord, Rejection> {
@@ -264,7 +281,7 @@ impl ControlState {
         if self.volume(&name).is_some() {
             return Err(Rejection::VolumeExists(name));
         }
-        if self.volumes.len() >= MAX_VOLUMES {
+        if self.live_volumes().count() >= MAX_VOLUMES {
             return Err(Rejection::LimitReached { what: "volumes", limit: MAX_VOLUMES });
         }
         let in_sync = match redundancy {
@@ -301,6 +318,13 @@ impl ControlState {
             recovery: None,
             import: None,
             tier: Tier::default(),
+            target: None,
+            description: String::new(),
+            labels: BTreeMap::new(),
+            read_only: BTreeSet::new(),
+            is_snapshot_export: false,
+            detach: None,
+            deleted_unix_ms: None,
         })
     }
 
@@ -326,35 +350,6 @@ impl ControlState {
         record.size_bytes = size_bytes;
         record.revision = record.revision.saturating_add(u32::from(has_labels));
         Ok(Outcome::Changed)
-    }
-
-    pub(super) fn delete_volume(
-        &mut self,
-        name: &VolumeName,
-        force: bool,
-        deleted_unix_ms: u64,
-    ) -> Result<Outcome, Rejection> {
-        let record = self.volume(name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
-        let (id, registration_count) = (record.id, record.reservations.registration_count);
-        if registration_count > 0 && !force {
-            return Err(Rejection::VolumeReserved { volume: name.clone(), registration_count });
-        }
-        if let Some(clone) = self.clones(id).next() {
-            return Err(Rejection::HasClones { volume: name.clone(), clone: clone.name.clone() });
-        }
-        let origin = self.volumes.remove(&id).and_then(|record| record.origin.clone());
-        let awaiting = self.nodes.keys().cloned().collect();
-        self.tombstones.insert(id, Tombstone { name: name.clone(), deleted_unix_ms, awaiting, origin });
-        Ok(Outcome::VolumeDeleted { id })
-    }
-
-    pub(super) fn volume_purged(&mut self, id: VolumeId, node: &NodeName) -> Outcome {
-        let Some(tombstone) = self.tombstones.get_mut(&id) else { return Outcome::Unchanged };
-        let removed = tombstone.awaiting.remove(node);
-        if tombstone.awaiting.is_empty() {
-            self.tombstones.remove(&id);
-        }
-        if removed { Outcome::Changed } else { Outcome::Unchanged }
     }
 
     pub(super) fn begin_epoch(&mut self, proposal: Proposal) -> Result<Outcome, Rejection> {
@@ -472,7 +467,7 @@ impl ControlState {
     }
 
     pub(super) fn volume_mut(&mut self, name: &VolumeName) -> Result<&mut VolumeRecord, Rejection> {
-        let found = self.volumes.values_mut().find(|record| record.name == *name);
+        let found = self.volumes.values_mut().find(|record| record.name == *name && !record.is_deleted());
         found.map(Arc::make_mut).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))
     }
 

@@ -17,13 +17,22 @@ impl Control {
     pub async fn allow_access(&self, request: messages::AllowAccessRequest) -> Result<(), Refusal> {
         let (volume, initiator) = entry(&request.volume, &request.initiator)?;
         let _change_lock = self.change_lock().await;
-        let command = Command::AllowInitiator { volume: volume.clone(), initiator: initiator.clone() };
+        let command = match request.read_only {
+            true => Command::AllowReading { volume: volume.clone(), initiator: initiator.clone() },
+            false => Command::AllowInitiator { volume: volume.clone(), initiator: initiator.clone() },
+        };
         self.machine.check(command.clone())?;
         if !changed(&self.machine.apply(vec![command]).await?) {
             return Ok(());
         }
         self.send_access().await?;
-        if initiator == AllowedInitiator::Everyone {
+        if request.read_only && initiator != AllowedInitiator::Everyone {
+            self.events.log_info(
+                "access-allowed",
+                message!("access-allowed-read-only", initiator, volume),
+                &[],
+            );
+        } else if initiator == AllowedInitiator::Everyone {
             self.events.log_warning("access-allowed", message!("access-allowed-to-all", volume), &[]);
         } else {
             self.events.log_info("access-allowed", message!("access-allowed", initiator, volume), &[]);
@@ -52,7 +61,7 @@ impl Control {
                 return Err(Rejection::NoSuchVolume(name).into());
             }
             let volumes =
-                state.volumes().filter(|record| only.as_ref().is_none_or(|name| record.name == *name));
+                state.live_volumes().filter(|record| only.as_ref().is_none_or(|name| record.name == *name));
             let entries = volumes.flat_map(|record| {
                 record.access.iter().map(|initiator| {
                     let chap = match initiator {
@@ -64,6 +73,7 @@ impl Control {
                         initiator: initiator.to_string(),
                         chap: chap.is_some(),
                         mutual_chap: chap.is_some_and(|chap| chap.mutual.is_some()),
+                        read_only: record.read_only.contains(initiator),
                     }
                 })
             });
@@ -93,13 +103,19 @@ impl Control {
         let parsed = |names: &[String]| {
             names.iter().map(|name| name.parse()).collect::<Result<BTreeSet<InitiatorName>, _>>()
         };
-        let (added, removed) = (parsed(&request.added)?, parsed(&request.removed)?);
+        let (mut added, mut removed) = (parsed(&request.added)?, parsed(&request.removed)?);
         let _change_lock = self.change_lock().await;
+        if request.replace || !request.initiators.is_empty() {
+            let members = parsed(&request.initiators)?;
+            let before = self.look(|state| state.host_group(&name).cloned()).unwrap_or_default();
+            removed.extend(before.difference(&members).cloned());
+            added.extend(members.difference(&before).cloned());
+        }
+        let message = describe_change(&name, &added, &removed);
         let command = Command::ChangeHostGroup { name: name.clone(), added, removed };
         self.machine.check(command.clone())?;
         if changed(&self.machine.apply(vec![command]).await?) {
             self.send_access().await?;
-            let message = describe_change(&name, &request);
             self.events.log_info("host-group-changed", message, &[("group", name.to_string())]);
         }
         let group = self.host_groups().into_iter().find(|group| group.name == name.as_str());
@@ -139,6 +155,19 @@ impl Control {
         Ok(())
     }
 
+    /// The initiators that have CHAP credentials.
+    pub fn chap_users(&self) -> Vec<messages::Chap> {
+        let user = |credentials: &ChapCredentials| messages::ChapUser { user: credentials.user.clone() };
+        self.look(|state| {
+            let all = state.chap_initiators().map(|(initiator, chap)| messages::Chap {
+                initiator: initiator.to_string(),
+                incoming: Some(user(&chap.incoming)),
+                outgoing: chap.mutual.as_ref().map(user),
+            });
+            all.collect()
+        })
+    }
+
     /// Removes an initiator's CHAP credentials.
     pub async fn clear_chap(&self, request: messages::ClearChapRequest) -> Result<(), Refusal> {
         let initiator: InitiatorName = request.initiator.parse()?;
@@ -176,8 +205,13 @@ impl Control {
 }
 
 /// The event message for a change of a host group.
-fn describe_change(group: &HostGroupName, request: &messages::ChangeHostGroupRequest) -> Message {
-    let (added, removed) = (request.added.join(", "), request.removed.join(", "));
+fn describe_change(
+    group: &HostGroupName,
+    added: &BTreeSet<InitiatorName>,
+    removed: &BTreeSet<InitiatorName>,
+) -> Message {
+    let [added, removed] =
+        [added, removed].map(|names| names.iter().map(InitiatorName::as_str).collect::<Vec<_>>().join(", "));
     match (added.is_empty(), removed.is_empty()) {
         (true, true) => message!("host-group-changed", group),
         (false, true) => message!("host-group-initiators-added", group, added),

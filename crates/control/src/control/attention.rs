@@ -56,11 +56,13 @@ pub enum Kind {
     StateUnwritable,
     /// A resync or a rebuild makes no progress.
     RecoveryStalled,
+    /// A host reaches a mirrored volume through one node only.
+    SinglePath,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::NotServed,
         Self::NotRedundant,
         Self::MemberUnreachable,
@@ -85,6 +87,7 @@ impl Kind {
         Self::DiskSlow,
         Self::StateUnwritable,
         Self::RecoveryStalled,
+        Self::SinglePath,
     ];
 
     /// The kind's stable name.
@@ -115,6 +118,7 @@ impl Kind {
             Self::DiskSlow => "disk-slow",
             Self::StateUnwritable => "state-unwritable",
             Self::RecoveryStalled => "recovery-stalled",
+            Self::SinglePath => "single-path",
         }
     }
 

@@ -31,8 +31,18 @@ impl Control {
         }
         let mut change_lock = self.change_lock().await;
         let (id, size_bytes) = self.find(&volume)?;
-        if self.machine.read(|state| state.volume(&name).is_some()) {
-            return Err(Rejection::VolumeExists(name).into());
+        if let Ok(known) = self.record_of(&name) {
+            let source = match (request.snapshot.as_str(), request.at_ms) {
+                (_, Some(at_ms)) => self.recovery_point_at(id, &volume, at_ms).await?.record.name,
+                ("", None) => format!("clone-{name}"),
+                (given, None) => given.to_owned(),
+            };
+            let is_same =
+                known.origin.is_some_and(|origin| origin.volume == id && origin.snapshot_name == source);
+            if !(request.if_not_exists && is_same) {
+                return Err(Rejection::VolumeExists(name).into());
+            }
+            return self.volume(name.as_str()).await;
         }
         let is_taken = request.snapshot.is_empty() && request.at_ms.is_none();
         let snapshot = match request.snapshot.as_str() {
@@ -123,7 +133,8 @@ impl Control {
     pub(super) fn clones_of(&self, snapshot: &VolumeSnapshot) -> Vec<String> {
         self.machine.read(|state| {
             let is_of = |record: &&VolumeRecord| {
-                record.origin.as_ref().is_some_and(|origin| origin.version() == snapshot.version)
+                !record.is_deleted()
+                    && record.origin.as_ref().is_some_and(|origin| origin.version() == snapshot.version)
             };
             state.clones(snapshot.volume).filter(is_of).map(|record| record.name.to_string()).collect()
         })
@@ -149,7 +160,7 @@ impl Control {
         self.cloning.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    fn record_of(&self, name: &VolumeName) -> Result<VolumeRecord, Rejection> {
+    pub(super) fn record_of(&self, name: &VolumeName) -> Result<VolumeRecord, Rejection> {
         let found = self.machine.read(|state| state.volume(name).cloned());
         found.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))
     }

@@ -34,7 +34,7 @@ impl Control {
                 Some(before) => before < record.epoch,
                 None => last_reported.has_begun,
             };
-            if is_news && record.epoch > 0 {
+            if is_news && record.epoch > 0 && !record.is_deleted() {
                 self.report_decision(record, before.unwrap_or(0));
             }
         }

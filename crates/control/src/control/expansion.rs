@@ -2,14 +2,11 @@
 //! protocol messages. The data plane decides whether the disks are suitable.
 
 use super::disks::absolute;
-use super::volumes::changed;
 use super::{Control, Refusal};
-use gemel_base::units::VolumeId;
-use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::format::TIERING_FORMAT;
 use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
-use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_cluster::state::{ControlState, Rejection};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::{EngineReport, ExpandRequest, FastTierReport, Request};
 use gemel_rpc::management as messages;
@@ -64,19 +61,6 @@ impl Control {
             _ if tier == Tier::Auto => Ok(None),
             present => Err(Rejection::NewerFormat { needed: TIERING_FORMAT, present }.into()),
         }
-    }
-
-    /// Sets the tier policy of a volume that this node serves. The caller holds the change lock.
-    pub(super) async fn set_tier(&self, id: VolumeId, name: &VolumeName, tier: Tier) -> Result<(), Refusal> {
-        let outcomes =
-            self.machine.apply(vec![Command::SetVolumeTier { volume: name.clone(), tier }]).await?;
-        // For a mirrored volume, both data planes also get the policy from the control state.
-        self.engine.ask(|reply| Request::SetTierPolicy(id, tier.into(), reply)).await?;
-        if changed(&outcomes) {
-            let message = message!("volume-tier-set", volume = name, tier = tier.name());
-            self.events.log_info("volume-tier", message, &[("volume", name.to_string())]);
-        }
-        Ok(())
     }
 
     /// Why a volume's tier policy has no effect on this node. Empty if it has, or if the volume is not stored here.

@@ -103,7 +103,7 @@ impl Control {
         loop {
             tokio::time::sleep(PERIOD).await;
             let on_record: Vec<(VolumeId, u32)> = self.look(|state| {
-                let own = state.volumes().filter(|record| record.primary == self.node);
+                let own = state.live_volumes().filter(|record| record.primary == self.node);
                 own.filter_map(|record| Some((record.id, record.import?.id))).collect()
             });
             let mut failures = BTreeMap::new();
@@ -129,7 +129,11 @@ impl Control {
                 ImportPhase::Writing => Some(ImportPhase::Aborted),
                 ImportPhase::Aborted if import.is_new_volume => {
                     return self
-                        .delete_volume(DeleteVolumeRequest { name: name.to_string(), force: true })
+                        .delete_volume(DeleteVolumeRequest {
+                            name: name.to_string(),
+                            force: true,
+                            purge: true,
+                        })
                         .await;
                 }
                 ImportPhase::Aborted => {

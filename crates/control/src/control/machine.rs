@@ -171,7 +171,7 @@ pub fn spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
     VolumeSpec {
         id: record.id,
         name: record.name.to_string(),
-        target: state.target_name(&record.name).unwrap_or_default(),
+        target: state.target_of(record),
         uuid: state.volume_uuid(record).0,
         portal_groups,
         size_bytes: record.size_bytes,
@@ -181,7 +181,7 @@ pub fn spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
         limits: super::volumes::rate_limits(record.limits),
         space: super::volumes::space_rule(record.limits),
         tier: record.tier.into(),
-        origin: record.origin.as_ref().map(|origin| (origin.volume, origin.version())),
+        origin: record.inherited_origin().map(|origin| (origin.volume, origin.version())),
         reservations: if encoded.is_empty() { None } else { Some(encoded.clone()) },
         label: (state.format() >= IDENTITY_FORMAT).then(|| state.label(record)),
     }

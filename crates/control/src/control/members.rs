@@ -180,7 +180,7 @@ impl Control {
     fn check_removable(&self, name: &NodeName, kind: SeatKind) -> Result<(), Refusal> {
         let held: Vec<String> = self.machine.read(|state| {
             let is_held = |record: &&VolumeRecord| record.primary == *name || record.in_sync.contains(name);
-            state.volumes().filter(is_held).map(|record| record.name.to_string()).collect()
+            state.live_volumes().filter(is_held).map(|record| record.name.to_string()).collect()
         });
         if kind == SeatKind::Witness || held.is_empty() {
             return Ok(());

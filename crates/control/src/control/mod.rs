@@ -9,25 +9,33 @@ mod alerts;
 pub mod attention;
 mod clones;
 mod decisions;
+mod deletion;
+mod detach;
 mod disks;
 mod expansion;
 mod follow;
 mod groups;
+mod hosts;
 pub mod images;
 mod imports;
+mod load;
 mod machine;
 mod members;
 mod next_loss;
 mod operation;
 mod performance;
+mod pool_alerts;
 mod portals;
+mod properties;
 mod protection;
 pub mod quotas;
 mod recovery;
 mod redundancy;
+mod reservations;
 mod retention;
 mod schedules;
 mod secrets;
+mod snapshot_exports;
 mod snapshots;
 mod status;
 mod stopping;
@@ -68,6 +76,7 @@ pub use machine::spec as volume_spec;
 use machine::{LocalMachine, Machine};
 pub use next_loss::NextLoss;
 pub use portals::OwnPortals;
+pub(crate) use properties::properties_of;
 
 /// The control plane, shared by the services that call it.
 pub struct Control {
@@ -115,6 +124,12 @@ pub struct Control {
     findings: std::sync::Mutex<watchdog::Findings>,
     // A lock for the same reason.
     imports: std::sync::Mutex<imports::Imports>,
+    // A lock for the same reason.
+    detach_progress: std::sync::Mutex<detach::DetachProgress>,
+    // A lock for the same reason.
+    known_hosts: std::sync::Mutex<hosts::KnownHosts>,
+    // A lock for the same reason.
+    load_history: std::sync::Mutex<load::LoadHistory>,
 }
 
 /// Why an operation was refused or failed. The text says what to do.
@@ -197,6 +212,9 @@ impl Control {
             found: std::sync::Mutex::default(),
             findings: std::sync::Mutex::default(),
             imports: std::sync::Mutex::default(),
+            detach_progress: std::sync::Mutex::default(),
+            known_hosts: std::sync::Mutex::default(),
+            load_history: std::sync::Mutex::default(),
         })
     }
 
@@ -257,10 +275,16 @@ impl Control {
     pub fn access_rules(&self) -> AccessRules {
         self.machine.read(|state| {
             let initiators = |record: &VolumeRecord| {
-                state.let_in(record).into_iter().filter(|_| !record.is_being_imported()).collect()
+                state
+                    .let_in(record)
+                    .into_iter()
+                    .filter(|_| !record.is_being_imported() && !record.is_deleted())
+                    .collect()
             };
             let allowed = state.volumes().map(|record| (record.id, initiators(record))).collect();
-            AccessRules { allowed, chap: self.chap_rules(state) }
+            let restricted = state.volumes().filter(|record| !record.read_only.is_empty());
+            let write_access = restricted.map(|record| (record.id, state.write_access(record))).collect();
+            AccessRules { allowed, chap: self.chap_rules(state), write_access }
         })
     }
 
@@ -274,9 +298,10 @@ impl Control {
         *self.disk_health.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = health;
     }
 
-    /// Asks the data plane for its current report.
+    /// Asks the data plane for its current report, in which deleted volumes do not count.
     pub async fn report(&self) -> Result<Box<EngineReport>, Refusal> {
-        let report = self.engine.ask(Request::Report).await?;
+        let mut report = self.engine.ask(Request::Report).await?;
+        self.hide_deleted(&mut report);
         *self.pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = report.pool.clone();
         Ok(report)
     }
@@ -396,6 +421,7 @@ impl From<Rejection> for Refusal {
             }
             Rejection::NoSuchVolume(_)
             | Rejection::NoSuchVolumeId(_)
+            | Rejection::NoDeletedVolume(_)
             | Rejection::NoSuchUser(_)
             | Rejection::NoSuchNode(_)
             | Rejection::NoSuchHostGroup(_) => Self::NotFound(text),
@@ -406,6 +432,8 @@ impl From<Rejection> for Refusal {
             | Rejection::BadSetting { .. }
             | Rejection::BadLimit { .. }
             | Rejection::BadAlert
+            | Rejection::BadVolumeDescription { .. }
+            | Rejection::BadLabel { .. }
             | Rejection::ProtectedTooLong { .. }
             | Rejection::BadSnapshotName
             | Rejection::BadUserName => Self::Invalid(text),

@@ -12,6 +12,8 @@ pub enum NextLoss {
     NodesApart,
     /// No single failure interrupts service.
     StopsNothing,
+    /// As `StopsNothing`, except for these hosts, which reach only one node.
+    NodeStopsHosts(Vec<String>),
     /// A node failure stops service, because the witness is unreachable.
     NodeStopsService,
     /// A node failure may stop service, because one member cannot vote.
@@ -32,6 +34,7 @@ impl NextLoss {
             Self::LostInPart => "lost-in-part",
             Self::NodesApart => "nodes-apart",
             Self::StopsNothing => "stops-nothing",
+            Self::NodeStopsHosts(_) => "node-stops-hosts",
             Self::NodeStopsService | Self::VoteMissing => "node-stops-service",
             Self::OneHasAll => "one-has-all",
             Self::Alone(_) => "alone",
@@ -46,6 +49,7 @@ impl ToMessage for NextLoss {
             Self::LostInPart => message!("next-loss-volumes-offline"),
             Self::NodesApart => message!("next-loss-nodes-disconnected"),
             Self::StopsNothing => message!("next-loss-no-outage"),
+            Self::NodeStopsHosts(hosts) => message!("next-loss-single-path-hosts", hosts = hosts.join(", ")),
             Self::NodeStopsService => message!("next-loss-witness-unreachable"),
             Self::VoteMissing => message!("next-loss-vote-missing"),
             Self::OneHasAll => message!("next-loss-single-copy"),

@@ -67,6 +67,9 @@ impl Control {
             false => message!("maintenance-ended", node),
         };
         self.events.log_info("node-maintenance", message, &[]);
+        if request.on {
+            self.report_last_paths(&node);
+        }
         let status = self.status().await?;
         let shown = status.nodes.into_iter().find(|shown| shown.name == node.as_str());
         shown.ok_or_else(|| Rejection::NoSuchNode(node).into())
@@ -90,8 +93,25 @@ impl Control {
             (false, false) => message!("shutdown-on-request", node),
         };
         self.events.log_info("node-shutdown", message, &[]);
+        if !request.cluster {
+            self.report_last_paths(&node);
+        }
         self.stop_wanted.notify_one();
         Ok(())
+    }
+
+    /// The hosts that lose their last path to a volume when this node stops.
+    pub fn own_last_path_hosts(&self) -> Vec<String> {
+        self.look(|state| self.last_path_hosts(state, &self.node))
+    }
+
+    /// Warns about the hosts that depend on a node that is about to stop. Scripts and the UPS cannot be asked.
+    fn report_last_paths(&self, node: &NodeName) {
+        let hosts = self.look(|state| self.last_path_hosts(state, node));
+        if !hosts.is_empty() {
+            let message = message!("hosts-lose-last-path", node, hosts = hosts.join(", "));
+            self.events.log_warning("last-path", message, &[("member", node.to_string())]);
+        }
     }
 
     /// Records that the shutdown is due to a power failure.
@@ -206,9 +226,9 @@ impl Control {
     }
 }
 
-/// The mirrored volumes.
+/// The mirrored volumes that are not deleted.
 pub(super) fn mirrored(state: &ControlState) -> impl Iterator<Item = &VolumeRecord> {
-    state.volumes().filter(|record| record.redundancy == Redundancy::Mirrored)
+    state.live_volumes().filter(|record| record.redundancy == Redundancy::Mirrored)
 }
 
 /// At this rate, resyncing 1 TiB takes twelve days.

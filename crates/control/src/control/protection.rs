@@ -109,7 +109,7 @@ impl Control {
     pub fn forced_volumes(&self, name: &str) -> Vec<(VolumeId, VolumeName)> {
         self.machine.read(|state| {
             let is_meant = |record: &&VolumeRecord| name.is_empty() || record.name.as_str() == name;
-            let forced = state.volumes().filter(is_meant).filter(|record| !record.forks.is_empty());
+            let forced = state.live_volumes().filter(is_meant).filter(|record| !record.forks.is_empty());
             forced.map(|record| (record.id, record.name.clone())).collect()
         })
     }

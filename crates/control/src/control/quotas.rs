@@ -43,7 +43,7 @@ impl Control {
                 quota_bytes: record.limits.quota_bytes,
             })
         };
-        state.volumes().filter(is_bounded).filter_map(quota_use).collect()
+        state.live_volumes().filter(is_bounded).filter_map(quota_use).collect()
     }
 
     /// Alerts for volumes that are near their quota or have reached it.

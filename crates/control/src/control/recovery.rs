@@ -229,5 +229,6 @@ fn new_label(
         redundancy: if stored.is_replica { Redundancy::Mirrored } else { Redundancy::Local },
         revision: 0,
         origin: None,
+        target: None,
     })
 }

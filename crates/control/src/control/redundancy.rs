@@ -85,7 +85,7 @@ impl Control {
     /// Alerts for volumes that are offline, not redundant, or recently restarted.
     pub(super) fn volume_alerts(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
         let mut conditions: BTreeMap<_, (Condition, Vec<&VolumeRecord>)> = BTreeMap::new();
-        for record in state.volumes() {
+        for record in state.live_volumes() {
             for condition in self.condition(state, record, report).into_iter().chain(self.was_stopped(record))
             {
                 let (_, records) = conditions.entry(condition.key()).or_insert((condition, Vec::new()));
@@ -253,7 +253,7 @@ impl Control {
         let others: Vec<&NodeName> =
             state.nodes().map(|(name, _)| name).filter(|name| **name != self.node).collect();
         let [other] = others.as_slice() else { return None };
-        let mirrored = || state.volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
+        let mirrored = || state.live_volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
         if mirrored().any(|record| self.is_offline(record, report)) {
             return Some(NextLoss::LostInPart);
         }
@@ -264,7 +264,10 @@ impl Control {
         }
         Some(match (self.is_reachable(other), is_on_both, has_witness) {
             (true, true, true) if !self.do_all_vote() => NextLoss::VoteMissing,
-            (true, true, true) => NextLoss::StopsNothing,
+            (true, true, true) => match self.single_path_hosts() {
+                hosts if hosts.is_empty() => NextLoss::StopsNothing,
+                hosts => NextLoss::NodeStopsHosts(hosts),
+            },
             (true, true, false) => NextLoss::NodeStopsService,
             (true, false, _) => NextLoss::OneHasAll,
             (false, _, true) => NextLoss::Alone(self.node.clone()),

@@ -23,7 +23,7 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};
 use gemel_peer::quorum::clock_ms;
 use gemel_rpc::management as messages;
@@ -62,12 +62,7 @@ impl Control {
         let _change_lock = self.change_lock().await;
         let command = Command::SetRetentionWindow { volume: volume.clone(), seconds };
         if super::volumes::changed(&self.machine.apply(vec![command]).await?) {
-            let message = match seconds {
-                Some(seconds) => {
-                    message!("retention-window-set", volume, length = show_duration(u64::from(seconds.get())))
-                }
-                None => message!("retention-window-disabled", volume),
-            };
+            let message = describe_window(&volume, seconds);
             self.events.log_info("retention-window", message, &[("volume", volume.to_string())]);
         }
         self.volume(volume.as_str()).await
@@ -112,7 +107,11 @@ impl Control {
         for tick in 0u64.. {
             tokio::time::sleep(TICK).await;
             let all: Vec<VolumeWindow> = self.machine.read(|state| {
-                state.volumes().filter(|record| record.primary == self.node).map(VolumeWindow::new).collect()
+                state
+                    .live_volumes()
+                    .filter(|record| record.primary == self.node)
+                    .map(VolumeWindow::new)
+                    .collect()
             });
             all_progress.retain(|id, _| all.iter().any(|kept| kept.id == *id));
             let report = if tick % TICKS_PER_CHECK == 0 { self.report().await.ok() } else { None };
@@ -240,6 +239,16 @@ impl Control {
         let own = report.volume(kept.id).map_or(0, |volume| volume.used_bytes + volume.snapshot_bytes);
         is_above(report.pool.used_bytes, report.pool.capacity_bytes, u64::from(error))
             || is_above(own, kept.quota_bytes, QUOTA_PERCENT)
+    }
+}
+
+/// The event message for a changed window.
+pub(super) fn describe_window(volume: &VolumeName, seconds: Option<RetentionSeconds>) -> Message {
+    match seconds {
+        Some(seconds) => {
+            message!("retention-window-set", volume, length = show_duration(u64::from(seconds.get())))
+        }
+        None => message!("retention-window-disabled", volume),
     }
 }
 

@@ -78,7 +78,7 @@ impl Control {
         loop {
             tokio::time::sleep(TICK).await;
             let scheduled: Vec<(VolumeId, VolumeName, SnapshotSchedules)> = self.machine.read(|state| {
-                let own = state.volumes().filter(|record| record.primary == self.node);
+                let own = state.live_volumes().filter(|record| record.primary == self.node);
                 let scheduled = own.filter(|record| !record.snapshot_schedules.is_empty());
                 scheduled
                     .map(|record| (record.id, record.name.clone(), record.snapshot_schedules.clone()))

@@ -35,7 +35,7 @@ impl Control {
     pub async fn snapshots(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
         let volumes: Vec<(VolumeId, VolumeName)> = if volume.is_empty() {
             self.machine.read(|state| {
-                let own = state.volumes().filter(|record| record.primary == self.node);
+                let own = state.live_volumes().filter(|record| record.primary == self.node);
                 own.map(|record| (record.id, record.name.clone())).collect()
             })
         } else {
@@ -60,6 +60,7 @@ impl Control {
         let (id, _) = self.find(&volume)?;
         let wanted = self.snapshot_named(id, &volume, &request.name).await?;
         self.check_not_needed_by_import(id, &request.name)?;
+        self.purge_deleted_clones(&wanted).await?;
         self.drop_snapshot(&volume, &wanted).await?;
         let message = message!("snapshot-deleted", volume, snapshot = request.name);
         self.events.log_info("snapshot-deleted", message, &[("volume", volume.to_string())]);

@@ -1,5 +1,4 @@
-//! Builds the status: the control state and the data plane's report as protocol messages, with the alerts about the
-//! pool.
+//! Builds the status: the control state and the data plane's report as protocol messages.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,22 +7,22 @@ use super::attention::Kind;
 use super::disks::rebuild_message;
 use super::expansion::fast_tier_message;
 use super::operation::mirrored;
+use super::pool_alerts::pool_alerts;
 use super::redundancy::resync;
 use super::schedules::schedule_message;
 use super::{Control, NextLoss, Refusal};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::deletion::KEEP_DELETED_MS;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::Priority;
-use gemel_node::engine::{DiskReport, DiskState, EngineReport, PoolReport};
+use gemel_node::engine::{DiskState, EngineReport, PoolReport};
 use gemel_node::{own_addresses, unused_disks};
 use gemel_pair::ReplicaState;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::{Health, NodeState, PoolState, Severity, VolumeState, WitnessState};
 use gemel_rpc::text::encode;
-use gemel_rpc::time::show_duration;
-use gemel_store_api::space::Headroom;
 
 impl Control {
     /// The status page: overall health, active alerts, and the nodes, volumes and pool.
@@ -67,8 +66,14 @@ impl Control {
                     items.extend(self.import_alerts(state));
                     items.extend(self.quota_alerts(state, report));
                     items.extend(self.maintenance_alerts(state));
+                    items.extend(self.single_path_alerts(state));
                     items.extend(self.power_alert());
-                    items.extend(attention(state, &self.node, &report.pool, self.rebuild_stall().is_some()));
+                    items.extend(pool_alerts(
+                        state,
+                        &self.node,
+                        &report.pool,
+                        self.rebuild_stall().is_some(),
+                    ));
                     items.extend(self.failing_disk_alerts(&report.pool));
                     items.extend(self.unencrypted_disks_alert(&report.pool));
                     items.extend(self.quiesced_hosts_alert());
@@ -84,10 +89,14 @@ impl Control {
                 nodes: {
                     let mut nodes = self.other_nodes(state);
                     nodes.push(self.node_message(state, report));
+                    nodes.iter_mut().for_each(|node| self.add_stop_warning(state, node));
                     nodes.sort_by(|one, other| one.name.cmp(&other.name));
                     nodes
                 },
-                volumes: state.volumes().map(|record| self.volume_message(state, record, report)).collect(),
+                volumes: state
+                    .live_volumes()
+                    .map(|record| self.volume_message(state, record, report))
+                    .collect(),
                 pools: match report.is_silent {
                     true => Vec::new(),
                     false => vec![self.pool_message(state, &report.pool)],
@@ -148,7 +157,6 @@ impl Control {
             primary: record.primary.to_string(),
             epoch: record.epoch,
             id: record.id.0,
-            target: state.target_name(&record.name).unwrap_or_default(),
             sector_bytes: record.sector.bytes(),
             physical_sector_bytes: record.sector.physical_bytes(),
             sessions: clamp(served.map_or(0, |served| served.sessions)),
@@ -177,6 +185,13 @@ impl Control {
             tier: record.tier.name().to_owned(),
             tier_note,
             tier_note_text,
+            description: record.description.clone(),
+            labels: record.labels.clone(),
+            deleted_ms: record.deleted_unix_ms,
+            purge_ms: record.deleted_unix_ms.map(|deleted_ms| deleted_ms.saturating_add(KEEP_DELETED_MS)),
+            detach: self.detach_message(record),
+            snapshot_export: record.is_snapshot_export,
+            ..super::volumes::identity(state, record)
         }
     }
 
@@ -210,7 +225,7 @@ impl Control {
     ) -> Health {
         match health(&report.pool, state.nodes().count() > 1) {
             Health::Down => Health::Down,
-            _ if state.volumes().any(|record| self.is_offline(record, report)) => Health::Down,
+            _ if state.live_volumes().any(|record| self.is_offline(record, report)) => Health::Down,
             Health::Ok if attention.iter().any(|item| item.severity() != Severity::Info) => Health::Degraded,
             health => health,
         }
@@ -239,15 +254,25 @@ impl Control {
     fn maintenance_alerts(&self, state: &ControlState) -> Vec<messages::Attention> {
         let nodes = state.nodes().filter(|(_, node)| node.is_in_maintenance);
         let item = |name: &NodeName| {
+            let warning =
+                if self.is_reachable(name) { self.stop_warning(state, name) } else { Message::default() };
             let message = match mirrored(state).any(|record| record.primary == *name) {
-                false => message!("status-maintenance", node = name),
                 // For example, when the other node is down.
                 true => message!("status-maintenance-still-serving", node = name),
+                false if warning.is_empty() => message!("status-maintenance", node = name),
+                false => message!("status-maintenance-still-needed", node = name, warning),
             };
             let action = message!("action-end-maintenance", node = name);
             Kind::Maintenance.item(Severity::Info, name.as_str(), message, action)
         };
         nodes.map(|(name, _)| item(name)).collect()
+    }
+
+    fn add_stop_warning(&self, state: &ControlState, node: &mut messages::Node) {
+        if let Some(name) = node.name.parse().ok().filter(|_| node.state() != NodeState::Down) {
+            node.last_path_hosts = self.last_path_hosts(state, &name);
+            (node.stop_warning, node.stop_warning_text) = encode(&self.stop_warning(state, &name));
+        }
     }
 
     fn node_message(&self, state: &ControlState, report: &EngineReport) -> messages::Node {
@@ -273,6 +298,7 @@ impl Control {
                 .collect(),
             initiators: report.initiators.iter().cloned().collect(),
             room: super::members::room(state, &self.node),
+            ..messages::Node::default()
         }
     }
 
@@ -284,7 +310,7 @@ impl Control {
             capacity_bytes: pool.capacity_bytes,
             used_bytes: pool.used_bytes,
             disks: pool.disks.iter().map(|disk| self.disk_message(disk)).collect(),
-            provisioned_bytes: state.volumes().map(|record| record.size_bytes).sum(),
+            provisioned_bytes: state.live_volumes().map(|record| record.size_bytes).sum(),
             cleaned_bytes: pool.cleaned_bytes,
             rebuild_priority: match pool.rebuild_priority {
                 Priority::Low => "low",
@@ -301,6 +327,7 @@ impl Control {
             restripe: pool.restripe.map(rebuild_message),
             fast_tier: pool.fast_tier.map(fast_tier_message),
             hard_disks: Some(pool.has_hard_disks),
+            deleted_bytes: pool.deleted_bytes,
         }
     }
 }
@@ -357,114 +384,6 @@ fn pool_state(pool: &PoolReport) -> PoolState {
     }
 }
 
-/// Alerts about the pool and its disks, most severe first.
-fn attention(
-    state: &ControlState,
-    node: &NodeName,
-    pool: &PoolReport,
-    is_rebuild_stalled: bool,
-) -> Vec<messages::Attention> {
-    let item = |kind: Kind, severity: Severity, about: &str, message: Message, action: Message| {
-        messages::Attention { node: node.to_string(), ..kind.item(severity, about, message, action) }
-    };
-    let mut items = Vec::new();
-    if pool.offline {
-        let action = match state.nodes().count() > 1 {
-            true => message!("action-restore-or-recreate-pool", node),
-            false => message!("action-restore-pool", node),
-        };
-        items.push(item(
-            Kind::PoolOffline,
-            Severity::Error,
-            "",
-            message!("status-pool-offline", node),
-            action,
-        ));
-    }
-    items.extend(pool.disks.iter().filter_map(|disk| {
-        let (severity, message, action) = describe_disk_problem(node, disk, pool)?;
-        let action = if is_rebuild_stalled { message!("action-see-stalled-rebuild") } else { action };
-        Some(item(Kind::DiskOutOfService, severity, &disk.id, message, action))
-    }));
-    items.extend(pool.disks.iter().filter_map(|disk| {
-        let (id, path, duration) = (&disk.id, &disk.path, show_duration(disk.silence?.as_secs()));
-        let message = message!("status-disk-slow", disk = id, path, node, duration);
-        Some(item(Kind::DiskSlow, Severity::Warning, id, message, message!("action-check-slow-disk")))
-    }));
-    if pool.scrub.unrecoverable > 0 {
-        let message = message!("status-blocks-unrecoverable", node, count = pool.scrub.unrecoverable);
-        let action = message!("action-recover-blocks", node);
-        items.push(item(Kind::DataUnrecoverable, Severity::Warning, "", message, action));
-    }
-    let (warning, error) = state.settings().space_thresholds_percent();
-    let thresholds = [(error, Severity::Error), (warning, Severity::Warning)];
-    let is_passed = |(percent, _): &(u8, Severity)| {
-        u128::from(pool.used_bytes) * 100 >= u128::from(pool.capacity_bytes) * u128::from(*percent)
-    };
-    if let Some((percent, severity)) =
-        thresholds.into_iter().find(is_passed).filter(|_| pool.capacity_bytes > 0)
-    {
-        let (message, action) = describe_full_pool(state, node, pool, percent);
-        items.push(item(Kind::PoolFilling, severity, "", message, action));
-    }
-    items.sort_by_key(|item| std::cmp::Reverse(item.severity));
-    items
-}
-
-/// The message and action for a pool that is filling up or full.
-fn describe_full_pool(
-    state: &ControlState,
-    node: &NodeName,
-    pool: &PoolReport,
-    percent: u8,
-) -> (Message, Message) {
-    let free_bytes = pool.capacity_bytes.saturating_sub(pool.used_bytes);
-    if !(Headroom { capacity_bytes: pool.capacity_bytes, free_bytes }).is_nearly_full() {
-        return (message!("status-pool-filling", node, percent), message!("action-free-space-soon"));
-    }
-    let message = match state.nodes().count() > 1 {
-        true => message!("status-pool-full-in-pair", node),
-        false => message!("status-pool-full", node),
-    };
-    (message, message!("action-free-space-now"))
-}
-
-/// The severity, message and action for a disk that is out of service or being rebuilt.
-fn describe_disk_problem(
-    node: &NodeName,
-    disk: &DiskReport,
-    pool: &PoolReport,
-) -> Option<(Severity, Message, Message)> {
-    let name = if disk.path.is_empty() { disk.id.clone() } else { format!("{} ({})", disk.id, disk.path) };
-    match disk.state {
-        DiskState::Ok | DiskState::Spare => None,
-        DiskState::Rebuilding => {
-            let progress = disk
-                .rebuild
-                .map(|rebuild| (rebuild.done_bytes * 100 / rebuild.total_bytes.max(1), rebuild.remaining));
-            let message = match progress {
-                None => message!("status-disk-rebuilding", disk = name, node),
-                Some((percent, None)) => {
-                    message!("status-disk-rebuilding-progress", disk = name, node, percent)
-                }
-                Some((percent, Some(left))) => {
-                    let left = show_duration(left.as_secs());
-                    message!("status-disk-rebuilding-estimate", disk = name, node, percent, left)
-                }
-            };
-            Some((Severity::Warning, message, message!("no-action-rebuild")))
-        }
-        DiskState::Failed | DiskState::Missing => {
-            let reason = &disk.reason;
-            let message = match pool.redundancy {
-                0 => message!("status-disk-out-no-redundancy", disk = name, node, reason),
-                _ => message!("status-disk-out", disk = name, node, reason),
-            };
-            Some((Severity::Warning, message, message!("action-replace-disk", disk = disk.id)))
-        }
-    }
-}
-
 /// A clone's origin as `volume@snapshot`; empty for other volumes.
 fn origin(state: &ControlState, record: &VolumeRecord) -> String {
     let of = record.origin.as_ref().and_then(|origin| Some((origin, state.volume_by_id(origin.volume)?)));
@@ -491,7 +410,7 @@ mod tests {
     use gemel_cluster::state::Command;
     use gemel_cluster::state::volume::SectorSize;
     use gemel_node::config::Config;
-    use gemel_node::engine::{EngineHandle, Request};
+    use gemel_node::engine::{DiskReport, EngineHandle, Request};
     use gemel_node::event_log::{self, EventWriter};
     use gemel_node::state_directory::StateDirectory;
 

@@ -36,6 +36,10 @@ impl Control {
         };
         let invitation = link.as_ref().map(|link| link.invitation.clone());
         let _change_lock = self.change_lock().await;
+        if request.if_not_exists && self.look(|state| state.user(&name).is_some_and(|user| user.role == role))
+        {
+            return Ok(access(&name, None));
+        }
         let command = Command::AddUser { name: name.clone(), role, password, invitation };
         self.machine.apply(vec![command]).await?;
         self.events.log_info("user-added", message!("user-added", user = name, role = role_name(role)), &[]);

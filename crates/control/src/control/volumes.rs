@@ -1,15 +1,15 @@
-//! Commands for volumes: create, move, resize, set limits, delete and list.
+//! Commands for volumes: create, move, resize, rename and list.
 
 use std::collections::BTreeSet;
 
+use super::properties::properties_of;
 use super::{Control, Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::limits::VolumeLimits;
-use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection};
-use gemel_message::{Message, argument, message};
+use gemel_message::{argument, message};
 use gemel_node::engine::{EngineError, EngineReport, Request};
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show as show_size;
@@ -17,10 +17,19 @@ use gemel_scsi::rate_limit::RateLimits;
 use gemel_store_api::space::SpaceRule;
 
 impl Control {
-    /// Creates a volume and serves it.
+    /// Creates a volume and serves it. A space reservation is refused in a pair; see [`Self::create_volume_beside`].
     pub async fn create_volume(
         &self,
         request: messages::CreateVolumeRequest,
+    ) -> Result<messages::Volume, Refusal> {
+        self.create_volume_beside(request, None).await
+    }
+
+    /// Creates a volume and serves it. `peer` is the other node's pool, which a space reservation needs.
+    pub async fn create_volume_beside(
+        &self,
+        request: messages::CreateVolumeRequest,
+        peer: Option<messages::Pool>,
     ) -> Result<messages::Volume, Refusal> {
         let name: VolumeName = request.name.parse()?;
         let sector_bytes = if request.sector_bytes == 0 { 512 } else { request.sector_bytes };
@@ -28,8 +37,13 @@ impl Control {
             if request.physical_sector_bytes == 0 { 4096 } else { request.physical_sector_bytes };
         let sector = SectorSize::new(sector_bytes, physical_bytes)
             .map_err(|error| Refusal::Invalid(argument!(error).into()))?;
-        let tier = self.requested_tier(&request.tier)?.filter(|tier| *tier != Tier::Auto);
-        let is_mirrored = self.machine.quorum().is_some() && !request.local;
+        if request.local && request.mirrored == Some(true) {
+            return Err(Refusal::Invalid(
+                message!("request-fields-conflict", one = "local", other = "mirrored").into(),
+            ));
+        }
+        let is_mirrored = request.mirrored.unwrap_or(self.machine.quorum().is_some() && !request.local);
+        let redundancy = if is_mirrored { Redundancy::Mirrored } else { Redundancy::Local };
         let primary = match request.primary.as_str() {
             "" if is_mirrored => self.machine.read(|state| self.less_busy_node(state)),
             "" => self.node.clone(),
@@ -38,20 +52,36 @@ impl Control {
         if !is_mirrored && primary != self.node {
             return Err(Refusal::Elsewhere(message!("local-volume-on-wrong-node", node = primary).into()));
         }
+        let (size_bytes, properties) = (request.size_bytes, properties_of(&request));
         let mut change_lock = self.change_lock().await;
+        if let Some(known) = self.look(|state| state.volume(&name).cloned()).filter(|_| request.if_not_exists)
+        {
+            if (known.size_bytes, known.sector, known.redundancy) != (size_bytes, sector, redundancy) {
+                return Err(Refusal::Exists(
+                    message!("volume-exists-with-other-properties", volume = name).into(),
+                ));
+            }
+            let settings =
+                self.plan_properties(&name, &properties, (Some(&known), is_mirrored), peer).await?;
+            self.machine.check_all(settings.clone())?;
+            self.machine.apply(settings).await?;
+            self.send_properties(&name).await?;
+            return self.volume(name.as_str()).await;
+        }
         // The new volume's ID must differ from that of every volume in the pool.
         self.reconcile().await?;
-        let size_bytes = request.size_bytes;
         let create = Command::CreateVolume {
             name: name.clone(),
             size_bytes,
             sector,
-            redundancy: if is_mirrored { Redundancy::Mirrored } else { Redundancy::Local },
+            redundancy,
             primary,
             created_unix_ms: now_ms(),
         };
-        let set_tier = tier.map(|tier| Command::SetVolumeTier { volume: name.clone(), tier });
-        self.machine.apply([create].into_iter().chain(set_tier).collect()).await?;
+        let mut commands = vec![create];
+        commands.extend(self.plan_properties(&name, &properties, (None, is_mirrored), peer).await?);
+        self.machine.check_all(commands.clone())?;
+        self.machine.apply(commands).await?;
         self.serve_new(&name, is_mirrored, &mut change_lock).await?;
         let size = show_size(size_bytes);
         let message = match is_mirrored {
@@ -69,6 +99,8 @@ impl Control {
         is_mirrored: bool,
         opened: &mut BTreeSet<VolumeId>,
     ) -> Result<(), Refusal> {
+        // A deleted volume may have given up its name. If it cannot be freed now, that is retried later.
+        let _ = self.purge(opened).await;
         if is_mirrored {
             // Its primary starts to serve it as soon as it sees the record.
             let begun = |record: &VolumeRecord| record.epoch > 0;
@@ -137,7 +169,7 @@ impl Control {
 
     /// The node that is the primary of the fewest volumes.
     fn less_busy_node(&self, state: &ControlState) -> NodeName {
-        let load = |node: &NodeName| state.volumes().filter(|record| record.primary == *node).count();
+        let load = |node: &NodeName| state.live_volumes().filter(|record| record.primary == *node).count();
         let nodes = state.nodes().filter(|(_, node)| !node.is_in_maintenance).map(|(name, _)| name);
         nodes.min_by_key(|name| load(name)).cloned().unwrap_or_else(|| self.node.clone())
     }
@@ -160,7 +192,16 @@ impl Control {
         let name: VolumeName = request.name.parse()?;
         let _change_lock = self.change_lock().await;
         let (id, before_bytes) = self.find(&name)?;
-        let (size_bytes, may_shrink) = (request.size_bytes, request.shrink);
+        let size_bytes = match (request.size_bytes, request.add_bytes) {
+            (size_bytes, 0) => size_bytes,
+            (0, add_bytes) => before_bytes.saturating_add(add_bytes),
+            _ => {
+                return Err(Refusal::Invalid(
+                    message!("request-fields-conflict", one = "size_bytes", other = "add_bytes").into(),
+                ));
+            }
+        };
+        let may_shrink = request.shrink;
         let resize = Command::ResizeVolume { name: name.clone(), size_bytes, may_shrink };
         self.machine.check(resize.clone())?;
         let refusal = |error| match error {
@@ -183,9 +224,7 @@ impl Control {
             }
             error => error,
         })?;
-        let label = self.look(|state| super::machine::spec(state, state.volume_by_id(id)?).label);
-        let labels = Vec::from_iter(label.map(|label| (id, label)));
-        self.engine.ask(|reply| Request::SetLabels(labels, reply)).await?;
+        self.store_label(id).await?;
         let resized = self.engine.ask(|reply| Request::ResizeVolume(id, size_bytes, reply)).await;
         resized.map_err(refusal)?;
         let (from, to) = (show_size(before_bytes), show_size(size_bytes));
@@ -193,136 +232,49 @@ impl Control {
         self.volume(name.as_str()).await
     }
 
-    /// Sets the rate limits, quota, space reservation and tier policy of a volume that this node serves.
-    ///
-    /// `peer` is the other node's pool, if there is another node and it is reachable.
-    pub async fn set_volume(
+    /// Renames a volume that this node serves.
+    pub async fn rename_volume(
         &self,
-        request: messages::SetVolumeRequest,
-        peer: Option<messages::Pool>,
+        request: messages::RenameVolumeRequest,
     ) -> Result<messages::Volume, Refusal> {
-        let name: VolumeName = request.name.parse()?;
-        let tier = self.requested_tier(&request.tier)?;
-        let _change_lock = self.change_lock().await;
-        let (id, _) = self.find(&name)?;
-        let record = self.machine.read(|state| state.volume_by_id(id).cloned());
-        let mut limits = record.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?.limits;
-        for bytes in [request.quota_bytes, request.reserved_bytes].into_iter().flatten() {
-            if (1..gemel_cluster::state::volume::MIN_VOLUME_BYTES).contains(&bytes) {
-                return Err(Refusal::Invalid(message!("quota-or-reservation-too-small", bytes).into()));
-            }
-        }
-        limits.iops = request.iops.unwrap_or(limits.iops);
-        limits.bytes_per_second = request.bandwidth_bytes_per_second.unwrap_or(limits.bytes_per_second);
-        limits.quota_bytes = request.quota_bytes.unwrap_or(limits.quota_bytes);
-        limits.reserved_bytes = request.reserved_bytes.unwrap_or(limits.reserved_bytes);
-        if request.reserved_bytes.is_some() {
-            self.check_reservation(id, limits.reserved_bytes, peer).await?;
-        }
-        let set = Command::SetVolumeLimits { volume: name.clone(), limits };
-        if changed(&self.machine.apply(vec![set]).await?) {
-            // For a mirrored volume, the data plane of its primary gets the limits from the control state.
-            let told = self
-                .engine
-                .ask(|reply| Request::SetLimits(id, rate_limits(limits), space_rule(limits), reply))
-                .await;
-            if !matches!(told, Ok(()) | Err(EngineError::NoSuchVolume(_))) {
-                told?;
-            }
-            let show = |limit: u64, shown: String| match limit {
-                0 => message!("volume-limit-none"),
-                _ => Message::plain(shown),
-            };
-            let message = message!(
-                "volume-limits-set",
-                volume = name,
-                iops = show(limits.iops, limits.iops.to_string()),
-                bandwidth =
-                    show(limits.bytes_per_second, format!("{}/s", show_size(limits.bytes_per_second))),
-                quota = show(limits.quota_bytes, show_size(limits.quota_bytes)),
-                reserved = show_size(limits.reserved_bytes),
-            );
-            self.events.log_info("volume-limits", message, &[("volume", name.to_string())]);
-        }
-        if let Some(tier) = tier {
-            self.set_tier(id, &name, tier).await?;
-        }
-        self.volume(name.as_str()).await
-    }
-
-    /// Refuses a space reservation that the pools cannot honor in addition to those of other volumes.
-    async fn check_reservation(
-        &self,
-        id: VolumeId,
-        reserved_bytes: u64,
-        peer: Option<messages::Pool>,
-    ) -> Result<(), Refusal> {
-        let report = self.report().await?;
-        let taken = |id| report.volume(id).map_or(0, |volume| volume.used_bytes + volume.snapshot_bytes);
-        let (missing, is_mirrored) = self.machine.read(|state| {
-            // The reserved space that is still unused, for the volumes in this node's pool.
-            let missing = |record: &VolumeRecord| {
-                let reserved = if record.id == id { reserved_bytes } else { record.limits.reserved_bytes };
-                let is_here = record.redundancy == Redundancy::Mirrored || record.primary == self.node;
-                if is_here { reserved.saturating_sub(taken(record.id)) } else { 0 }
-            };
-            let sum: u64 = state.volumes().map(missing).sum();
-            let record = state.volume_by_id(id);
-            (sum, record.is_some_and(|record| record.redundancy == Redundancy::Mirrored))
-        });
-        let too_much = |node: &str, free: u64| {
-            let (free, needed) = (show_size(free), show_size(missing));
-            Refusal::Impossible(message!("space-reservation-too-large", node, free, needed).into())
-        };
-        let own = &report.pool;
-        let free = own.capacity_bytes.saturating_sub(own.used_bytes);
-        if reserved_bytes > 0 && missing > free {
-            return Err(too_much(self.node.as_str(), free));
-        }
-        match peer {
-            Some(pool) if is_mirrored && reserved_bytes > 0 => {
-                let free = pool.capacity_bytes.saturating_sub(pool.used_bytes);
-                if missing > free { Err(too_much(&pool.node, free)) } else { Ok(()) }
-            }
-            None if is_mirrored && reserved_bytes > 0 => {
-                Err(Refusal::Impossible(message!("space-reservation-needs-peer").into()))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Deletes a volume and reclaims its space. The caller must ensure that no host is logged in to it through either
-    /// node.
-    pub async fn delete_volume(&self, request: messages::DeleteVolumeRequest) -> Result<(), Refusal> {
-        let name: VolumeName = request.name.parse()?;
+        let (name, new_name): (VolumeName, VolumeName) = (request.name.parse()?, request.new_name.parse()?);
         let mut change_lock = self.change_lock().await;
-        let (id, size_bytes) = self.find(&name)?;
-        let report = self.report().await?;
-        self.check_unprotected(id, &name, &report).await?;
-        let delete =
-            Command::DeleteVolume { name: name.clone(), force: request.force, deleted_unix_ms: now_ms() };
-        self.machine.apply(vec![delete]).await?;
-        self.send_access().await?;
-        self.purge(&mut change_lock).await?;
-        let message = message!("volume-deleted", volume = name, size = show_size(size_bytes));
-        self.events.log_info("volume-deleted", message, &[]);
-        Ok(())
+        let (id, _) = self.find(&name)?;
+        if self.look(|state| state.volume_by_id(id).is_some_and(|record| record.import.is_some())) {
+            return Err(Rejection::OtherImport(name).into());
+        }
+        let rename = Command::RenameVolume { name: name.clone(), new_name: new_name.clone() };
+        if changed(&self.machine.apply(vec![rename]).await?) {
+            let message = message!("volume-renamed", volume = name, new_name);
+            self.events.log_info("volume-renamed", message, &[("volume", new_name.to_string())]);
+            self.engine.ask(|reply| Request::RenameVolume(id, new_name.to_string(), reply)).await?;
+            self.store_label(id).await?;
+            // As after the creation of a volume.
+            let _ = self.purge(&mut change_lock).await;
+        }
+        self.volume(new_name.as_str()).await
     }
 
-    /// Reclaims the space of as many deleted volumes as possible. Returns an error if any of them fails.
-    pub(super) async fn purge(&self, opened: &mut BTreeSet<VolumeId>) -> Result<(), Refusal> {
-        let mut outcome = Ok(());
-        for id in self.volumes_to_purge() {
-            match self.engine.ask(|reply| Request::DeleteVolume(id, reply)).await {
-                Ok(()) => {
-                    opened.remove(&id);
-                    let purged = Command::VolumePurged { volume: id, node: self.node.clone() };
-                    outcome = self.machine.apply(vec![purged]).await.map(drop).and(outcome);
-                }
-                Err(error) => outcome = Err(error.into()),
-            }
-        }
-        outcome
+    async fn store_label(&self, id: VolumeId) -> Result<(), Refusal> {
+        let label = self.look(|state| super::machine::spec(state, state.volume_by_id(id)?).label);
+        let labels = Vec::from_iter(label.map(|label| (id, label)));
+        Ok(self.engine.ask(|reply| Request::SetLabels(labels, reply)).await?)
+    }
+
+    /// A volume's name, target name and WWID, without asking the data plane.
+    pub fn volume_identity(&self, name: &str) -> Result<messages::Volume, Refusal> {
+        let record = self.record_of(&name.parse()?)?;
+        Ok(messages::Volume { name: name.to_owned(), ..self.look(|state| identity(state, &record)) })
+    }
+
+    /// The name of the volume that has `text` as its name, WWID or target name. Otherwise `text` itself.
+    pub fn volume_name_of(&self, text: &str) -> String {
+        self.look(|state| {
+            let is_identified = |record: &&VolumeRecord| identity(state, record).is_identified_by(text);
+            let named = state.live_volumes().find(|record| record.name.as_str() == text);
+            let found = named.or_else(|| state.live_volumes().find(is_identified));
+            found.map_or_else(|| text.to_owned(), |record| record.name.to_string())
+        })
     }
 
     /// The node that serves a volume.
@@ -355,7 +307,7 @@ impl Control {
     pub async fn volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
         let report = self.report_in_time().await?;
         Ok(self.machine.read(|state| {
-            state.volumes().map(|record| self.volume_message(state, record, &report)).collect()
+            state.live_volumes().map(|record| self.volume_message(state, record, &report)).collect()
         }))
     }
 
@@ -370,6 +322,14 @@ impl Control {
             Ok((record.id, record.size_bytes))
         })
     }
+}
+
+/// The fields of a volume's message by which hosts know it.
+pub(super) fn identity(state: &ControlState, record: &VolumeRecord) -> messages::Volume {
+    let digits = hex::encode(gemel_scsi::identity::naa(state.volume_uuid(record).0));
+    // Multipath prefixes the designator's type, which is 3 for NAA.
+    let (wwid, naa) = (format!("3{digits}"), format!("naa.{digits}"));
+    messages::Volume { target: state.target_of(record), wwid, naa, ..messages::Volume::default() }
 }
 
 /// Timeout for a change of a volume's primary.

@@ -111,6 +111,7 @@ impl Kind {
             Self::VolumesFound => (&["volumes-found"], &[]),
             Self::DiskSlow => (&["disk-slow"], &[]),
             Self::StateUnwritable => (&["state-unwritable"], &["state-writable"]),
+            Self::SinglePath => (&["login-refused"], &[]),
             Self::RecoveryStalled => {
                 (&["disk-slow", "member-lost", "member-refused"], &["volume-in-sync", "disk-rebuilt"])
             }

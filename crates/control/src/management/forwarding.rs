@@ -54,6 +54,16 @@ impl ManagementService {
         Some(answered.into_inner())
     }
 
+    /// Asks the other node, if it is reachable. `None` if there is none, or if it does not respond in time.
+    pub(super) async fn ask_other<T, F: Future<Output = Result<tonic::Response<T>, Status>>>(
+        &self,
+        ask: impl FnOnce(ManagementClient<Channel>) -> F,
+    ) -> Option<T> {
+        let other = self.names_of_others().find(|node| self.control.is_reachable(node))?;
+        let asked = async { ask(self.forwarding_client(Some(other), false).await.ok()??).await.ok() };
+        Some(tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok()??.into_inner())
+    }
+
     /// The set-aside snapshots, which exist on one node only, of one volume or of all. Also returns a node that could
     /// not be queried, if any.
     pub(super) async fn set_aside(&self, volume: &str) -> (Vec<messages::Snapshot>, Option<NodeName>) {
@@ -233,7 +243,8 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
         status.attention.retain(|item| !is_of_resync_here(item));
         status.attention.extend(theirs.attention.iter().filter(|item| is_of_resync_here(item)).cloned());
     }
-    if status.next_loss == NextLoss::StopsNothing.name()
+    if [NextLoss::StopsNothing.name(), NextLoss::NodeStopsHosts(Vec::new()).name()]
+        .contains(&status.next_loss.as_str())
         && theirs.next_loss == NextLoss::NodeStopsService.name()
     {
         status.next_loss = theirs.next_loss;

@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 
 use gemel_base::units::VolumeId;
 use gemel_node::engine::{AccessRules, ChapRule};
+use gemel_scsi::write_access::WriteAccess;
 
 /// Matches every initiator in an access list.
 pub const EVERYONE: &str = "*";
@@ -14,6 +15,7 @@ pub const EVERYONE: &str = "*";
 pub struct Access {
     allowed: RefCell<HashMap<VolumeId, HashSet<String>>>,
     chap: RefCell<HashMap<String, ChapRule>>,
+    write_access: RefCell<HashMap<VolumeId, WriteAccess>>,
     require_chap: Cell<bool>,
 }
 
@@ -24,7 +26,7 @@ impl Access {
         Self { require_chap: Cell::new(require_chap), ..Self::default() }
     }
 
-    /// Replaces the rules. Returns the volumes to which an initiator has lost access.
+    /// Replaces the rules. Returns the volumes to which an initiator may have lost some access.
     pub fn replace(&self, rules: AccessRules) -> Vec<VolumeId> {
         let normal = |name: String| name.to_ascii_lowercase();
         let allowed = rules.allowed.into_iter();
@@ -33,7 +35,11 @@ impl Access {
         let loses = |(volume, names): &(VolumeId, HashSet<String>)| {
             names.iter().any(|name| !self.may_use(name, *volume))
         };
-        let narrowed = before.into_iter().filter(loses).map(|(volume, _)| volume).collect();
+        let mut narrowed: Vec<_> = before.into_iter().filter(loses).map(|(volume, _)| volume).collect();
+        let changed =
+            rules.write_access.iter().filter(|(volume, rules)| self.write_access(*volume) != *rules);
+        narrowed.extend(changed.map(|(volume, _)| *volume));
+        self.write_access.replace(rules.write_access.into_iter().collect());
         let chap = rules.chap.into_iter().map(|rule| (rule.initiator.to_ascii_lowercase(), rule));
         self.chap.replace(chap.collect());
         narrowed
@@ -44,6 +50,11 @@ impl Access {
         let allowed = self.allowed.borrow();
         let names = allowed.get(&volume);
         names.is_some_and(|names| names.contains(initiator) || names.contains(EVERYONE))
+    }
+
+    /// Who may write to a volume; empty if all of its initiators may.
+    pub fn write_access(&self, volume: VolumeId) -> WriteAccess {
+        self.write_access.borrow().get(&volume).cloned().unwrap_or_default()
     }
 
     /// The CHAP credentials of an initiator.
@@ -67,12 +78,12 @@ mod tests {
         let (one, two) = (VolumeId(1), VolumeId(2));
         assert!(!access.may_use("iqn.a", one));
         let allowed = vec![(one, vec!["IQN.a".to_owned()]), (two, vec![EVERYONE.to_owned()])];
-        assert_eq!(access.replace(AccessRules { allowed: allowed.clone(), chap: Vec::new() }), []);
-        assert_eq!(access.replace(AccessRules { allowed, chap: Vec::new() }), []);
+        assert_eq!(access.replace(AccessRules { allowed: allowed.clone(), ..AccessRules::default() }), []);
+        assert_eq!(access.replace(AccessRules { allowed, ..AccessRules::default() }), []);
         assert!(access.may_use("iqn.a", one) && !access.may_use("iqn.b", one));
         assert!(access.may_use("iqn.b", two));
         let allowed = vec![(one, vec!["iqn.a".to_owned()]), (two, vec!["iqn.a".to_owned()])];
-        assert_eq!(access.replace(AccessRules { allowed, chap: Vec::new() }), [two]);
+        assert_eq!(access.replace(AccessRules { allowed, ..AccessRules::default() }), [two]);
         access.replace(AccessRules::default());
         assert!(!access.may_use("iqn.a", one) && !access.may_use("iqn.b", two));
     }

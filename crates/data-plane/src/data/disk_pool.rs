@@ -385,6 +385,22 @@ impl Pool for DiskPool {
         self.create(volume, record, origin).await
     }
 
+    async fn copy_inherited(
+        &self,
+        clone: VolumeId,
+        from: BlockAddress,
+    ) -> Result<Option<BlockAddress>, PoolError> {
+        self.store.copy_inherited(clone, from).await.map_err(|error| error.to_message().into())
+    }
+
+    async fn unlink_clone(&self, clone: VolumeId) -> Result<(), PoolError> {
+        self.store.unlink_clone(clone).await.map_err(|error| error.to_message().into())
+    }
+
+    fn is_linked(&self, volume: VolumeId) -> bool {
+        self.store.origin(volume).is_some()
+    }
+
     fn volume_record(&self, volume: VolumeId) -> Option<Bytes> {
         self.records.get(volume).map(|record| record.replica.into())
     }

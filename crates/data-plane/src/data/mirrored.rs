@@ -365,7 +365,7 @@ impl<P: Pool> Mirrored<P> {
         let records = state.shared_volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
         for record in records.filter(|record| record.recovery.is_none()) {
             let is_known = self.luns.known.borrow().contains_key(&record.id);
-            if !is_known && let Err(error) = self.present(state, record).await {
+            if let Err(error) = self.prepare(state, record, is_known).await {
                 if self.awaited.borrow_mut().insert(record.id) {
                     tracing::error!(volume = %record.name, error, "cannot export the volume");
                 }
@@ -389,6 +389,19 @@ impl<P: Pool> Mirrored<P> {
             .retain(|id| state.volume_by_id(*id).is_some_and(|record| record.in_sync.contains(&self.own)));
         self.node.handle_state(state);
         self.seen_index.set(state.applied_index());
+    }
+
+    /// Removes a link to an origin that the cluster has released, and exports the volume if it is not exported yet.
+    async fn prepare(
+        self: &Rc<Self>,
+        state: &ControlState,
+        record: &Arc<VolumeRecord>,
+        is_exported: bool,
+    ) -> Result<(), String> {
+        if record.must_unlink_first(is_exported) && self.pool.is_linked(record.id) {
+            self.pool.unlink_clone(record.id).await.map_err(|error| error.to_string())?;
+        }
+        if is_exported { Ok(()) } else { self.present(state, record).await }
     }
 
     /// Creates a volume's replica in the pool, and exports its logical unit.
@@ -460,7 +473,7 @@ impl<P: Pool> Mirrored<P> {
         state: &ControlState,
         record: &VolumeRecord,
     ) -> Result<Option<(VolumeId, Version)>, Message> {
-        let Some(origin) = &record.origin else { return Ok(None) };
+        let Some(origin) = record.inherited_origin() else { return Ok(None) };
         let is_known = self.pool.volume_record(record.id).is_some();
         let is_whole = state.volume_by_id(origin.volume).is_some_and(|of| of.in_sync.contains(&self.own))
             && recorded_coverage(&*self.pool, origin.volume) == Coverage::Whole;
@@ -490,6 +503,7 @@ impl<P: Pool> Mirrored<P> {
                 // This fails only if the pool fails or the volume is deleted.
                 tokio::task::spawn_local(async move { pool.set_label(id, label).await });
             }
+            self.volumes.rename(record.id, spec.name);
             lun.unit.rate_limiter().set(spec.limits);
             self.pool.set_space_rule(record.id, spec.space);
             self.pool.set_tier_policy(record.id, spec.tier);

@@ -360,6 +360,21 @@ impl<P: Pool> DataThread<P> {
             match request {
                 Request::Report(reply) => answer(reply, Ok(Box::new(self.report()))),
                 Request::Inventory(reply) => answer(reply, Ok(self.pool.inventory())),
+                Request::Sessions(reply) => answer(reply, Ok(self.server.sessions())),
+                Request::TakeLoad(reply) => answer(reply, Ok(self.server.take_load())),
+                Request::FreeSpace(reply) => answer(reply, Ok(self.pool.room())),
+                Request::ClearReservations(id, reply) => {
+                    let volumes = self.volumes.clone();
+                    self.spawn_request(reply, async move { volumes.clear_reservations(id).await });
+                }
+                Request::CopyInherited(id, from, reply) => {
+                    let thread = self.clone();
+                    self.spawn_request(reply, async move { thread.copy_inherited(id, from).await });
+                }
+                Request::UnlinkClone(id, reply) => {
+                    let pool = self.pool.clone();
+                    self.spawn_request(reply, async move { Ok(pool.unlink_clone(id).await?) });
+                }
                 Request::SetLabels(labels, reply) => {
                     let pool = self.pool.clone();
                     self.spawn_request(reply, async move {
@@ -475,6 +490,10 @@ impl<P: Pool> DataThread<P> {
                 Request::SetLimits(id, limits, space, reply) => {
                     answer(reply, self.volumes.limit(id, limits, space));
                 }
+                Request::RenameVolume(id, name, reply) => {
+                    self.volumes.rename(id, name);
+                    answer(reply, Ok(()));
+                }
                 Request::SetTierPolicy(id, policy, reply) => {
                     self.pool.set_tier_policy(id, policy);
                     answer(reply, Ok(()));
@@ -486,6 +505,7 @@ impl<P: Pool> DataThread<P> {
                 }
                 Request::SetAccess(rules, reply) => {
                     let narrowed = self.access.replace(rules);
+                    self.volumes.apply_write_access();
                     self.server.end_sessions_without_access().await;
                     for volume in narrowed {
                         self.volumes.end_copies(volume).await;
@@ -512,27 +532,8 @@ impl<P: Pool> DataThread<P> {
                 Request::ExpandPool(request, reply) => {
                     answer(reply, self.pool.expand(request).await.map_err(EngineError::from));
                 }
-                // `serve` handles these itself.
-                Request::StopVolumes(..)
-                | Request::Report(..)
-                | Request::Inventory(..)
-                | Request::SetLabels(..)
-                | Request::TakeSnapshots(..)
-                | Request::DropSnapshot(..)
-                | Request::TakeMoment(..)
-                | Request::DropMoments(..)
-                | Request::ListMoments(..)
-                | Request::RollBack(..)
-                | Request::ListSnapshots(..)
-                | Request::SnapshotRecords(..)
-                | Request::SetAside(..)
-                | Request::DropSetAside(..)
-                | Request::LookAtRanges(..)
-                | Request::IsCutOff(..)
-                | Request::Digest(..)
-                | Request::ReadSnapshot(..)
-                | Request::Fill(..)
-                | Request::Stop(..) => {}
+                // `serve` handles the others itself.
+                _ => {}
             }
         }
     }

@@ -55,6 +55,22 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
         record: &[u8],
         origin: Option<(VolumeId, Version)>,
     ) -> Result<(), PoolError>;
+    /// Copies the next part of what a clone inherits, from the given block on. Returns where to continue.
+    async fn copy_inherited(
+        &self,
+        _clone: VolumeId,
+        _from: BlockAddress,
+    ) -> Result<Option<BlockAddress>, PoolError> {
+        Err(message!("pool-cannot-detach-clones").into())
+    }
+    /// Copies whatever a clone still inherits, and durably removes its link to its origin.
+    async fn unlink_clone(&self, _clone: VolumeId) -> Result<(), PoolError> {
+        Err(message!("pool-cannot-detach-clones").into())
+    }
+    /// Whether a volume is a clone that is linked to its origin in this pool.
+    fn is_linked(&self, _volume: VolumeId) -> bool {
+        false
+    }
     /// The record of a volume.
     fn volume_record(&self, volume: VolumeId) -> Option<Bytes>;
     /// Replaces the record durably.

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use super::DataThread;
 use super::pool::Pool;
-use gemel_base::units::{Version, VolumeId};
-use gemel_node::engine::{EngineError, VolumeSnapshot};
+use super::replica_records::recorded_coverage;
+use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_mirror::Coverage;
+use gemel_node::engine::{EngineError, InheritedCopy, VolumeSnapshot};
 use gemel_pair::ServedStore;
-use gemel_store_api::{BlockWrite, SnapshotEntry};
+use gemel_store_api::{BlockWrite, INHERITED, SnapshotEntry};
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{GroupParticipant, PruneRule, RecoveryPoint, SnapshotError, Volume, take_group_snapshot};
 
@@ -124,11 +126,28 @@ impl<P: Pool> DataThread<P> {
         Ok(dropped.map_err(SnapshotError::from)?.await.map_err(SnapshotError::from)?)
     }
 
+    /// Copies the next part of what a clone inherits. Each node does this in its own pool.
+    pub(super) async fn copy_inherited(&self, id: VolumeId, from: u64) -> Result<InheritedCopy, EngineError> {
+        let is_mirrored = self.mirrored.as_ref().is_some_and(|mirrored| mirrored.is_mirrored(id));
+        if is_mirrored && recorded_coverage(&*self.pool, id) != Coverage::Whole {
+            return Ok(InheritedCopy::NotReady);
+        }
+        if self.pool.newest(id) <= INHERITED {
+            // Otherwise the copies would become the newest version, and the replicas would seem to differ.
+            if let Ok(volume) = self.device(id) {
+                drop(volume.append_mark());
+            }
+            return Ok(InheritedCopy::NotReady);
+        }
+        let next = self.pool.copy_inherited(id, BlockAddress(from)).await?;
+        Ok(next.map_or(InheritedCopy::Done, |next| InheritedCopy::ContinueAt(next.0)))
+    }
+
     /// A volume that this node serves.
     pub(super) fn device(&self, id: VolumeId) -> Result<Volume<ServedStore<P>>, EngineError> {
         let served = self.volumes.get(id).ok_or(EngineError::NoSuchVolume(id))?;
         let device = served.unit.device();
-        device.map(|device| (*device).clone()).ok_or_else(|| EngineError::NotServedHere(served.name.clone()))
+        device.map(|device| (*device).clone()).ok_or_else(|| EngineError::NotServedHere(served.name()))
     }
 }
 

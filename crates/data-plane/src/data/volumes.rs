@@ -37,12 +37,20 @@ pub type Unit<P> = LogicalUnit<Volume<ServedStore<P>>>;
 pub struct ServedVolume<P: Pool> {
     /// Its number.
     pub id: VolumeId,
-    /// Its name.
+    /// Its name when it was opened. [`Self::name`] returns the current one.
     pub name: String,
+    new_name: RefCell<Option<String>>,
     /// iSCSI name of its target.
     pub target: String,
     /// Its logical unit, LUN 0 of the target.
     pub unit: Rc<Unit<P>>,
+}
+
+impl<P: Pool> ServedVolume<P> {
+    /// Its current name.
+    pub fn name(&self) -> String {
+        self.new_name.borrow().as_ref().unwrap_or(&self.name).clone()
+    }
 }
 
 /// All volumes in service, by number.
@@ -203,9 +211,16 @@ impl<P: Pool> Volumes<P> {
 
     fn add(&self, spec: VolumeSpec, unit: Rc<Unit<P>>) {
         unit.rate_limiter().set(spec.limits);
+        unit.set_write_access(self.access.write_access(spec.id));
         self.pool.set_space_rule(spec.id, spec.space);
         self.pool.set_tier_policy(spec.id, spec.tier);
-        let served = ServedVolume { id: spec.id, name: spec.name, target: spec.target, unit };
+        let served = ServedVolume {
+            id: spec.id,
+            name: spec.name,
+            new_name: RefCell::default(),
+            target: spec.target,
+            unit,
+        };
         self.served.borrow_mut().insert(served.id, Rc::new(served));
     }
 
@@ -220,6 +235,31 @@ impl<P: Pool> Volumes<P> {
         served.unit.rate_limiter().set(limits);
         self.pool.set_space_rule(id, space);
         Ok(())
+    }
+
+    /// Changes a volume's name in messages and reports.
+    pub fn rename(&self, id: VolumeId, name: String) {
+        if let Some(served) = self.get(id) {
+            served.new_name.replace(Some(name));
+        }
+    }
+
+    /// Tells the logical units which initiators may write, after the access rules have changed.
+    pub fn apply_write_access(&self) {
+        self.served
+            .borrow()
+            .values()
+            .for_each(|served| served.unit.set_write_access(self.access.write_access(served.id)));
+    }
+
+    /// Removes all reservations and registrations of a volume that this node serves.
+    pub async fn clear_reservations(&self, id: VolumeId) -> Result<(), EngineError> {
+        let served = self.get(id).ok_or(EngineError::NoSuchVolume(id))?;
+        match served.unit.clear_reservations().await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(EngineError::NotServedHere(served.name())),
+            Err(error) => Err(EngineError::Failed(format!("{error}: {}", error.0))),
+        }
     }
 
     /// Aborts offloaded copies to or from a volume, because the initiator that requested them may have lost access.
@@ -272,9 +312,9 @@ impl<P: Pool> Volumes<P> {
         self.served.borrow().get(&id).cloned()
     }
 
-    /// The volume of a target.
+    /// The volume of a target. A purged volume may still be open when its successor of the same name is.
     pub fn of_target(&self, target: &str) -> Option<Rc<ServedVolume<P>>> {
-        self.served.borrow().values().find(|served| served.target == target).cloned()
+        self.served.borrow().values().rfind(|served| served.target == target).cloned()
     }
 
     /// All volumes.
@@ -292,7 +332,7 @@ impl<P: Pool> Volumes<P> {
             let stored = summary.kept_since_unix_ms;
             VolumeReport {
                 id: served.id,
-                name: served.name.clone(),
+                name: served.name(),
                 sessions: 0,
                 commands: device.as_ref().map_or(0, |device| device.in_flight_count() as u64),
                 used_bytes: self.pool.used_bytes(served.id),
@@ -302,6 +342,7 @@ impl<P: Pool> Volumes<P> {
                 snapshot_bytes: self.pool.snapshot_bytes(served.id),
                 rollback: device.as_ref().and_then(|device| device.rollback_progress()),
                 part: None,
+                reserved_by: served.unit.reserved_by(),
                 statistics: device.map(|device| device.statistics()).unwrap_or_default(),
             }
         };

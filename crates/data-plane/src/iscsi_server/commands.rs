@@ -1,11 +1,13 @@
 //! Translates iSCSI commands into SCSI commands for the logical units, and their responses back.
 
 use std::rc::Rc;
+use std::time::Instant;
 
 use futures::future::LocalBoxFuture;
 
+use super::hosts::Meter;
 use crate::data::pool::Pool;
-use crate::data::volumes::{ServedVolume, Unit};
+use crate::data::volumes::ServedVolume;
 use gemel_iscsi::connection::{Command as ReceivedCommand, ManagementId, ScsiResult, TaskId, TaskManagement};
 use gemel_iscsi::pdu::{TaskAttribute as WireAttribute, TaskManagementFunction, TaskManagementResult};
 use gemel_scsi::cdb::Cdb;
@@ -23,6 +25,8 @@ pub struct Attachment<P: Pool> {
     pub volume: Rc<ServedVolume<P>>,
     /// The session's I_T nexus.
     pub nexus: NexusId,
+    /// Counts the session's reads and writes.
+    pub meter: Rc<Meter>,
 }
 
 /// The outcome of a command. `None` means that it was aborted and gets no response.
@@ -31,13 +35,14 @@ pub type Done = (TaskId, Option<ScsiResult>);
 /// Admits a command immediately and returns its future, which must be polled to completion. `load` is held until
 /// then.
 pub fn execute<P: Pool>(
-    unit: Rc<Unit<P>>,
-    nexus: NexusId,
+    attachment: &Attachment<P>,
     received: ReceivedCommand,
     load: InFlight,
-) -> impl Future<Output = Done> {
+) -> impl Future<Output = Done> + use<P> {
+    let (unit, nexus, meter) = (attachment.volume.unit.clone(), attachment.nexus, attachment.meter.clone());
     let ReceivedCommand { task: id, lun, cdb, attribute, writes, data_out, expected_in, .. } = received;
     let command = Command { cdb: Cdb::new(cdb.as_slice()), data_out, expected_in: expected_in as usize };
+    let (opcode, began) = (command.cdb.opcode(), Instant::now());
     let admitted = match route(lun) {
         Route::LogicalUnit => unit.admit(nexus, id.number(), attribute_of(attribute)),
         Route::Missing => Err(answer_missing(&command)),
@@ -48,6 +53,9 @@ pub fn execute<P: Pool>(
             Err(response) => Some(response),
         };
         drop(load);
+        if let Some(done) = response.as_ref().filter(|response| response.status == Status::Good) {
+            meter.count(opcode, done.data_in_length + done.data_out_length, began.elapsed());
+        }
         (id, response.map(|response| result_of(response, writes)))
     }
 }

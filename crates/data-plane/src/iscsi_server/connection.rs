@@ -19,21 +19,21 @@ use super::placement::Placement;
 use super::stall_detector::is_stalled_since;
 use super::transport::{Instruction, MAX_ITERATIONS};
 use crate::data::pool::Pool;
-use crate::data::volumes::{Unit, target_port};
+use crate::data::volumes::target_port;
 use gemel_iscsi::connection::{CloseReason, Command, Connection, Event, ManagementId};
 use gemel_iscsi::login::{SessionKind, SessionRequest};
 use gemel_iscsi::pdu::TaskManagementResult;
 use gemel_iscsi::pdu::login::LoginStatus;
 use gemel_iscsi::sessions::{Admission, ConnectionId, Tsih};
 use gemel_scsi::forward::Management;
-use gemel_scsi::identity::{InitiatorPort, Nexus, NexusId};
+use gemel_scsi::identity::{InitiatorPort, Nexus};
 use gemel_threads::InFlight;
 
 /// Runs a connection until it ends, and releases its session.
 pub async fn run<P: Pool>(
     server: Rc<IscsiServer<P>>,
     id: ConnectionId,
-    peer: SocketAddr,
+    (peer, portal): (SocketAddr, SocketAddr),
     transport: Placement,
     mailbox: Mailbox,
 ) {
@@ -48,6 +48,7 @@ pub async fn run<P: Pool>(
         server,
         id,
         peer,
+        portal,
         transport,
         mailbox,
     };
@@ -74,6 +75,7 @@ struct ConnectionTask<P: Pool> {
     server: Rc<IscsiServer<P>>,
     id: ConnectionId,
     peer: SocketAddr,
+    portal: SocketAddr,
     transport: Placement,
     mailbox: Mailbox,
     attachment: Option<Attachment<P>>,
@@ -95,7 +97,7 @@ impl<P: Pool> ConnectionTask<P> {
         &mut self,
         context: &mut Context<'_>,
         executions: &mut FuturesUnordered<F>,
-        start: impl Fn(Rc<Unit<P>>, NexusId, Command, InFlight) -> F,
+        start: impl Fn(&Attachment<P>, Command, InFlight) -> F,
     ) -> Poll<()> {
         for _ in 0..MAX_ITERATIONS {
             let mut is_busy = self.drop_after_stall();
@@ -166,7 +168,7 @@ impl<P: Pool> ConnectionTask<P> {
     fn handle_events<F: Future<Output = Done>>(
         &mut self,
         executions: &FuturesUnordered<F>,
-        start: &impl Fn(Rc<Unit<P>>, NexusId, Command, InFlight) -> F,
+        start: &impl Fn(&Attachment<P>, Command, InFlight) -> F,
     ) -> bool {
         let mut any = false;
         while let Some(event) = self.transport.poll_event() {
@@ -175,12 +177,7 @@ impl<P: Pool> ConnectionTask<P> {
                 Event::Command(command) => match &self.attachment {
                     Some(attachment) if !self.is_over => {
                         let load = self.transport.begin_command(&command);
-                        executions.push(start(
-                            attachment.volume.unit.clone(),
-                            attachment.nexus,
-                            command,
-                            load,
-                        ));
+                        executions.push(start(attachment, command, load));
                     }
                     _ => self.transport.apply(Instruction::Complete((command.task, None))),
                 },
@@ -252,7 +249,9 @@ impl<P: Pool> ConnectionTask<P> {
             let initiator = InitiatorPort { name: request.initiator.to_string(), isid: request.isid.0 };
             let nexus =
                 volume.unit.attach(Nexus { initiator, target_port: target_port(self.server.group_tag()) });
-            self.attachment = Some(Attachment { volume, nexus });
+            let attachment = Attachment { volume, nexus, meter: Rc::default() };
+            self.server.session_began(self.id, &request.initiator, (self.peer, self.portal), &attachment);
+            self.attachment = Some(attachment);
         }
         self.transport.apply(Instruction::Admit(tsih));
     }
@@ -262,7 +261,7 @@ impl<P: Pool> ConnectionTask<P> {
         self.server.logged_in(self.id);
         let session = self.transport.machine().and_then(Connection::session);
         if let (Some(session), Some(attachment)) = (session, &self.attachment) {
-            let (initiator, volume, peer) = (&session.initiator, &attachment.volume.name, self.peer);
+            let (initiator, volume, peer) = (&session.initiator, attachment.volume.name(), self.peer);
             tracing::info!(%initiator, volume, %peer, "session begins");
         }
     }
@@ -274,7 +273,7 @@ impl<P: Pool> ConnectionTask<P> {
         self.transport.recall();
         if let Some(attachment) = &self.attachment {
             self.drain = Some(Box::pin(attachment.volume.unit.detach(attachment.nexus).wait()));
-            let (volume, peer) = (&attachment.volume.name, self.peer);
+            let (volume, peer) = (attachment.volume.name(), self.peer);
             tracing::info!(volume, %peer, %reason, "session ends");
         } else if matches!(reason, CloseReason::LoginFailed(_) | CloseReason::LoginTimeout) {
             let claim = self.transport.machine().and_then(Connection::failed_login);

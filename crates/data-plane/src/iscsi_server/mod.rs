@@ -6,6 +6,7 @@
 
 mod commands;
 mod connection;
+mod hosts;
 mod linger;
 mod mailbox;
 mod placement;
@@ -35,6 +36,7 @@ use crate::data::access::Access;
 use crate::data::pool::Pool;
 use crate::data::volumes::{ServedVolume, Volumes};
 use crate::memory::command_bytes;
+use commands::Attachment;
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::VolumeId;
@@ -49,7 +51,9 @@ use gemel_iscsi::settings::{DigestOffer, TargetSettings};
 use gemel_node::config::{Config, Digest, IscsiConfig};
 use gemel_node::engine::EngineReport;
 use gemel_node::event_log::EventReporter;
+use gemel_node::sessions::{LoadReport, SessionReport, SessionsReport};
 use gemel_service::listen::{ListenError, listen};
+use hosts::Hosts;
 use linger::Lingering;
 use mailbox::{Mailbox, Message};
 use placement::{Placement, Workers};
@@ -99,6 +103,7 @@ pub struct IscsiServer<P: Pool> {
     stall_detector: Option<StallDetector>,
     counters: Counters,
     refusals: Rc<Refusals>,
+    hosts: Rc<Hosts>,
 }
 
 #[derive(Default)]
@@ -144,6 +149,7 @@ impl<P: Pool> IscsiServer<P> {
             leaving: RefCell::default(),
             stall_detector: config.pair.is_some().then(StallDetector::new),
             counters: Counters::default(),
+            hosts: Rc::new(Hosts::new(config.floating_addresses())),
         })
     }
 
@@ -170,6 +176,7 @@ impl<P: Pool> IscsiServer<P> {
             self.access.clone(),
             Portals::new(self.config.clone(), portals, self.group_tag, other),
             self.refusals.clone(),
+            self.hosts.clone(),
             random,
         ));
         if self.stall_detector.is_some() {
@@ -245,7 +252,7 @@ impl<P: Pool> IscsiServer<P> {
         self.next_connection.set(id.0 + 1);
         self.connections.borrow_mut().insert(id, (mailbox.clone(), local.ip()));
         self.begin_login(id);
-        tokio::task::spawn_local(connection::run(self.clone(), id, peer, transport, mailbox));
+        tokio::task::spawn_local(connection::run(self.clone(), id, (peer, local), transport, mailbox));
         Ok(())
     }
 
@@ -334,12 +341,21 @@ impl<P: Pool> IscsiServer<P> {
             report.sessions += 1;
             report.initiators.insert(identity.initiator.to_string());
             let volume = self.volumes.of_target(identity.target.as_str());
-            let mut known = report.volumes.iter_mut();
-            let of_session = known.find(|known| volume.as_ref().is_some_and(|volume| volume.id == known.id));
-            if let Some(of_session) = of_session {
-                of_session.sessions += 1;
+            let position = |id| report.volumes.binary_search_by_key(&id, |known| known.id).ok();
+            if let Some(index) = volume.and_then(|volume| position(volume.id)) {
+                report.volumes[index].sessions += 1;
             }
         }
+    }
+
+    /// The sessions of hosts.
+    pub fn sessions(&self) -> SessionsReport {
+        self.hosts.report()
+    }
+
+    /// The hosts' reads and writes since the last call.
+    pub fn take_load(&self) -> LoadReport {
+        self.hosts.take_load()
     }
 
     async fn drop_until_gone(&self, which: impl Fn(&Sessions) -> Vec<ConnectionId>) {
@@ -429,10 +445,30 @@ impl<P: Pool> IscsiServer<P> {
             SessionKind::Discovery => None,
         };
         let chap = self.access.chap(claim.initiator.as_str());
-        let volume = volume.as_ref().map(|volume| volume.name.as_str());
-        if let Some(cause) = Cause::of(failure, volume, chap.as_ref()) {
+        let volume = volume.map(|volume| volume.name());
+        if let Some(cause) = Cause::of(failure, volume.as_deref(), chap.as_ref()) {
             self.refusals.report_login(claim, peer, &cause);
         }
+    }
+
+    fn session_began(
+        &self,
+        connection: ConnectionId,
+        initiator: &IscsiName,
+        (peer, portal): (SocketAddr, SocketAddr),
+        attachment: &Attachment<P>,
+    ) {
+        let session = SessionReport {
+            initiator: initiator.to_string(),
+            volume: attachment.volume.id,
+            peer: unmapped(peer),
+            portal,
+            is_floating: self.hosts.is_floating(portal),
+            // An initiator that has credentials cannot log in without them.
+            uses_chap: self.access.chap(initiator.as_str()).is_some(),
+            since_unix_ms: gemel_peer::quorum::unix_ms(),
+        };
+        self.hosts.begin(connection, session, attachment.meter.clone());
     }
 
     fn logged_in(&self, connection: ConnectionId) {
@@ -447,6 +483,7 @@ impl<P: Pool> IscsiServer<P> {
             add(&self.counters.failed_logins, 1);
         }
         self.connections.borrow_mut().remove(&connection);
+        self.hosts.end(connection);
         let successor = self.sessions.borrow_mut().release(connection);
         if let Some((successor, tsih)) = successor {
             self.send(successor, Message::Admit(tsih));

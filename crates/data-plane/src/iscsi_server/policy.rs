@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use super::hosts::Hosts;
 use super::portals::Portals;
 use super::refusals::Refusals;
 use crate::data::access::Access;
@@ -21,6 +22,7 @@ pub struct Policy<P: Pool> {
     access: Rc<Access>,
     portals: Portals,
     refusals: Rc<Refusals>,
+    hosts: Rc<Hosts>,
     /// A random secret that makes CHAP fail for initiators that have no secret and must be rejected.
     impossible: ChapSecret,
 }
@@ -33,10 +35,11 @@ impl<P: Pool> Policy<P> {
         access: Rc<Access>,
         portals: Portals,
         refusals: Rc<Refusals>,
+        hosts: Rc<Hosts>,
         random: [u8; 32],
     ) -> Self {
         let impossible = ChapSecret::new(random);
-        Self { volumes, access, portals, refusals, impossible }
+        Self { volumes, access, portals, refusals, hosts, impossible }
     }
 }
 
@@ -67,6 +70,9 @@ impl<P: Pool> LoginPolicy for Policy<P> {
             Some(volume) if self.access.may_use(initiator.as_str(), volume.id) => {
                 // Redirect only if the other node is known to serve; otherwise the nodes could redirect in a loop.
                 let moved = self.portals.redirection(portal).filter(|_| volume.unit.is_forwarding());
+                if let (Some(_), Ok(reached)) = (&moved, portal.address.parse()) {
+                    self.hosts.note_redirection((initiator.to_string(), volume.id), reached);
+                }
                 moved.map_or(Authorization::Granted, Authorization::Moved)
             }
             _ => Authorization::NotFound,

@@ -126,7 +126,7 @@ fn elsewhere(state: &ControlState, other: &NodeName, reached: SocketAddr, own: &
     let target = |record: &VolumeRecord| {
         let is_on_both = record.redundancy == Redundancy::Mirrored;
         let is_there = is_on_both || record.primary == *other;
-        let name = state.target_name(&record.name).filter(|_| is_there)?;
+        let name = is_there.then(|| state.target_of(record))?;
         Some(OtherTarget { volume: record.id, name, is_on_both })
     };
     PeerPortals { portals, targets: state.volumes().filter_map(target).collect() }

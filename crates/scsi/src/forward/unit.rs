@@ -121,7 +121,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return None;
         }
         let kind = Operation::find(&command.cdb).ok().map(|operation| operation.kind);
-        let is_own = matches!(kind, Some(Kind::Inquiry | Kind::ReportLuns | Kind::ReportTargetPortGroups));
+        let is_own = matches!(kind, Some(Kind::Inquiry | Kind::ReportLuns | Kind::ReportTargetPortGroups))
+            || kind.is_some_and(|kind| self.is_forbidden(task.nexus(), kind));
         let is_over = task.is_aborted() || !self.is_attached(task.nexus());
         (!is_own && !is_over && !self.has_attention(task.nexus())).then_some(path)
     }

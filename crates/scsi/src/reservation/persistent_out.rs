@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::parameters::{self, ParseContext};
 use super::state::{Change, Refusal, Registrant};
-use super::store::PersistedReservations;
+use super::store::{PersistedReservations, SaveFailed};
 use crate::cdb::Cdb;
 use crate::command::{Failure, Outcome, Reply, Status};
 use crate::execution::Context;
@@ -72,6 +72,28 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         // Tasks in flight under the old reservation must end before the initiator may rely on the new one (I17).
         self.drain_forbidden(context).await?;
         Ok(Reply::good())
+    }
+
+    /// Removes all reservations and registrations, on behalf of an administrator. Returns false if this node does not
+    /// serve the unit, or has stopped serving it meanwhile.
+    ///
+    /// # Errors
+    /// If the state cannot be saved. The reservations then stay in force.
+    pub async fn clear_reservations(&self) -> Result<bool, SaveFailed> {
+        let _changing = self.reservations().changing.lock().await;
+        let Some(device) = self.device() else { return Ok(false) };
+        let change = self.reservations().persistent().cleared();
+        let saved = self.services().reservations.save(PersistedReservations::from(&change.state)).await;
+        if !self.device().is_some_and(|now| std::rc::Rc::ptr_eq(&now, &device)) {
+            return Ok(false);
+        }
+        saved?;
+        self.put_in_force(change);
+        if let Some(holder) = self.reservations().reserved.take() {
+            // A reset is the only event that tells a host that its RESERVE reservation has ended.
+            self.attention(holder, AdditionalSense::BUS_DEVICE_RESET_FUNCTION_OCCURRED);
+        }
+        Ok(true)
     }
 
     async fn save(&self, state: PersistedReservations) -> Result<(), Failure> {

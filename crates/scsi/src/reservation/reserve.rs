@@ -41,6 +41,11 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::good())
     }
 
+    /// The name of the initiator that holds a RESERVE reservation.
+    pub fn reserved_by(&self) -> Option<String> {
+        self.with_nexus(self.reservations().reserved_by()?, |nexus| nexus.initiator.name.clone())
+    }
+
     /// Checks that other nexuses' reservations allow `context`'s nexus this kind of `access`.
     pub(crate) fn check_reservations(&self, context: &Context<'_>, access: Access) -> Result<(), Failure> {
         let is_exempt = matches!(access, Access::Always | Access::Special);

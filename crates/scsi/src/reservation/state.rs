@@ -277,6 +277,16 @@ impl PersistentState {
         Ok(change)
     }
 
+    /// The outcome of a CLEAR by an administrator. All registrants are notified.
+    pub(super) fn cleared(&self) -> Change {
+        let notify = |registrant: &Registrant| (registrant.clone(), AdditionalSense::RESERVATIONS_PREEMPTED);
+        Change {
+            state: Self { generation: self.generation.wrapping_add(1), aptpl: self.aptpl, ..Self::default() },
+            attentions: self.registrations.keys().map(notify).collect(),
+            preempted: Vec::new(),
+        }
+    }
+
     fn is_consistent(&self) -> bool {
         let holder_registered = match &self.reservation {
             None => true,

@@ -4,6 +4,7 @@ mod access;
 mod clones;
 mod epochs;
 mod formats;
+mod lifecycle;
 mod random;
 mod recovery;
 mod secrets;
@@ -18,6 +19,7 @@ use super::portals::{MAX_PORTALS, NodePortal, PORTALS_FORMAT};
 use super::secret::Secret;
 use super::volume::{MAX_VOLUME_BYTES, MIN_VOLUME_BYTES, Redundancy, SectorSize, Transition, Watermark};
 use super::*;
+use crate::name::VolumeName;
 
 /// A state and the log that made it.
 struct Machine {

@@ -17,6 +17,7 @@ impl DiskPool {
             offline: self.store.is_offline(),
             capacity_bytes: usage.capacity_bytes,
             used_bytes: usage.used_bytes,
+            deleted_bytes: 0,
             redundancy: u32::from(array.is_redundant()),
             cleaned_bytes: statistics.moved_blocks.get() * BLOCK_SIZE as u64,
             repaired_blocks: statistics.rebuilt_blocks.get(),

@@ -1,0 +1,228 @@
+//! `gemel host` and `gemel reservation`, and the check for hosts that depend on a node.
+
+use clap::Subcommand;
+use tonic::transport::Channel;
+
+use super::commands::Output;
+use super::error::CliError;
+use super::prompt;
+use super::show::table;
+use super::top::latency;
+use gemel_rpc::management::management_client::ManagementClient;
+use gemel_rpc::management::{
+    AcknowledgeHostRequest, ClearReservationsRequest, GetClusterRequest, GetStatusRequest, Host, HostPath,
+    ListHostsRequest, ListReservationsRequest, Node, Reservation,
+};
+use gemel_rpc::size::show as size;
+use gemel_rpc::time::show_seconds;
+
+type Client = ManagementClient<Channel>;
+
+/// `gemel host`
+#[derive(Debug, Subcommand)]
+pub enum HostVerb {
+    /// List the connected hosts, with their paths to each node and their load.
+    List {
+        /// Show only the hosts of this volume.
+        #[arg(long)]
+        volume: Option<String>,
+        /// Show each session on a line of its own.
+        #[arg(long)]
+        paths: bool,
+    },
+    /// Turn off the alert about a host that reaches mirrored volumes through one node only.
+    #[command(visible_alias = "ack")]
+    Acknowledge {
+        /// iSCSI name of the initiator, 'group:NAME' for a host group, or '*' for all initiators.
+        #[arg(value_name = "IQN")]
+        initiator: String,
+        /// Turn the alert on again.
+        #[arg(long)]
+        undo: bool,
+    },
+}
+
+/// `gemel reservation`
+#[derive(Debug, Subcommand)]
+pub enum ReservationVerb {
+    /// List which hosts hold a reservation on a volume, or are registered for one.
+    List {
+        /// Show only this volume.
+        volume: Option<String>,
+    },
+    /// Remove all reservations and registrations of a volume.
+    ///
+    /// Use this when a cluster of hosts is stuck on the reservation of a host that is gone. Hosts that were fenced can
+    /// then write again, so stop them first.
+    Clear {
+        /// Volume name.
+        volume: String,
+        /// Repeat the volume name to skip the confirmation prompt on a terminal.
+        #[arg(long, value_name = "VOLUME")]
+        confirm: Option<String>,
+    },
+}
+
+/// Runs `gemel host`.
+pub async fn run(client: &mut Client, output: Output, verb: HostVerb) -> Result<(), CliError> {
+    match verb {
+        HostVerb::List { volume, paths } => {
+            let listed = client
+                .list_hosts(ListHostsRequest { volume: volume.unwrap_or_default() })
+                .await?
+                .into_inner();
+            for node in &listed.missing_nodes {
+                eprintln!(
+                    "warning: the sessions of node {node} are unknown, because it is down or runs an older release"
+                );
+            }
+            match paths {
+                true => output.list(
+                    &listed.hosts.into_iter().flat_map(|host| host.paths).collect::<Vec<_>>(),
+                    path_table,
+                ),
+                false => output.list(&listed.hosts, host_table),
+            }
+        }
+        HostVerb::Acknowledge { initiator, undo } => {
+            client.acknowledge_host(AcknowledgeHostRequest { initiator: initiator.clone(), undo }).await?;
+            output.done(if undo { "unacknowledged" } else { "acknowledged" }, &initiator)
+        }
+    }
+}
+
+/// Runs `gemel reservation`.
+pub async fn reservations(
+    client: &mut Client,
+    output: Output,
+    verb: ReservationVerb,
+) -> Result<(), CliError> {
+    let (ReservationVerb::List { volume: Some(volume) } | ReservationVerb::Clear { volume, .. }) = &verb
+    else {
+        let listed = client.list_reservations(ListReservationsRequest::default()).await?.into_inner();
+        return output.list(&listed.reservations, reservation_table);
+    };
+    let listed =
+        client.list_reservations(ListReservationsRequest { volume: volume.clone() }).await?.into_inner();
+    let ReservationVerb::Clear { volume, confirm } = verb else {
+        return output.list(&listed.reservations, reservation_table);
+    };
+    prompt::confirm_at_terminal(&volume, confirm, || {
+        let held = reservation_table(&listed.reservations);
+        format!(
+            "{held}These will be removed. A fenced host that is still running can then write to {volume} and corrupt it."
+        )
+    })?;
+    client.clear_reservations(ClearReservationsRequest { volume: volume.clone() }).await?;
+    output.done("cleared", &volume)
+}
+
+/// Names the hosts that would lose their last path if `node` stopped, and asks at a terminal unless `is_confirmed`. By
+/// default, that is the connected node.
+pub async fn check_last_paths(
+    client: &mut Client,
+    node: Option<&str>,
+    is_confirmed: bool,
+) -> Result<(), CliError> {
+    // A shutdown must be possible even if the node cannot answer this.
+    let Ok(nodes) = nodes_with_hosts(client).await else { return Ok(()) };
+    let name = match (node, &nodes[..]) {
+        (Some(name), _) => Some(name.to_owned()),
+        (None, [only]) => Some(only.name.clone()),
+        (None, _) => {
+            let members = client.get_cluster(GetClusterRequest {}).await?.into_inner().members;
+            members
+                .into_iter()
+                .find(|member| member.reachable && member.since_ms == 0)
+                .map(|member| member.name)
+        }
+    };
+    warn_of_last_paths(nodes.iter().filter(|node| Some(&node.name) == name.as_ref()), is_confirmed)
+}
+
+/// The nodes, with the hosts that depend on each at this moment.
+pub async fn nodes_with_hosts(client: &mut Client) -> Result<Vec<Node>, CliError> {
+    // This makes the node fetch the sessions. An older release cannot, and names no hosts.
+    let _ = client.list_hosts(ListHostsRequest::default()).await;
+    Ok(client.get_status(GetStatusRequest {}).await?.into_inner().nodes)
+}
+
+/// Warns of the hosts that depend on these nodes, and asks at a terminal unless `is_confirmed`.
+pub fn warn_of_last_paths<'a>(
+    nodes: impl Iterator<Item = &'a Node>,
+    is_confirmed: bool,
+) -> Result<(), CliError> {
+    let mut is_any = false;
+    for node in nodes.filter(|node| !node.last_path_hosts.is_empty()) {
+        eprintln!("warning: these hosts lose their last path to a volume when node {} stops:", node.name);
+        node.last_path_hosts.iter().for_each(|host| eprintln!("  {host}"));
+        is_any = true;
+    }
+    if is_any && !is_confirmed && prompt::is_interactive() { prompt::confirm("Continue?") } else { Ok(()) }
+}
+
+fn host_table(hosts: &[Host]) -> String {
+    let rows = hosts.iter().map(|host| {
+        let load = host.load.clone().unwrap_or_default();
+        let paths: Vec<String> =
+            host.nodes.iter().map(|node| format!("{}:{}", node.node, node.paths)).collect();
+        let note = match (host.single_path_volumes.is_empty(), host.acknowledged) {
+            (true, _) if host.paths.iter().any(|path| path.floating) => " (floating)",
+            (true, _) => "",
+            (false, true) => " (one node, acknowledged)",
+            (false, false) => " (ONE NODE ONLY)",
+        };
+        vec![
+            host.initiator.clone(),
+            host.addresses.join(" "),
+            paths.join(" ") + note,
+            yes_or_no(host.chap),
+            show_seconds(host.since_ms),
+            load.iops().to_string(),
+            format!("{}/s", size(load.bytes_per_second())),
+            latency(load.latency_us()),
+            match host.volumes.split_at_checked(MAX_VOLUMES) {
+                Some((named, more)) if !more.is_empty() => {
+                    format!("{} and {} more", named.join(" "), more.len())
+                }
+                _ => host.volumes.join(" "),
+            },
+        ]
+    });
+    table(
+        &["INITIATOR", "ADDRESS", "PATHS", "CHAP", "SINCE", "IOPS", "THROUGHPUT", "LATENCY", "VOLUMES"],
+        rows,
+    )
+}
+
+fn path_table(paths: &[HostPath]) -> String {
+    let rows = paths.iter().map(|path| {
+        let portal = if path.floating { format!("{} (floating)", path.portal) } else { path.portal.clone() };
+        let (initiator, volume, node, address) =
+            (path.initiator.clone(), path.volume.clone(), path.node.clone(), path.address.clone());
+        vec![initiator, volume, node, address, portal, yes_or_no(path.chap), show_seconds(path.since_ms)]
+    });
+    table(&["INITIATOR", "VOLUME", "NODE", "ADDRESS", "PORTAL", "CHAP", "SINCE"], rows)
+}
+
+fn reservation_table(reservations: &[Reservation]) -> String {
+    let rows = reservations.iter().flat_map(|reservation| {
+        let row = |initiator: &str, is_holder: bool, key: &str, node: &str| {
+            let (role, kind) =
+                if is_holder { ("holder", reservation.kind.as_str()) } else { ("registered", "") };
+            [&reservation.volume, initiator, role, kind, key, node].map(str::to_owned).to_vec()
+        };
+        match &reservation.registrations[..] {
+            [] => reservation.holders.iter().map(|holder| row(holder, true, "", "")).collect::<Vec<_>>(),
+            all => all.iter().map(|one| row(&one.initiator, one.holder, &one.key, &one.node)).collect(),
+        }
+    });
+    table(&["VOLUME", "INITIATOR", "ROLE", "TYPE", "KEY", "NODE"], rows)
+}
+
+fn yes_or_no(is_so: bool) -> String {
+    if is_so { "yes" } else { "no" }.to_owned()
+}
+
+/// The volumes that a host's line names.
+const MAX_VOLUMES: usize = 6;

@@ -1,0 +1,54 @@
+//! Confirmation prompts. They go to standard error, so that they are visible even if the output is redirected.
+
+use std::io::BufRead;
+
+use super::error::CliError;
+
+/// Asks a question that must be answered with yes.
+pub fn confirm(question: &str) -> Result<(), CliError> {
+    eprint!("{question} [y/N] ");
+    match read_line()?.to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(CliError::Usage("not confirmed: nothing was done".to_owned())),
+    }
+}
+
+/// Requires the volume's name as confirmation before an operation that loses data.
+pub fn confirm_by_name(
+    volume: &str,
+    given: Option<String>,
+    warning: impl FnOnce() -> String,
+) -> Result<(), CliError> {
+    let given = match given {
+        Some(given) => given,
+        None => {
+            eprintln!("{}\nType the volume name to continue:", warning());
+            read_line()?
+        }
+    };
+    if given == volume {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!("the name does not match {volume}: nothing was done")))
+}
+
+/// Like [`confirm_by_name`], but a script is not prompted.
+pub fn confirm_at_terminal(
+    volume: &str,
+    given: Option<String>,
+    warning: impl FnOnce() -> String,
+) -> Result<(), CliError> {
+    if given.is_some() || is_interactive() { confirm_by_name(volume, given, warning) } else { Ok(()) }
+}
+
+/// Whether somebody can answer.
+pub fn is_interactive() -> bool {
+    std::io::IsTerminal::is_terminal(&std::io::stdin())
+}
+
+fn read_line() -> Result<String, CliError> {
+    let mut line = String::new();
+    let read = std::io::stdin().lock().read_line(&mut line);
+    read.map_err(|error| CliError::Local(format!("cannot read from standard input: {error}")))?;
+    Ok(line.trim().to_owned())
+}

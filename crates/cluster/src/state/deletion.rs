@@ -1,0 +1,155 @@
+//! Deleting volumes. A deleted volume can be kept for a while: it stays mirrored, but no host or name lookup finds it. A
+//! purged volume leaves only a [`Tombstone`], until every node has freed its space.
+//!
+//! Invariant: the origin of a volume that is not deleted is not deleted either.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::clone::Origin;
+use super::volume::VolumeRecord;
+use super::{ControlState, Outcome, Rejection};
+use crate::name::{NodeName, VolumeName};
+use gemel_base::units::VolumeId;
+
+/// How long a deleted volume is kept.
+pub const KEEP_DELETED_MS: u64 = 24 * 3600 * 1000;
+
+/// A purged volume whose space some node has not freed yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tombstone {
+    /// The name it had, for messages.
+    pub name: VolumeName,
+    /// When it was deleted, in milliseconds since the Unix epoch.
+    pub deleted_unix_ms: u64,
+    /// Nodes that may still hold blocks of it.
+    pub awaiting: BTreeSet<NodeName>,
+    /// Its origin, if it was a clone. The origin is kept until every node has purged the clone.
+    #[serde(default)]
+    pub origin: Option<Origin>,
+}
+
+impl VolumeRecord {
+    /// Whether the volume is deleted and only kept for a while.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        self.deleted_unix_ms.is_some()
+    }
+}
+
+impl ControlState {
+    /// The volumes that are not deleted, by number.
+    pub fn live_volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
+        self.volumes().filter(|record| !record.is_deleted())
+    }
+
+    /// The deleted volumes that are still kept, by number.
+    pub fn deleted_volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
+        self.volumes().filter(|record| record.is_deleted())
+    }
+
+    /// The deleted volume with this name.
+    #[must_use]
+    pub fn deleted_volume(&self, name: &VolumeName) -> Option<&VolumeRecord> {
+        self.deleted_volumes().find(|record| record.name == *name)
+    }
+
+    /// The volume that was deleted first.
+    #[must_use]
+    pub fn oldest_deleted_volume(&self) -> Option<&VolumeRecord> {
+        self.deleted_volumes().min_by_key(|record| record.deleted_unix_ms)
+    }
+
+    /// Purged volumes whose space some node has not freed yet.
+    pub fn tombstones(&self) -> impl Iterator<Item = (VolumeId, &Tombstone)> {
+        self.tombstones.iter().map(|(id, tombstone)| (*id, tombstone))
+    }
+
+    pub(super) fn delete_volume(
+        &mut self,
+        name: &VolumeName,
+        force: bool,
+        deleted_unix_ms: u64,
+    ) -> Result<Outcome, Rejection> {
+        let id = self.check_deletable(name, force)?;
+        self.purge(id, deleted_unix_ms);
+        Ok(Outcome::VolumeDeleted { id })
+    }
+
+    pub(super) fn trash_volume(
+        &mut self,
+        name: &VolumeName,
+        force: bool,
+        deleted_unix_ms: u64,
+    ) -> Result<Outcome, Rejection> {
+        let record = self.volume_by_id_mut(self.check_deletable(name, force)?)?;
+        record.deleted_unix_ms = Some(deleted_unix_ms);
+        record.limits.reserved_bytes = 0;
+        Ok(Outcome::Changed)
+    }
+
+    pub(super) fn undelete_volume(&mut self, name: &VolumeName) -> Result<Outcome, Rejection> {
+        if self.volume(name).is_some() {
+            return Err(Rejection::VolumeExists(name.clone()));
+        }
+        let record = self.deleted_volume(name).ok_or_else(|| Rejection::NoDeletedVolume(name.clone()))?;
+        let origin = record.origin.as_ref().and_then(|origin| self.volume_by_id(origin.volume));
+        if let Some(origin) = origin.filter(|origin| origin.is_deleted()) {
+            return Err(Rejection::OriginDeleted { volume: name.clone(), origin: origin.name.clone() });
+        }
+        self.volume_by_id_mut(record.id)?.deleted_unix_ms = None;
+        Ok(Outcome::Changed)
+    }
+
+    pub(super) fn purge_deleted_volume(&mut self, id: VolumeId, deleted_unix_ms: u64) -> Outcome {
+        if self.volume_by_id(id).is_none_or(|record| record.deleted_unix_ms != Some(deleted_unix_ms)) {
+            return Outcome::Unchanged;
+        }
+        self.purge(id, deleted_unix_ms);
+        Outcome::VolumeDeleted { id }
+    }
+
+    /// Purges the deleted volume that has this name, if there is one.
+    pub(super) fn free_name(&mut self, name: &VolumeName) {
+        if let Some(id) = self.deleted_volume(name).map(|record| record.id) {
+            self.purge(id, 0);
+        }
+    }
+
+    pub(super) fn volume_purged(&mut self, id: VolumeId, node: &NodeName) -> Outcome {
+        let Some(tombstone) = self.tombstones.get_mut(&id) else { return Outcome::Unchanged };
+        let removed = tombstone.awaiting.remove(node);
+        if tombstone.awaiting.is_empty() {
+            self.tombstones.remove(&id);
+        }
+        if removed { Outcome::Changed } else { Outcome::Unchanged }
+    }
+
+    /// Replaces a volume and its clones, which must all be deleted, with tombstones.
+    pub(super) fn purge(&mut self, id: VolumeId, now_unix_ms: u64) {
+        for clone in self.clones(id).map(|clone| clone.id).collect::<Vec<_>>() {
+            self.purge(clone, now_unix_ms);
+        }
+        let Some(record) = self.volumes.remove(&id) else { return };
+        let tombstone = Tombstone {
+            name: record.name.clone(),
+            deleted_unix_ms: record.deleted_unix_ms.unwrap_or(now_unix_ms),
+            awaiting: self.nodes.keys().cloned().collect(),
+            origin: record.origin.clone(),
+        };
+        self.tombstones.insert(id, tombstone);
+    }
+
+    fn check_deletable(&self, name: &VolumeName, force: bool) -> Result<VolumeId, Rejection> {
+        let record = self.volume(name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
+        let registration_count = record.reservations.registration_count;
+        if registration_count > 0 && !force {
+            return Err(Rejection::VolumeReserved { volume: name.clone(), registration_count });
+        }
+        match self.clones(record.id).find(|clone| !clone.is_deleted()) {
+            Some(clone) => Err(Rejection::HasClones { volume: name.clone(), clone: clone.name.clone() }),
+            None => Ok(record.id),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! A volume's name, target name, description and labels.
+//!
+//! Invariant: a volume keeps its target name for life, and no two volumes have the same one.
+
+use std::collections::BTreeMap;
+
+use super::volume::VolumeRecord;
+use super::{ControlState, Outcome, Rejection};
+use crate::name::{MAX_VOLUME_NAME_BYTES, VolumeName, target_name};
+
+impl VolumeRecord {
+    /// The last part of its target name.
+    #[must_use]
+    pub fn target_suffix(&self) -> &VolumeName {
+        self.target.as_ref().unwrap_or(&self.name)
+    }
+}
+
+impl ControlState {
+    /// The iSCSI target name of the volume with this name; `None` before the cluster exists.
+    #[must_use]
+    pub fn target_name(&self, volume: &VolumeName) -> Option<String> {
+        let suffix = self.volume(volume).map_or(volume, VolumeRecord::target_suffix);
+        self.cluster.as_ref().map(|cluster| target_name(&cluster.name, suffix))
+    }
+
+    /// The iSCSI target name of a volume.
+    #[must_use]
+    pub fn target_of(&self, record: &VolumeRecord) -> String {
+        self.cluster
+            .as_ref()
+            .map(|cluster| target_name(&cluster.name, record.target_suffix()))
+            .unwrap_or_default()
+    }
+
+    /// Gives a new volume another target name, with a number, if a renamed volume still uses the one that it would get.
+    pub(super) fn choose_target(&self, record: &mut VolumeRecord) {
+        let is_free = |suffix: &VolumeName| self.volumes().all(|other| other.target_suffix() != suffix);
+        if !is_free(record.target_suffix()) {
+            let stem: String = record.name.as_str().chars().take(MAX_VOLUME_NAME_BYTES - 12).collect();
+            let mut numbered =
+                (u64::from(record.id.0)..).filter_map(|number| format!("{stem}.{number}").parse().ok());
+            record.target = numbered.find(is_free);
+        }
+    }
+
+    pub(super) fn rename_volume(
+        &mut self,
+        name: &VolumeName,
+        new_name: VolumeName,
+    ) -> Result<Outcome, Rejection> {
+        let id = self.volume(name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?.id;
+        if *name == new_name {
+            return Ok(Outcome::Unchanged);
+        }
+        if self.volume(&new_name).is_some() {
+            return Err(Rejection::VolumeExists(new_name));
+        }
+        self.free_name(&new_name);
+        let record = self.volume_by_id_mut(id)?;
+        record.target = Some(record.target_suffix().clone()).filter(|suffix| *suffix != new_name);
+        record.name = new_name;
+        record.revision = record.revision.saturating_add(1);
+        Ok(Outcome::Changed)
+    }
+
+    pub(super) fn describe_volume(
+        &mut self,
+        name: &VolumeName,
+        description: Option<String>,
+        changed: BTreeMap<String, String>,
+    ) -> Result<Outcome, Rejection> {
+        let record = self.volume_mut(name)?;
+        let description = description.unwrap_or_else(|| record.description.clone());
+        if !is_line(&description, MAX_DESCRIPTION_CHARS) {
+            return Err(Rejection::BadVolumeDescription { limit: MAX_DESCRIPTION_CHARS });
+        }
+        if let Some((key, _)) = changed.iter().find(|(key, value)| !is_label(key, value)) {
+            return Err(Rejection::BadLabel { key: key.chars().take(MAX_KEY_BYTES).collect() });
+        }
+        let mut labels = record.labels.clone();
+        labels.extend(changed);
+        labels.retain(|_, value| !value.is_empty());
+        if labels.len() > MAX_LABELS {
+            return Err(Rejection::LimitReached { what: "labels", limit: MAX_LABELS });
+        }
+        if (&description, &labels) == (&record.description, &record.labels) {
+            return Ok(Outcome::Unchanged);
+        }
+        (record.description, record.labels) = (description, labels);
+        Ok(Outcome::Changed)
+    }
+}
+
+fn is_line(text: &str, max_chars: usize) -> bool {
+    text.chars().count() <= max_chars && !text.contains(char::is_control)
+}
+
+/// Commas separate labels in filters and forms, so no value has one.
+fn is_label(key: &str, value: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
+    let is_key = (1..=MAX_KEY_BYTES).contains(&key.len()) && key.bytes().all(is_allowed);
+    is_key && is_line(value, MAX_VALUE_CHARS) && !value.contains(',')
+}
+
+const MAX_DESCRIPTION_CHARS: usize = 256;
+const MAX_LABELS: usize = 16;
+const MAX_KEY_BYTES: usize = 63;
+const MAX_VALUE_CHARS: usize = 128;

@@ -1,0 +1,198 @@
+//! Undeleting, renaming and describing volumes, read-only access, and making clones independent.
+
+use super::*;
+use crate::state::detach::DetachStep;
+
+fn with_clone() -> Machine {
+    let mut machine = Machine::with_nodes(&["a", "b"]);
+    machine.must(create("data", 1 << 30, Redundancy::Mirrored, "a"));
+    machine.must(Command::CloneVolume {
+        name: "copy".parse().unwrap(),
+        origin: VolumeId(1),
+        expected_epoch: 0,
+        snapshot: Watermark { epoch: 1, sequence: 5 },
+        snapshot_name: "s".to_owned(),
+        created_unix_ms: 1,
+    });
+    machine
+}
+
+fn trash(name: &str, deleted_unix_ms: u64) -> Command {
+    Command::TrashVolume { name: name.parse().unwrap(), force: false, deleted_unix_ms }
+}
+
+fn undelete(name: &str) -> Command {
+    Command::UndeleteVolume { name: name.parse().unwrap() }
+}
+
+fn rename(name: &str, new_name: &str) -> Command {
+    Command::RenameVolume { name: name.parse().unwrap(), new_name: new_name.parse().unwrap() }
+}
+
+#[test]
+fn deleted_volumes_return_origin_first_and_are_purged_with_their_clones() {
+    let mut machine = with_clone();
+    let before = machine.record("copy").clone();
+    assert!(matches!(machine.apply(trash("data", 5)), Err(Rejection::HasClones { .. })));
+    machine.must(trash("copy", 5));
+    machine.must(trash("data", 6));
+    assert_eq!((machine.state.live_volumes().count(), machine.state.tombstones().count()), (0, 0));
+    assert!(matches!(machine.apply(rename("data", "x")), Err(Rejection::NoSuchVolume(_))));
+    assert!(matches!(machine.apply(undelete("copy")), Err(Rejection::OriginDeleted { .. })));
+    machine.must(undelete("data"));
+    machine.must(undelete("copy"));
+    assert_eq!(*machine.record("copy"), before);
+
+    let purge = |deleted_unix_ms| Command::PurgeDeletedVolume { volume: VolumeId(1), deleted_unix_ms };
+    assert_eq!(machine.must(purge(6)), Outcome::Unchanged, "the volume is in use again");
+    machine.must(trash("copy", 7));
+    machine.must(trash("data", 8));
+    assert_eq!(machine.must(purge(6)), Outcome::Unchanged, "that was an earlier deletion");
+    machine.must(purge(8));
+    assert_eq!((machine.state.volumes().count(), machine.state.tombstones().count()), (0, 2));
+    assert!(matches!(machine.apply(undelete("data")), Err(Rejection::NoDeletedVolume(_))));
+}
+
+#[test]
+fn a_deleted_volume_blocks_nothing() {
+    let mut machine = Machine::with_nodes(&["a", "b"]);
+    let group = || "esx".parse().unwrap();
+    machine.must(Command::ChangeHostGroup {
+        name: group(),
+        added: BTreeSet::new(),
+        removed: BTreeSet::new(),
+    });
+    for name in ["one", "two", "three"] {
+        machine.must(create(name, 1 << 30, Redundancy::Local, "b"));
+        machine.must(Command::AllowReading {
+            volume: name.parse().unwrap(),
+            initiator: "group:esx".parse().unwrap(),
+        });
+        machine.must(trash(name, 5));
+    }
+    // A refused command purges nothing.
+    assert!(machine.apply(create("one", 5, Redundancy::Local, "a")).is_err());
+    machine.must(create("one", 1 << 30, Redundancy::Local, "a"));
+    assert_eq!(machine.state.target_of(machine.record("one")), "iqn.2026-11.io.gemel:demo:one");
+    machine.must(rename("one", "two"));
+    assert_eq!(machine.state.deleted_volumes().count(), 1);
+    machine.must(Command::RemoveHostGroup { name: group() });
+    machine.must(Command::RemoveNode { name: "b".parse().unwrap() });
+    assert_eq!(machine.state.deleted_volumes().count(), 0);
+}
+
+#[test]
+fn a_renamed_volume_keeps_its_target_and_identity() {
+    let mut machine = with_clone();
+    let identity = |machine: &Machine, name| {
+        let record = machine.record(name);
+        (machine.state.target_of(record), machine.state.volume_uuid(record))
+    };
+    let before = identity(&machine, "data");
+    assert!(matches!(machine.apply(rename("data", "copy")), Err(Rejection::VolumeExists(_))));
+    machine.must(rename("data", "records"));
+    assert_eq!(identity(&machine, "records"), before);
+    machine.must(create("data", 1 << 30, Redundancy::Mirrored, "a"));
+    assert_eq!(identity(&machine, "data").0, "iqn.2026-11.io.gemel:demo:data.3");
+    machine.must(rename("data", "new"));
+    machine.must(rename("records", "data"));
+    assert_eq!((identity(&machine, "data"), &machine.record("data").target), (before, &None));
+}
+
+#[test]
+fn labels_are_merged_and_checked() {
+    let mut machine = with_clone();
+    let describe = |description: Option<&str>, labels: &[(&str, &str)]| Command::DescribeVolume {
+        volume: "data".parse().unwrap(),
+        description: description.map(str::to_owned),
+        labels: labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+    };
+    machine.must(describe(Some("Dossier médical"), &[("owner", "radiology"), ("tier", "gold")]));
+    machine.must(describe(None, &[("tier", ""), ("example.org/app", "pacs")]));
+    let record = machine.record("data");
+    assert_eq!(record.description, "Dossier médical");
+    assert!(record.labels.keys().eq(["example.org/app", "owner"]));
+    for label in [("", "x"), ("a b", "x"), ("a", "x,y"), ("a", "x\ny")] {
+        assert!(
+            matches!(machine.apply(describe(Some("new"), &[label])), Err(Rejection::BadLabel { .. })),
+            "{label:?}"
+        );
+    }
+    assert!(matches!(
+        machine.apply(describe(Some("two\nlines"), &[])),
+        Err(Rejection::BadVolumeDescription { .. })
+    ));
+}
+
+#[test]
+fn the_most_specific_entry_decides_whether_a_host_may_write() {
+    let mut machine = with_clone();
+    let host = |name: &str| format!("iqn.2026-01.example:{name}");
+    for (group, members) in [("readers", ["one", "two"]), ("writers", ["two", "three"])] {
+        let added = members.iter().map(|name| host(name).parse().unwrap()).collect();
+        machine.must(Command::ChangeHostGroup {
+            name: group.parse().unwrap(),
+            added,
+            removed: BTreeSet::new(),
+        });
+    }
+    let allow = |entry: &str, may_write: bool| {
+        let (volume, initiator) = ("data".parse().unwrap(), entry.parse().unwrap());
+        if may_write {
+            Command::AllowInitiator { volume, initiator }
+        } else {
+            Command::AllowReading { volume, initiator }
+        }
+    };
+    for (entry, may_write) in
+        [("*", true), ("group:readers", false), ("group:writers", true), (&host("three"), false)]
+    {
+        machine.must(allow(entry, may_write));
+    }
+    let rights = |machine: &Machine| {
+        let all = machine.state.write_access(machine.record("data"));
+        ["*".to_owned(), host("one"), host("two"), host("three")].map(|name| all[&name])
+    };
+    assert_eq!(rights(&machine), [true, false, true, false]);
+    machine.must(allow(&host("three"), true));
+    assert_eq!(rights(&machine), [true, false, true, true]);
+    machine.must(Command::ExportSnapshot { volume: "data".parse().unwrap() });
+    assert_eq!(rights(&machine), [false; 4]);
+    assert!(matches!(machine.apply(allow("*", true)), Err(Rejection::SnapshotIsReadOnly(_))));
+}
+
+#[test]
+fn an_origin_is_released_only_after_both_nodes_have_copied_in_one_epoch_and_unlinked() {
+    let mut machine = with_clone();
+    let report =
+        |node: &str, step| Command::ReportDetach { volume: VolumeId(2), node: node.parse().unwrap(), step };
+    let begin = |expected_epoch, transition, in_sync: &[&str]| Command::BeginEpoch {
+        volume: VolumeId(2),
+        expected_epoch,
+        transition,
+        primary: "a".parse().unwrap(),
+        in_sync: in_sync.iter().map(|node| node.parse().unwrap()).collect(),
+        first_sequence: 1,
+        reason: String::new(),
+    };
+    let copy = |epoch| DetachStep::Copy { epoch };
+    machine.must(Command::SetDetaching { volume: "copy".parse().unwrap(), is_on: true });
+    assert_eq!(machine.must(report("b", copy(0))), Outcome::Changed);
+    // Node b may get a new pool in the meantime.
+    machine.must(begin(0, Transition::Shrink, &["a"]));
+    assert_eq!(machine.must(report("a", copy(1))), Outcome::Unchanged);
+    machine.must(begin(1, Transition::Expand, &["a", "b"]));
+    assert_eq!(machine.must(report("b", copy(0))), Outcome::Unchanged);
+    machine.must(report("a", copy(2)));
+    assert_eq!(machine.must(report("a", DetachStep::Unlink)), Outcome::Unchanged);
+    assert!(machine.record("copy").inherited_origin().is_some());
+
+    machine.must(report("b", copy(2)));
+    assert!(machine.record("copy").inherited_origin().is_none());
+    let cancel = Command::SetDetaching { volume: "copy".parse().unwrap(), is_on: false };
+    assert_eq!(machine.must(cancel), Outcome::Unchanged);
+    machine.must(report("a", DetachStep::Unlink));
+    assert!(matches!(machine.apply(trash("data", 5)), Err(Rejection::HasClones { .. })));
+    machine.must(report("b", DetachStep::Unlink));
+    machine.must(trash("data", 5));
+}

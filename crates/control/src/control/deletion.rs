@@ -1,0 +1,207 @@
+//! Deleting, undeleting and purging volumes.
+//!
+//! A deleted volume is kept for a day. Its space counts as free, and is reclaimed as soon as a pool reaches its error
+//! threshold. Setting the clock forward does not purge it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::volumes::changed;
+use super::{Control, Refusal, now_ms};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::deletion::KEEP_DELETED_MS;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_message::{Message, message};
+use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};
+use gemel_peer::quorum::clock_ms;
+use gemel_rpc::management as messages;
+use gemel_rpc::size::show as show_size;
+
+impl Control {
+    /// [`Self::delete_or_purge_volume`], without its result.
+    pub async fn delete_volume(&self, request: messages::DeleteVolumeRequest) -> Result<(), Refusal> {
+        self.delete_or_purge_volume(request).await.map(drop)
+    }
+
+    /// Deletes a volume. The caller must ensure that no host is logged in to it through either node.
+    pub async fn delete_or_purge_volume(
+        &self,
+        request: messages::DeleteVolumeRequest,
+    ) -> Result<messages::DeleteVolumeResponse, Refusal> {
+        let name: VolumeName = request.name.parse()?;
+        let mut change_lock = self.change_lock().await;
+        let (id, size_bytes) = self.find(&name)?;
+        let (report, record) = (self.report().await?, self.record_of(&name)?);
+        self.check_unprotected(id, &name, &report).await?;
+        // A volume that cannot be served would hold up the recovery of its pool.
+        let is_worth_keeping =
+            !self.is_offline(&record, &report) && record.import.is_none() && !record.is_snapshot_export;
+        let is_kept = !request.purge
+            && is_worth_keeping
+            && self.check_lifecycle_format().is_ok()
+            && !self.is_pool_short_of_space().await;
+        let (force, deleted_unix_ms) = (request.force, now_ms());
+        let delete = match is_kept {
+            true => Command::TrashVolume { name: name.clone(), force, deleted_unix_ms },
+            false => Command::DeleteVolume { name: name.clone(), force, deleted_unix_ms },
+        };
+        self.machine.apply(vec![delete]).await?;
+        self.send_access().await?;
+        self.send_properties(&name).await?;
+        self.purge(&mut change_lock).await?;
+        let size = show_size(size_bytes);
+        let message = match is_kept {
+            true => message!("volume-deleted-and-kept", volume = name, size),
+            false => message!("volume-deleted", volume = name, size),
+        };
+        self.events.log_info("volume-deleted", message, &[]);
+        Ok(messages::DeleteVolumeResponse { purge_ms: is_kept.then_some(deleted_unix_ms + KEEP_DELETED_MS) })
+    }
+
+    /// Restores a deleted volume.
+    pub async fn undelete_volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
+        let name: VolumeName = name.parse()?;
+        let _change_lock = self.change_lock().await;
+        self.machine.apply(vec![Command::UndeleteVolume { name: name.clone() }]).await?;
+        self.send_access().await?;
+        let message = message!("volume-undeleted", volume = name);
+        self.events.log_info("volume-undeleted", message, &[("volume", name.to_string())]);
+        self.volume(name.as_str()).await
+    }
+
+    /// Purges a deleted volume.
+    pub async fn purge_volume(&self, name: &str) -> Result<(), Refusal> {
+        let name: VolumeName = name.parse()?;
+        let record = self.look(|state| state.deleted_volume(&name).cloned());
+        let record = record.ok_or(Rejection::NoDeletedVolume(name))?;
+        self.purge_deleted(&record, message!("purge-reason-request")).await
+    }
+
+    /// The deleted volumes that are still kept.
+    pub async fn deleted_volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
+        let report = self.engine.ask(Request::Report).await?;
+        Ok(self.look(|state| {
+            state.deleted_volumes().map(|record| self.volume_message(state, record, &report)).collect()
+        }))
+    }
+
+    /// Purges deleted volumes when their day is over or their space is needed, until the task is cancelled.
+    pub async fn expire_deleted_volumes(self: Arc<Self>) {
+        let mut checked_at = Instant::now();
+        loop {
+            let is_any = self.look(|state| state.deleted_volumes().next().is_some());
+            tokio::time::sleep(if is_any { SPACE_INTERVAL } else { EXPIRY_INTERVAL }).await;
+            let is_expired = |record: &&VolumeRecord| {
+                let deleted_ms = record.deleted_unix_ms.unwrap_or_default();
+                self.clock.read_for(deleted_ms, now_ms(), clock_ms())
+                    >= deleted_ms.saturating_add(KEEP_DELETED_MS)
+            };
+            let is_here = |record: &&VolumeRecord| {
+                record.redundancy == Redundancy::Mirrored || record.primary == self.node
+            };
+            let oldest_here = |state: &ControlState| {
+                state.deleted_volumes().filter(is_here).min_by_key(|record| record.deleted_unix_ms).cloned()
+            };
+            let (due, reason) = if is_any && self.is_pool_short_of_space().await {
+                (self.look(oldest_here), message!("purge-reason-space", node = self.node))
+            } else if checked_at.elapsed() >= EXPIRY_INTERVAL {
+                checked_at = Instant::now();
+                (
+                    self.look(|state| state.deleted_volumes().find(is_expired).cloned()),
+                    message!("purge-reason-expired"),
+                )
+            } else {
+                continue;
+            };
+            if let Some(record) = due
+                && let Err(error) = self.purge_deleted(&record, reason).await
+            {
+                tracing::debug!(volume = %record.name, %error, "cannot purge a deleted volume");
+                tokio::time::sleep(EXPIRY_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Purges the deleted clones of a snapshot if nothing else keeps it, and waits until the nodes have freed them.
+    pub(super) async fn purge_deleted_clones(&self, snapshot: &VolumeSnapshot) -> Result<(), Refusal> {
+        let is_clone = |record: &&VolumeRecord| {
+            record.origin.as_ref().is_some_and(|origin| origin.version() == snapshot.version)
+        };
+        let clones: Vec<_> =
+            self.look(|state| state.clones(snapshot.volume).filter(is_clone).cloned().collect());
+        if !clones.iter().all(VolumeRecord::is_deleted)
+            || snapshot.record.is_protected(self.time_for(&snapshot.record))
+        {
+            return Ok(());
+        }
+        for clone in &clones {
+            self.purge_deleted(clone, message!("purge-reason-snapshot", snapshot = snapshot.record.name))
+                .await?;
+        }
+        if let Some(quorum) = self
+            .quorum()
+            .filter(|_| self.look(|state| state.nodes().all(|(node, _)| self.is_reachable(node))))
+        {
+            let is_free =
+                |state: &ControlState| state.clone_of_snapshot(snapshot.volume, snapshot.version).is_none();
+            quorum.state_becomes(FREE_TIMEOUT, is_free).await;
+        }
+        Ok(())
+    }
+
+    /// Counts the space of deleted volumes as free, and removes them from a report.
+    pub(super) fn hide_deleted(&self, report: &mut EngineReport) {
+        let deleted: BTreeSet<VolumeId> =
+            self.look(|state| state.deleted_volumes().map(|record| record.id).collect());
+        let hidden = report.volumes.extract_if(.., |volume| deleted.contains(&volume.id));
+        report.pool.deleted_bytes = hidden.map(|volume| volume.used_bytes + volume.snapshot_bytes).sum();
+        report.pool.used_bytes = report.pool.used_bytes.saturating_sub(report.pool.deleted_bytes);
+    }
+
+    async fn purge_deleted(&self, record: &VolumeRecord, reason: Message) -> Result<(), Refusal> {
+        let mut change_lock = self.change_lock().await;
+        let deleted_unix_ms = record.deleted_unix_ms.unwrap_or_default();
+        if changed(
+            &self
+                .machine
+                .apply(vec![Command::PurgeDeletedVolume { volume: record.id, deleted_unix_ms }])
+                .await?,
+        ) {
+            let message = message!("volume-purged", volume = record.name, reason);
+            self.events.log_info("volume-purged", message, &[("volume", record.name.to_string())]);
+        }
+        self.purge(&mut change_lock).await
+    }
+
+    /// Whether the used and reserved space has reached the error threshold, or the pool is nearly full.
+    pub(super) async fn is_pool_short_of_space(&self) -> bool {
+        let Ok(Some(room)) = self.engine.ask(Request::FreeSpace).await else { return false };
+        let (_, percent) = self.look(|state| state.settings().space_thresholds_percent());
+        room.is_nearly_full() || room.free_bytes <= room.capacity_bytes / 100 * u64::from(100 - percent)
+    }
+
+    /// Reclaims the space of as many purged volumes as possible. Returns an error if any of them fails.
+    pub(super) async fn purge(&self, opened: &mut BTreeSet<VolumeId>) -> Result<(), Refusal> {
+        let mut outcome = Ok(());
+        for id in self.volumes_to_purge() {
+            match self.engine.ask(|reply| Request::DeleteVolume(id, reply)).await {
+                Ok(()) => {
+                    opened.remove(&id);
+                    let purged = Command::VolumePurged { volume: id, node: self.node.clone() };
+                    outcome = self.machine.apply(vec![purged]).await.map(drop).and(outcome);
+                }
+                Err(error) => outcome = Err(error.into()),
+            }
+        }
+        outcome
+    }
+}
+
+/// How often free space is checked while deleted volumes are kept. Hosts must not fill the rest of the pool in between.
+const SPACE_INTERVAL: Duration = Duration::from_millis(100);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait for the other node to free a clone.
+const FREE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,61 @@
+//! What the data plane reports about hosts: their sessions, and their reads and writes.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use gemel_base::units::VolumeId;
+
+/// An initiator's name, and a volume that it uses.
+pub type HostVolume = (String, VolumeId);
+
+/// An iSCSI session with a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionReport {
+    /// The initiator's name.
+    pub initiator: String,
+    /// The volume.
+    pub volume: VolumeId,
+    /// The host's end of the connection.
+    pub peer: SocketAddr,
+    /// This node's end.
+    pub portal: SocketAddr,
+    /// Whether `portal` is a floating address.
+    pub is_floating: bool,
+    /// Whether the host has authenticated with CHAP.
+    pub uses_chap: bool,
+    /// When the session began.
+    pub since_unix_ms: u64,
+}
+
+/// The sessions of a node.
+#[derive(Clone, Debug, Default)]
+pub struct SessionsReport {
+    /// The current sessions.
+    pub sessions: Vec<SessionReport>,
+    /// The logins that were redirected from a floating address since the last report.
+    pub redirected: Vec<HostVolume>,
+}
+
+/// Reads and writes, by host and volume.
+pub type LoadReport = BTreeMap<HostVolume, IoCounts>;
+
+/// Completed commands. Each array has the value for reads, then for writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct IoCounts {
+    /// Their number.
+    pub commands: [u64; 2],
+    /// The data that they transferred.
+    pub bytes: [u64; 2],
+    /// The sum of their durations, in microseconds.
+    pub busy_us: [u64; 2],
+}
+
+impl std::ops::AddAssign for IoCounts {
+    fn add_assign(&mut self, other: Self) {
+        for kind in 0..2 {
+            self.commands[kind] += other.commands[kind];
+            self.bytes[kind] += other.bytes[kind];
+            self.busy_us[kind] += other.busy_us[kind];
+        }
+    }
+}
