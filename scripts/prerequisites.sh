@@ -1,6 +1,6 @@
 #!/bin/sh
 # Lists and installs the missing Debian packages that a make target needs.
-# Usage: prerequisites.sh demo|test|bench|deb|deny
+# Usage: prerequisites.sh demo|test|bench|deb|deny|api
 #
 # Installed packages are never replaced by other versions: where the installed qemu-utils has no
 # matching iSCSI module in the distribution, both are unpacked below target/tools/ and used from there.
@@ -33,7 +33,9 @@ need() { # need COMMAND PACKAGE
 # The build needs a C compiler and its headers, for linking and for two crates.
 need cc gcc
 [ -e /usr/include/stdlib.h ] || missing="$missing libc6-dev"
-if [ "$1" = deb ]; then
+if [ "$1" = api ]; then
+    python3 -c 'import ensurepip' 2>/dev/null || missing="$missing python3-venv"
+elif [ "$1" = deb ]; then
     # For a clean test system, its network, an initiator, an HTTP client, and a mail server with a certificate.
     need mmdebstrap mmdebstrap
     need ip iproute2
@@ -99,7 +101,14 @@ if [ -n "$missing" ]; then
     install $missing
 fi
 
-case "$1" in demo | deb) exit 0 ;; esac
+# A client that generates requests from the OpenAPI document.
+if [ "$1" = api ] && [ ! -x target/tools/schemathesis/bin/schemathesis ]; then
+    echo "prerequisites: installing schemathesis into target/tools/schemathesis"
+    python3 -m venv target/tools/schemathesis
+    target/tools/schemathesis/bin/pip install --quiet schemathesis==4.32.5
+fi
+
+case "$1" in demo | deb | api) exit 0 ;; esac
 
 [ "$1" != test ] || cargo_tool cargo-nextest
 

@@ -2,7 +2,7 @@
 # The deep checks that `make test` leaves out. All steps run, even after one has failed; STEPS="sim mutants" picks some.
 set -u
 cd "$(dirname "$0")/.."
-scripts/prerequisites.sh test && scripts/prerequisites.sh deny || exit
+scripts/prerequisites.sh test && scripts/prerequisites.sh deny && scripts/prerequisites.sh api || exit
 # shellcheck source=scripts/steps.sh
 . scripts/steps.sh
 
@@ -25,7 +25,7 @@ step mutants $make mutants
 step model $make model
 # The ignored tests that no other step runs. The last exclusion is the child process of another test.
 step long-tests ignored 'not (binary(system) | package(gemel-protocol-model) | test(/every_.*_is_found/) | test(holds_a_disk_for_another_test))'
-# Includes libiscsi's Sanitize suite. The steps `soak` and `upgrade` run the two excluded modules.
+# Includes libiscsi's Sanitize suite and schemathesis. The steps `soak` and `upgrade` run the two excluded modules.
 step long-system-tests ignored 'binary(system) & not test(/^(disk_healing|mixed_versions)::/)'
 step failovers $make failovers FAILOVERS=30
 step soak $make soak MINUTES="${SOAK_MINUTES:-2}"

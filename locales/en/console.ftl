@@ -14,6 +14,9 @@ console-alerts = Alerts
 console-users = Users
 console-sign-out = Sign out
 console-no-response-since = This node has not responded since
+console-more-alerts = More alerts: { $count }
+console-load = Load
+console-theme = Light / dark
 
 ## Common labels
 
@@ -41,6 +44,7 @@ console-remove = Remove
 console-remove-title = Remove…
 console-delete = Delete
 console-delete-title = Delete…
+console-cancel = Cancel
 
 ## Form results
 
@@ -49,6 +53,53 @@ console-shown-once = Shown only once:
 console-type-to-confirm = To confirm, type:
 console-confirmation-required = Nothing was changed: type { $name } to confirm.
 console-form-expired = This form belongs to another session. Go back and reload the page.
+console-done-create-volume = Created volume { $name } ({ $size }).
+console-done-set-volume = Saved the settings of volume { $name }.
+console-done-resize = Volume { $name } now has { $size }. Rescan the disk on its hosts.
+console-done-rename = Renamed volume { $name } to { $new_name }.
+console-done-move = Volume { $name } is now served by node { $node }.
+console-done-delete = Deleted volume { $name }. It can be restored from the Deleted list.
+console-done-purge = Permanently deleted volume { $name }.
+console-done-undelete = Restored volume { $name }.
+console-done-clone = Created { $name } as a clone of { $volume }.
+console-done-detach-cancel = Volume { $name } remains a clone.
+console-done-detach = Volume { $name } is being made independent.
+console-done-snapshot = Created snapshot { $volume }@{ $name }.
+console-done-delete-snapshot = Deleted snapshot { $volume }@{ $name }.
+console-done-roll-back = Rolled back volume { $volume }. Its previous state is saved as a snapshot.
+console-done-remove-schedule = Removed the snapshot schedule of volume { $volume }.
+console-done-schedule = Saved the snapshot schedule of volume { $volume }.
+console-done-retention = Saved the retention window of volume { $volume }.
+console-done-allow-reading = { $initiator } may now read { $volume }.
+console-done-allow = { $initiator } may now use volume { $volume }.
+console-done-deny = Revoked the access of { $initiator } to volume { $volume }.
+console-done-group = Saved host group { $name }.
+console-done-remove-group = Removed host group { $name }.
+console-done-chap = Saved the CHAP credentials of { $initiator }.
+console-done-clear-chap = Removed the CHAP credentials of { $initiator }.
+console-done-alert-again = The single-path alert is on again for { $initiator }.
+console-done-acknowledge = The single-path alert is off for { $initiator }.
+console-done-clear-reservations = Cleared the reservations of volume { $volume }.
+console-done-fail-disk = Took disk { $disk } out of service.
+console-done-replace-disk = The rebuild onto { $path } has started.
+console-done-add-spare = Added { $path } as a spare.
+console-done-remove-spare = Removed the spare { $path }.
+console-done-expand = Expanded the pool on node { $node }.
+console-done-stop-scrub = Stopped the scrub on node { $node }.
+console-done-start-scrub = Started a scrub on node { $node }.
+console-done-priority = Saved the rebuild priority of node { $node }.
+console-done-enter-maintenance = Node { $node } is in maintenance mode.
+console-done-exit-maintenance = Node { $node } has left maintenance mode.
+console-done-stop = Node { $node } is stopping.
+console-done-shut-down = Both nodes are shutting down.
+console-done-room = Saved the room of { $name }.
+console-done-recipient = Saved alert recipient { $name }.
+console-done-remove-recipient = Removed alert recipient { $name }.
+console-done-add-user = Added user { $name }.
+console-done-role = Saved the role of { $name }.
+console-done-remove-user = Removed user { $name }.
+console-done-remove-token = Removed API token { $name }.
+console-bulk-result = Done for { $done } of { $total }.
 
 ## Status page
 
@@ -86,6 +137,10 @@ console-pools = Pools
 console-mirrored = Mirrored
 console-progress = Progress
 console-full-date = Estimated full date
+console-capacity = Capacity
+console-7-days = 7 days
+console-30-days = 30 days
+console-performance = Performance
 
 ## Volumes
 
@@ -98,7 +153,6 @@ console-local-volume = Local volume (not mirrored, on that node only)
 console-primary-node = Primary node
 console-last-change = Reason for last change
 console-offline-reason = Reason offline
-console-resync-progress = Resync progress
 console-snapshot-space = Used by snapshots
 console-clone-origin = Clone of
 console-home-node = Home node
@@ -128,13 +182,50 @@ console-new-size = New size
 console-shrink-title = Shrink…
 console-shrink = Shrink
 console-shrink-warning = All data beyond the new size will be permanently deleted on both nodes.
-console-delete-volume-warning = The volume’s data and all its snapshots will be permanently deleted on both nodes.
+console-delete-volume-warning = Hosts will lose the volume immediately. It can be restored for a day, unless its space or its name is needed earlier.
 console-force-delete = Force while hosts are connected
+console-deleted = Deleted
+console-deleted-at = Deleted
+console-kept-until = Kept until
+console-deleted-help = A deleted volume is kept for a day with its snapshots, unless its space or its name is needed earlier.
+console-undelete = Restore
+console-purge-title = Delete permanently…
+console-purge = Delete permanently
+console-purge-warning = The volume’s data and all its snapshots will be permanently deleted on both nodes.
+console-delete-volumes-warning = Hosts will lose these volumes immediately. They can be restored for a day, unless their space or their names are needed earlier.
+console-search-volumes = Name, description, label or WWID
+console-description = Description
+console-labels = Labels
+console-labels-field = Labels (e.g. owner=radiology, backup=daily)
+console-add-labels-field = Labels to set (key=value; key= removes one)
+console-label-title = Label…
+console-snapshot-title = Snapshot…
+console-select-all = Select all on this page
+console-selected-volumes = Selected volumes ({ $count }): { $names }
+console-read-only = Read-only
+console-overview = Overview
+console-connected-hosts = Connected hosts
+console-allowed-hosts = Allowed hosts
+console-host-commands = Host commands
+console-new-size-or-growth = New size, or +10G to add
+console-not-mirrored = not mirrored
+console-snapshot-export = snapshot, read-only
+console-detach-progress = Becoming independent
+console-rollback-progress = Rollback
+console-access = Access
+console-describe-title = Description and labels…
+console-rename-title = Rename…
+console-rename = Rename
+console-rename-help = The target name and the WWID stay, so hosts are not affected.
+console-new-name = New name
+console-detach-title = Make independent…
+console-detach = Make independent
+console-cancel-detach = Stop making independent
+console-detach-help = The blocks that this clone shares with its origin are copied in the background, which takes space. Hosts are not interrupted. The origin can then be deleted.
 
 ## Snapshots, clones and the retention window
 
 console-snapshots = Snapshots
-console-show-older-snapshots = Show older snapshots ({ $count })
 console-protected-until = Protected until
 console-clones = Clones
 console-only-on-node = only on node { $node }
@@ -160,12 +251,15 @@ console-schedule-warning = If this schedule already has more snapshots, the olde
 console-point-in-time-recovery = Point-in-time recovery
 console-oldest-recovery-point = One recovery point per second, since
 console-no-recovery-points = No recovery points. Only snapshots can be restored.
-console-point-in-time = Point in time (UTC)
+console-point-in-time = Point in time
 console-clone-time-title = Clone from a point in time…
 console-roll-back-time-title = Roll back to a point in time…
 console-retention-title = Set retention window…
 console-retention-field = Retention window (e.g. 8h, 1day; 0: disabled)
 console-retention-warning = Shortening the window permanently deletes older recovery points. To confirm, type:
+console-export-title = Export…
+console-export-help = The host, such as a backup server, sees the snapshot as a read-only disk with a target of its own.
+console-schedules = Snapshot schedules
 
 ## Hosts
 
@@ -173,14 +267,13 @@ console-host-access = Host access
 console-initiator = Initiator
 console-initiators = Initiators
 console-all-initiators = All initiators
-console-chap-mutual = mutual
+console-chap-mutual = mutual CHAP
 console-allow-host-title = Allow a host…
 console-allow = Allow
 console-initiator-or-group = Initiator name (IQN), group:NAME, or * for all
 console-revoke-access-title = Revoke access…
 console-revoke = Revoke
 console-revoke-access-warning = The host will lose access to the volume immediately, even if it is connected.
-console-access-help = To give a host access to a volume, open the volume’s page.
 console-rejected-logins = If a host cannot see its volume, check the rejected logins:
 console-on-node = on node { $node }
 console-host-groups = Host groups
@@ -199,11 +292,33 @@ console-chap-secret = CHAP secret (at least 12 characters)
 console-mutual-chap-user = Target user name (mutual CHAP)
 console-mutual-chap-secret = Target secret (mutual CHAP)
 console-remove-chap-title = Remove CHAP credentials…
+console-and-more = and { $count } more
+console-search-hosts = Initiator, address or volume
+console-read-write = Read-write
+console-connected = Connected
+console-groups-and-chap = Groups and CHAP
+console-reservations = Reservations
+console-alert-again = Alert again
+console-acknowledged-hosts = Hosts without the single-path alert
+console-paths = Paths per node
+console-connected-since = Connected since
+console-one-node = Stops if that node stops
+console-one-node-acknowledged = Stops if that node stops (acknowledged)
+console-acknowledge-title = Acknowledge…
+console-acknowledge = Acknowledge
+console-acknowledge-help = This turns off the alert about this host’s single path. Maintenance and shutdown will still warn about the host.
+console-chap = CHAP
+console-no-chap = no CHAP
+console-holders = Held by
+console-registrations = Registrations
+console-clear-reservations-title = Clear…
+console-clear = Clear
+console-clear-reservations-warning = All reservations and registrations of the volume will be removed. Hosts that their cluster has fenced can then write to it again, which may corrupt its data.
+console-reservations-help = Clusters of hosts use SCSI reservations to decide which host may write to a disk.
 
 ## Disks
 
 console-pool-of-node = Pool on node { $node }
-console-pool-space = { $used } of { $capacity } used, { $provisioned } provisioned
 console-full-on = estimated to be full on
 console-slot = Slot
 console-errors = Errors
@@ -214,7 +329,7 @@ console-health-file = file-backed
 console-health-unknown = unknown
 console-encrypted = encrypted
 console-rebuild-progress = { $done } / { $total }, { $remaining } remaining
-console-unused-disks = Disks that appear unused on this node:
+console-unused-disks = Disks that appear unused
 console-expand-pool-title = Expand the pool…
 console-expand-pool = Expand the pool
 console-expansion-disks = Paths of the new disks, separated by spaces (empty: use the new space on disks that have grown)
@@ -226,13 +341,9 @@ console-show-plan = Show the plan
 console-expansion-plan = Plan for the pool on node { $node }
 console-erase-disks-warning = All data on the new disks will be permanently erased.
 console-back-to-disks = Back to the disks, without changes
-console-replace-disk-title = Replace a failed disk…
-console-force-replace-disk-title = Replace a failed disk and erase the new disk…
 console-replace = Replace
-console-old-disk = Slot or path of the old disk (default: the failed disk)
 console-new-disk = Path of the new disk (/dev/disk/by-id/…)
 console-new-disk-confirmation = the path of the new disk
-console-erase-disk-warning = All data on the new disk will be permanently erased.
 console-add-spare-title = Add a spare…
 console-add-spare = Add spare
 console-spare-path = Path of a blank disk
@@ -240,7 +351,7 @@ console-remove-spare = Remove spare
 console-fail-disk-title = Take out of service…
 console-fail-disk = Take out of service
 console-fail-disk-warning = The pool will run with reduced redundancy until this disk is replaced.
-console-scrub = Scrub:
+console-scrub = Scrub
 console-scrub-never = never completed
 console-scrub-errors = errors: { $found } found, { $repaired } repaired, { $unrecoverable } unrecoverable
 console-start-scrub = Start scrub
@@ -250,6 +361,10 @@ console-priority = Priority
 console-priority-low = Low (favour host I/O)
 console-priority-normal = Normal
 console-priority-high = High (favour the rebuild)
+console-pool-unknown = The node is not responding, so the state of its pool is unknown.
+console-replace-title = Replace…
+console-erase-new-disk = Erase the new disk if it is not blank
+console-erase-confirmation = Erasing is permanent. To erase, type:
 
 ## Nodes
 
@@ -258,19 +373,24 @@ console-voting = Voting
 console-version = Version
 console-enter-maintenance = Enter maintenance mode
 console-exit-maintenance = Exit maintenance mode
-console-maintenance-help = Maintenance mode moves the volumes to the other node without disrupting hosts. This node can then be shut down.
-console-room = Room:
+console-maintenance-help = Maintenance mode moves the volumes to the other node. Hosts that have a path to that node keep running.
+console-room = Room
 console-set-room-title = Set room…
 console-room-field = Room (e.g. Building B, basement)
+console-if-node-stops = If this node stops: { $consequence }.
 console-stop-service-title = Stop the service…
 console-stop = Stop
 console-stop-service-warning = The node will move its volumes to the other node and stop. It can only be restarted on the machine itself.
 console-force-stop = Force even if volumes go offline
-console-cluster = Cluster
 console-shut-down-cluster-title = Shut down both nodes…
 console-shut-down = Shut down
 console-shut-down-cluster-warning = All hosts will lose access to all volumes until a node is restarted. Shut down or disconnect the hosts first. This console will also go offline.
 console-force-shut-down = Force even if the nodes are not in sync
+console-leader = leader
+console-uptime = Uptime
+console-primary-of = Volumes served
+console-io-engine = I/O engine
+console-maintenance-title = Enter maintenance mode…
 
 ## Events
 
@@ -290,8 +410,8 @@ console-last-delivery = Last delivery
 console-never-sent = Never
 console-send-test = Send test alert
 console-delivered = delivered
-console-add-email-title = Add an alert recipient (email)…
-console-add-webhook-title = Add an alert recipient (webhook)…
+console-add-email-title = Add email…
+console-add-webhook-title = Add webhook…
 console-smtp-server = SMTP server
 console-port = Port
 console-encryption = Encryption
@@ -316,7 +436,6 @@ console-remove-user-warning = The user and all their API tokens will lose access
 
 ## Account
 
-console-your-role = Role:
 console-directory-account = Your account is managed by the directory service (LDAP or Active Directory). API tokens are available only to local users.
 console-current-password = Current password
 console-new-password = New password
@@ -330,6 +449,8 @@ console-never-expires = Never
 console-create-token-title = Create a token…
 console-token-name = Token name
 console-token-validity = Valid for (e.g. 30d; empty: no expiry)
+console-account = Account
+console-change-password-title = Change password…
 
 ## Sign-in
 
@@ -346,6 +467,59 @@ console-continue = Continue
 
 console-certificate-unusable = cannot use the console certificate { $path }: { $reason }; check console.certificate and console.key in the configuration
 console-certificate-expires = the console certificate { $path } is valid only until { $end }: replace the certificate and its key
+
+## Presenting a disk
+
+console-close = Close
+console-copy = Copy
+console-present-title = Present a disk to a host…
+console-present = Create and show the commands
+console-host-kind = Kind of host
+console-done-present = Created volume { $name }, and allowed { $initiator } to use it.
+console-present-not-allowed = Created volume { $name }, but the host was not allowed to use it: { $reason }
+console-no-such-group = there is no host group { $name }
+console-commands-help = Run this as root on each host.
+console-commands-help-windows = Run this in PowerShell as administrator on each host.
+console-commands-chap = If the host has CHAP credentials, configure them on the host before it logs in.
+
+## Lists
+
+console-no-match = Nothing matches the search.
+console-pages = Pages
+console-rows-shown = { $first }–{ $last } of { $total }
+console-rows-per-page = Show { $count } per page
+console-previous = Previous
+console-next = Next
+
+## Capacity
+
+console-capacity-used = { $used } of { $capacity } used ({ $percent } %)
+console-capacity-provisioned = { $provisioned } provisioned ({ $percent } %)
+console-capacity-deleted = { $size } in deleted volumes, freed when needed
+console-overcommitted = overcommitted
+
+## Load
+
+console-now = Now
+console-15-minutes = 15 min
+console-1-hour = 1 hour
+console-24-hours = 24 hours
+console-period = Period
+console-remove-filter = Remove this filter
+console-node-not-included = Node { $node } is not included: it is down, or runs an older release.
+console-mean-latency = Mean latency (ms)
+console-read = Read
+console-written = Written
+console-latency = Latency
+console-idle = No reads or writes in this period.
+console-busiest-volumes = Busiest volumes
+console-busiest-hosts = Busiest hosts
+
+## REST API
+
+rest-limit-invalid = limit must be a number from 1 to { $most }
+rest-filter-invalid = { $field } must be one of { $values }
+rest-item-not-found = { $path } does not exist
 
 ## Protocol values. The English labels are the values that the command line prints.
 

@@ -14,6 +14,9 @@ console-alerts = Alertes
 console-users = Utilisateurs
 console-sign-out = Se déconnecter
 console-no-response-since = Ce nœud ne répond plus depuis
+console-more-alerts = Autres alertes : { $count }
+console-load = Charge
+console-theme = Clair / sombre
 
 ## Common labels
 
@@ -41,6 +44,7 @@ console-remove = Retirer
 console-remove-title = Retirer…
 console-delete = Supprimer
 console-delete-title = Supprimer…
+console-cancel = Annuler
 
 ## Form results
 
@@ -49,6 +53,53 @@ console-shown-once = Affiché une seule fois :
 console-type-to-confirm = Pour confirmer, saisir :
 console-confirmation-required = Aucune modification : saisir { $name } pour confirmer.
 console-form-expired = Ce formulaire appartient à une autre session. Revenir en arrière et recharger la page.
+console-done-create-volume = Le volume { $name } ({ $size }) a été créé.
+console-done-set-volume = Les réglages du volume { $name } ont été enregistrés.
+console-done-resize = Le volume { $name } fait maintenant { $size }. Relancer la détection du disque sur ses hôtes.
+console-done-rename = Le volume { $name } a été renommé en { $new_name }.
+console-done-move = Le volume { $name } est maintenant servi par le nœud { $node }.
+console-done-delete = Le volume { $name } a été supprimé. Il peut être restauré depuis la liste Supprimés.
+console-done-purge = Le volume { $name } a été supprimé définitivement.
+console-done-undelete = Le volume { $name } a été restauré.
+console-done-clone = Le clone { $name } de { $volume } a été créé.
+console-done-detach-cancel = Le volume { $name } reste un clone.
+console-done-detach = Le volume { $name } est en train de devenir indépendant.
+console-done-snapshot = L’instantané { $volume }@{ $name } a été créé.
+console-done-delete-snapshot = L’instantané { $volume }@{ $name } a été supprimé.
+console-done-roll-back = Le volume { $volume } a été restauré. Son état précédent est conservé dans un instantané.
+console-done-remove-schedule = La planification des instantanés du volume { $volume } a été retirée.
+console-done-schedule = La planification des instantanés du volume { $volume } a été enregistrée.
+console-done-retention = La fenêtre de rétention du volume { $volume } a été enregistrée.
+console-done-allow-reading = { $initiator } peut maintenant lire { $volume }.
+console-done-allow = { $initiator } peut maintenant utiliser le volume { $volume }.
+console-done-deny = L’accès de { $initiator } au volume { $volume } a été révoqué.
+console-done-group = Le groupe d’hôtes { $name } a été enregistré.
+console-done-remove-group = Le groupe d’hôtes { $name } a été retiré.
+console-done-chap = Les identifiants CHAP de { $initiator } ont été enregistrés.
+console-done-clear-chap = Les identifiants CHAP de { $initiator } ont été retirés.
+console-done-alert-again = L’alerte de chemin unique est réactivée pour { $initiator }.
+console-done-acknowledge = L’alerte de chemin unique est désactivée pour { $initiator }.
+console-done-clear-reservations = Les réservations du volume { $volume } ont été effacées.
+console-done-fail-disk = Le disque { $disk } a été mis hors service.
+console-done-replace-disk = La reconstruction sur { $path } a commencé.
+console-done-add-spare = { $path } a été ajouté comme disque de réserve.
+console-done-remove-spare = Le disque de réserve { $path } a été retiré.
+console-done-expand = Le pool du nœud { $node } a été agrandi.
+console-done-stop-scrub = La vérification a été arrêtée sur le nœud { $node }.
+console-done-start-scrub = Une vérification a été lancée sur le nœud { $node }.
+console-done-priority = La priorité de reconstruction du nœud { $node } a été enregistrée.
+console-done-enter-maintenance = Le nœud { $node } est en maintenance.
+console-done-exit-maintenance = Le nœud { $node } n’est plus en maintenance.
+console-done-stop = Le nœud { $node } s’arrête.
+console-done-shut-down = Les deux nœuds s’arrêtent.
+console-done-room = La salle de { $name } a été enregistrée.
+console-done-recipient = Le destinataire d’alertes { $name } a été enregistré.
+console-done-remove-recipient = Le destinataire d’alertes { $name } a été retiré.
+console-done-add-user = L’utilisateur { $name } a été ajouté.
+console-done-role = Le rôle de { $name } a été enregistré.
+console-done-remove-user = L’utilisateur { $name } a été retiré.
+console-done-remove-token = Le jeton d’API { $name } a été retiré.
+console-bulk-result = Effectué pour { $done } sur { $total }.
 
 ## Status page
 
@@ -86,6 +137,10 @@ console-pools = Pools
 console-mirrored = En miroir
 console-progress = Progression
 console-full-date = Saturation prévue
+console-capacity = Capacité
+console-7-days = 7 jours
+console-30-days = 30 jours
+console-performance = Performances
 
 ## Volumes
 
@@ -98,7 +153,6 @@ console-local-volume = Volume local (sans miroir, sur ce nœud uniquement)
 console-primary-node = Nœud primaire
 console-last-change = Motif du dernier changement
 console-offline-reason = Motif de l’indisponibilité
-console-resync-progress = Resynchronisation
 console-snapshot-space = Utilisé par les instantanés
 console-clone-origin = Clone de
 console-home-node = Nœud d’attache
@@ -128,13 +182,50 @@ console-new-size = Nouvelle taille
 console-shrink-title = Réduire…
 console-shrink = Réduire
 console-shrink-warning = Toutes les données au-delà de la nouvelle taille seront définitivement supprimées sur les deux nœuds.
-console-delete-volume-warning = Les données du volume et tous ses instantanés seront définitivement supprimés sur les deux nœuds.
+console-delete-volume-warning = Les hôtes perdront le volume immédiatement. Il peut être restauré pendant un jour, sauf si son espace ou son nom est nécessaire avant.
 console-force-delete = Forcer même si des hôtes sont connectés
+console-deleted = Supprimés
+console-deleted-at = Supprimé le
+console-kept-until = Conservé jusqu’au
+console-deleted-help = Un volume supprimé est conservé un jour avec ses instantanés, sauf si son espace ou son nom est nécessaire avant.
+console-undelete = Restaurer
+console-purge-title = Supprimer définitivement…
+console-purge = Supprimer définitivement
+console-purge-warning = Les données du volume et tous ses instantanés seront supprimés définitivement sur les deux nœuds.
+console-delete-volumes-warning = Les hôtes perdront ces volumes immédiatement. Ils peuvent être restaurés pendant un jour, sauf si leur espace ou leur nom est nécessaire avant.
+console-search-volumes = Nom, description, étiquette ou WWID
+console-description = Description
+console-labels = Étiquettes
+console-labels-field = Étiquettes (p. ex. service=radiologie, sauvegarde=jour)
+console-add-labels-field = Étiquettes à définir (clé=valeur ; clé= en retire une)
+console-label-title = Étiqueter…
+console-snapshot-title = Instantané…
+console-select-all = Tout sélectionner sur cette page
+console-selected-volumes = Volumes sélectionnés ({ $count }) : { $names }
+console-read-only = Lecture seule
+console-overview = Vue d’ensemble
+console-connected-hosts = Hôtes connectés
+console-allowed-hosts = Hôtes autorisés
+console-host-commands = Commandes pour l’hôte
+console-new-size-or-growth = Nouvelle taille, ou +10G pour ajouter
+console-not-mirrored = sans miroir
+console-snapshot-export = instantané, lecture seule
+console-detach-progress = Détachement en cours
+console-rollback-progress = Restauration
+console-access = Accès
+console-describe-title = Description et étiquettes…
+console-rename-title = Renommer…
+console-rename = Renommer
+console-rename-help = Le nom de la cible et le WWID ne changent pas : les hôtes ne sont pas affectés.
+console-new-name = Nouveau nom
+console-detach-title = Rendre indépendant…
+console-detach = Rendre indépendant
+console-cancel-detach = Arrêter le détachement
+console-detach-help = Les blocs que ce clone partage avec son origine sont copiés en arrière-plan, ce qui prend de l’espace. Les hôtes ne sont pas interrompus. L’origine peut ensuite être supprimée.
 
 ## Snapshots, clones and the retention window
 
 console-snapshots = Instantanés
-console-show-older-snapshots = Afficher les instantanés plus anciens ({ $count })
 console-protected-until = Protégé jusqu’au
 console-clones = Clones
 console-only-on-node = uniquement sur le nœud { $node }
@@ -160,12 +251,15 @@ console-schedule-warning = Si cette planification a déjà plus d’instantanés
 console-point-in-time-recovery = Restauration à un instant donné
 console-oldest-recovery-point = Un point de récupération par seconde, depuis le
 console-no-recovery-points = Aucun point de récupération. Seuls les instantanés peuvent être restaurés.
-console-point-in-time = Date et heure (UTC)
+console-point-in-time = Instant
 console-clone-time-title = Cloner à partir d’un instant donné…
 console-roll-back-time-title = Restaurer à un instant donné…
 console-retention-title = Définir la fenêtre de rétention…
 console-retention-field = Fenêtre de rétention (ex. 8h, 1day ; 0 : désactivée)
 console-retention-warning = Raccourcir la fenêtre supprime définitivement les points de récupération plus anciens. Pour confirmer, saisir :
+console-export-title = Exporter…
+console-export-help = L’hôte, par exemple un serveur de sauvegarde, voit l’instantané comme un disque en lecture seule, avec sa propre cible.
+console-schedules = Planification des instantanés
 
 ## Hosts
 
@@ -173,14 +267,13 @@ console-host-access = Accès des hôtes
 console-initiator = Initiateur
 console-initiators = Initiateurs
 console-all-initiators = Tous les initiateurs
-console-chap-mutual = mutuel
+console-chap-mutual = CHAP mutuel
 console-allow-host-title = Autoriser un hôte…
 console-allow = Autoriser
 console-initiator-or-group = Nom d’initiateur (IQN), group:NOM, ou * pour tous
 console-revoke-access-title = Révoquer l’accès…
 console-revoke = Révoquer
 console-revoke-access-warning = L’hôte perdra immédiatement l’accès au volume, même s’il est connecté.
-console-access-help = Pour autoriser un hôte à accéder à un volume, ouvrir la page du volume.
 console-rejected-logins = Si un hôte ne voit pas son volume, consulter les connexions refusées :
 console-on-node = sur le nœud { $node }
 console-host-groups = Groupes d’hôtes
@@ -199,11 +292,33 @@ console-chap-secret = Secret CHAP (12 caractères minimum)
 console-mutual-chap-user = Nom d’utilisateur de la cible (CHAP mutuel)
 console-mutual-chap-secret = Secret de la cible (CHAP mutuel)
 console-remove-chap-title = Retirer les identifiants CHAP…
+console-and-more = et { $count } de plus
+console-search-hosts = Initiateur, adresse ou volume
+console-read-write = Lecture et écriture
+console-connected = Connectés
+console-groups-and-chap = Groupes et CHAP
+console-reservations = Réservations
+console-alert-again = Réactiver l’alerte
+console-acknowledged-hosts = Hôtes sans alerte de chemin unique
+console-paths = Chemins par nœud
+console-connected-since = Connecté depuis
+console-one-node = S’arrête si ce nœud s’arrête
+console-one-node-acknowledged = S’arrête si ce nœud s’arrête (acquitté)
+console-acknowledge-title = Acquitter…
+console-acknowledge = Acquitter
+console-acknowledge-help = L’alerte sur le chemin unique de cet hôte sera désactivée. La maintenance et l’arrêt continueront de le signaler.
+console-chap = CHAP
+console-no-chap = sans CHAP
+console-holders = Détenue par
+console-registrations = Enregistrements
+console-clear-reservations-title = Effacer…
+console-clear = Effacer
+console-clear-reservations-warning = Toutes les réservations et tous les enregistrements du volume seront retirés. Les hôtes isolés par leur cluster pourront de nouveau y écrire, ce qui peut corrompre ses données.
+console-reservations-help = Les clusters d’hôtes utilisent les réservations SCSI pour décider quel hôte peut écrire sur un disque.
 
 ## Disks
 
 console-pool-of-node = Pool du nœud { $node }
-console-pool-space = { $used } utilisés sur { $capacity }, { $provisioned } provisionnés
 console-full-on = saturation prévue le
 console-slot = Emplacement
 console-errors = Erreurs
@@ -214,7 +329,7 @@ console-health-file = fichier
 console-health-unknown = inconnue
 console-encrypted = chiffré
 console-rebuild-progress = { $done } / { $total }, encore { $remaining }
-console-unused-disks = Disques apparemment inutilisés sur ce nœud :
+console-unused-disks = Disques apparemment inutilisés
 console-expand-pool-title = Agrandir le pool…
 console-expand-pool = Agrandir le pool
 console-expansion-disks = Chemins des nouveaux disques, séparés par des espaces (vide : utiliser le nouvel espace des disques agrandis)
@@ -226,13 +341,9 @@ console-show-plan = Afficher le plan
 console-expansion-plan = Plan pour le pool du nœud { $node }
 console-erase-disks-warning = Toutes les données des nouveaux disques seront définitivement effacées.
 console-back-to-disks = Retour aux disques, sans modification
-console-replace-disk-title = Remplacer un disque hors service…
-console-force-replace-disk-title = Remplacer un disque hors service en effaçant le nouveau disque…
 console-replace = Remplacer
-console-old-disk = Emplacement ou chemin de l’ancien disque (par défaut : le disque hors service)
 console-new-disk = Chemin du nouveau disque (/dev/disk/by-id/…)
 console-new-disk-confirmation = le chemin du nouveau disque
-console-erase-disk-warning = Toutes les données du nouveau disque seront définitivement effacées.
 console-add-spare-title = Ajouter un disque de secours…
 console-add-spare = Ajouter le disque de secours
 console-spare-path = Chemin d’un disque vierge
@@ -240,7 +351,7 @@ console-remove-spare = Retirer le disque de secours
 console-fail-disk-title = Mettre hors service…
 console-fail-disk = Mettre hors service
 console-fail-disk-warning = Le pool fonctionnera avec une redondance réduite jusqu’au remplacement de ce disque.
-console-scrub = Vérification :
+console-scrub = Vérification
 console-scrub-never = jamais terminée
 console-scrub-errors = erreurs détectées : { $found }, réparées : { $repaired }, irréparables : { $unrecoverable }
 console-start-scrub = Lancer la vérification
@@ -250,6 +361,10 @@ console-priority = Priorité
 console-priority-low = Basse (privilégier les E/S des hôtes)
 console-priority-normal = Normale
 console-priority-high = Haute (privilégier la reconstruction)
+console-pool-unknown = Le nœud ne répond pas : l’état de son pool est inconnu.
+console-replace-title = Remplacer…
+console-erase-new-disk = Effacer le nouveau disque s’il n’est pas vierge
+console-erase-confirmation = L’effacement est définitif. Pour effacer, saisir :
 
 ## Nodes
 
@@ -258,19 +373,24 @@ console-voting = Votant
 console-version = Version
 console-enter-maintenance = Passer en mode maintenance
 console-exit-maintenance = Quitter le mode maintenance
-console-maintenance-help = Le mode maintenance déplace les volumes vers l’autre nœud, sans interruption pour les hôtes. Ce nœud peut ensuite être arrêté.
-console-room = Salle :
+console-maintenance-help = La maintenance déplace les volumes vers l’autre nœud. Les hôtes qui ont un chemin vers ce nœud continuent de fonctionner.
+console-room = Salle
 console-set-room-title = Définir la salle…
 console-room-field = Salle (ex. Bâtiment B, sous-sol)
+console-if-node-stops = Si ce nœud s’arrête : { $consequence }.
 console-stop-service-title = Arrêter le service…
 console-stop = Arrêter
 console-stop-service-warning = Le nœud déplacera ses volumes vers l’autre nœud, puis s’arrêtera. Il ne pourra être redémarré que depuis la machine elle-même.
 console-force-stop = Forcer même si des volumes passent hors ligne
-console-cluster = Cluster
 console-shut-down-cluster-title = Arrêter les deux nœuds…
 console-shut-down = Arrêter
 console-shut-down-cluster-warning = Tous les hôtes perdront l’accès à tous les volumes jusqu’au redémarrage d’un nœud. Arrêter ou déconnecter d’abord les hôtes. Cette console sera également arrêtée.
 console-force-shut-down = Forcer même si les nœuds ne sont pas synchronisés
+console-leader = leader
+console-uptime = En marche depuis
+console-primary-of = Volumes servis
+console-io-engine = Moteur d’E/S
+console-maintenance-title = Passer en maintenance…
 
 ## Events
 
@@ -290,8 +410,8 @@ console-last-delivery = Dernier envoi
 console-never-sent = Jamais
 console-send-test = Envoyer une alerte de test
 console-delivered = envoyé
-console-add-email-title = Ajouter un destinataire d’alertes (e-mail)…
-console-add-webhook-title = Ajouter un destinataire d’alertes (webhook)…
+console-add-email-title = Ajouter un courriel…
+console-add-webhook-title = Ajouter un webhook…
 console-smtp-server = Serveur SMTP
 console-port = Port
 console-encryption = Chiffrement
@@ -316,7 +436,6 @@ console-remove-user-warning = L’utilisateur et tous ses jetons d’API perdron
 
 ## Account
 
-console-your-role = Rôle :
 console-directory-account = Votre compte est géré par l’annuaire (LDAP ou Active Directory). Les jetons d’API sont réservés aux utilisateurs locaux.
 console-current-password = Mot de passe actuel
 console-new-password = Nouveau mot de passe
@@ -330,6 +449,8 @@ console-never-expires = Jamais
 console-create-token-title = Créer un jeton…
 console-token-name = Nom du jeton
 console-token-validity = Durée de validité (ex. 30d ; vide : sans expiration)
+console-account = Compte
+console-change-password-title = Changer le mot de passe…
 
 ## Sign-in
 
@@ -346,6 +467,59 @@ console-continue = Continuer
 
 console-certificate-unusable = impossible d’utiliser le certificat de la console { $path } : { $reason } ; vérifier console.certificate et console.key dans la configuration
 console-certificate-expires = le certificat de la console { $path } n’est valable que jusqu’au { $end } : remplacer le certificat et sa clé
+
+## Presenting a disk
+
+console-close = Fermer
+console-copy = Copier
+console-present-title = Présenter un disque à un hôte…
+console-present = Créer et afficher les commandes
+console-host-kind = Type d’hôte
+console-done-present = Le volume { $name } a été créé, et { $initiator } est autorisé à l’utiliser.
+console-present-not-allowed = Le volume { $name } a été créé, mais l’hôte n’a pas été autorisé à l’utiliser : { $reason }
+console-no-such-group = le groupe d’hôtes { $name } n’existe pas
+console-commands-help = Exécuter ceci en tant que root sur chaque hôte.
+console-commands-help-windows = Exécuter ceci dans PowerShell en tant qu’administrateur sur chaque hôte.
+console-commands-chap = Si l’hôte a des identifiants CHAP, les configurer sur l’hôte avant sa connexion.
+
+## Lists
+
+console-no-match = Aucun résultat pour cette recherche.
+console-pages = Pages
+console-rows-shown = { $first }–{ $last } sur { $total }
+console-rows-per-page = Afficher { $count } par page
+console-previous = Précédent
+console-next = Suivant
+
+## Capacity
+
+console-capacity-used = { $used } utilisés sur { $capacity } ({ $percent } %)
+console-capacity-provisioned = { $provisioned } provisionnés ({ $percent } %)
+console-capacity-deleted = { $size } dans des volumes supprimés, libérés au besoin
+console-overcommitted = en surallocation
+
+## Load
+
+console-now = Maintenant
+console-15-minutes = 15 min
+console-1-hour = 1 heure
+console-24-hours = 24 heures
+console-period = Période
+console-remove-filter = Retirer ce filtre
+console-node-not-included = Le nœud { $node } n’est pas inclus : il est arrêté, ou utilise une version plus ancienne.
+console-mean-latency = Latence moyenne (ms)
+console-read = Lecture
+console-written = Écriture
+console-latency = Latence
+console-idle = Aucune lecture ni écriture sur cette période.
+console-busiest-volumes = Volumes les plus actifs
+console-busiest-hosts = Hôtes les plus actifs
+
+## REST API
+
+rest-limit-invalid = limit doit être un nombre de 1 à { $most }
+rest-filter-invalid = { $field } doit être l’une des valeurs { $values }
+rest-item-not-found = { $path } n’existe pas
 
 ## Protocol values. The English labels are the values that the command line prints.
 

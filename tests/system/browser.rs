@@ -12,93 +12,10 @@ use crate::support::initiator::Session;
 use crate::support::pair::Pair;
 use crate::support::service;
 use crate::support::service::wait_until;
+use crate::support::visit::{PASSWORD, Visit};
 
-const PASSWORD: &str = "correct horse battery";
 const TAB: &str = "\u{e004}";
 const ENTER: &str = "\u{e007}";
-const PAGES: [&str; 10] = [
-    "/",
-    "/volumes",
-    "/volumes/demo",
-    "/hosts",
-    "/disks",
-    "/nodes",
-    "/events",
-    "/alerts",
-    "/users",
-    "/account",
-];
-
-/// A user at the console of node a.
-struct Visit {
-    browser: Browser,
-    site: String,
-}
-
-impl Visit {
-    fn goto(&self, page: &str) {
-        self.browser.goto(&format!("{}{page}", self.site));
-    }
-
-    /// Submits the first form on `page` that runs `call` and has these fields (or no visible field, if none is given), and
-    /// returns the notice. `with` selects among similar forms by the name and value of one field.
-    fn act(&self, page: &str, (call, with): (&str, Option<(&str, &str)>), fields: &[(&str, &str)]) -> String {
-        self.goto(page);
-        let with = with.map(|(name, value)| format!("[.//*[@name='{name}'][@value='{value}']]"));
-        let with_fields = match fields {
-            [] => "[not(.//label)]".to_owned(),
-            fields => {
-                fields.iter().map(|(name, _)| format!("[.//*[@name='{name}']]")).collect::<Vec<_>>().concat()
-            }
-        };
-        let form = format!("//form[@action='/act/{call}']{}{with_fields}", with.unwrap_or_default());
-        // Expand a collapsed form as a user would.
-        let summary = format!("{form}/ancestor::details[1]/summary");
-        if self.browser.try_find(&summary).is_some() {
-            self.browser.click(&summary);
-        }
-        for (name, value) in fields {
-            let field = format!("{form}//*[@name='{name}']");
-            if self.browser.try_find(&format!("{form}//select[@name='{name}']")).is_some() {
-                self.browser.choose(&field, value);
-            } else if *value == "on" {
-                self.browser.click(&field);
-            } else if name.ends_with("_ms") {
-                self.browser.set(&field, value);
-            } else {
-                self.browser.fill(&field, value);
-            }
-        }
-        self.browser.click(&format!("{form}//button"));
-        self.browser.text_of(&self.browser.find(".notice"))
-    }
-
-    fn sign_in(&self, name: &str) {
-        self.goto("/login");
-        self.browser.fill("[name=name]", name);
-        self.browser.fill("[name=password]", PASSWORD);
-        self.browser.click("main button");
-        self.browser.find("nav");
-    }
-
-    /// Sets a password by a link.
-    fn welcome(&self, link: &str) {
-        self.browser.goto(link);
-        self.browser.fill("[name=password]", PASSWORD);
-        self.browser.fill("[name=again]", PASSWORD);
-        self.browser.click("main button");
-        self.browser.find(".answers");
-    }
-
-    fn check_accessibility(&self, page: &str) {
-        self.goto(page);
-        self.browser.find("main");
-        // Collapsed sections are checked too.
-        self.browser.script("document.querySelectorAll('details').forEach((part) => { part.open = true; });");
-        let problems = self.browser.script(include_str!("../support/browser/accessibility.js"));
-        assert_eq!(problems, Value::Array(vec![]), "{page}: {problems:#}");
-    }
-}
 
 fn volume(pair: &Pair, name: &str) -> Value {
     pair.ask("a", &["volume", "show", name])
@@ -106,21 +23,15 @@ fn volume(pair: &Pair, name: &str) -> Value {
 
 /// Whether any item that a command lists matches. Node a may learn of a change slightly after the node that made it.
 fn has(pair: &Pair, list: &[&str], is_so: impl Fn(&Value) -> bool) -> bool {
-    let output = pair.gemel("a", list);
-    assert!(output.status.success(), "{list:?}: {}", service::errors(&output));
-    let lines = String::from_utf8(output.stdout).unwrap();
-    lines.lines().any(|line| is_so(&serde_json::from_str::<Value>(line).unwrap()))
+    pair.list("a", list).iter().any(is_so)
 }
 
 #[test]
 fn the_console_handles_routine_administration() {
     let pair = Pair::start();
     wait_until("the volume is in sync", || volume(&pair, "demo")["state"] == "in-sync");
-    let link = pair.demo.fact("sign in");
-    let site = link.split("/welcome").next().unwrap().to_owned();
-    let visit = Visit { browser: Browser::start(true), site };
+    let visit = Visit::begin(&pair);
     let browser = &visit.browser;
-    visit.welcome(&link);
     visit.goto("/");
     let text = browser.text();
     for part in ["Is my data safe?", "Yes, with full redundancy.", "Yes, all volumes are online."] {
@@ -139,18 +50,17 @@ fn the_console_handles_routine_administration() {
     let serving = use_volume(&pair);
     alerts(&pair, &visit);
     people(&pair, &visit);
-    for page in PAGES {
-        visit.check_accessibility(page);
-    }
-    phone_and_keyboard(&pair, &visit);
+    visit.check_all_pages("healthy");
+    language_theme_and_keyboard(&pair, &visit);
     without_scripts(&pair, &visit.site);
 
     visit.goto("/");
     browser.find(".answer.good");
     wait_until("the charts show the host's I/O", || has_lines(browser, &serving));
+    shows_values_under_the_pointer(browser);
 
     // The page shows the loss of a node promptly, without a reload.
-    let lost = if visit.site.contains("127.0.0.1") { "b" } else { "a" };
+    let lost = visit.other_node();
     pair.kill(lost);
     wait_until("the page says so", || browser.text().contains("Yes, but some data is on one node only."));
     // This node cannot tell whether the other one is down or only unreachable.
@@ -193,13 +103,20 @@ fn use_volume(pair: &Pair) -> String {
 /// Whether the charts of a node's reads and writes both rise above zero.
 fn has_lines(browser: &Browser, node: &str) -> bool {
     let script = format!(
-        "const title = [...document.querySelectorAll('h2')] \
-             .find((title) => title.textContent === 'Activity of node {node}, last hour'); \
-         const plot = '[aria-label=\"IOPS\"] polyline'; \
-         const lines = [...(title?.nextElementSibling.querySelectorAll(plot) ?? [])]; \
-         return lines.length === 2 && lines.every((line) => line.getBBox().height > 0);"
+        "const chart = document.querySelector('[data-key={node}] [data-key=IOPS] .chart:has(canvas)'); \
+         return !!chart && JSON.parse(chart.dataset.values).slice(1).every((line) => Math.max(...line) > 0);"
     );
     browser.script(&script) == true
+}
+
+/// A chart's legend shows the latest time, and the time under the pointer when there is one.
+fn shows_values_under_the_pointer(browser: &Browser) {
+    let time = || browser.script("return document.querySelector('.chart .u-value').textContent;");
+    let latest = time().as_str().unwrap().to_owned();
+    browser.script("document.querySelector('.chart').scrollIntoView();");
+    browser.point_at(".chart .u-over");
+    browser.find(".chart .u-cursor-x:not(.u-off)");
+    wait_until("the legend shows an earlier time", || time() != latest);
 }
 
 /// The witness and the nodes in the diagram: their labels, and whether their outlines are solid.
@@ -210,7 +127,7 @@ fn picture(browser: &Browser) -> Value {
     )
 }
 
-/// A refresh preserves keyboard focus, text selection and the scroll position of a table.
+/// A refresh preserves keyboard focus, text selection and the scroll position.
 fn refresh_preserves_position(browser: &Browser) {
     browser.emulate_phone(360, 800);
     browser.find("#live .matters a");
@@ -218,14 +135,13 @@ fn refresh_preserves_position(browser: &Browser) {
         let count = "return performance.getEntriesByType('resource').filter((look) => look.name.includes('part=main')).length;";
         browser.script(count).as_u64().unwrap()
     };
-    let go = "const command = document.querySelector('#live .matters li > span'); \
+    let go = "const command = document.querySelector('#live .matters li > strong'); \
               getSelection().selectAllChildren(command); \
               document.querySelector('#live .matters a').focus(); \
-              document.querySelector('#live .wide').scrollLeft = 40;";
+              scrollTo(0, 40);";
     browser.script(go);
     let place = "const at = document.activeElement; \
-                 return [at.tagName, at.getAttribute('href'), getSelection().toString(), \
-                         document.querySelector('#live .wide').scrollLeft];";
+                 return [at.tagName, at.getAttribute('href'), getSelection().toString(), scrollY];";
     let before = browser.script(place);
     assert!(before[0] == "A" && before[2] != "" && before[3] == 40, "{before}");
     // Once the third response has arrived, two have been applied.
@@ -237,27 +153,47 @@ fn refresh_preserves_position(browser: &Browser) {
 
 fn volumes(pair: &Pair, visit: &Visit) {
     let create = [("name", "office"), ("size_bytes", "32M")];
-    assert_eq!(visit.act("/volumes", ("create_volume", None), &create), "Done.");
+    visit.done("/volumes", ("create_volume", None), &create, "Created volume office (32M).");
     wait_until("it is in sync", || volume(pair, "office")["state"] == "in-sync");
     visit.browser.keep_screenshot("volumes");
     let again = visit.act("/volumes", ("create_volume", None), &create);
     assert!(again.contains("volume office already exists"), "{again}");
+    // A refused form keeps what was typed, and marks the field.
+    let typed =
+        "return [...document.querySelectorAll('dialog[open] [required]')].map((field) => field.value);";
+    assert_eq!(
+        (visit.invalid_field(), visit.browser.script(typed)),
+        (json!("name"), json!(["office", "32M"]))
+    );
+    visit.browser.keep_screenshot("refused");
+    for size in ["large", "1"] {
+        visit.answer(&[("name", "other"), ("size_bytes", size)]);
+        assert_eq!(
+            (visit.invalid_field(), visit.browser.script(typed)),
+            (json!("size_bytes"), json!(["other", size]))
+        );
+    }
     let page = "/volumes/office";
-    assert_eq!(visit.act(page, ("allow_access", None), &[("initiator", "iqn.2026-01.org:host")]), "Done.");
-    assert_eq!(visit.act(page, ("create_snapshot", None), &[("name", "monday")]), "Done.");
+    visit.done(
+        page,
+        ("allow_access", None),
+        &[("initiator", "iqn.2026-01.org:host")],
+        "may now use volume office",
+    );
+    visit.done(page, ("create_snapshot", None), &[("name", "monday")], "Created snapshot office@monday.");
     assert!(has(pair, &["snapshot", "list", "office"], |snapshot| snapshot["name"] == "monday"));
     let schedule = [("schedule.every_seconds", "1h"), ("schedule.keep", "24")];
-    assert_eq!(visit.act(page, ("set_snapshot_schedule", None), &schedule), "Done.");
+    visit.done(page, ("set_snapshot_schedule", None), &schedule, "the snapshot schedule of volume office");
     assert_eq!(volume(pair, "office")["snapshot_schedule"]["keep"], 24);
-    assert_eq!(visit.act(page, ("set_snapshot_schedule", None), &[]), "Done.");
+    visit.done(page, ("set_snapshot_schedule", None), &[], "the snapshot schedule of volume office");
     wait_until("the schedule is removed", || volume(pair, "office")["snapshot_schedule"].is_null());
-    assert_eq!(visit.act(page, ("set_retention_window", None), &[("seconds", "8h")]), "Done.");
+    visit.done(page, ("set_retention_window", None), &[("seconds", "8h")], "Saved the retention window");
     assert_eq!(volume(pair, "office")["retention_seconds"], 28_800);
-    assert_eq!(visit.act(page, ("resize_volume", None), &[("size_bytes", "64M")]), "Done.");
+    visit.done(page, ("resize_volume", None), &[("size_bytes", "+32M")], "Volume office now has");
     assert_eq!(volume(pair, "office")["size_bytes"], 64 << 20);
     let from = volume(pair, "office")["primary"].as_str().unwrap().to_owned();
     let to = if from == "a" { "b" } else { "a" };
-    assert_eq!(visit.act(page, ("move_volume", None), &[("to", to)]), "Done.");
+    visit.done(page, ("move_volume", None), &[("to", to)], "is now served by node");
     assert_eq!(volume(pair, "office")["primary"], to);
     visit.goto(page);
     let text = visit.browser.text();
@@ -267,32 +203,36 @@ fn volumes(pair: &Pair, visit: &Visit) {
     visit.browser.keep_screenshot("volume");
     let then = clones(pair, visit);
     let smaller = [("size_bytes", "32M"), ("confirm", "office")];
-    assert_eq!(visit.act(page, ("resize_volume", None), &smaller), "Done.");
+    visit.done(page, ("resize_volume", None), &smaller, "Volume office now has");
     assert_eq!(volume(pair, "office")["size_bytes"], 32 << 20);
     let monday = ("roll_back_snapshot", Some(("name", "monday")));
     let refused = visit.act(page, monday, &[("confirm", "monday")]);
     assert!(refused.contains("type office to confirm"), "{refused}");
-    assert_eq!(visit.act(page, monday, &[("confirm", "office")]), "Done.");
+    visit.done(page, monday, &[("confirm", "office")], "Rolled back volume office.");
     assert!(visit.browser.text().contains("before-rollback-"));
     hosts(pair, visit);
 
     // A destructive action shows a warning and requires the name.
     visit.goto(page);
-    visit.browser.click("details:has(form[action='/act/delete_volume']) > summary");
-    assert!(visit.browser.text().contains("will be permanently deleted on both nodes"));
+    visit.browser.click("button:has(+ dialog form[action='/act/delete_volume'])");
+    assert!(visit.browser.text().contains("Hosts will lose the volume immediately"));
     visit.browser.keep_screenshot("delete");
     let refused = visit.act(page, ("delete_volume", None), &[("confirm", "demo")]);
     assert!(refused.contains("type office to confirm"), "{refused}");
     let monday = ("delete_snapshot", Some(("name", "monday")));
-    wait_until("the rollback is done", || visit.act(page, monday, &[("confirm", "monday")]) == "Done.");
+    wait_until("the rollback is done", || {
+        visit.act(page, monday, &[("confirm", "monday")]).starts_with("Deleted snapshot")
+    });
     roll_back_to(pair, visit, &then);
     delete(pair, visit, "office");
-    assert!(visit.browser.url().ends_with("/volumes") && !visit.browser.text().contains("office"));
+    assert!(
+        visit.browser.url().ends_with("/volumes") && visit.browser.try_find("tr[data-key=office]").is_none()
+    );
 }
 
 fn delete(pair: &Pair, visit: &Visit, name: &str) {
     let page = format!("/volumes/{name}");
-    assert_eq!(visit.act(&page, ("delete_volume", None), &[("confirm", name)]), "Done.");
+    visit.done(&page, ("delete_volume", None), &[("confirm", name)], "It can be restored");
     wait_until("it is gone", || !has(pair, &["volume", "list"], |volume| volume["name"] == name));
 }
 
@@ -300,7 +240,7 @@ fn delete(pair: &Pair, visit: &Visit, name: &str) {
 fn clones(pair: &Pair, visit: &Visit) -> String {
     let page = "/volumes/office";
     let monday = ("clone_volume", Some(("snapshot", "monday")));
-    assert_eq!(visit.act(page, monday, &[("name", "copy")]), "Done.");
+    visit.done(page, monday, &[("name", "copy")], "as a clone of office");
     let mut kept_since_ms = None;
     wait_until("there is a recovery point", || {
         kept_since_ms = volume(pair, "office")["kept_since_ms"].as_u64();
@@ -309,9 +249,18 @@ fn clones(pair: &Pair, visit: &Visit) -> String {
     // The first whole second from then on.
     let at = SystemTime::UNIX_EPOCH + Duration::from_secs(kept_since_ms.unwrap() / 1000 + 1);
     wait_until("it is that time", || SystemTime::now() > at);
-    let at = humantime::format_rfc3339_seconds(at).to_string().trim_end_matches('Z').to_owned();
+    // The user types, and sees, the time of the browser's zone.
+    visit.browser.set_time_zone("Asia/Kolkata");
+    let local = |time: SystemTime| {
+        let shown = humantime::format_rfc3339_seconds(time + Duration::from_secs(330 * 60)).to_string();
+        shown.trim_end_matches('Z').to_owned()
+    };
+    let at = local(at);
+    visit.goto(page);
+    let since = local(SystemTime::UNIX_EPOCH + Duration::from_millis(kept_since_ms.unwrap()));
+    assert!(visit.browser.text().contains(&format!("since {}", since.replace('T', " "))), "{since}");
     let then = [("at_ms", &*at), ("name", "then")];
-    assert_eq!(visit.act(page, ("clone_volume", None), &then), "Done.");
+    visit.done(page, ("clone_volume", None), &then, "as a clone of office");
     for (name, origin) in [("copy", "office@monday"), ("then", "office@moment-")] {
         let is_there = |volume: &Value| {
             let is_of_it = volume["origin"].as_str().unwrap().starts_with(origin);
@@ -319,6 +268,8 @@ fn clones(pair: &Pair, visit: &Visit) -> String {
         };
         wait_until("the clone is there", || has(pair, &["volume", "list"], is_there));
         delete(pair, visit, name);
+        let purge = ("purge_volume", Some(("name", name)));
+        visit.done("/volumes?view=deleted", purge, &[("confirm", name)], "Permanently deleted volume");
     }
     at
 }
@@ -329,7 +280,7 @@ fn roll_back_to(pair: &Pair, visit: &Visit, at: &str) {
     let act = |confirm| visit.act(page, ("roll_back_snapshot", None), &[("at_ms", at), ("confirm", confirm)]);
     let refused = act("demo");
     assert!(refused.contains("type office to confirm"), "{refused}");
-    assert_eq!(act("office"), "Done.");
+    assert!(act("office").starts_with("Rolled back volume office."));
     let served_by = volume(pair, "office")["primary"].as_str().unwrap().to_owned();
     let is_it = |event: &Value| {
         event["message"].as_str().unwrap().contains("office was rolled back to snapshot office@moment-")
@@ -349,24 +300,24 @@ fn hosts(pair: &Pair, visit: &Visit) {
         ("outgoing.user", "array"),
         ("outgoing.secret", "and another one"),
     ];
-    assert_eq!(visit.act("/hosts", ("set_chap", None), &secrets), "Done.");
+    visit.done("/hosts/groups", ("set_chap", None), &secrets, "Saved the CHAP credentials");
     visit.browser.keep_screenshot("hosts");
     wait_until("mutual CHAP is set", || access(|entry| entry["mutual_chap"] == true));
-    assert_eq!(visit.act("/hosts", ("clear_chap", None), &[host]), "Done.");
+    visit.done("/hosts/groups", ("clear_chap", Some(host)), &[], "Removed the CHAP credentials");
     wait_until("CHAP is cleared", || access(|entry| entry["chap"] == false));
-    assert_eq!(visit.act("/volumes/office", ("deny_access", None), &[("confirm", "office")]), "Done.");
+    visit.done("/volumes/office", ("deny_access", None), &[("confirm", "office")], "Revoked the access");
     wait_until("the access list is empty", || !access(|_| true));
 }
 
 fn nodes_and_disks(pair: &Pair, visit: &Visit) {
-    let other = if visit.site.contains("127.0.0.1") { "b" } else { "a" };
+    let other = visit.other_node();
     let of = Some(("node", other));
     let is_now =
         |state: &str| has(pair, &["node", "list"], |node| node["name"] == other && node["state"] == state);
-    assert_eq!(visit.act("/nodes", ("set_maintenance", of), &[]), "Done.");
+    visit.done("/nodes", ("set_maintenance", of), &[], "maintenance mode");
     visit.browser.keep_screenshot("nodes");
     wait_until("it is in maintenance", || is_now("maintenance"));
-    assert_eq!(visit.act("/nodes", ("set_maintenance", of), &[]), "Done.");
+    visit.done("/nodes", ("set_maintenance", of), &[], "maintenance mode");
     wait_until("it is back", || is_now("up"));
 
     let [spare, new] = ["spare.img", "new.img"].map(|name| {
@@ -379,28 +330,28 @@ fn nodes_and_disks(pair: &Pair, visit: &Visit) {
         pool()["disks"].as_array().unwrap().iter().find(|disk| is_it(disk)).cloned().unwrap_or_default()
     };
     let state_of = |path: &str| disk(&|disk| disk["path"] == path)["state"].clone();
-    assert_eq!(visit.act("/disks", ("change_spare", of), &[("path", &new)]), "Done.");
+    visit.done("/disks", ("change_spare", of), &[("path", &new)], "spare");
     assert_eq!(state_of(&new), "spare");
-    assert_eq!(visit.act("/disks", ("change_spare", Some(("path", &new))), &[]), "Done.");
+    visit.done("/disks", ("change_spare", Some(("path", &new))), &[], "spare");
     assert!(state_of(&new).is_null());
-    assert_eq!(visit.act("/disks", ("change_spare", of), &[("path", &spare)]), "Done.");
-    assert_eq!(visit.act("/disks", ("control_scrub", of), &[]), "Done.");
+    visit.done("/disks", ("change_spare", of), &[("path", &spare)], "spare");
+    visit.done("/disks", ("control_scrub", of), &[], "Started a scrub");
     assert!(pool()["scrub"]["started_ms"].as_u64() > Some(0));
-    assert_eq!(visit.act("/disks", ("set_rebuild_priority", of), &[("priority", "high")]), "Done.");
+    visit.done("/disks", ("set_rebuild_priority", of), &[("priority", "high")], "Saved the rebuild priority");
     assert_eq!(pool()["rebuild_priority"], "high");
 
     let take_out = |place: u64| {
         let id = disk(&|disk| disk["slot"] == place)["id"].as_str().unwrap().to_owned();
         let fail = || visit.act("/disks", ("fail_disk", Some(("disk", &id))), &[("confirm", &id)]);
         // A busy node may not respond to its peer in time, so retry.
-        wait_until("it is taken out", || fail() == "Done.");
+        wait_until("it is taken out", || fail().ends_with("out of service."));
     };
     let is_in_service = |path: &str| pool()["state"] == "ok" && state_of(path) == "ok";
     take_out(0);
     visit.browser.keep_screenshot("disks");
     wait_until("the spare replaces it automatically", || is_in_service(&spare));
     take_out(1);
-    assert_eq!(visit.act("/disks", ("replace_disk", of), &[("path", &new)]), "Done.");
+    visit.done("/disks", ("replace_disk", of), &[("path", &new)], "The rebuild onto");
     wait_until("the new disk is in service", || is_in_service(&new));
 }
 
@@ -416,12 +367,12 @@ fn alerts(pair: &Pair, visit: &Visit) {
     ];
     for (name, fields) in [("pager", &hook[..]), ("post", &mail[..])] {
         let is_set = || has(pair, &["alert", "list"], |alert| alert["name"] == name);
-        assert_eq!(visit.act("/alerts", ("set_alert", None), fields), "Done.");
+        visit.done("/alerts", ("set_alert", None), fields, "Saved alert recipient");
         wait_until("it is set", is_set);
         let tested = visit.act("/alerts", ("test_alerts", Some(("name", name))), &[]);
         assert!(tested.starts_with(&format!("{name}: ")) && !tested.contains("delivered"), "{tested}");
         visit.browser.keep_screenshot("alerts");
-        assert_eq!(visit.act("/alerts", ("remove_alert", Some(("name", name))), &[]), "Done.");
+        visit.done("/alerts", ("remove_alert", Some(("name", name))), &[], "Removed alert recipient");
         wait_until("it is removed", || !is_set());
     }
 }
@@ -432,6 +383,10 @@ fn people(pair: &Pair, visit: &Visit) {
     let added = visit.act("/users", ("add_user", None), &[("name", "vera"), ("role", "viewer")]);
     let link = added.strip_prefix("Shown only once: ").unwrap().to_owned();
     visit.browser.keep_screenshot("users");
+    let change = [("present", "not the password"), ("password", PASSWORD), ("again", PASSWORD)];
+    visit.act("/account", ("/account/password", None), &change);
+    assert_eq!(visit.invalid_field(), "present");
+    assert!(!visit.browser.source().contains(PASSWORD));
     visit.goto("/events");
     visit.browser.fill("form.search [name=search]", "audit vera");
     visit.browser.click("form.search button");
@@ -441,40 +396,36 @@ fn people(pair: &Pair, visit: &Visit) {
     assert!(!found.contains("volume create"), "{found}");
     visit.browser.keep_screenshot("events");
 
-    visit.browser.click(".corner button");
+    visit.browser.click(".corner form button");
     visit.browser.find("[name=password]");
     visit.browser.keep_screenshot("login");
     visit.welcome(&link);
     visit.goto("/volumes/demo");
-    assert!(visit.browser.try_find("form.act").is_none(), "{}", visit.browser.source());
+    assert!(visit.browser.try_find("main form[method=post]").is_none(), "{}", visit.browser.source());
     assert!(visit.browser.try_find("nav a[href='/users']").is_none());
-    visit.browser.click(".corner button");
+    visit.browser.click(".corner form button");
     visit.browser.find("[name=password]");
     visit.sign_in("admin");
     let vera = Some(("name", "vera"));
     let is_known =
         |role: &str| has(pair, &["user", "list"], |user| user["name"] == "vera" && user["role"] == role);
-    assert_eq!(visit.act("/users", ("set_user_role", vera), &[("role", "operator")]), "Done.");
+    visit.done("/users", ("set_user_role", vera), &[("role", "operator")], "Saved the role of vera.");
     wait_until("she is an operator", || is_known("operator"));
     let link = visit.act("/users", ("set_password", vera), &[]);
     assert!(link.starts_with("Shown only once: https://"), "{link}");
-    assert_eq!(visit.act("/users", ("remove_user", vera), &[("confirm", "vera")]), "Done.");
+    visit.done("/users", ("remove_user", vera), &[("confirm", "vera")], "Removed user vera.");
     wait_until("she is removed", || !is_known("operator"));
 }
 
-fn phone_and_keyboard(pair: &Pair, visit: &Visit) {
+fn language_theme_and_keyboard(pair: &Pair, visit: &Visit) {
     let browser = &visit.browser;
-    browser.emulate_phone(360, 800);
-    for page in PAGES {
-        visit.goto(&format!("{page}?lang=fr"));
-        browser.find("main");
-        let overflow = "return document.documentElement.scrollWidth - document.documentElement.clientWidth;";
-        assert_eq!(browser.script(overflow), 0, "{page} is too wide for a phone");
-        assert!(browser.text().contains("Se déconnecter"));
-    }
+    let background = || browser.script("return getComputedStyle(document.body).backgroundColor;");
+    let light = background();
+    browser.click("#theme");
     visit.goto("/?lang=fr");
-    browser.keep_screenshot("telephone");
-    browser.end_phone_emulation();
+    assert_ne!(background(), light, "the choice is kept");
+    browser.click("#theme");
+    assert_eq!(background(), light);
     // The same page in the other language.
     visit.goto("/volumes/demo");
     browser.click(".corner a[lang=en]");
@@ -482,7 +433,7 @@ fn phone_and_keyboard(pair: &Pair, visit: &Visit) {
     assert!(browser.url().ends_with("/volumes/demo?lang=en"), "{}", browser.url());
     visit.goto("/volumes");
     // Create a volume with the keyboard only.
-    let focus = "const at = document.activeElement; return at.name || at.className || at.tagName;";
+    let focus = "const at = document.activeElement; return at.name || at.className || at.textContent;";
     let tab_to = |wanted: &str| {
         for _ in 0..60 {
             browser.press(TAB);
@@ -494,9 +445,9 @@ fn phone_and_keyboard(pair: &Pair, visit: &Visit) {
     };
     browser.press(TAB);
     assert_eq!(browser.script(focus), "skip");
-    tab_to("SUMMARY");
+    tab_to("Create a volume…");
     browser.press(ENTER);
-    tab_to("name");
+    assert_eq!(browser.script(focus), "name");
     browser.press("keys");
     browser.press(TAB);
     browser.press("32M");
@@ -509,6 +460,8 @@ fn without_scripts(pair: &Pair, site: &str) {
     let visit = Visit { browser: Browser::start(false), site: site.to_owned() };
     visit.sign_in("admin");
     assert!(visit.browser.text().contains("Is my data safe?"));
-    assert_eq!(visit.act("/volumes/keys", ("delete_volume", None), &[("confirm", "keys")]), "Done.");
+    visit.act("/volumes/keys", ("delete_volume", None), &[("confirm", "key")]);
+    assert_eq!(visit.invalid_field(), "confirm");
+    visit.done("/volumes/keys", ("delete_volume", None), &[("confirm", "keys")], "It can be restored");
     assert!(!pair.gemel("a", &["volume", "show", "keys"]).status.success());
 }

@@ -14,8 +14,21 @@ use crate::support::service::Service;
 use crate::support::web::Web;
 
 const PASSWORD: &str = "correct horse battery";
-const PAGES: [&str; 9] =
-    ["/", "/volumes", "/hosts", "/disks", "/nodes", "/events", "/alerts", "/users", "/account"];
+const PAGES: [&str; 13] = [
+    "/",
+    "/volumes",
+    "/hosts",
+    "/hosts/access",
+    "/hosts/groups",
+    "/hosts/reservations",
+    "/top",
+    "/disks",
+    "/nodes",
+    "/events",
+    "/alerts",
+    "/users",
+    "/account",
+];
 
 fn web(service: &Service) -> Web {
     let address = SocketAddr::from(([127, 0, 0, 1], service.console));
@@ -228,8 +241,9 @@ fn a_pool_is_expanded_only_after_its_plan_was_shown() {
     let disk = disk.display().to_string();
     let preview = |web: &mut Web, paths: &str, force: &str| {
         let key = web.form_key("/disks");
-        web.post("/disks/expand", &[("form_key", &key), ("node", "a"), ("paths", paths), ("force", force)])
-            .body
+        let answer = web
+            .post("/disks/expand", &[("form_key", &key), ("node", "a"), ("paths", paths), ("force", force)]);
+        if answer.status == 303 { web.get("/disks").body } else { answer.body }
     };
     let is_refused = |page: String| page.contains("notice bad") && !page.contains("/act/expand_pool");
     let (mut viewer, mut operator) = (signed_in(&service, "viewer"), signed_in(&service, "operator"));
@@ -241,7 +255,7 @@ fn a_pool_is_expanded_only_after_its_plan_was_shown() {
     assert!(plan.contains("<li>disks: from 4 to 5</li>") && plan.contains("/act/expand_pool"), "{plan}");
     assert_eq!(service.json(&["disk", "list"]).len(), 4);
     operator.act("/disks", "expand_pool", &[("node", "a"), ("paths", &disk), ("force", "false")]);
-    assert_eq!(operator.notice("/disks"), "Done.");
+    assert_eq!(operator.notice("/disks"), "Expanded the pool on node a.");
     assert_eq!(service.json(&["disk", "list"]).len(), 5);
     let act = format!("pool expand {disk} --node a");
     service::wait_until("it is audited", || audit(&service).iter().any(|entry| entry.contains(&act)));
@@ -423,7 +437,7 @@ fn node_messages_are_in_french(mut web: Web, disk: &str) {
     let first = web.get("/").body;
     for part in [
         "du nœud a est hors service : il a été mis hors service par l’administrateur",
-        &format!("puis lancer `gemel disk replace {disk} PATH`"),
+        &format!("puis lancer <code>gemel disk replace {disk} PATH</code>"),
     ] {
         assert!(first.contains(part), "{part} in {first}");
     }
@@ -471,16 +485,20 @@ fn pages_are_complete_in_both_languages_and_load_nothing_external() {
         assert!(french.contains(word), "{page}: {french}");
     }
     let first = web.get("/").body;
-    assert!(first.contains("iqn.2026-11.io.gemel:test:data") && first.contains("Yes, with full redundancy."));
-    assert!(first.contains("Activity of node a, last hour"), "{first}");
+    assert!(first.contains("Yes, with full redundancy."));
+    assert!(first.contains("Activity of node a"), "{first}");
     let part = web.get("/?part=main").body;
     assert!(part.starts_with("<div class=\"answers\">") && !part.contains("<html"), "{part}");
     assert_eq!(web.get("/volumes/none").status, 404);
     assert_eq!(web.get("/nothing").status, 404);
     let disk = service.json(&["disk", "list"])[0]["id"].as_str().unwrap().to_owned();
     web.act("/disks", "fail_disk", &[("disk", &disk), ("confirm", &disk)]);
-    assert_eq!(web.notice("/disks"), "Done.");
-    assert!(!web.get("/disks").body.contains(&disk), "a failed disk cannot be failed again");
+    assert_eq!(web.notice("/disks"), format!("Took disk {disk} out of service."));
+    let disks = web.get("/disks").body;
+    assert_eq!(["/act/fail_disk", "/act/replace_disk"].map(|form| disks.matches(form).count()), [3, 1]);
+    for page in &PAGES[1..] {
+        assert!(web.get(page).body.contains("class=\"strip warning\""), "{page} does not show the alert");
+    }
     let body = web.get("/").body;
     assert!(body.contains("Yes, but a pool has lost a disk.") && body.contains("Yes: see below."), "{body}");
     node_messages_are_in_french(web.clone(), &disk);
@@ -517,11 +535,14 @@ fn the_first_page_shows_what_both_nodes_do() {
     let room = [("name", there), ("room", "Building B, basement")];
     assert_eq!(web.act("/nodes", "set_room", &room).status, 303);
     let mut is_shown = |text: &str| web.get("/?part=main").body.contains(text);
-    let [own, other] = [here, there].map(|node| format!("Activity of node {node}, last hour"));
+    let [own, other] =
+        [here, there].map(|node| format!("Activity of node {node}</h3><div class=\"charts\">"));
     service::wait_until("both nodes are there", || is_shown(&own) && is_shown(&other));
     service::wait_until("the diagram shows the room", || is_shown(">Building B, basement<"));
     pair.kill(there);
     service::wait_until("one node is there", || is_shown(&own) && !is_shown(&other));
+    let down = format!("Activity of node {there} <span class=\"state down\">");
+    service::wait_until("the other is shown as down", || is_shown(&down));
     let lost = format!("node {there} (Building B, basement) is unreachable");
     service::wait_until("the alert names the room", || is_shown(&lost));
     pair.demo.interrupt();
@@ -531,8 +552,8 @@ fn the_first_page_shows_what_both_nodes_do() {
 fn the_30_day_charts_survive_a_restart() {
     let mut service = Service::serving();
     let mut web = signed_in(&service, "viewer");
-    let month = "Activity of node a, last 30 days";
-    assert!(!web.get("/?part=main").body.contains(month));
+    let month = "/?part=main&days=30";
+    assert!(!web.get(month).body.contains("class=\"chart\""));
     service.end("-KILL");
     // The samples that a node saves in ten minutes. `tests/system/disk_healing.rs` runs long enough to test the saving.
     let now_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() as u64;
@@ -541,8 +562,8 @@ fn the_30_day_charts_survive_a_restart() {
     std::fs::write(service.state_dir().join("history.jsonl"), kept).unwrap();
     service.start();
     web.sign_in("viewer", PASSWORD);
-    let page = web.get("/?part=main").body;
-    assert!(page.contains(month) && page.contains("writes 4321<"), "{page}");
+    let page = web.get(month).body;
+    assert!(page.contains("writes 4321<"), "{page}");
 }
 
 #[test]

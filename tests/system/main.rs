@@ -8,8 +8,10 @@
 mod support;
 
 mod alerts;
+mod api;
 mod bench;
 mod browser;
+mod browser_hosts;
 mod clones;
 mod cluster_setup;
 mod conformance;
@@ -26,6 +28,7 @@ mod encryption;
 mod failover;
 mod floating_address;
 mod guided_setup;
+mod hosts;
 mod identity;
 mod image_formats;
 mod images;
@@ -59,3 +62,4 @@ mod sealed_secrets;
 mod snapshots;
 mod support_bundle;
 mod system_disk;
+mod volume_changes;

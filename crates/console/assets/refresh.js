@@ -1,11 +1,11 @@
-// Refreshes the status page every few seconds, and shows a warning when the node stops responding.
+// Refreshes each element that has a `data-source` every few seconds, and shows a warning when the node stops responding.
 //
 // Only changed DOM nodes are updated, so text selection, scroll position and keyboard focus are preserved.
 'use strict';
 (() => {
-  const main = document.querySelector('#live');
   const stale = document.querySelector('#stale');
   const every = 3000;
+  const timeout = 6000;
   let answered = new Date();
 
   // Identifies a DOM node across refreshes. `data-key` distinguishes the items of a list.
@@ -30,6 +30,8 @@
     for (const { name, value } of wanted.attributes) {
       if (shown.getAttribute(name) !== value) shown.setAttribute(name, value);
     }
+    // A chart's content belongs to charts.js.
+    if (shown.matches('.chart')) return;
     let next = shown.firstChild;
     const removeUntil = (end) => {
       while (next !== end) {
@@ -52,25 +54,39 @@
     removeUntil(null);
   };
 
-  const look = async () => {
-    if (document.hidden) return;
+  // A refresh must not disturb a form that is being filled in or sent.
+  const isInUse = (part) => part.querySelector('dialog[open], form[aria-busy]');
+
+  const refresh = async (part) => {
+    if (isInUse(part)) return;
+    const answer = await fetch(part.dataset.source, { cache: 'no-store', signal: AbortSignal.timeout(timeout) });
+    // The session has expired: reloading redirects to the sign-in page.
+    if (answer.status === 401) return location.reload();
+    // The page's subject was deleted or renamed.
+    if (answer.status === 404) return location.reload();
+    if (!answer.ok) throw new Error(answer.status);
+    const wanted = part.cloneNode(false);
+    wanted.innerHTML = await answer.text();
+    if (isInUse(part)) return;
+    document.dispatchEvent(new CustomEvent('gemel:fetched', { detail: wanted }));
+    become(part, wanted);
+    document.dispatchEvent(new CustomEvent('gemel:refreshed'));
+  };
+
+  let isRunning = false;
+  const refreshAll = async () => {
+    if (document.hidden || isRunning) return;
+    isRunning = true;
     try {
-      const page = new URL(location.href);
-      page.searchParams.set('part', 'main');
-      const answer = await fetch(page, { cache: 'no-store', signal: AbortSignal.timeout(every) });
-      // The session has expired: reloading redirects to the sign-in page.
-      if (answer.status === 401) return location.reload();
-      if (!answer.ok) throw new Error(answer.status);
-      const wanted = main.cloneNode(false);
-      wanted.innerHTML = await answer.text();
-      become(main, wanted);
+      await Promise.all([...document.querySelectorAll('[data-source]')].map(refresh));
       answered = new Date();
       stale.hidden = true;
     } catch {
       stale.hidden = false;
       stale.querySelector('time').textContent = answered.toLocaleTimeString();
     }
+    isRunning = false;
   };
-  setInterval(look, every);
-  document.addEventListener('visibilitychange', look);
+  setInterval(refreshAll, every);
+  document.addEventListener('visibilitychange', refreshAll);
 })();

@@ -9,164 +9,240 @@ use maud::{Markup, html};
 use serde_json::{Map, Value};
 use tonic::{Request, Status};
 
-use super::Console;
-use super::html::cell;
-use super::visitor::{Fields, SignedInUser};
-use super::volume_pages::snapshots_of;
+use super::visitor::{EACH, EACH_FIELD, FORM_ID, Fields, SignedInUser};
 use super::words::Language;
-use gemel_control::accounts::Notice;
-use gemel_control::calls::{Actor, Calls};
-use gemel_message::{ToMessage, message};
+use super::{Console, confirmation, success};
+use gemel_control::accounts::{Notice, RefusedForm, Session};
+use gemel_control::calls::Calls;
+use gemel_message::{Message, ToMessage, message};
 use gemel_rpc::management::management_server::Management;
-use gemel_rpc::management::{GetVolumeRequest, Snapshot, TestAlertsRequest};
-use gemel_rpc::schema;
+use gemel_rpc::management::{GetVolumeRequest, TestAlertsRequest};
+use gemel_rpc::schema::{self, Call, ReadError};
+
+/// The number of results that the notice of a bulk action lists.
+const LISTED_RESULTS: usize = 8;
+/// The last parts of the names of fields that are never kept.
+const SECRETS: [&str; 5] = ["password", "secret", "token", "present", "again"];
+
+/// A form with a valid CSRF token.
+pub struct Submission<'a> {
+    pub console: &'a Console,
+    pub session: Session,
+    pub language: Language,
+    pub fields: Fields,
+}
+
+/// Why a form was refused.
+pub struct Refusal {
+    pub message: Message,
+    /// The field at fault, where that is certain.
+    field: Option<String>,
+}
+
+impl Refusal {
+    pub fn at(field: &str, message: Message) -> Self {
+        Self { message, field: Some(field.to_owned()) }
+    }
+}
+
+impl From<Status> for Refusal {
+    fn from(status: Status) -> Self {
+        Self { message: gemel_rpc::error::message(&status), field: None }
+    }
+}
+
+impl From<ReadError> for Refusal {
+    fn from(error: ReadError) -> Self {
+        match &error {
+            ReadError::Value { field, reason } => {
+                Self::at(&field.replace("add_bytes", "size_bytes"), reason.to_message())
+            }
+            ReadError::Unknown(_) => Self { message: error.to_message(), field: None },
+        }
+    }
+}
 
 /// `POST /act/CALL`
 pub async fn act(
     State(console): State<Console>,
     Path(call): Path<String>,
-    SignedInUser { session, language }: SignedInUser,
+    user: SignedInUser,
     body: Bytes,
 ) -> Response {
-    let fields = Fields::parse(&body);
-    if !fields.is_of(&session) {
-        return (StatusCode::FORBIDDEN, language.label("console-form-expired")).into_response();
-    }
-    let Some(description) = schema::call(&call).filter(|_| Calls::has(&call)) else {
+    let form = match Submission::new(&console, user, &body) {
+        Ok(form) => form,
+        Err(expired) => return *expired,
+    };
+    let Some(call) = schema::call(&call).filter(|_| Calls::has(&call)) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let done = match schema::read(description.request, fields.request()) {
-        Ok(request) => {
-            let is_loss = is_loss(&console, &call, &request).await;
-            match unconfirmed(&call, &request, &cluster(&console), is_loss, fields.get("confirm")) {
-                Some(name) => Err(language.render(&message!("console-confirmation-required", name))),
-                None => {
-                    let result = run(&console, session.actor.clone(), &call, request, language).await;
-                    result.map_err(|refusal| language.render_status(&refusal))
+    let done =
+        if form.fields.get(EACH).is_empty() { form.run_one(call).await } else { form.run_each(call).await };
+    done.unwrap_or_else(|refusal| form.refuse(&refusal))
+}
+
+impl<'a> Submission<'a> {
+    /// # Errors
+    /// The response, if the form belongs to another session.
+    pub fn new(console: &'a Console, user: SignedInUser, body: &[u8]) -> Result<Self, Box<Response>> {
+        let (SignedInUser { session, language }, fields) = (user, Fields::parse(body));
+        if !fields.is_of(&session) {
+            return Err(Box::new(
+                (StatusCode::FORBIDDEN, language.label("console-form-expired")).into_response(),
+            ));
+        }
+        Ok(Self { console, session, language, fields })
+    }
+
+    /// Runs a call as the user.
+    pub async fn call(&self, call: &str, request: Value) -> Result<Value, Refusal> {
+        Ok(self.console.calls.call(self.session.actor.clone(), call, request).await?)
+    }
+
+    /// Leads to `page`, which shows `notice`.
+    pub fn finish(&self, is_done: bool, notice: Markup, page: &str) -> Response {
+        self.console.accounts.say(&self.session, Notice { is_done, html: notice.into_string() });
+        Redirect::to(page).into_response()
+    }
+
+    /// Leads back to the form, which shows what was typed and the reason.
+    pub fn refuse(&self, refusal: &Refusal) -> Response {
+        let typed: Vec<_> = self.fields.request().collect();
+        let field = refusal.field.as_deref().or_else(|| field_at_fault(&refusal.message, &typed));
+        let is_kept = |name: &str| !SECRETS.contains(&name.rsplit('.').next().unwrap_or(name));
+        let values = typed.iter().filter(|(name, _)| is_kept(name));
+        let form = RefusedForm {
+            id: self.fields.get(FORM_ID).to_owned(),
+            field: field.unwrap_or_default().to_owned(),
+            values: values.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        };
+        let reason = Notice { is_done: false, html: self.language.render(&refusal.message).into_string() };
+        self.console.accounts.refuse(&self.session, reason, form);
+        Redirect::to(back(self.fields.get("back"), false)).into_response()
+    }
+
+    async fn run_one(&self, call: &Call) -> Result<Response, Refusal> {
+        let mut request = self.read(call)?;
+        if let Some(name) =
+            confirmation::missing(self.console, call.name, &request, self.fields.get("confirm")).await
+        {
+            return Err(Refusal::at("confirm", message!("console-confirmation-required", name)));
+        }
+        let page = back(self.fields.get("back"), true);
+        if call.name == "test_alerts" {
+            let (is_delivered, results) = self.test_alerts().await?;
+            return Ok(self.finish(is_delivered, results, page));
+        }
+        if call.name == "set_volume" && self.fields.all("description").next().is_some() {
+            self.complete_description(&mut request).await?;
+        }
+        let request = Value::Object(request);
+        let answer = self.call(call.name, request.clone()).await?;
+        let notice = success::notice(call.name, &request, &answer, self.language);
+        let page = success::page(call.name, &request, &answer).unwrap_or_else(|| page.to_owned());
+        Ok(self.finish(true, notice, &page))
+    }
+
+    /// Runs a bulk action for each volume, whether or not it fails for others. The user confirms by typing their number.
+    async fn run_each(&self, call: &Call) -> Result<Response, Refusal> {
+        let common = self.read(call)?;
+        let request_for = |name: &str| {
+            let mut request = common.clone();
+            request.insert(self.fields.get(EACH_FIELD).to_owned(), name.into());
+            request
+        };
+        let names: Vec<_> = schema::list(self.fields.get(EACH)).collect();
+        if self.fields.get("confirm").trim() != names.len().to_string() {
+            for name in &names {
+                if confirmation::missing(self.console, call.name, &request_for(name), "").await.is_some() {
+                    return Err(Refusal::at(
+                        "confirm",
+                        message!("console-confirmation-required", name = names.len()),
+                    ));
                 }
             }
         }
-        Err(error) => Err(language.render(&error.to_message())),
-    };
-    let is_done = done.is_ok();
-    let (Ok(text) | Err(text)) = done;
-    console.accounts.say(&session, Notice { is_done, html: text.into_string() });
-    Redirect::to(back(fields.get("back"), is_done)).into_response()
-}
-
-/// Runs a call and renders its result.
-async fn run(
-    console: &Console,
-    actor: Actor,
-    call: &str,
-    request: Map<String, Value>,
-    language: Language,
-) -> Result<Markup, Status> {
-    if call != "test_alerts" {
-        let answer = console.calls.call(actor, call, Value::Object(request)).await?;
-        return Ok(success_notice(call, &answer, language));
+        let (mut done, mut failed) = (Vec::new(), Vec::new());
+        for name in &names {
+            let request = Value::Object(request_for(name));
+            match self.call(call.name, request.clone()).await {
+                Ok(answer) => done.push(success::notice(call.name, &request, &answer, self.language)),
+                Err(refusal) => failed.push((name, refusal)),
+            }
+        }
+        let is_one_reason = failed.windows(2).all(|pair| pair[0].1.message == pair[1].1.message);
+        if let (true, Some((_, refusal))) = (done.is_empty() && is_one_reason, failed.first()) {
+            return Ok(self.refuse(refusal));
+        }
+        let colon = self.language.say(": ", " : ");
+        let errors = failed
+            .iter()
+            .map(|(name, refusal)| html! { (name) (colon) (self.language.render(&refusal.message)) });
+        let more = names.len().saturating_sub(LISTED_RESULTS);
+        let notice = html! {
+            strong { (self.language.render(&message!("console-bulk-result", done = done.len(), total = names.len()))) }
+            @for line in errors.chain(done).take(LISTED_RESULTS) { br; (line) }
+            @if more > 0 { br; (self.language.render(&message!("console-and-more", count = more))) }
+        };
+        Ok(self.finish(failed.is_empty(), notice, back(self.fields.get("back"), true)))
     }
-    // Called directly, because the JSON response omits the identifiers that are needed to translate the errors.
-    let name = request.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
-    let mut request = Request::new(TestAlertsRequest { name });
-    request.extensions_mut().insert(actor);
-    let tests = Management::test_alerts(&*console.calls, request).await?.into_inner().tests;
-    Ok(html! {
-        @for (index, test) in tests.iter().enumerate() {
-            @if index > 0 { (language.say("; ", " ; ")) }
-            (test.name) (language.say(": ", " : "))
-            @if test.error.is_empty() { (language.label("console-delivered")) }
-            @else { (language.render_field(&test.error, &test.error_text)) }
-        }
-    })
-}
 
-fn cluster(console: &Console) -> String {
-    let name =
-        |state: &gemel_cluster::state::ControlState| state.cluster().map(|cluster| cluster.name.to_string());
-    console.control.look(name).unwrap_or_default()
-}
+    fn read(&self, call: &Call) -> Result<Map<String, Value>, ReadError> {
+        let fields = self.fields.request().map(|(name, value)| match value.trim().strip_prefix('+') {
+            Some(growth) if call.name == "resize_volume" && name == "size_bytes" => ("add_bytes", growth),
+            _ => (name, value),
+        });
+        schema::read(call.request, fields)
+    }
 
-/// Whether a change that is often harmless would, in the current state, delete retained data or end sessions.
-async fn is_loss(console: &Console, call: &str, request: &Map<String, Value>) -> bool {
-    let text = |field: &str| request.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
-    match call {
-        "set_retention_window" => {
-            let Some(seconds) = request.get("seconds").and_then(Value::as_u64) else { return false };
-            let wanted = Request::new(GetVolumeRequest { name: text("volume") });
-            let volume = console.calls.look().get_volume(wanted).await;
-            volume.is_ok_and(|volume| seconds < volume.into_inner().retention_seconds)
+    /// The form shows the description and all labels, so what is no longer in it is to be removed.
+    async fn complete_description(&self, request: &mut Map<String, Value>) -> Result<(), Refusal> {
+        let wanted = Request::new(GetVolumeRequest { name: self.fields.get("name").to_owned() });
+        let volume = self.console.calls.look().get_volume(wanted).await?.into_inner();
+        request.entry("description").or_insert_with(|| "".into());
+        if let Value::Object(labels) = request.entry("labels").or_insert_with(|| Map::new().into()) {
+            for key in volume.labels.into_keys() {
+                labels.entry(key).or_insert_with(|| "".into());
+            }
         }
-        "set_snapshot_schedule" => {
-            let Some(schedule) = request.get("schedule") else { return false };
-            let number = |field: &str| schedule.get(field).and_then(Value::as_u64);
-            let (Some(every_seconds), Some(keep)) = (number("every_seconds"), number("keep")) else {
-                return false;
-            };
-            // While the volume is offline its snapshots cannot be counted, so assume a loss.
-            let snapshots = snapshots_of(console, &text("volume")).await;
-            snapshots.is_none_or(|snapshots| would_delete_any(&snapshots, every_seconds, keep))
-        }
-        "change_host_group" if request.contains_key("removed") => {
-            let (name, groups) = (text("name"), console.control.host_groups());
-            groups.iter().any(|group| group.name == name && !group.volumes.is_empty())
-        }
-        _ => false,
+        Ok(())
+    }
+
+    /// Whether all test alerts were delivered, and the result for each recipient. The call is made directly, because
+    /// the JSON response omits the identifiers that are needed to translate the errors.
+    async fn test_alerts(&self) -> Result<(bool, Markup), Refusal> {
+        let language = self.language;
+        let mut request = Request::new(TestAlertsRequest { name: self.fields.get("name").to_owned() });
+        request.extensions_mut().insert(self.session.actor.clone());
+        let tests = Management::test_alerts(&*self.console.calls, request).await?.into_inner().tests;
+        let results = html! {
+            @for (index, test) in tests.iter().enumerate() {
+                @if index > 0 { (language.say("; ", " ; ")) }
+                (test.name) (language.say(": ", " : "))
+                @if test.error.is_empty() { (language.label("console-delivered")) }
+                @else { (language.render_field(&test.error, &test.error_text)) }
+            }
+        };
+        Ok((tests.iter().all(|test| test.error.is_empty()), results))
     }
 }
 
-/// Whether a schedule that keeps `keep` snapshots may delete any of these. It deletes the oldest first, and skips those
-/// that have clones. A snapshot from an older release does not record which schedule took it.
-fn would_delete_any(snapshots: &[Snapshot], every_seconds: u64, keep: u64) -> bool {
-    let is_own = |snapshot: &&Snapshot| {
-        snapshot.kind == "schedule" && [0, every_seconds].contains(&snapshot.every_seconds)
-    };
-    let own: Vec<&Snapshot> = snapshots.iter().filter(is_own).collect();
-    let too_many = own.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
-    own.iter().take(too_many).any(|snapshot| snapshot.clones.is_empty())
-}
-
-/// The name that had to be typed to confirm and was not. `is_loss` decides for calls that are only sometimes destructive.
-fn unconfirmed<'a>(
-    call: &str,
-    request: &'a Map<String, Value>,
-    cluster: &'a str,
-    is_loss: bool,
-    typed: &str,
-) -> Option<&'a str> {
-    let text = |field: &str| request.get(field).and_then(Value::as_str).unwrap_or_default();
-    let has = |field: &str| request.get(field) == Some(&Value::Bool(true));
-    let name = match call {
-        "delete_volume" | "force_primary" | "remove_user" | "remove_member" => text("name"),
-        "resize_volume" if has("shrink") => text("name"),
-        "delete_snapshot" => text("name"),
-        "deny_access" | "roll_back_snapshot" => text("volume"),
-        "set_retention_window" | "set_snapshot_schedule" if is_loss => text("volume"),
-        "change_host_group" if is_loss => text("name"),
-        "fail_disk" => text("disk"),
-        "replace_disk" if has("force") => text("path"),
-        "expand_pool" if has("force") => text("node"),
-        "shutdown_node" => text("node"),
-        "shutdown_cluster" => cluster,
-        _ => return None,
-    };
-    (name.is_empty() || typed.trim() != name).then_some(name)
-}
-
-/// The notice after a successful call. It includes secrets that are shown only once.
-fn success_notice(call: &str, answer: &Value, language: Language) -> Markup {
-    let text = |field: &str| answer[field].as_str().unwrap_or_default();
-    let once = language.label("console-shown-once");
-    match call {
-        "create_api_token" | "create_join_token" => cell(format!("{once} {}", text("token"))),
-        "add_user" | "set_password" if !text("link").is_empty() => {
-            cell(format!("{once} {}{}", answer["consoles"][0].as_str().unwrap_or_default(), text("link")))
-        }
-        "create_volume" | "set_volume" if !text("tier_note").is_empty() => {
-            cell(format!("{} {}", language.label("console-done"), language.label("console-tier-no-effect")))
-        }
-        _ => cell(language.label("console-done")),
+/// The field that an error of the management service is about: the one whose value it quotes, or else the one whose
+/// name occurs in its identifier (`size_bytes` for `volume-size-too-small`). A form's visible fields come last.
+fn field_at_fault<'a>(error: &Message, fields: &[(&'a str, &str)]) -> Option<&'a str> {
+    fn quotes(error: &Message, value: &str) -> bool {
+        error.arguments().iter().any(|(_, argument)| argument.as_str() == value || quotes(argument, value))
     }
+    fn names(error: &Message, word: &str) -> bool {
+        error.id().split('-').any(|part| part == word)
+            || error.arguments().iter().any(|(_, inner)| names(inner, word))
+    }
+    let first_word =
+        |name: &'a str| name.rsplit('.').next().and_then(|name| name.split('_').next()).unwrap_or(name);
+    let quoted =
+        fields.iter().rev().find(|(_, value)| !value.trim().is_empty() && quotes(error, value.trim()));
+    let named = || fields.iter().rev().find(|(name, _)| names(error, first_word(name)));
+    quoted.or_else(named).map(|(name, _)| *name)
 }
 
 /// The page to return to, always within this console. `PAGE#OTHER` means `OTHER` on success, for when `PAGE` is deleted.
@@ -183,58 +259,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn destructive_calls_need_confirmation() {
-        let request = |text: &str| match serde_json::from_str(text).unwrap() {
-            Value::Object(request) => request,
-            other => panic!("{other}"),
+    fn an_error_is_shown_at_the_field_that_it_is_about() {
+        let error = |id: &str, argument: &str| {
+            Message::from_parts(
+                String::new(),
+                id.to_owned(),
+                vec![("name".to_owned(), Message::plain(argument))],
+            )
         };
-        let volume = request(r#"{"name":"vm-1"}"#);
-        assert_eq!(unconfirmed("delete_volume", &volume, "main", false, ""), Some("vm-1"));
-        assert_eq!(unconfirmed("delete_volume", &volume, "main", false, "vm-2"), Some("vm-1"));
-        assert_eq!(unconfirmed("delete_volume", &volume, "main", false, " vm-1 "), None);
-        assert_eq!(
-            unconfirmed("delete_volume", &request("{}"), "main", false, ""),
-            Some(""),
-            "not even nothing"
-        );
-        assert_eq!(unconfirmed("resize_volume", &volume, "main", false, ""), None);
-        let shrink = request(r#"{"name":"vm-1","shrink":true}"#);
-        assert_eq!(unconfirmed("resize_volume", &shrink, "main", false, ""), Some("vm-1"));
-        assert_eq!(unconfirmed("shutdown_cluster", &request("{}"), "main", false, "x"), Some("main"));
-        assert_eq!(unconfirmed("create_volume", &volume, "main", false, ""), None);
-        assert_eq!(unconfirmed("expand_pool", &request(r#"{"node":"a"}"#), "main", false, ""), None);
-        let erase = request(r#"{"node":"a","force":true}"#);
-        assert_eq!(unconfirmed("expand_pool", &erase, "main", false, ""), Some("a"));
-        // Calls that are destructive only in some states.
-        let window = request(r#"{"volume":"vm-1","seconds":3600}"#);
-        for (call, request, name) in [
-            ("set_retention_window", &window, "vm-1"),
-            ("set_snapshot_schedule", &window, "vm-1"),
-            ("change_host_group", &request(r#"{"name":"esx","removed":["iqn.2026-01.org:host"]}"#), "esx"),
-        ] {
-            assert_eq!(unconfirmed(call, request, "main", false, ""), None);
-            assert_eq!(unconfirmed(call, request, "main", true, ""), Some(name));
-            assert_eq!(unconfirmed(call, request, "main", true, name), None);
-        }
-    }
-
-    #[test]
-    fn a_schedule_deletes_what_it_does_not_keep_and_no_clone_needs() {
-        let snapshot = |kind: &str, clones: &[&str]| Snapshot {
-            kind: kind.to_owned(),
-            every_seconds: if kind == "schedule" { 3600 } else { 0 },
-            clones: clones.iter().map(ToString::to_string).collect(),
-            ..Snapshot::default()
-        };
-        let (plain, cloned) = (|| snapshot("schedule", &[]), || snapshot("schedule", &["copy"]));
-        assert!(would_delete_any(&[plain(), plain()], 3600, 1));
-        assert!(!would_delete_any(&[plain(), plain()], 3600, 2));
-        assert!(!would_delete_any(&[plain(), plain()], 86_400, 1), "it took none of them");
-        let older = Snapshot { every_seconds: 0, ..plain() };
-        assert!(would_delete_any(&[older, plain()], 3600, 1), "it may have taken both");
-        assert!(!would_delete_any(&[snapshot("manual", &[]), plain()], 3600, 1));
-        assert!(!would_delete_any(&[cloned(), plain()], 3600, 1));
-        assert!(would_delete_any(&[plain(), cloned()], 3600, 1), "the clone's counts as one that is kept");
+        let fields =
+            [("name", " data "), ("size_bytes", "1k"), ("incoming.secret", "short"), ("description", "")];
+        assert_eq!(field_at_fault(&error("volume-exists", "data"), &fields), Some("name"));
+        assert_eq!(field_at_fault(&error("volume-size-too-small", "1M"), &fields), Some("size_bytes"));
+        assert_eq!(field_at_fault(&error("chap-secret-length", "12"), &fields), Some("incoming.secret"));
+        assert_eq!(field_at_fault(&error("no-quorum", ""), &fields), None);
     }
 
     #[test]

@@ -1,23 +1,22 @@
-//! The Events page, and the Alerts page with its recipients.
+//! The Events page, and the search of a node's event log.
 
 use std::time::Duration;
 
-use axum::extract::{Query, State};
-use axum::response::{IntoResponse, Response};
+use axum::extract::Query;
+use axum::response::Response;
 use futures::TryStreamExt;
 use maud::{Markup, html};
 use serde::Deserialize;
 use tonic::{Code, Request, Status};
 
 use super::Console;
-use super::html::{Form, View, cell, choice, failed, hidden, secret, table, text, time};
-use super::visitor::SignedInUser;
+use super::html::{choice, table, time};
+use super::layout::{Content, Page};
 use super::words::Language;
-use gemel_cluster::state::user::Role;
 use gemel_message::message;
 use gemel_rpc::json::name as word;
 use gemel_rpc::management::management_server::Management;
-use gemel_rpc::management::{Alert, Event, ListAlertsRequest, Severity, StreamEventsRequest};
+use gemel_rpc::management::{Event, Severity, StreamEventsRequest};
 use gemel_rpc::text::decode;
 
 /// An event search.
@@ -114,17 +113,13 @@ const MAX_RESULTS: usize = 10_000;
 const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `GET /events`
-pub async fn events(
-    State(console): State<Console>,
-    Query(query): Query<EventQuery>,
-    SignedInUser { session, language }: SignedInUser,
-) -> Response {
-    let view = View { console: &console, session: &session, language };
+pub async fn events(Query(query): Query<EventQuery>, page: Page) -> Response {
+    let (console, view, language) = (&page.console, page.view(), page.language);
     let nodes: Vec<String> =
         console.control.look(|state| state.nodes().map(|(name, _)| name.to_string()).collect());
     let nodes: Vec<_> = nodes.iter().map(|node| (node.as_str(), node.as_str())).collect();
     let node = if query.node.is_empty() { console.control.node().as_str() } else { &query.node };
-    let (found, trouble) = match query.find(&console, language).await {
+    let (found, trouble) = match query.find(console, language).await {
         Ok(found) => (found, None),
         Err(refusal) => (Vec::new(), Some(refusal)),
     };
@@ -138,24 +133,28 @@ pub async fn events(
     let rows: Vec<_> = found.iter().map(|event| event_row(language, event)).collect();
     let head = [view.label("console-time"), view.label("console-type"), view.label("console-message")];
     let main = html! {
-        form.search method="get" action="/events" role="search" {
-            label {
-                (view.label("console-keywords"))
-                input type="search" name="search" value=(query.search) placeholder="audit, volume vm-1, …";
+        section.card {
+            div.toolbar {
+                form.search method="get" action="/events" role="search" {
+                    label {
+                        (view.label("console-keywords"))
+                        input type="search" name="search" value=(query.search) placeholder="audit, volume vm-1, …";
+                    }
+                    (choice("severity", view.label("console-minimum-severity"), &severities, &query.severity))
+                    @if nodes.len() > 1 { (choice("node", view.label("console-node"), &nodes, node)) }
+                    button { (view.label("console-search")) }
+                }
             }
-            (choice("severity", view.label("console-minimum-severity"), &severities, &query.severity))
-            @if nodes.len() > 1 { (choice("node", view.label("console-node"), &nodes, node)) }
-            button { (view.label("console-search")) }
+            @if let Some(refusal) = &trouble { p.notice.bad { (language.render_status(refusal)) } }
+            @else { (table(view, &head, &rows)) }
+            @if let Some(older) = older { p { a.button href=(older) { (view.label("console-older-events")) } } }
         }
-        @if let Some(refusal) = &trouble { p.notice.bad { (language.render_status(refusal)) } }
-        @else { (table(view, &head, &rows)) }
-        @if let Some(older) = older { p { a href=(older) { (view.label("console-older-events")) } } }
     };
-    view.page("/events", view.label("console-events"), main).into_response()
+    page.respond(Content { title: view.label("console-events"), main, ..Content::default() })
 }
 
 /// The severities, for a drop-down list.
-fn severities(language: Language) -> [(&'static str, &'static str); 3] {
+pub fn severities(language: Language) -> [(&'static str, &'static str); 3] {
     ["info", "warning", "error"].map(|severity| (severity, language.words().term(severity)))
 }
 
@@ -170,110 +169,4 @@ fn event_row(language: Language, event: &Event) -> Vec<Markup> {
         html! { span class={ "state " (severity) } { (event.kind) } },
         html! { div.long { (what) } },
     ]
-}
-
-/// `GET /alerts`
-pub async fn alerts(
-    State(console): State<Console>,
-    SignedInUser { session, language }: SignedInUser,
-) -> Response {
-    let view = View { console: &console, session: &session, language };
-    let alerts = match console.calls.look().list_alerts(Request::new(ListAlertsRequest {})).await {
-        Ok(listed) => listed.into_inner().alerts,
-        Err(refusal) => return failed(language, &refusal),
-    };
-    let rows: Vec<_> = alerts.iter().map(|alert| alert_row(view, alert)).collect();
-    let head = [
-        view.label("console-name"),
-        view.label("console-destination"),
-        view.label("console-minimum-severity"),
-        view.label("console-last-delivery"),
-        "",
-    ];
-    let main = html! {
-        h2 { (view.label("console-alert-recipients")) }
-        (table(view, &head, &rows))
-        (view.folded(view.label("console-add-email-title"), Form {
-            call: "set_alert",
-            button: view.label("console-save"),
-            back: "/alerts",
-            least: Role::Administrator,
-            danger: None,
-            fields: mail_fields(view),
-        }))
-        (view.folded(view.label("console-add-webhook-title"), Form {
-            call: "set_alert",
-            button: view.label("console-save"),
-            back: "/alerts",
-            least: Role::Administrator,
-            danger: None,
-            fields: html! {
-                (text("alert.name", view.label("console-name"), "webhook", true))
-                (text("alert.webhook.url", view.label("console-webhook-url"), "", true))
-                (secret("alert.webhook.token", view.label("console-webhook-token"), false, "off"))
-                (when_fields(view))
-            },
-        }))
-    };
-    view.page("/alerts", view.label("console-alerts"), main).into_response()
-}
-
-fn mail_fields(view: View<'_>) -> Markup {
-    let protections =
-        [("starttls", "STARTTLS"), ("tls", "TLS"), ("none", view.label("console-no-encryption"))];
-    html! {
-        (text("alert.name", view.label("console-name"), "mail", true))
-        (text("alert.mail.server", view.label("console-smtp-server"), "", true))
-        (text("alert.mail.port", view.label("console-port"), "587", true))
-        (choice("alert.mail.security", view.label("console-encryption"), &protections, "starttls"))
-        (text("alert.mail.user", view.label("console-smtp-user"), "", false))
-        (secret("alert.mail.password", view.label("console-password"), false, "off"))
-        (text("alert.mail.from", view.label("console-mail-from"), "", true))
-        (text("alert.mail.to", view.label("console-mail-to"), "", true))
-        (when_fields(view))
-    }
-}
-
-fn when_fields(view: View<'_>) -> Markup {
-    let severities = severities(view.language);
-    html! {
-        (choice("alert.severity", view.label("console-minimum-severity"), &severities, "warning"))
-        (text("alert.repeat_hours", view.label("console-repeat-hours"), "24", true))
-        (text("alert.summary_at", view.label("console-daily-summary"), "", false))
-    }
-}
-
-fn alert_row(view: View<'_>, alert: &Alert) -> Vec<Markup> {
-    let to = match (&alert.mail, &alert.webhook) {
-        (Some(mail), _) => format!("{} ({}:{})", mail.to.join(", "), mail.server, mail.port),
-        (None, Some(webhook)) => webhook.url.clone(),
-        (None, None) => String::new(),
-    };
-    let delivery = match (alert.delivered_ms, alert.trouble.as_str()) {
-        (_, trouble) if !trouble.is_empty() => {
-            html! { span.state.error { (view.language.render_field(trouble, &alert.trouble_text)) } }
-        }
-        (0, _) => cell(view.label("console-never-sent")),
-        (at, _) => time(at),
-    };
-    let acts = html! {
-        (view.form(Form {
-            call: "test_alerts",
-            button: view.label("console-send-test"),
-            back: "/alerts",
-            least: Role::Operator,
-            danger: None,
-            fields: hidden("name", &alert.name),
-        }))
-        (view.folded(view.label("console-remove-title"), Form {
-            call: "remove_alert",
-            button: view.label("console-remove"),
-            back: "/alerts",
-            least: Role::Administrator,
-            danger: None,
-            fields: hidden("name", &alert.name),
-        }))
-    };
-    let severity = view.language.words().state_of::<Severity>(alert.severity);
-    vec![cell(&alert.name), cell(to), cell(severity), delivery, acts]
 }

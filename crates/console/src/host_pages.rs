@@ -1,148 +1,337 @@
-//! The Hosts page: access entries, host groups and CHAP secrets.
+//! The Hosts pages: connected hosts with their paths, access entries, host groups with CHAP, and SCSI reservations.
 
 use std::collections::BTreeSet;
 
-use axum::extract::State;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use maud::{Markup, html};
 use tonic::Request;
 
-use super::Console;
-use super::html::{Form, View, cell, failed, hidden, secret, suggested, suggestions, table, text};
-use super::visitor::SignedInUser;
-use gemel_cluster::state::user::Role;
+use super::dialog::{Dialog, Field};
+use super::html::{cell, failed, table, time};
+use super::layout::{Content, Page};
+use super::list::{Column, Key, Row, list, matches, search};
+use super::present;
+use super::top_page::{latency, missing_nodes, throughput};
+use super::widgets::{badge, card, row_actions, tabs, volume_link};
 use gemel_message::message;
 use gemel_rpc::management::management_server::Management;
-use gemel_rpc::management::{AccessEntry, HostGroup, ListAccessRequest, Node};
+use gemel_rpc::management::{
+    AccessEntry, Chap, Host, HostGroup, ListAccessRequest, ListChapRequest, ListHostsRequest,
+    ListReservationsRequest, NodeState, Reservation,
+};
 
-/// Initiators to suggest: those in access lists and groups, and those that are logged in or were rejected recently.
-pub fn known_initiators(access: &[AccessEntry], groups: &[HostGroup], nodes: &[Node]) -> BTreeSet<String> {
-    let listed = access.iter().map(|entry| &entry.initiator);
-    let named = listed.filter(|name| *name != "*" && !name.starts_with("group:"));
+/// The number of volumes that a row names.
+const NAMED_VOLUMES: usize = 5;
+
+fn respond(page: &Page, actions: Markup, body: Markup) -> Response {
+    let title = page.label("console-hosts");
+    let views = [
+        ("/hosts", "console-connected"),
+        ("/hosts/access", "console-access"),
+        ("/hosts/groups", "console-groups-and-chap"),
+        ("/hosts/reservations", "console-reservations"),
+    ];
+    let views = views.map(|(path, label)| (path.to_owned(), page.label(label), path == page.path()));
+    let actions = html! { (present::dialog(page).primary()) (actions) };
+    let main = html! { (tabs(title, views)) (body) };
+    page.respond(Content { title, actions, main, is_live: true, ..Content::default() })
+}
+
+/// A card with a search field above a list.
+fn searchable(page: &Page, body: Markup) -> Markup {
+    html! { section.card { div.toolbar { (search(page, "console-search-hosts", &[])) } (body) } }
+}
+
+/// Initiators to suggest: the members of groups, and those that are logged in or were rejected recently.
+fn known_initiators(page: &Page, groups: &[HostGroup]) -> Vec<(String, String)> {
     let grouped = groups.iter().flat_map(|group| &group.initiators);
-    let seen = nodes.iter().flat_map(|node| &node.initiators);
-    named.chain(grouped).chain(seen).cloned().collect()
+    let seen = page.status.nodes.iter().flat_map(|node| &node.initiators);
+    let mut known: BTreeSet<String> = grouped.chain(seen).cloned().collect();
+    page.console.control.look(|state| {
+        let allowed = state.live_volumes().flat_map(|volume| &volume.access).collect::<BTreeSet<_>>();
+        let names = allowed.into_iter().map(ToString::to_string);
+        known.extend(names.filter(|name| name != "*" && !name.starts_with("group:")));
+    });
+    known.into_iter().map(|name| (name, String::new())).collect()
+}
+
+/// The field for the initiator or the group of an access entry.
+pub fn initiator_field(page: &Page) -> Field {
+    let groups = page.console.control.host_groups();
+    let names = groups.iter().map(|group| (format!("group:{}", group.name), String::new()));
+    let values = names.chain(known_initiators(page, &groups)).collect();
+    Field::suggesting("initiator", "console-initiator-or-group", values)
 }
 
 /// Links to the events about rejected logins. Each node logs only its own rejections.
-pub fn rejected_logins_part(view: View<'_>) -> Markup {
-    let nodes: Vec<String> =
-        view.console.control.look(|state| state.nodes().map(|(name, _)| name.to_string()).collect());
+pub fn rejected_logins_part(page: &Page) -> Markup {
     html! {
-        p {
-            (view.label("console-rejected-logins"))
-            @for node in &nodes {
-                " " a href={ "/events?search=initiator%3D&node=" (node) } { (view.language.render(&message!("console-on-node", node))) }
+        p.muted {
+            (page.label("console-rejected-logins"))
+            @for (index, node) in page.status.nodes.iter().enumerate() {
+                (if index > 0 { ", " } else { " " })
+                a href={ "/events?search=initiator%3D&node=" (node.name) } { (page.text(&message!("console-on-node", node = node.name))) }
             }
         }
     }
 }
 
-/// The host groups and their forms.
-fn group_part(view: View<'_>, groups: &[HostGroup]) -> Markup {
-    let rows = groups.iter().map(|group| {
-        let take_out = view.folded(
-            view.label("console-remove-hosts-title"),
-            Form {
-                call: "change_host_group",
-                button: view.label("console-remove"),
-                back: "/hosts",
-                least: Role::Operator,
-                danger: (!group.volumes.is_empty()).then_some((
-                    group.name.as_str(),
-                    view.label("console-remove-hosts-warning"),
-                )),
-                fields: html! {
-                    (hidden("name", &group.name))
-                    (suggested("removed", view.label("console-initiators-to-remove"), &format!("members-{}", group.name), true))
-                    (suggestions(&format!("members-{}", group.name), group.initiators.iter().map(|name| (name.clone(), String::new()))))
-                },
-            },
-        );
-        let remove = view.folded(
-            view.label("console-remove-title"),
-            Form {
-                call: "remove_host_group",
-                button: view.label("console-remove"),
-                back: "/hosts",
-                least: Role::Operator,
-                danger: None,
-                fields: hidden("name", &group.name),
-            },
-        );
-        let acts = html! { (take_out) (remove) };
-        vec![cell(&group.name), cell(group.initiators.join(", ")), cell(group.volumes.join(", ")), acts]
-    });
-    let rows: Vec<_> = rows.collect();
-    let head =
-        [view.label("console-group"), view.label("console-initiators"), view.label("console-volumes"), ""];
+fn volume_links(page: &Page, volumes: &[String]) -> Markup {
+    let more = volumes.len().saturating_sub(NAMED_VOLUMES);
     html! {
-        h2 { (view.label("console-host-groups")) }
-        (table(view, &head, &rows))
-        p { (view.label("console-group-help")) }
-        (view.folded(view.label("console-edit-group-title"), Form {
-            call: "change_host_group",
-            button: view.label("console-save"),
-            back: "/hosts",
-            least: Role::Operator,
-            danger: None,
-            fields: html! {
-                (text("name", view.label("console-group-name"), "", true))
-                (suggested("added", view.label("console-initiators-to-add"), "initiators", false))
-            },
-        }))
+        div.long {
+            @for (index, volume) in volumes.iter().take(NAMED_VOLUMES).enumerate() { @if index > 0 { ", " } (volume_link(volume)) }
+            @if more > 0 { " " (page.text(&message!("console-and-more", count = more))) }
+        }
     }
 }
 
 /// `GET /hosts`
-pub async fn hosts(
-    State(console): State<Console>,
-    SignedInUser { session, language }: SignedInUser,
-) -> Response {
-    let view = View { console: &console, session: &session, language };
-    let wanted = Request::new(ListAccessRequest::default());
-    let (listed, status) = tokio::join!(console.calls.look().list_access(wanted), console.calls.status());
-    let entries = match listed {
-        Ok(listed) => listed.into_inner().entries,
-        Err(refusal) => return failed(language, &refusal),
+pub async fn connected(page: Page) -> Response {
+    let listed = match page.console.calls.look().list_hosts(Request::new(ListHostsRequest::default())).await {
+        Ok(listed) => listed.into_inner(),
+        Err(refusal) => return failed(page.language, &refusal),
     };
-    let rows = entries.iter().map(|entry| {
-        let chap = if entry.chap { view.label("console-yes") } else { view.label("console-no") };
-        let volume = html! { a href={ "/volumes/" (entry.volume) } { (entry.volume) } };
-        vec![cell(&entry.initiator), volume, cell(chap)]
+    let text =
+        |host: &Host| format!("{} {} {}", host.initiator, host.addresses.join(" "), host.volumes.join(" "));
+    let hosts = listed.hosts.iter().filter(|host| matches(&page, &text(host))).collect();
+    let rows = listed.acknowledged.iter().map(|initiator| {
+        let undo = page
+            .button("acknowledge_host", "console-alert-again")
+            .hidden("initiator", initiator)
+            .hidden("undo", true);
+        vec![cell(initiator), row_actions(undo)]
     });
     let rows: Vec<_> = rows.collect();
-    let groups = console.control.host_groups();
-    let nodes = status.map(|status| status.nodes).unwrap_or_default();
-    let known = known_initiators(&entries, &groups, &nodes);
-    let main = html! {
-        (table(view, &[view.label("console-initiator"), view.label("console-volume"), "CHAP"], &rows))
-        p { (view.label("console-access-help")) }
-        (rejected_logins_part(view))
-        (group_part(view, &groups))
-        (view.folded(view.label("console-set-chap-title"), Form {
-            call: "set_chap",
-            button: view.label("console-save"),
-            back: "/hosts",
-            least: Role::Operator,
-            danger: None,
-            fields: html! {
-                (suggested("initiator", view.label("console-initiator-name"), "initiators", true))
-                (text("incoming.user", view.label("console-chap-user"), "", true))
-                (secret("incoming.secret", view.label("console-chap-secret"), true, "off"))
-                (text("outgoing.user", view.label("console-mutual-chap-user"), "", false))
-                (secret("outgoing.secret", view.label("console-mutual-chap-secret"), false, "off"))
-            },
-        }))
-        (view.folded(view.label("console-remove-chap-title"), Form {
-            call: "clear_chap",
-            button: view.label("console-remove"),
-            back: "/hosts",
-            least: Role::Operator,
-            danger: None,
-            fields: suggested("initiator", view.label("console-initiator-name"), "initiators", true),
-        }))
-        (suggestions("initiators", known.into_iter().map(|name| (name, String::new()))))
+    let body = html! {
+        (missing_nodes(&page, &listed.missing_nodes))
+        (searchable(&page, html! { (connected_part(&page, hosts)) (rejected_logins_part(&page)) }))
+        @if !rows.is_empty() {
+            (card(page.label("console-acknowledged-hosts"), "", table(page.view(), &[page.label("console-initiator"), ""], &rows)))
+        }
     };
-    view.page("/hosts", view.label("console-hosts"), main).into_response()
+    respond(&page, html! {}, body)
+}
+
+/// The table of connected hosts.
+pub fn connected_part(page: &Page, hosts: Vec<&Host>) -> Markup {
+    let columns: [Column<Host>; 6] = [
+        Column::sorted(page.label("console-initiator"), "initiator", |host| Key::text(&host.initiator)),
+        Column::plain(page.label("console-paths")),
+        Column::plain(page.label("console-volumes")),
+        Column::sorted(page.label("console-connected-since"), "since", |host| Key::Number(host.since_ms)),
+        Column::<Host>::sorted(page.label("console-load"), "load", |host| {
+            Key::Number(host.load.as_ref().map_or(0, |load| load.iops()))
+        })
+        .largest_first(),
+        Column::plain(""),
+    ];
+    list(page, page.label("console-connected-hosts"), hosts, &columns, |host| host_row(page, host))
+}
+
+fn host_row(page: &Page, host: &Host) -> Row {
+    let (initiator, load) = (&host.initiator, host.load.clone().unwrap_or_default());
+    let is_at_risk = !host.single_path_volumes.is_empty();
+    let paths = html! {
+        @for paths in &host.nodes {
+            @let down = page.node(&paths.node).filter(|node| node.state() == NodeState::Down);
+            span class=(if paths.paths > 0 { "state ok" } else if is_at_risk { "state warning" } else { "state" }) {
+                (paths.node) (page.language.say(": ", " : ")) (paths.paths)
+            }
+            " " @if let Some(node) = down { (badge::<NodeState>(page.language, node.state)) " " }
+        }
+        @if is_at_risk {
+            small { (page.label(if host.acknowledged { "console-one-node-acknowledged" } else { "console-one-node" })) }
+        }
+    };
+    let acknowledge = page.dialog("acknowledge_host", "console-acknowledge-title", "console-acknowledge");
+    let acknowledge =
+        acknowledge.about(initiator).hidden("initiator", initiator).help("console-acknowledge-help");
+    let address: String = form_urlencoded::byte_serialize(initiator.as_bytes()).collect();
+    let cells = vec![
+        html! { (initiator) small { (host.addresses.join(", ")) " · " (page.label(if host.chap { "console-chap" } else { "console-no-chap" })) } },
+        paths,
+        volume_links(page, &host.volumes),
+        time(host.since_ms),
+        html! {
+            a href={ "/top?initiator=" (address) } { (load.iops()) " IOPS" }
+            small { (throughput(load.bytes_per_second())) " · " (latency(load.latency_us())) }
+        },
+        html! { @if is_at_risk && !host.acknowledged { (row_actions(acknowledge)) } },
+    ];
+    (initiator.clone(), cells)
+}
+
+/// Whether an entry allows writing, and its CHAP.
+pub fn access_mode(page: &Page, entry: &AccessEntry) -> Markup {
+    html! {
+        (page.label(if entry.read_only { "console-read-only" } else { "console-read-write" }))
+        @if entry.chap { " " span.tag { (page.label(if entry.mutual_chap { "console-chap-mutual" } else { "console-chap" })) } }
+    }
+}
+
+pub fn revoke_dialog<'a>(page: &'a Page, entry: &AccessEntry) -> Dialog<'a> {
+    page.dialog("deny_access", "console-revoke-access-title", "console-revoke")
+        .about(&entry.initiator)
+        .hidden("volume", &entry.volume)
+        .hidden("initiator", &entry.initiator)
+        .danger(&entry.volume, "console-revoke-access-warning")
+}
+
+/// `GET /hosts/access`
+pub async fn access(page: Page) -> Response {
+    let entries =
+        match page.console.calls.look().list_access(Request::new(ListAccessRequest::default())).await {
+            Ok(listed) => listed.into_inner().entries,
+            Err(refusal) => return failed(page.language, &refusal),
+        };
+    let columns: [Column<AccessEntry>; 4] = [
+        Column::sorted(page.label("console-initiator"), "initiator", |entry| Key::text(&entry.initiator)),
+        Column::sorted(page.label("console-volume"), "volume", |entry| Key::text(&entry.volume)),
+        Column::plain(page.label("console-access")),
+        Column::plain(""),
+    ];
+    let key = |entry: &AccessEntry| format!("{} {}", entry.initiator, entry.volume);
+    let found = entries.iter().filter(|entry| matches(&page, &key(entry))).collect();
+    let rows = list(&page, page.label("console-access"), found, &columns, |entry| {
+        let revoke = row_actions(revoke_dialog(&page, entry));
+        (
+            key(entry),
+            vec![cell(&entry.initiator), volume_link(&entry.volume), access_mode(&page, entry), revoke],
+        )
+    });
+    let allow = page.dialog("allow_access", "console-allow-host-title", "console-allow").fields([
+        Field::text("volume", "console-volume"),
+        initiator_field(&page),
+        Field::check("read_only", "console-read-only"),
+    ]);
+    respond(&page, html! { (allow) }, searchable(&page, rows))
+}
+
+/// `GET /hosts/groups`
+pub async fn groups(page: Page) -> Response {
+    let credentials = match page.console.calls.look().list_chap(Request::new(ListChapRequest {})).await {
+        Ok(listed) => listed.into_inner().credentials,
+        Err(refusal) => return failed(page.language, &refusal),
+    };
+    let groups = page.console.control.host_groups();
+    let known = known_initiators(&page, &groups);
+    let body = html! { (group_part(&page, &groups, known.clone())) (chap_part(&page, &credentials, known)) };
+    respond(&page, html! {}, body)
+}
+
+fn group_part(page: &Page, groups: &[HostGroup], known: Vec<(String, String)>) -> Markup {
+    let rows = groups.iter().map(|group| {
+        let name = &group.name;
+        let members = group.initiators.iter().map(|name| (name.clone(), String::new())).collect();
+        let take_out =
+            page.dialog("change_host_group", "console-remove-hosts-title", "console-remove").about(name);
+        let take_out = take_out.hidden("name", name).field(Field::suggesting(
+            "removed",
+            "console-initiators-to-remove",
+            members,
+        ));
+        let take_out = if group.volumes.is_empty() {
+            take_out
+        } else {
+            take_out.danger(name, "console-remove-hosts-warning")
+        };
+        let remove = page
+            .dialog("remove_host_group", "console-remove-title", "console-remove")
+            .about(name)
+            .hidden("name", name);
+        vec![
+            cell(name),
+            html! { @for initiator in &group.initiators { div { (initiator) } } },
+            volume_links(page, &group.volumes),
+            row_actions(html! { (take_out) (remove) }),
+        ]
+    });
+    let head =
+        [page.label("console-group"), page.label("console-initiators"), page.label("console-volumes"), ""];
+    let edit = page
+        .dialog("change_host_group", "console-edit-group-title", "console-save")
+        .help("console-group-help")
+        .fields([
+            Field::text("name", "console-group-name"),
+            Field::suggesting("added", "console-initiators-to-add", known).optional(),
+        ]);
+    card(page.label("console-host-groups"), edit, table(page.view(), &head, &rows.collect::<Vec<_>>()))
+}
+
+fn chap_part(page: &Page, credentials: &[Chap], known: Vec<(String, String)>) -> Markup {
+    let rows = credentials.iter().map(|chap| {
+        let remove = page.dialog("clear_chap", "console-remove-chap-title", "console-remove");
+        let remove = remove.about(&chap.initiator).hidden("initiator", &chap.initiator);
+        let [incoming, outgoing] =
+            [&chap.incoming, &chap.outgoing].map(|user| cell(user.as_ref().map_or("", |user| &user.user)));
+        vec![cell(&chap.initiator), incoming, outgoing, row_actions(remove)]
+    });
+    let head = [
+        page.label("console-initiator"),
+        page.label("console-chap-user"),
+        page.label("console-mutual-chap-user"),
+        "",
+    ];
+    let set = page.dialog("set_chap", "console-set-chap-title", "console-save").fields([
+        Field::suggesting("initiator", "console-initiator-name", known),
+        Field::text("incoming.user", "console-chap-user"),
+        Field::secret("incoming.secret", "console-chap-secret", "off"),
+        Field::text("outgoing.user", "console-mutual-chap-user").optional(),
+        Field::secret("outgoing.secret", "console-mutual-chap-secret", "off").optional(),
+    ]);
+    card(page.label("console-chap"), set, table(page.view(), &head, &rows.collect::<Vec<_>>()))
+}
+
+/// `GET /hosts/reservations`
+pub async fn reservations(page: Page) -> Response {
+    let wanted = Request::new(ListReservationsRequest::default());
+    let reservations = match page.console.calls.look().list_reservations(wanted).await {
+        Ok(listed) => listed.into_inner().reservations,
+        Err(refusal) => return failed(page.language, &refusal),
+    };
+    let columns: [Column<Reservation>; 5] = [
+        Column::sorted(page.label("console-volume"), "volume", |reservation| Key::text(&reservation.volume)),
+        Column::plain(page.label("console-type")),
+        Column::plain(page.label("console-holders")),
+        Column::plain(page.label("console-registrations")),
+        Column::plain(""),
+    ];
+    let text = |reservation: &Reservation| {
+        let registered = reservation.registrations.iter().map(|registration| &registration.initiator);
+        reservation
+            .holders
+            .iter()
+            .chain(registered)
+            .fold(reservation.volume.clone(), |text, name| text + " " + name)
+    };
+    let found = reservations.iter().filter(|reservation| matches(&page, &text(reservation))).collect();
+    let rows = list(&page, page.label("console-reservations"), found, &columns, |reservation| {
+        let volume = &reservation.volume;
+        let clear = page
+            .dialog("clear_reservations", "console-clear-reservations-title", "console-clear")
+            .for_administrators();
+        let cells = vec![
+            volume_link(volume),
+            html! { span lang="en" { (reservation.kind) } },
+            html! { @for holder in &reservation.holders { div { (holder) } } },
+            html! {
+                @for registration in &reservation.registrations {
+                    div { (registration.initiator) " " code { (registration.key) } " " span.tag { (registration.node) } }
+                }
+            },
+            row_actions(
+                clear
+                    .about(volume)
+                    .hidden("volume", volume)
+                    .danger(volume, "console-clear-reservations-warning"),
+            ),
+        ];
+        (volume.clone(), cells)
+    });
+    respond(
+        &page,
+        html! {},
+        searchable(&page, html! { p.muted { (page.label("console-reservations-help")) } (rows) }),
+    )
 }

@@ -1,14 +1,15 @@
-//! Elements shared by all pages: the layout with its menu, tables and forms.
+//! Basic HTML elements, for the console's pages and those of the setup.
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
+use maud::{Markup, Render, html};
 
 use super::Console;
+use super::layout::{Content, frame};
 use super::visitor::FORM_KEY;
 use super::words::Language;
 use gemel_cluster::state::user::Role;
-use gemel_control::accounts::{Notice, Session};
+use gemel_control::accounts::Session;
 use gemel_message::ToMessage;
 
 /// The context in which a page is rendered.
@@ -56,82 +57,13 @@ impl View<'_> {
 
     /// A page.
     pub fn page(&self, here: &str, title: &str, main: Markup) -> Markup {
-        let notice = self.session.notice.as_ref().map(|notice| self.notice(notice));
-        let titled = html! { h1 { (title) } (main) };
-        self.frame(here, title, false, notice.as_ref(), &titled)
+        frame(*self, here, &html! {}, true, "", &Content { title, main, ..Content::default() })
     }
 
     /// A page that refreshes itself.
     pub fn live_page(&self, here: &str, title: &str, main: Markup) -> Markup {
-        let notice = self.session.notice.as_ref().map(|notice| self.notice(notice));
-        let titled = html! { h1 { (title) } div #live { (main) } };
-        self.frame(here, title, true, notice.as_ref(), &titled)
-    }
-
-    fn frame(
-        &self,
-        here: &str,
-        title: &str,
-        is_live: bool,
-        notice: Option<&Markup>,
-        main: &Markup,
-    ) -> Markup {
-        let words = self.language.words();
-        html! {
-            (DOCTYPE)
-            html lang=(words.code) {
-                (head(title, if is_live { AUTO_REFRESH } else { PreEscaped("") }))
-                body {
-                    a.skip href="#content" { (self.label("console-skip-to-content")) }
-                    header { (self.menu(here)) (self.corner()) }
-                    @if is_live { p #stale role="alert" hidden { (words.stale) " " time {} "." } }
-                    @if let Some(notice) = notice { (notice) }
-                    main #content tabindex="-1" { (main) }
-                }
-            }
-        }
-    }
-
-    fn menu(&self, here: &str) -> Markup {
-        let pages = [
-            ("/", self.label("console-status"), Role::Viewer),
-            ("/volumes", self.label("console-volumes"), Role::Viewer),
-            ("/hosts", self.label("console-hosts"), Role::Viewer),
-            ("/disks", self.label("console-disks"), Role::Viewer),
-            ("/nodes", self.label("console-nodes"), Role::Viewer),
-            ("/events", self.label("console-events"), Role::Viewer),
-            ("/alerts", self.label("console-alerts"), Role::Viewer),
-            ("/users", self.label("console-users"), Role::Administrator),
-        ];
-        html! {
-            nav aria-label=(self.label("console-navigation")) {
-                strong { "gemel" }
-                @for (path, title, least) in pages {
-                    @if self.may(least) {
-                        a href=(path) aria-current=[(here == path).then_some("page")] { (title) }
-                    }
-                }
-            }
-        }
-    }
-
-    fn corner(&self) -> Markup {
-        let (code, name) = self.language.other();
-        html! {
-            div.corner {
-                a href={ "?lang=" (code) } lang=(code) { (name) }
-                a href="/account" { (self.session.actor.name) }
-                form method="post" action="/logout" {
-                    input type="hidden" name=(FORM_KEY) value=(self.session.form_key);
-                    button { (self.label("console-sign-out")) }
-                }
-            }
-        }
-    }
-
-    fn notice(&self, notice: &Notice) -> Markup {
-        let class = if notice.is_done { "notice good" } else { "notice bad" };
-        html! { p class=(class) role=(if notice.is_done { "status" } else { "alert" }) { (PreEscaped(&notice.html)) } }
+        let content = Content { title, main, is_live: true, ..Content::default() };
+        frame(*self, here, &html! {}, true, &format!("{here}?part=main"), &content)
     }
 
     /// A form, or nothing if the user's role does not allow its action.
@@ -170,18 +102,15 @@ pub fn head(title: &str, own: impl Render) -> Markup {
             meta name="viewport" content="width=device-width, initial-scale=1";
             title { (title) " · gemel" }
             link rel="stylesheet" href="/style.css";
-            // Without an icon, browsers request one repeatedly.
-            link rel="icon" href="data:,";
+            link rel="icon" href=(ICON);
             (own)
         }
     }
 }
 
-/// Makes a page refresh itself.
-const AUTO_REFRESH: PreEscaped<&str> = PreEscaped(concat!(
-    r#"<noscript><meta http-equiv="refresh" content="5"></noscript>"#,
-    r#"<script src="/refresh.js" defer></script>"#
-));
+const ICON: &str = "data:image/svg+xml,%3Csvg xmlns='http%3A%2F%2Fwww.w3.org/2000/svg' viewBox='0 0 24 24'%3E\
+    %3Crect x='2' y='3' width='9' height='18' rx='3' fill='%233d8bf2'/%3E\
+    %3Crect x='13' y='3' width='9' height='18' rx='3' fill='%2343c59e'/%3E%3C/svg%3E";
 
 /// A field in which the user types a name to confirm. It is optional where only some changes need confirmation.
 pub fn confirmation_field(label: &str, name: &str, is_required: bool) -> Markup {
@@ -248,7 +177,7 @@ pub fn hidden(name: &str, value: &str) -> Markup {
 /// A table, or "None" if it has no rows.
 pub fn table(view: View<'_>, head: &[&str], rows: &[Vec<Markup>]) -> Markup {
     if rows.is_empty() {
-        return html! { p { (view.language.words().none) } };
+        return html! { p.empty { (view.language.words().none) } };
     }
     html! {
         div.wide tabindex="0" role="region" aria-label=(head.join(", ")) {
@@ -271,7 +200,7 @@ pub fn localized(language: Language, sentence: &str) -> Markup {
     language.render(&sentence.to_message())
 }
 
-/// A time, to the second.
+/// A time, to the second. The browser shows it in its own time zone if it runs scripts.
 pub fn time(unix_ms: u64) -> Markup {
     let text = gemel_rpc::time::show_seconds(unix_ms);
     html! { time datetime=(text) { (text.replace('T', " ").trim_end_matches('Z')) " UTC" } }

@@ -1,46 +1,55 @@
 //! The web console, the REST API and Prometheus `/metrics`, on one port.
 //!
-//! The node serves every asset and renders the pages, so the console needs neither internet access nor JavaScript.
+//! The node serves every asset and renders the pages, so the console needs no internet access. Without JavaScript
+//! it lacks only charts, local times and automatic refresh.
 //!
 //! Guarantees: everything requires signing in, except what the configuration leaves open. Every action goes through
 //! [`Calls`], as it does from the command line. Text is escaped and pages run only the console's own script (no XSS).
 //! Another site cannot submit a form on a user's behalf (no CSRF).
 
 mod actions;
+mod alert_page;
 pub mod certificate;
-mod cluster_pages;
-mod event_pages;
+mod chart;
+mod confirmation;
+mod dialog;
+mod disk_page;
+mod event_page;
 mod expansion_page;
 mod generated_certificate;
 mod host_pages;
 pub mod html;
+mod layout;
+mod list;
 pub mod listener;
 mod locale;
 mod monitoring;
-mod openapi;
-mod page;
+mod node_page;
 mod picture;
-mod plot;
+mod present;
 mod rest;
-mod schedule_part;
 mod sign_in;
+mod snapshot_part;
+mod status_page;
+mod success;
+mod top_page;
+mod user_pages;
 pub mod visitor;
-mod volume_pages;
+mod volume_list;
+mod volume_page;
+mod widgets;
 mod words;
 
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Query, State};
+use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
-use serde::Deserialize;
 
 use self::certificate::Certificate;
 use self::generated_certificate::AUTHORITY_NAME;
-use self::html::View;
-use self::visitor::SignedInUser;
 pub use self::words::Language;
 use gemel_control::accounts::Accounts;
 use gemel_control::calls::Calls;
@@ -68,7 +77,9 @@ pub struct Console {
 }
 
 /// The style sheet of all pages.
-pub const STYLE: &str = include_str!("style.css");
+pub const STYLE: &str = include_str!("../assets/style.css");
+const CSS: &str = "text/css; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// Maximum size of a request body, in bytes.
 const MAX_BODY_BYTES: usize = 64 << 10;
 
@@ -78,18 +89,24 @@ pub fn router(console: Console) -> Router {
         get(move || async move { ([(header::CONTENT_TYPE, kind)], text).into_response() })
     };
     Router::new()
-        .route("/", get(show_status))
-        .route("/volumes", get(volume_pages::list))
-        .route("/volumes/{name}", get(volume_pages::one))
-        .route("/hosts", get(host_pages::hosts))
-        .route("/disks", get(cluster_pages::disks))
+        .route("/", get(status_page::status))
+        .route("/bar", get(layout::bar))
+        .route("/volumes", get(volume_list::volumes))
+        .route("/volumes/{name}", get(volume_page::volume))
+        .route("/present", post(present::present))
+        .route("/hosts", get(host_pages::connected))
+        .route("/hosts/access", get(host_pages::access))
+        .route("/hosts/groups", get(host_pages::groups))
+        .route("/hosts/reservations", get(host_pages::reservations))
+        .route("/top", get(top_page::top))
+        .route("/disks", get(disk_page::disks))
         .route("/disks/expand", get(expansion_page::leave).post(expansion_page::preview))
-        .route("/nodes", get(cluster_pages::nodes))
-        .route("/users", get(cluster_pages::users))
-        .route("/events", get(event_pages::events))
-        .route("/alerts", get(event_pages::alerts))
-        .route("/account", get(sign_in::account))
-        .route("/account/password", post(sign_in::change_password))
+        .route("/nodes", get(node_page::nodes))
+        .route("/users", get(user_pages::users))
+        .route("/events", get(event_page::events))
+        .route("/alerts", get(alert_page::alerts))
+        .route("/account", get(user_pages::account))
+        .route("/account/password", post(user_pages::change_password))
         .route("/login", get(sign_in::ask).post(sign_in::sign_in))
         .route("/logout", post(sign_in::sign_out))
         .route("/welcome", get(sign_in::ask_for_password).post(sign_in::accept))
@@ -98,18 +115,15 @@ pub fn router(console: Console) -> Router {
         .route("/metrics", get(monitoring::metrics))
         .route("/health", get(monitoring::health))
         .route(&format!("/{AUTHORITY_NAME}"), get(authority))
-        .route("/style.css", fixed("text/css; charset=utf-8", STYLE))
-        .route("/refresh.js", fixed("text/javascript; charset=utf-8", include_str!("refresh.js")))
+        .route("/style.css", fixed(CSS, STYLE))
+        .route("/console.js", fixed(SCRIPT, include_str!("../assets/console.js")))
+        .route("/refresh.js", fixed(SCRIPT, include_str!("../assets/refresh.js")))
+        .route("/charts.js", fixed(SCRIPT, include_str!("../assets/charts.js")))
+        .route("/uplot.css", fixed(CSS, include_str!("../assets/uplot/uPlot.min.css")))
+        .route("/uplot.js", fixed(SCRIPT, include_str!("../assets/uplot/uPlot.iife.min.js")))
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(axum::middleware::from_fn_with_state(console.clone(), visitor::guard))
         .with_state(console)
-}
-
-/// Query parameters of the status page.
-#[derive(Deserialize)]
-struct StatusQuery {
-    /// `main`: return only the part that is refreshed.
-    part: Option<String>,
 }
 
 /// The CA certificate, to be imported into a browser. It is public.
@@ -136,25 +150,6 @@ impl Console {
     }
 }
 
-async fn show_status(
-    State(console): State<Console>,
-    Query(wanted): Query<StatusQuery>,
-    SignedInUser { session, language }: SignedInUser,
-) -> Response {
-    // Concurrently, because the page is polled every three seconds.
-    let (status, activities) = tokio::join!(console.calls.status(), console.calls.look().activities());
-    let status = match status {
-        Ok(status) => status,
-        Err(refusal) => return html::failed(language, &refusal),
-    };
-    let main = page::main_part(&status, language.words(), &activities);
-    if wanted.part.as_deref() == Some("main") {
-        return Html(main).into_response();
-    }
-    let view = View { console: &console, session: &session, language };
-    view.live_page("/", &status.cluster, maud::PreEscaped(main)).into_response()
-}
-
 /// Adds security headers: only the console's own scripts and styles, no framing, no caching.
 pub fn with_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
@@ -169,5 +164,5 @@ pub fn with_security_headers(mut response: Response) -> Response {
     response
 }
 
-const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
+const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'self'; frame-ancestors 'none'";

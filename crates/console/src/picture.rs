@@ -3,7 +3,6 @@
 
 use std::fmt::Write;
 
-use super::page::escape;
 use super::words::Words;
 use gemel_control::control::attention::Kind;
 use gemel_rpc::in_room;
@@ -130,6 +129,11 @@ pub fn draw(status: &Status, words: &Words) -> String {
         told.join(", "),
         TOP + height + 26
     )
+}
+
+/// Escapes text for HTML content or for an attribute value.
+fn escape(text: &str) -> String {
+    maud::html! { (text) }.into_string()
 }
 
 /// A room's name at this position. A long name is truncated, with the full name as a tooltip.

@@ -1,4 +1,4 @@
-//! Signing in and out, setting a password through an invitation link, and the account page.
+//! Signing in and out, and setting a password through an invitation link.
 
 use axum::body::Bytes;
 use axum::extract::State;
@@ -9,11 +9,11 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::Console;
 use super::generated_certificate::AUTHORITY_NAME;
-use super::html::{Form, View, cell, choice, head, hidden, secret, table, text, time};
-use super::visitor::{FORM_KEY, Fields, SignedInUser, Visitor, language_cookie, session_cookie};
+use super::html::{head, hidden, secret};
+use super::visitor::{Fields, SignedInUser, Visitor, language_cookie, session_cookie};
+use super::widgets::logo;
 use super::words::Language;
-use gemel_cluster::state::user::Role;
-use gemel_control::accounts::{MAX_SESSION_AGE, Notice, SignInError};
+use gemel_control::accounts::{MAX_SESSION_AGE, SignInError};
 use gemel_message::ToMessage;
 use gemel_node::ldap::DirectoryError;
 
@@ -73,109 +73,6 @@ pub async fn accept(State(console): State<Console>, visitor: Visitor, body: Byte
         Ok(key) => start_session(&console, &key, visitor.language, "/"),
         Err(error) => refused(&error, welcome_page(visitor.language, user, key, Some(&error))),
     }
-}
-
-/// `GET /account`
-pub async fn account(
-    State(console): State<Console>,
-    SignedInUser { session, language }: SignedInUser,
-) -> Response {
-    let view = View { console: &console, session: &session, language };
-    let user = console.control.users().into_iter().find(|user| user.name == session.actor.name);
-    let tokens = user.map(|user| user.tokens).unwrap_or_default();
-    let rows = tokens.iter().map(|token| {
-        let until = token.until_ms.map_or_else(|| cell(view.label("console-never-expires")), time);
-        let remove = view.form(Form {
-            call: "remove_api_token",
-            button: view.label("console-remove"),
-            back: "/account",
-            least: Role::Viewer,
-            danger: None,
-            fields: html! { (hidden("user", &session.actor.name)) (hidden("name", &token.name)) },
-        });
-        let role = language.words().term(&token.role);
-        vec![cell(&token.name), cell(role), time(token.created_ms), until, remove]
-    });
-    let rows: Vec<_> = rows.collect();
-    let head = [
-        view.label("console-name"),
-        view.label("console-role"),
-        view.label("console-created"),
-        view.label("console-expires"),
-        "",
-    ];
-    let main = html! {
-        p { (view.label("console-your-role")) " " strong { (language.words().term(session.actor.role.as_str())) } }
-        @if session.is_of_directory {
-            p { (view.label("console-directory-account")) }
-        } @else { (local_account(view, &rows, &head)) }
-    };
-    view.page("/account", &session.actor.name, main).into_response()
-}
-
-/// The password and API tokens of a local user.
-fn local_account(view: View<'_>, rows: &[Vec<Markup>], head: &[&str]) -> Markup {
-    let session = view.session;
-    html! {
-        h2 { (view.label("console-password")) }
-        form.act method="post" action="/account/password" {
-            input type="hidden" name=(FORM_KEY) value=(session.form_key);
-            (secret("present", view.label("console-current-password"), true, "current-password"))
-            (secret("password", view.label("console-new-password"), true, "new-password"))
-            (secret("again", view.label("console-confirm-password"), true, "new-password"))
-            button { (view.label("console-change-password")) }
-        }
-        h2 { (view.label("console-api-tokens")) }
-        p {
-            (view.label("console-api-tokens-help"))
-            " " a href="/api/v1/openapi.json" { "/api/v1/openapi.json" }
-        }
-        (table(view, head, rows))
-        (view.folded(view.label("console-create-token-title"), Form {
-            call: "create_api_token",
-            button: view.label("console-create"),
-            back: "/account",
-            least: Role::Viewer,
-            danger: None,
-            fields: html! {
-                (hidden("user", &session.actor.name))
-                (text("name", view.label("console-token-name"), "", true))
-                (choice("role", view.label("console-role"), &roles(session.actor.role, view.language), "viewer"))
-                (text("valid_seconds", view.label("console-token-validity"), "365d", false))
-            },
-        }))
-    }
-}
-
-/// `POST /account/password`
-pub async fn change_password(
-    State(console): State<Console>,
-    SignedInUser { session, language }: SignedInUser,
-    body: Bytes,
-) -> Response {
-    let fields = Fields::parse(&body);
-    if !fields.is_of(&session) {
-        return StatusCode::FORBIDDEN.into_response();
-    }
-    let (present, new) = (fields.get("present"), fields.get("password"));
-    let changed = if new == fields.get("again") {
-        console.accounts.change_password(&session, present, new).await
-    } else {
-        Err(SignInError::Different)
-    };
-    let text = match &changed {
-        Ok(()) => cell(language.label("console-password-changed")),
-        Err(error) => language.render(&error.to_message()),
-    };
-    let notice = Notice { is_done: changed.is_ok(), html: text.into_string() };
-    console.accounts.say(&session, notice);
-    Redirect::to("/account").into_response()
-}
-
-/// The roles up to this one, for a drop-down list.
-pub fn roles(most: Role, language: Language) -> Vec<(&'static str, &'static str)> {
-    let roles = Role::ALL.into_iter().filter(|role| *role <= most).map(Role::as_str);
-    roles.map(|role| (role, language.words().term(role))).collect()
 }
 
 fn refused(error: &SignInError, page: Markup) -> Response {
@@ -268,7 +165,7 @@ fn signed_out_page(
             (head(title, PreEscaped("")))
             body.outside {
                 header {
-                    strong { "gemel" }
+                    (logo())
                     @if !here.is_empty() { a href={ (here) "?lang=" (code) } lang=(code) { (name) } }
                 }
                 main #content {

@@ -1,56 +1,164 @@
-//! The snapshot schedules on a volume's page, with forms to add, change and remove one.
+//! The parts of a volume's page about its past: snapshots, their schedules, and the retention window.
 
 use std::time::Duration;
 
 use maud::{Markup, html};
+use tonic::Request;
 
-use super::html::{Form, View, cell, confirmation_field, hidden, table, text};
-use gemel_cluster::state::user::Role;
-use gemel_rpc::management::Volume;
+use super::Console;
+use super::dialog::{Dialog, Field};
+use super::html::{cell, table, time};
+use super::layout::Page;
+use super::list::{Column, Key, Row, list};
+use super::widgets::{card, row_actions, volume_link};
+use gemel_control::management::PEER_QUERY_TIMEOUT;
+use gemel_message::message;
+use gemel_rpc::management::management_server::Management;
+use gemel_rpc::management::{ListSnapshotsRequest, Snapshot, Volume};
 
-pub fn schedule_part(view: View<'_>, volume: &Volume, here: &str) -> Markup {
+/// The snapshots of a volume, oldest first. `None` if the volume is offline or its primary does not respond in time.
+pub async fn snapshots_of(console: &Console, volume: &str) -> Option<Vec<Snapshot>> {
+    let wanted = Request::new(ListSnapshotsRequest { volume: volume.to_owned(), only_here: false });
+    let listed = tokio::time::timeout(PEER_QUERY_TIMEOUT, console.calls.look().list_snapshots(wanted)).await;
+    Some(listed.ok()?.ok()?.into_inner().snapshots)
+}
+
+pub fn snapshot_parts(page: &Page, volume: &Volume, snapshots: &[Snapshot]) -> Markup {
+    let columns: [Column<Snapshot>; 6] = [
+        Column::<Snapshot>::sorted(page.label("console-created"), "created", |snapshot| {
+            Key::Number(snapshot.taken_ms)
+        })
+        .largest_first(),
+        Column::sorted(page.label("console-name"), "name", |snapshot| Key::text(&snapshot.name)),
+        Column::plain(page.label("console-type")),
+        Column::plain(page.label("console-protected-until")),
+        Column::plain(page.label("console-clones")),
+        Column::plain(""),
+    ];
+    let title = page.label("console-snapshots");
+    let rows =
+        list(page, title, snapshots.iter().collect(), &columns, |snapshot| row(page, &volume.name, snapshot));
+    html! {
+        (card(title, "", rows))
+        div.columns { (schedule_part(page, volume)) (window_part(page, volume)) }
+    }
+}
+
+pub fn create_dialog<'a>(page: &'a Page, volume: &str) -> Dialog<'a> {
+    page.dialog("create_snapshot", "console-create-snapshot-title", "console-create")
+        .about(volume)
+        .hidden("volume", volume)
+        .fields([
+            Field::text("name", "console-snapshot-name").optional(),
+            Field::date("protected_until_ms", "console-protect-until").optional(),
+            Field::check("crash_consistent", "console-crash-consistent"),
+        ])
+}
+
+/// Clones the volume's current state, unless the caller adds a snapshot or a time.
+pub fn clone_dialog<'a>(page: &'a Page, volume: &str, opener: &'static str) -> Dialog<'a> {
+    let dialog = page.dialog("clone_volume", opener, "console-clone").about(volume).hidden("volume", volume);
+    dialog.field(Field::text("name", "console-clone-name"))
+}
+
+/// `select` adds the snapshot or the time.
+fn roll_back_dialog<'a>(
+    page: &'a Page,
+    volume: &str,
+    opener: &'static str,
+    select: impl FnOnce(Dialog<'a>) -> Dialog<'a>,
+) -> Dialog<'a> {
+    let dialog = page.dialog("roll_back_snapshot", opener, "console-roll-back").for_administrators();
+    select(dialog.about(volume).hidden("volume", volume))
+        .field(Field::check("force", "console-force-roll-back"))
+        .danger(volume, "console-roll-back-warning")
+}
+
+fn row(page: &Page, volume: &str, snapshot: &Snapshot) -> Row {
+    let (name, whole) = (&snapshot.name, format!("{volume}@{}", snapshot.name));
+    let buttons = match snapshot.only_on.as_str() {
+        "" => row_actions(html! {
+            (clone_dialog(page, volume, "console-clone-title").about(&whole).hidden("snapshot", name))
+            (page.dialog("allow_access", "console-export-title", "console-allow").about(&whole)
+                .hidden("volume", &whole).hidden("read_only", true).help("console-export-help")
+                .field(Field::text("initiator", "console-initiator-or-group")))
+            (roll_back_dialog(page, volume, "console-roll-back-title", |dialog| dialog.about(&whole).hidden("name", name)))
+            (page.dialog("delete_snapshot", "console-delete-title", "console-delete").for_administrators().about(&whole)
+                .hidden("volume", volume).hidden("name", name).danger(name, "console-delete-snapshot-warning"))
+        }),
+        node => page.text(&message!("console-only-on-node", node)),
+    };
+    let cells = vec![
+        time(snapshot.taken_ms),
+        cell(name),
+        cell(page.language.words().term(&snapshot.kind)),
+        snapshot.protected_until_ms.map(time).unwrap_or_default(),
+        html! { @for clone in &snapshot.clones { (volume_link(clone)) " " } },
+        buttons,
+    ];
+    (name.clone(), cells)
+}
+
+fn schedule_part(page: &Page, volume: &Volume) -> Markup {
+    let name = &volume.name;
     let schedules = volume.schedules();
     let rows = schedules.iter().map(|schedule| {
-        let end = view.form(Form {
-            call: "set_snapshot_schedule",
-            button: view.label("console-remove"),
-            back: here,
-            least: Role::Administrator,
-            danger: None,
-            fields: html! {
-                (hidden("volume", &volume.name))
-                (hidden("every_seconds", &schedule.every_seconds.to_string()))
-            },
-        });
+        let remove = page.button("set_snapshot_schedule", "console-remove").for_administrators();
+        let remove = remove.hidden("volume", name).hidden("every_seconds", schedule.every_seconds);
         let protection = match schedule.protect_seconds {
-            0 => view.label("console-no").to_owned(),
+            0 => page.label("console-no").to_owned(),
             seconds => length(seconds),
         };
-        vec![cell(length(schedule.every_seconds)), cell(schedule.keep.to_string()), cell(protection), end]
+        vec![
+            cell(length(schedule.every_seconds)),
+            cell(schedule.keep.to_string()),
+            cell(protection),
+            row_actions(remove),
+        ]
     });
     let head = [
-        view.label("console-schedule-interval"),
-        view.label("console-schedule-keep"),
-        view.label("console-schedule-protection"),
+        page.label("console-schedule-interval"),
+        page.label("console-schedule-keep"),
+        page.label("console-schedule-protection"),
         "",
     ];
-    html! {
-        @if !schedules.is_empty() { (table(view, &head, &rows.collect::<Vec<_>>())) }
-        (view.folded(view.label("console-schedule-title"), Form {
-            call: "set_snapshot_schedule",
-            button: view.label("console-save"),
-            back: here,
-            least: Role::Administrator,
-            danger: None,
-            fields: html! {
-                (hidden("volume", &volume.name))
-                (text("schedule.every_seconds", view.label("console-schedule-interval-field"), "", true))
-                (text("schedule.keep", view.label("console-schedule-keep"), "", true))
-                (text("schedule.protect_seconds", view.label("console-schedule-protection-field"), "", false))
-                (confirmation_field(view.label("console-schedule-warning"), &volume.name, false))
-            },
-        }))
-    }
+    let set =
+        page.dialog("set_snapshot_schedule", "console-schedule-title", "console-save").for_administrators();
+    let set = set.about(name).hidden("volume", name).fields([
+        Field::text("schedule.every_seconds", "console-schedule-interval-field"),
+        Field::text("schedule.keep", "console-schedule-keep"),
+        Field::text("schedule.protect_seconds", "console-schedule-protection-field").optional(),
+        Field::confirmation("console-schedule-warning", name).optional(),
+    ]);
+    card(page.label("console-schedules"), set, table(page.view(), &head, &rows.collect::<Vec<_>>()))
+}
+
+/// The retention window: its oldest recovery point, cloning and rolling back to a point in time, and its length.
+fn window_part(page: &Page, volume: &Volume) -> Markup {
+    let name = &volume.name;
+    let is_on = volume.retention_seconds > 0;
+    let window = if is_on { length(volume.retention_seconds) } else { String::new() };
+    let set =
+        page.dialog("set_retention_window", "console-retention-title", "console-save").for_administrators();
+    let set = set
+        .about(name)
+        .hidden("volume", name)
+        .field(Field::text("seconds", "console-retention-field").value(window));
+    let set = set.fields(is_on.then(|| Field::confirmation("console-retention-warning", name).optional()));
+    let when = || Field::time("at_ms", "console-point-in-time");
+    let body = html! {
+        @match volume.kept_since_ms {
+            Some(since) => {
+                p { (page.label("console-oldest-recovery-point")) " " (time(since)) }
+                (row_actions(html! {
+                    (clone_dialog(page, name, "console-clone-time-title").field(when()))
+                    (roll_back_dialog(page, name, "console-roll-back-time-title", |dialog| dialog.field(when())))
+                }))
+            }
+            None => p.empty { (page.label("console-no-recovery-points")) },
+        }
+    };
+    card(page.label("console-point-in-time-recovery"), set, body)
 }
 
 fn length(seconds: u64) -> String {

@@ -1,21 +1,26 @@
 //! The status page. It answers three questions (is my data safe, is it being served, must I do something), and then
-//! shows the topology diagram, active alerts, performance charts and tables.
+//! shows the active alerts, the topology diagram, the impact of the next failure, capacity and performance.
 
-use std::fmt::Write;
+use axum::response::Response;
+use maud::{Markup, PreEscaped, html};
 
-use maud::{Markup, html};
-
-use super::html::{cell, day};
+use super::alert_page::active_alerts;
+use super::chart::Series;
+use super::disk_page::{pool_title, unknown_pool, warning_percent};
+use super::layout::{Content, Page};
 use super::picture;
-use super::plot::plot;
+use super::widgets::{badge, capacity, card, meter, tabs};
 use super::words::Words;
-use gemel_control::history::Activity;
-use gemel_message::Message;
-use gemel_rpc::json::name;
-use gemel_rpc::management::{Attention, DiskState, PoolState, Severity, Status, VolumeState};
+use gemel_control::history::{Activity, Sample};
+use gemel_rpc::management::{Attention, NodeState, PoolState, Severity, Status, VolumeState};
 use gemel_rpc::size::show as size;
-use gemel_rpc::text::decode;
-use gemel_rpc::time::show_duration;
+
+/// The number of alerts that the page shows.
+const MAX_ALERTS: usize = 10;
+/// The number of offline volumes that an answer names.
+const NAMED_VOLUMES: usize = 5;
+/// The periods of the charts, in days. 0 is the last hour.
+const PERIODS: [(u64, &str); 3] = [(0, "console-1-hour"), (7, "console-7-days"), (30, "console-30-days")];
 
 /// The severity of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,33 +36,66 @@ pub enum Grade {
 /// An answer on the status page.
 pub type Answer = (Grade, String);
 
-/// The part of the page that is refreshed.
-pub fn main_part(status: &Status, words: &Words, activities: &[Activity]) -> String {
-    let mut page = String::from("<div class=\"answers\">");
+/// `GET /`
+pub async fn status(page: Page) -> Response {
+    if let Some(error) = page.status_error() {
+        return error;
+    }
+    let (status, words) = (&page.status, page.language.words());
+    let activities = page.console.calls.look().activities().await;
+    let chosen = page.query.get("days").parse().ok();
+    let days = PERIODS.map(|(days, _)| days).into_iter().find(|days| Some(*days) == chosen).unwrap_or(0);
+    let periods =
+        PERIODS.map(|(length, label)| (format!("/?days={length}"), page.label(label), length == days));
+    let main = html! {
+        (overview(status, words, warning_percent(&page.console)))
+        (card(page.label("console-performance"), tabs(page.label("console-period"), periods), activity(status, words, &activities, days)))
+    };
+    page.respond(Content {
+        title: page.label("console-status"),
+        main,
+        is_live: true,
+        has_charts: true,
+        ..Content::default()
+    })
+}
+
+/// Everything above the charts.
+fn overview(status: &Status, words: &Words, warning_percent: u8) -> Markup {
+    let language = words.language;
     let answers = [
         (words.is_it_safe, safe(status, words)),
         (words.is_it_served, served(status, words)),
         (words.must_i_act, must_act(status, words)),
     ];
-    // Writing to a string does not fail.
-    for (question, (grade, answer)) in answers {
-        let (class, sign) = match grade {
-            Grade::Good => ("good", "✓"),
-            Grade::Warn => ("warn", "!"),
-            Grade::Bad => ("bad", "✕"),
-        };
-        let _ = write!(
-            page,
-            "<section class=\"answer {class}\"><h2>{question}</h2><p><span aria-hidden=\"true\">{sign}</span> {}</p></section>",
-            escape(&answer)
-        );
+    html! {
+        div.answers {
+            @for (question, (grade, answer)) in answers {
+                @let (class, sign) = match grade { Grade::Good => ("good", "✓"), Grade::Warn => ("warn", "!"), Grade::Bad => ("bad", "✕") };
+                section class={ "answer " (class) } { h2 { (question) } p { span aria-hidden="true" { (sign) } (answer) } }
+            }
+        }
+        div #matters data-key="alerts" {
+            @if !status.attention.is_empty() { (card(words.attention, "", active_alerts(&status.attention, MAX_ALERTS, words))) }
+        }
+        div.columns data-key="overview" {
+            section.card {
+                (PreEscaped(picture::draw(status, words)))
+                @if !status.summary.is_empty() {
+                    h2.next { (words.next_loss) } p { (language.render_field(&status.summary, &status.summary_text)) }
+                }
+            }
+            (card(language.label("console-capacity"), "", html! {
+                @for node in &status.nodes {
+                    @let pool = status.pools.iter().find(|pool| pool.node == node.name);
+                    h3 { (pool_title(language, node, pool)) }
+                    (pool.map_or_else(|| unknown_pool(language), |pool| capacity(language, pool, warning_percent)))
+                }
+                (pool_notes(status, words))
+                (volume_summary(status, words))
+            }))
+        }
     }
-    page.push_str("</div>");
-    page.push_str(&picture::draw(status, words));
-    active_alerts(&mut page, status, words);
-    activity(&mut page, words, activities);
-    tables(&mut page, status, words);
-    page
 }
 
 /// Is my data safe?
@@ -85,7 +123,14 @@ pub fn served(status: &Status, words: &Words) -> Answer {
     match (status.volumes.is_empty(), not.as_slice()) {
         (true, _) => (Grade::Good, words.served_none.to_owned()),
         (_, []) => (Grade::Good, words.served.to_owned()),
-        _ => (Grade::Bad, format!("{} {}", words.not_served, not.join(", "))),
+        _ => {
+            let more =
+                if not.len() > NAMED_VOLUMES { format!(", … ({})", not.len()) } else { String::new() };
+            (
+                Grade::Bad,
+                format!("{} {}{more}", words.not_served, not[..not.len().min(NAMED_VOLUMES)].join(", ")),
+            )
+        }
     }
 }
 
@@ -108,142 +153,66 @@ fn needs_no_action(alert: &Attention) -> bool {
     }
 }
 
-fn active_alerts(page: &mut String, status: &Status, words: &Words) {
-    let shown = |message: Message| words.language.render(&message).into_string();
-    let colon = words.language.say(":", " :");
-    let _ = write!(page, "<section id=\"matters\" tabindex=\"-1\">");
-    if !status.attention.is_empty() {
-        let _ = write!(page, "<h2>{}</h2><ul class=\"matters\">", words.attention);
-        for item in &status.attention {
-            let key = escape(&format!("{} {} {}", item.kind, item.about, item.node));
-            let severity = name::<Severity>(item.severity);
-            let _ = write!(page, "<li class=\"{severity}\" data-key=\"{key}\">");
-            let _ = write!(page, "<strong>{}</strong>", shown(decode(&item.message, &item.message_text)));
-            for event in &item.why {
-                let (kind, node) = (escape(&event.kind), escape(&item.node));
-                let why = match event.sequence {
-                    // The event is derived from the control state and is not in the log.
-                    0 => words.why.to_owned(),
-                    _ => format!("<a href=\"/events?search={kind}&amp;node={node}\">{}</a>", words.why),
-                };
-                let _ = write!(
-                    page,
-                    "<br>{why}{colon} {} <span>{}</span>",
-                    escape(&event.time),
-                    shown(decode(&event.message, &event.message_text))
-                );
+/// The number of volumes in each state, and the progress of all resyncs.
+fn volume_summary(status: &Status, words: &Words) -> Markup {
+    let states = [VolumeState::InSync, VolumeState::Resyncing, VolumeState::Solo, VolumeState::Offline];
+    let resyncs = || status.volumes.iter().filter_map(|volume| volume.resync.as_ref());
+    let copied: u64 = resyncs().map(|resync| resync.copied_bytes).sum();
+    let total: u64 = resyncs().map(|resync| resync.to_copy_bytes).sum();
+    html! {
+        h3 { a href="/volumes?sort=-state" { (words.volumes) } }
+        p.counts {
+            @if status.volumes.is_empty() { (words.none) }
+            @for state in states {
+                @let count = status.volumes.iter().filter(|volume| volume.state() == state).count();
+                @if count > 0 { span { strong { (count) } " " (badge::<VolumeState>(words.language, state.into())) } }
             }
-            if !item.safe.is_empty() {
-                let _ = write!(
-                    page,
-                    "<br>{}{colon} <span>{}</span>",
-                    words.what_is_safe,
-                    shown(what_is_safe(item))
-                );
-            }
-            let action = shown(decode(&item.action, &item.action_text));
-            let _ = write!(page, "<br>{}{colon} <span>{action}</span></li>", words.to_do);
+            @if total > 0 { (meter(copied, total, format!("{} / {}", size(copied), size(total)))) }
         }
-        page.push_str("</ul>");
-    }
-    if !status.summary.is_empty() {
-        let _ = write!(
-            page,
-            "<h2>{}</h2><p>{}</p>",
-            words.next_loss,
-            shown(decode(&status.summary, &status.summary_text))
-        );
-    }
-    page.push_str("</section>");
-}
-
-/// What is safe during an alert. The English comes from the runbook, and `safe.ftl` translates it by the alert's kind.
-fn what_is_safe(alert: &Attention) -> Message {
-    Message::from_parts(alert.safe.clone(), format!("safe-{}", alert.kind), Vec::new())
-}
-
-fn activity(page: &mut String, words: &Words, activities: &[Activity]) {
-    let hours = activities.iter().map(|done| (&done.node, &done.hour, words.hour));
-    let months = activities.iter().map(|done| (&done.node, &done.month, words.month));
-    for (node, samples, time) in hours.chain(months.filter(|(_, samples, _)| samples.len() > 1)) {
-        let node = escape(node);
-        let _ = write!(page, "<h2>{} {node}, {time}</h2><div class=\"plots\">", words.activity);
-        let both = [words.reads, words.writes];
-        page.push_str(&plot(words.operations, &both, samples, words, |sample| sample.operations.to_vec()));
-        page.push_str(&plot(words.throughput, &both, samples, words, |sample| {
-            sample.bytes.map(|bytes| bytes / f64::from(1 << 20)).to_vec()
-        }));
-        page.push_str(&plot(words.latency, &both, samples, words, |sample| {
-            sample.latency_us.map(|us| us / 1000.0).to_vec()
-        }));
-        page.push_str(&plot(words.median, &both, samples, words, |sample| {
-            sample.median_us.map(|us| us / 1000.0).to_vec()
-        }));
-        page.push_str(&plot(words.pool_use, &[""], samples, words, |sample| vec![sample.pool_use * 100.0]));
-        page.push_str("</div>");
     }
 }
 
-fn tables(page: &mut String, status: &Status, words: &Words) {
-    let volumes = status.volumes.iter().map(|volume| {
-        let progress = volume.resync.as_ref().map_or_else(String::new, |resync| {
-            let left = resync
-                .remaining_seconds
-                .map_or_else(String::new, |seconds| format!(" ({})", show_duration(seconds)));
-            format!("{} / {}{left}", size(resync.copied_bytes), size(resync.to_copy_bytes))
-        });
-        let cells = [
-            volume.name.clone(),
-            words.state_of::<VolumeState>(volume.state),
-            words.yes_or_no(volume.mirrored).to_owned(),
-            volume.primary.clone(),
-            size(volume.size_bytes),
-            size(volume.used_bytes),
-            progress,
-            volume.target.clone(),
-        ];
-        (&volume.name, cells.map(cell))
-    });
-    let head = [
-        words.name,
-        words.state,
-        words.mirrored,
-        words.node,
-        words.size,
-        words.used,
-        words.progress,
-        words.target,
-    ];
-    table(page, words.volumes, words.none, &head, volumes);
-    let pools = status.pools.iter().map(|pool| {
-        let state = words.state_of::<PoolState>(pool.state);
-        let full = pool.full_ms.map_or_else(|| cell("–"), day);
-        let cells = [
-            cell(&pool.node),
-            cell(state),
-            cell(size(pool.capacity_bytes)),
-            cell(size(pool.used_bytes)),
-            full,
-        ];
-        (&pool.node, cells)
-    });
-    let head = [words.node, words.state, words.size, words.used, words.full_on];
-    table(page, words.pools, words.none, &head, pools);
-    page.push_str(&pool_notes(status, words).into_string());
-    let disks = status.pools.iter().flat_map(|pool| &pool.disks).map(|disk| {
-        let state = words.state_of::<DiskState>(disk.state);
-        let cells = [
-            cell(&disk.node),
-            cell(state),
-            cell(size(disk.size_bytes)),
-            cell(&disk.path),
-            cell(&disk.id),
-            words.language.render_field(&disk.reason, &disk.reason_text),
-        ];
-        (&disk.id, cells)
-    });
-    let head = [words.node, words.state, words.size, words.path, words.name, words.reason];
-    table(page, words.disks, words.none, &head, disks);
+/// Each node's charts for the last `days` days, or for the last hour.
+fn activity(status: &Status, words: &Words, activities: &[Activity], days: u64) -> Markup {
+    html! {
+        @for node in &status.nodes {
+            div data-key=(node.name) {
+                h3 {
+                    (words.activity) " " (node.name)
+                    @if node.state() != NodeState::Up { " " (badge::<NodeState>(words.language, node.state)) }
+                }
+                @match activities.iter().find(|activity| activity.node == node.name) {
+                    Some(activity) => (charts(words, samples(activity, days), days > 0)),
+                    None => p.empty { (words.unseen) },
+                }
+            }
+        }
+    }
+}
+
+fn samples(activity: &Activity, days: u64) -> &[Sample] {
+    if days == 0 {
+        return &activity.hour;
+    }
+    let start_ms = activity.month.last().map_or(0, |last| last.time_ms.saturating_sub(days * 86_400_000));
+    &activity.month[activity.month.partition_point(|sample| sample.time_ms < start_ms)..]
+}
+
+fn charts(words: &Words, samples: &[Sample], with_pool_use: bool) -> Markup {
+    let series = Series { language: words.language, samples, time_ms: |sample| sample.time_ms };
+    let chart = |title, unit: f64, values: fn(&Sample) -> [f64; 2]| {
+        let [reads, writes] = [0, 1].map(|kind| move |sample: &Sample| values(sample)[kind] / unit);
+        series.chart(title, &[(words.reads, &reads), (words.writes, &writes)])
+    };
+    html! {
+        div.charts {
+            (chart(words.operations, 1.0, |sample| sample.operations))
+            (chart(words.throughput, f64::from(1 << 20), |sample| sample.bytes))
+            (chart(words.median, 1000.0, |sample| sample.median_us))
+            (chart(words.latency, 1000.0, |sample| sample.latency_us))
+            @if with_pool_use { (series.chart(words.pool_use, &[(words.used, &|sample| sample.pool_use * 100.0)])) }
+        }
+    }
 }
 
 /// Restripes, fast tiers, and the pool that limits mirrored volumes.
@@ -253,45 +222,17 @@ fn pool_notes(status: &Status, words: &Words) -> Markup {
         div data-key="pool-notes" {
             @for pool in &status.pools {
                 @for note in pool.notes() {
-                    p { (words.node) " " (pool.node) " · " (language.render(&note)) }
+                    p.muted { (words.node) " " (pool.node) " · " (language.render(&note)) }
                 }
             }
-            @if let Some(note) = status.limit_note() { p { (language.render(&note)) } }
+            @if let Some(note) = status.limit_note() { p.muted { (language.render(&note)) } }
         }
     }
 }
 
-/// Each row has a key that identifies it across refreshes.
-fn table<'a, const N: usize>(
-    page: &mut String,
-    title: &str,
-    none: &str,
-    head: &[&str; N],
-    rows: impl Iterator<Item = (&'a String, [Markup; N])>,
-) {
-    let rows: Vec<_> = rows.collect();
-    let table = html! {
-        h2 { (title) }
-        @if rows.is_empty() { p { (none) } }
-        @else {
-            div.wide tabindex="0" role="region" aria-label=(title) data-key=(title) {
-                table {
-                    thead { tr { @for cell in head { th scope="col" { (cell) } } } }
-                    tbody { @for (key, cells) in &rows { tr data-key=(key) { @for cell in cells { td { (cell) } } } } }
-                }
-            }
-        }
-    };
-    page.push_str(&table.into_string());
-}
-
-/// Escapes text for HTML content or for an attribute value.
-pub fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::alert_page::what_is_safe;
     use super::super::words::Language;
     use super::*;
     use gemel_control::control::attention::Kind;
@@ -299,6 +240,10 @@ mod tests {
     use gemel_rpc::management::Text;
     use gemel_rpc::management::{Disk, Pool, Volume};
     use gemel_rpc::text::encode;
+
+    fn main_part(status: &Status, words: &Words, activities: &[Activity]) -> String {
+        overview(status, words, 80).0 + &activity(status, words, activities, 0).0
+    }
 
     fn status(state: VolumeState, pool: PoolState, action: &str) -> Status {
         let volume = Volume { name: "x".into(), state: state.into(), ..Volume::default() };
@@ -337,7 +282,6 @@ mod tests {
         assert_eq!(grades(&local), [Good, Good, Good], "there is one node only");
         local.nodes.push(Default::default());
         assert_eq!(safe(&local, words), (Warn, words.safe_on_one.to_owned()));
-        assert!(main_part(&local, words, &[]).contains(&format!("<td>{}</td>", words.no)));
         local.volumes[0].mirrored = Some(true);
         assert_eq!(grades(&local), [Good, Good, Good]);
     }
@@ -362,24 +306,39 @@ mod tests {
         let page = main_part(&status, Language::French.words(), &[]);
         for part in [
             "<strong>le nœud a ne répond pas</strong>",
-            "Action : <span>Aucune modification : saisir &lt;b&gt; pour confirmer.</span>",
+            "<dt>Action</dt><dd>Aucune modification : saisir &lt;b&gt; pour confirmer.</dd>",
             "<span lang=\"en\">what a later release says.</span>",
-            "<td>sur un seul nœud</td>",
+            ">sur un seul nœud</span>",
         ] {
             assert!(page.contains(part), "{part} in {page}");
         }
         let page = main_part(&status, Language::English.words(), &[]);
-        assert!(page.contains("<br>What is safe: <span>what a later release says.</span>"), "{page}");
+        assert!(page.contains("<dt>What is safe</dt><dd>what a later release says.</dd>"), "{page}");
     }
 
     #[test]
     fn a_pool_says_when_it_is_full_at_this_rate() {
         let mut status = status(VolumeState::InSync, PoolState::Ok, "");
         let words = Language::English.words();
-        assert!(main_part(&status, words, &[]).contains("<td>–</td>"));
+        status.nodes.push(Default::default());
+        assert!(!main_part(&status, words, &[]).contains("full on"));
         status.pools[0].full_ms = Some(1_800_000_000_000);
         let page = main_part(&status, words, &[]);
-        assert!(page.contains(words.full_on) && page.contains(">2027-01-15<"), "{page}");
+        assert!(page.contains("full on") && page.contains(">2027-01-15<"), "{page}");
+    }
+
+    #[test]
+    fn a_node_that_is_down_is_shown_as_down() {
+        let mut status = status(VolumeState::Solo, PoolState::Ok, "");
+        status.nodes.push(gemel_rpc::management::Node {
+            name: "b".into(),
+            state: NodeState::Down.into(),
+            ..Default::default()
+        });
+        let page = main_part(&status, Language::English.words(), &[]);
+        for title in ["Pool on node b", "Activity of node b"] {
+            assert!(page.contains(&format!("{title} <span class=\"state down\">")), "{page}");
+        }
     }
 
     #[test]

@@ -183,12 +183,18 @@ impl Fields {
     /// The fields that belong to the management request.
     pub fn request(&self) -> impl Iterator<Item = (&str, &str)> {
         let fields = self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        fields.filter(|(name, _)| ![FORM_KEY, "back", "confirm"].contains(name))
+        fields.filter(|(name, _)| ![FORM_KEY, FORM_ID, EACH, EACH_FIELD, "back", "confirm"].contains(name))
     }
 }
 
 /// The name of the field with the CSRF token.
 pub const FORM_KEY: &str = "form_key";
+/// The field that identifies a dialog on its page.
+pub(crate) const FORM_ID: &str = "form_id";
+/// The field of a bulk action that lists the volumes, separated by commas.
+pub(crate) const EACH: &str = "each";
+/// The field of a bulk action that names the request field for each volume.
+pub(crate) const EACH_FIELD: &str = "each_field";
 /// The cookie with the language that was chosen.
 const LANGUAGE_COOKIE: &str = "gemel-lang";
 

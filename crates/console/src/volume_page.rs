@@ -1,347 +1,201 @@
-//! The volume list, and a volume's page: details, host access, snapshots, retention window and settings.
+//! A volume's page: its details, the hosts that may use it, and its settings.
 
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::Path;
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 use tonic::Request;
 
-use super::Console;
-use super::host_pages::{known_initiators, rejected_logins_part};
-use super::html::{
-    Form, View, cell, check, choice, confirmation_field, failed, hidden, suggested, suggestions, table, text,
-    time,
-};
-use super::schedule_part::schedule_part;
-use super::visitor::SignedInUser;
-use super::words::Language;
-use gemel_cluster::state::user::Role;
-use gemel_control::management::PEER_QUERY_TIMEOUT;
-use gemel_message::message;
-use gemel_rpc::json::name as word;
+use super::dialog::{Dialog, Field};
+use super::host_pages::{access_mode, connected_part, initiator_field, rejected_logins_part, revoke_dialog};
+use super::html::{cell, table};
+use super::layout::{Content, Page};
+use super::present;
+use super::snapshot_part::{clone_dialog, create_dialog, snapshot_parts, snapshots_of};
+use super::widgets::{badge, card, facts, meter, node_name, row_actions, volume_link};
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{
-    AccessEntry, GetVolumeRequest, ListAccessRequest, ListSnapshotsRequest, ListVolumesRequest, Node,
-    NodeState, Snapshot, Volume, VolumeState,
+    AccessEntry, GetVolumeRequest, ListAccessRequest, ListHostsRequest, Node, NodeState, Volume, VolumeState,
 };
 use gemel_rpc::size::show as size;
-
-/// `GET /volumes`
-pub async fn list(
-    State(console): State<Console>,
-    SignedInUser { session, language }: SignedInUser,
-) -> Response {
-    let view = View { console: &console, session: &session, language };
-    let volumes = match console.calls.look().list_volumes(Request::new(ListVolumesRequest {})).await {
-        Ok(listed) => listed.into_inner().volumes,
-        Err(refusal) => return failed(language, &refusal),
-    };
-    let head = [
-        view.label("console-name"),
-        view.label("console-state"),
-        language.words().mirrored,
-        view.label("console-node"),
-        view.label("console-size"),
-        view.label("console-used"),
-        view.label("console-hosts"),
-    ];
-    let rows: Vec<_> = volumes.iter().map(|volume| row(volume, language)).collect();
-    let nodes: Vec<String> =
-        console.control.look(|state| state.nodes().map(|(name, _)| name.to_string()).collect());
-    let nodes: Vec<_> = nodes.iter().map(|node| (node.as_str(), node.as_str())).collect();
-    let any = [("", view.label("console-least-loaded-node"))];
-    let main = html! {
-        (table(view, &head, &rows))
-        (view.folded(view.label("console-create-volume-title"), Form {
-            call: "create_volume",
-            button: view.label("console-create"),
-            back: "/volumes",
-            least: Role::Operator,
-            danger: None,
-            fields: html! {
-                (text("name", view.label("console-name"), "", true))
-                (text("size_bytes", view.label("console-size-field"), "", true))
-                (choice("sector_bytes", view.label("console-sector-size"), &[("512", "512"), ("4096", "4096")], "512"))
-                (choice("primary", view.label("console-initial-primary"), &[&any[..], &nodes].concat(), ""))
-                (tier_choice(view, "auto"))
-                (check("local", view.label("console-local-volume")))
-            },
-        }))
-    };
-    view.page("/volumes", view.label("console-volumes"), main).into_response()
-}
-
-fn row(volume: &Volume, language: Language) -> Vec<Markup> {
-    vec![
-        html! { a href={ "/volumes/" (volume.name) } { (volume.name) } },
-        html! {
-            span class={ "state " (word::<VolumeState>(volume.state)) } {
-                (language.words().state_of::<VolumeState>(volume.state))
-            }
-        },
-        cell(language.words().yes_or_no(volume.mirrored)),
-        cell(&volume.primary),
-        cell(size(volume.size_bytes)),
-        cell(size(volume.used_bytes)),
-        cell(volume.sessions.to_string()),
-    ]
-}
+use gemel_rpc::time::show_duration;
 
 /// `GET /volumes/NAME`
-pub async fn one(
-    State(console): State<Console>,
-    Path(name): Path<String>,
-    RawQuery(query): RawQuery,
-    SignedInUser { session, language }: SignedInUser,
-) -> Response {
-    let view = View { console: &console, session: &session, language };
-    let calls = console.calls.look();
-    let wanted = Request::new(GetVolumeRequest { name: name.clone() });
-    let (volume, status) = tokio::join!(calls.get_volume(wanted), console.calls.status());
-    let nodes = status.map(|status| status.nodes).unwrap_or_default();
-    let volume = match volume {
+pub async fn volume(Path(name): Path<String>, page: Page) -> Response {
+    let calls = page.console.calls.look();
+    let volume = match calls.get_volume(Request::new(GetVolumeRequest { name: name.clone() })).await {
         Ok(volume) => volume.into_inner(),
         Err(refusal) => {
-            let main = html! { p.notice.bad { (language.render_status(&refusal)) } };
-            return (axum::http::StatusCode::NOT_FOUND, view.page("/volumes", &name, main)).into_response();
+            let main = html! { p.notice.bad { (page.language.render_status(&refusal)) } };
+            let shown = page.respond(Content { title: &name, main, ..Content::default() });
+            return (StatusCode::NOT_FOUND, shown).into_response();
         }
     };
-    let snapshots = snapshots_of(&console, &name).await.unwrap_or_default();
-    let is_all = query.is_some_and(|query| query.contains("snapshots=all"));
-    let left_out = if is_all { 0 } else { snapshots.len().saturating_sub(MAX_SNAPSHOTS) };
-    let access = calls.list_access(Request::new(ListAccessRequest::default())).await;
+    let name = &volume.name;
+    let (snapshots, access, hosts) = tokio::join!(
+        snapshots_of(&page.console, name),
+        calls.list_access(Request::new(ListAccessRequest { volume: name.clone() })),
+        calls.list_hosts(Request::new(ListHostsRequest { volume: name.clone() })),
+    );
     let access = access.map(|listed| listed.into_inner().entries).unwrap_or_default();
-    let here = format!("/volumes/{name}");
-    let main = html! {
-        (details(view, &volume, &nodes))
-        h2 { (view.label("console-host-access")) }
-        (access_part(view, &volume, &access, &nodes, &here))
-        h2 { (view.label("console-snapshots")) }
-        @if left_out > 0 {
-            p { a href="?snapshots=all" { (language.render(&message!("console-show-older-snapshots", count = left_out))) } }
-        }
-        (snapshot_part(view, &volume, &snapshots[left_out..], &here))
-        h2 { (view.label("console-point-in-time-recovery")) }
-        (window_part(view, &volume, &here))
-        h2 { (view.label("console-manage-volume")) }
-        (changes(view, &volume, &here))
+    let hosts = hosts.map(|listed| listed.into_inner().hosts).unwrap_or_default();
+    let access_actions = html! {
+        a.button href=(page.link(&[("connect", "linux")])) { (page.label("console-host-commands")) }
+        (page.dialog("allow_access", "console-allow-host-title", "console-allow").about(name).hidden("volume", name)
+            .fields([initiator_field(&page), Field::check("read_only", "console-read-only")]))
     };
-    view.page("/volumes", &name, main).into_response()
+    let main = html! {
+        div.columns {
+            (card(page.label("console-overview"), describe_dialogs(&page, &volume), details(&page, &volume)))
+            (card(page.label("console-host-access"), access_actions, html! {
+                (connection(&page, &volume))
+                (access_table(&page, &access))
+                @if hosts.is_empty() { (rejected_logins_part(&page)) }
+            }))
+        }
+        @if !hosts.is_empty() { (card(page.label("console-connected-hosts"), "", connected_part(&page, hosts.iter().collect()))) }
+        (snapshot_parts(&page, &volume, &snapshots.unwrap_or_default()))
+        (card(page.label("console-manage-volume"), "", row_actions(settings(&page, &volume))))
+    };
+    let actions = html! {
+        (create_dialog(&page, name).primary())
+        (resize_dialog(&page, &volume, "console-expand-title", "console-expand")
+            .field(Field::text("size_bytes", "console-new-size-or-growth").value(exact(volume.size_bytes))))
+        (clone_dialog(&page, name, "console-clone-title"))
+        a.button href={ "/top?volume=" (name) } { (page.label("console-load")) }
+        (present::commands_dialog(&page, &volume))
+    };
+    page.respond(Content { title: name, actions, main, is_live: true, ..Content::default() })
 }
 
-/// The maximum number of snapshots on a page, unless the user asks for all.
-const MAX_SNAPSHOTS: usize = 100;
-
-/// The snapshots of a volume, oldest first. `None` if the volume is offline or its primary does not respond in time.
-pub(super) async fn snapshots_of(console: &Console, volume: &str) -> Option<Vec<Snapshot>> {
-    let wanted = Request::new(ListSnapshotsRequest { volume: volume.to_owned(), only_here: false });
-    let listed = tokio::time::timeout(PEER_QUERY_TIMEOUT, console.calls.look().list_snapshots(wanted)).await;
-    Some(listed.ok()?.ok()?.into_inner().snapshots)
-}
-
-fn details(view: View<'_>, volume: &Volume, nodes: &[Node]) -> Markup {
-    let resync = volume
-        .resync
-        .as_ref()
-        .map(|resync| format!("{} / {}", size(resync.copied_bytes), size(resync.to_copy_bytes)));
-    let words = view.language.words();
-    let facts = [
-        (view.label("console-state"), cell(words.state_of::<VolumeState>(volume.state))),
-        (words.mirrored, cell(words.yes_or_no(volume.mirrored))),
-        (view.label("console-primary-node"), cell(&volume.primary)),
-        (view.label("console-last-change"), view.language.render_field(&volume.reason, &volume.reason_text)),
-        (
-            view.label("console-offline-reason"),
-            view.language.render_field(&volume.trouble, &volume.trouble_text),
-        ),
-        (view.label("console-resync-progress"), cell(resync.unwrap_or_default())),
-        (view.label("console-size"), cell(size(volume.size_bytes))),
-        (view.label("console-used"), cell(size(volume.used_bytes))),
-        (view.label("console-snapshot-space"), cell(size(volume.snapshot_bytes))),
-        (view.label("console-clone-origin"), cell(&volume.origin)),
-        (view.label("console-home-node"), cell(&volume.home)),
-        (view.label("console-tier-policy"), tier_policy(view, volume)),
-        (view.label("console-sessions"), cell(volume.sessions.to_string())),
-        (view.label("console-target"), cell(format!("{} LUN 0", volume.target))),
-        (view.label("console-portals"), cell(portals_by_node(view, volume, nodes))),
-    ];
+/// A volume's state, with the progress of a resync.
+pub fn state(page: &Page, volume: &Volume) -> Markup {
     html! {
-        dl {
-            @for (name, value) in facts.iter().filter(|(_, value)| !value.0.is_empty()) {
-                dt { (name) } dd { (value) }
-            }
+        (badge::<VolumeState>(page.language, volume.state))
+        @if volume.mirrored == Some(false) { " " span.tag { (page.label("console-not-mirrored")) } }
+        @if volume.snapshot_export { " " span.tag { (page.label("console-snapshot-export")) } }
+        @if let Some(resync) = &volume.resync {
+            " " (meter(resync.copied_bytes, resync.to_copy_bytes, html! {
+                (size(resync.copied_bytes)) " / " (size(resync.to_copy_bytes))
+                @if let Some(seconds) = resync.remaining_seconds { " (" (show_duration(seconds)) ")" }
+            }))
         }
     }
 }
 
-/// The tier policies and their labels.
-fn tier_policies(view: View<'_>) -> [(&'static str, &'static str); 3] {
+/// A volume's labels, each a link to the volumes that have it.
+pub fn labels(volume: &Volume) -> Markup {
+    html! {
+        @for label in label_texts(volume) {
+            a.tag href={ "/volumes?search=" (form_urlencoded::byte_serialize(label.as_bytes()).collect::<String>()) } { (label) }
+        }
+    }
+}
+
+fn label_texts(volume: &Volume) -> Vec<String> {
+    let mut texts: Vec<_> = volume.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    texts.sort();
+    texts
+}
+
+fn details(page: &Page, volume: &Volume) -> Markup {
+    let language = page.language;
+    let origin = html! {
+        @if let Some((origin, snapshot)) = volume.origin.split_once('@') { (volume_link(origin)) "@" (snapshot) }
+    };
+    let progress = |percent: u32| meter(percent.into(), 100, format!("{percent} %"));
+    let detach = volume.detach.as_ref().map(|detach| {
+        html! { (progress(detach.percent)) " " (language.render_field(&detach.waiting, &detach.waiting_text)) }
+    });
+    facts([
+        (page.label("console-state"), state(page, volume)),
+        (page.label("console-offline-reason"), language.render_field(&volume.trouble, &volume.trouble_text)),
+        (page.label("console-description"), cell(&volume.description)),
+        (page.label("console-labels"), labels(volume)),
+        (page.label("console-size"), cell(size(volume.size_bytes))),
+        (page.label("console-used"), meter(volume.used_bytes, volume.size_bytes, size(volume.used_bytes))),
+        (page.label("console-snapshot-space"), cell(size(volume.snapshot_bytes))),
+        (page.label("console-mirrored"), cell(language.words().yes_or_no(volume.mirrored))),
+        (page.label("console-primary-node"), node_name(page, &volume.primary)),
+        (page.label("console-home-node"), cell(&volume.home)),
+        (page.label("console-last-change"), language.render_field(&volume.reason, &volume.reason_text)),
+        (page.label("console-clone-origin"), origin),
+        (page.label("console-detach-progress"), detach.unwrap_or_default()),
+        (page.label("console-rollback-progress"), volume.rollback_percent.map(progress).unwrap_or_default()),
+        (page.label("console-tier-policy"), tier_policy(page, volume)),
+    ])
+}
+
+/// What a host needs to find the volume.
+fn connection(page: &Page, volume: &Volume) -> Markup {
+    let code = |text: &str| html! { @if !text.is_empty() { code { (text) } } };
+    let portals = html! {
+        @for node in serving_nodes(page, volume) {
+            div {
+                (page.label("console-node")) " " (node.name) (page.language.say(": ", " : ")) (portals(node).join(", "))
+                @if node.state() != NodeState::Up { " " (badge::<NodeState>(page.language, node.state)) }
+            }
+        }
+    };
+    facts([
+        (page.label("console-target"), code(&format!("{} LUN 0", volume.target))),
+        (page.label("console-portals"), portals),
+        ("WWID (multipath)", code(&volume.wwid)),
+        ("NAA (ESXi)", code(&volume.naa)),
+    ])
+}
+
+/// The nodes that export a volume.
+pub fn serving_nodes<'a>(page: &'a Page, volume: &'a Volume) -> impl Iterator<Item = &'a Node> {
+    page.status.nodes.iter().filter(|node| volume.mirrored != Some(false) || node.name == volume.primary)
+}
+
+/// The addresses at which hosts reach a node. An older release reports only its portals.
+pub fn portals(node: &Node) -> &[String] {
+    if node.addresses.is_empty() { &node.portals } else { &node.addresses }
+}
+
+fn access_table(page: &Page, access: &[AccessEntry]) -> Markup {
+    let row = |entry: &AccessEntry| {
+        let whom =
+            if entry.initiator == "*" { page.label("console-all-initiators") } else { &entry.initiator };
+        vec![html! { div.long { (whom) } }, access_mode(page, entry), row_actions(revoke_dialog(page, entry))]
+    };
+    html! {
+        h3 { (page.label("console-allowed-hosts")) }
+        (table(page.view(), &[page.label("console-initiator"), page.label("console-access"), ""], &access.iter().map(row).collect::<Vec<_>>()))
+    }
+}
+
+fn tier_policies(page: &Page) -> [(&'static str, &'static str); 3] {
     [
-        ("auto", view.label("console-tier-auto")),
-        ("fast", view.label("console-tier-fast")),
-        ("capacity", view.label("console-tier-capacity")),
+        ("auto", page.label("console-tier-auto")),
+        ("fast", page.label("console-tier-fast")),
+        ("capacity", page.label("console-tier-capacity")),
     ]
 }
 
 /// A volume's tier policy, and why it has no effect, if so. Empty if its primary runs an older release.
-fn tier_policy(view: View<'_>, volume: &Volume) -> Markup {
+fn tier_policy(page: &Page, volume: &Volume) -> Markup {
     html! {
-        @for (name, label) in tier_policies(view) { @if name == volume.tier { (label) } }
+        @for (name, label) in tier_policies(page) { @if name == volume.tier { (label) } }
         @if !volume.tier_note.is_empty() {
-            " · " (view.language.render_field(&volume.tier_note, &volume.tier_note_text))
+            " · " (page.language.render_field(&volume.tier_note, &volume.tier_note_text))
         }
     }
 }
 
-fn tier_choice(view: View<'_>, chosen: &str) -> Markup {
-    choice("tier", view.label("console-tier-policy"), &tier_policies(view), chosen)
+pub fn tier_field(page: &Page) -> Field {
+    Field::choice("tier", "console-tier-policy", tier_policies(page))
 }
 
-fn tier_form(view: View<'_>, volume: &Volume, here: &str) -> Markup {
-    view.folded(
-        view.label("console-tier-policy-title"),
-        Form {
-            call: "set_volume",
-            button: view.label("console-save"),
-            back: here,
-            least: Role::Operator,
-            danger: None,
-            fields: html! { (hidden("name", &volume.name)) (tier_choice(view, &volume.tier)) },
-        },
-    )
-}
-
-/// The portals of each node that exports the volume. A node that reports none is shown with its state.
-fn portals_by_node(view: View<'_>, volume: &Volume, nodes: &[Node]) -> String {
-    let is_on = |node: &&Node| volume.mirrored != Some(false) || node.name == volume.primary;
-    let told = nodes.iter().filter(is_on).map(|node| {
-        // An older release reports only its portals.
-        let addresses = if node.addresses.is_empty() { &node.portals } else { &node.addresses };
-        let at = match addresses.is_empty() {
-            true => view.language.words().state_of::<NodeState>(node.state),
-            false => addresses.join(", "),
-        };
-        format!("{} {}: {at}", view.language.words().node, node.name)
-    });
-    told.collect::<Vec<_>>().join("; ")
-}
-
-/// `access` has the entries of all volumes.
-fn access_part(
-    view: View<'_>,
-    volume: &Volume,
-    access: &[AccessEntry],
-    nodes: &[Node],
-    here: &str,
-) -> Markup {
-    let own: Vec<_> = access.iter().filter(|entry| entry.volume == volume.name).collect();
-    let groups = view.console.control.host_groups();
-    let groups_and_hosts = groups
-        .iter()
-        .map(|group| format!("group:{}", group.name))
-        .chain(known_initiators(access, &groups, nodes));
-    let others = groups_and_hosts.filter(|name| own.iter().all(|entry| entry.initiator != *name));
-    let rows = own.iter().map(|entry| {
-        let chap = match (entry.chap, entry.mutual_chap) {
-            (true, true) => view.label("console-chap-mutual"),
-            (true, false) => view.label("console-yes"),
-            _ => view.label("console-no"),
-        };
-        let everyone = view.label("console-all-initiators");
-        let whom = if entry.initiator == "*" { everyone } else { entry.initiator.as_str() };
-        let deny = view.folded(
-            view.label("console-revoke-access-title"),
-            Form {
-                call: "deny_access",
-                button: view.label("console-revoke"),
-                back: here,
-                least: Role::Operator,
-                danger: Some((&volume.name, view.label("console-revoke-access-warning"))),
-                fields: html! { (hidden("volume", &volume.name)) (hidden("initiator", &entry.initiator)) },
-            },
-        );
-        vec![cell(whom), cell(chap), deny]
-    });
-    let rows: Vec<_> = rows.collect();
-    html! {
-        (table(view, &[view.label("console-initiator"), "CHAP", ""], &rows))
-        (view.folded(view.label("console-allow-host-title"), Form {
-            call: "allow_access",
-            button: view.label("console-allow"),
-            back: here,
-            least: Role::Operator,
-            danger: None,
-            fields: html! {
-                (hidden("volume", &volume.name))
-                (suggested("initiator", view.label("console-initiator-or-group"), "initiators", true))
-            },
-        }))
-        (suggestions("initiators", others.map(|name| (name, String::new()))))
-        (rejected_logins_part(view))
-    }
-}
-
-fn snapshot_part(view: View<'_>, volume: &Volume, snapshots: &[Snapshot], here: &str) -> Markup {
-    let rows = snapshots.iter().map(|snapshot| {
-        let until = snapshot.protected_until_ms.map_or_else(|| cell(""), time);
-        let delete = view.folded(
-            view.label("console-delete-title"),
-            Form {
-                call: "delete_snapshot",
-                button: view.label("console-delete"),
-                back: here,
-                least: Role::Administrator,
-                danger: Some((&snapshot.name, view.label("console-delete-snapshot-warning"))),
-                fields: html! { (hidden("volume", &volume.name)) (hidden("name", &snapshot.name)) },
-            },
-        );
-        let clone = clone_form(view, &volume.name, &snapshot.name);
-        let title = view.label("console-roll-back-title");
-        let roll_back = roll_back_form(view, &volume.name, title, &hidden("name", &snapshot.name), here);
-        let clones = html! {
-            @for clone in &snapshot.clones { a href={ "/volumes/" (clone) } { (clone) } " " }
-        };
-        let acts = match snapshot.only_on.as_str() {
-            "" => html! { (clone) (roll_back) (delete) },
-            node => view.language.render(&message!("console-only-on-node", node)),
-        };
-        vec![
-            cell(&snapshot.name),
-            time(snapshot.taken_ms),
-            cell(view.language.words().term(&snapshot.kind)),
-            until,
-            clones,
-            acts,
-        ]
-    });
-    let rows: Vec<_> = rows.collect();
-    let head = [
-        view.label("console-name"),
-        view.label("console-created"),
-        view.label("console-type"),
-        view.label("console-protected-until"),
-        view.label("console-clones"),
-        "",
-    ];
-    html! {
-        (table(view, &head, &rows))
-        (view.folded(view.label("console-create-snapshot-title"), Form {
-            call: "create_snapshot",
-            button: view.label("console-create"),
-            back: here,
-            least: Role::Operator,
-            danger: None,
-            fields: html! {
-                (hidden("volume", &volume.name))
-                (text("name", view.label("console-snapshot-name"), "", false))
-                label {
-                    (view.label("console-protect-until"))
-                    input type="date" name="protected_until_ms";
-                }
-                (check("crash_consistent", view.label("console-crash-consistent")))
-            },
-        }))
-        (schedule_part(view, volume, here))
-    }
+/// The nodes, for a drop-down list. `none` labels an empty first choice.
+pub fn node_choices<'a>(
+    page: &'a Page,
+    none: Option<&'static str>,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let nodes = page.status.nodes.iter().map(|node| (node.name.as_str(), node.name.as_str()));
+    none.map(|label| ("", page.label(label))).into_iter().chain(nodes)
 }
 
 /// Formats a size so that it parses back to the same value.
@@ -350,180 +204,64 @@ fn exact(bytes: u64) -> String {
     if shown.contains('.') { bytes.to_string() } else { shown }
 }
 
-/// The rollback form. `when` is the field that selects the snapshot or the time.
-fn roll_back_form(view: View<'_>, volume: &str, title: &str, when: &Markup, here: &str) -> Markup {
-    view.folded(
-        title,
-        Form {
-            call: "roll_back_snapshot",
-            button: view.label("console-roll-back"),
-            back: here,
-            least: Role::Administrator,
-            danger: Some((volume, view.label("console-roll-back-warning"))),
-            fields: html! {
-                (hidden("volume", volume))
-                (when)
-                (check("force", view.label("console-force-roll-back")))
-            },
-        },
-    )
+/// A dialog for a call whose field `name` is the volume.
+fn dialog<'a>(
+    page: &'a Page,
+    volume: &Volume,
+    call: &str,
+    opener: &'static str,
+    submit: &'static str,
+) -> Dialog<'a> {
+    page.dialog(call, opener, submit).about(&volume.name).hidden("name", &volume.name)
 }
 
-/// The retention window: its oldest recovery point, forms to clone or roll back to a point in time, and its length.
-fn window_part(view: View<'_>, volume: &Volume, here: &str) -> Markup {
-    let window = match volume.retention_seconds {
-        0 => String::new(),
-        seconds => format!("{seconds}s"),
-    };
-    let when = html! {
-        label {
-            (view.label("console-point-in-time"))
-            input type="datetime-local" step="1" name="at_ms" required;
-        }
-    };
-    let back_to = view.label("console-roll-back-time-title");
+fn resize_dialog<'a>(
+    page: &'a Page,
+    volume: &Volume,
+    opener: &'static str,
+    submit: &'static str,
+) -> Dialog<'a> {
+    dialog(page, volume, "resize_volume", opener, submit)
+}
+
+fn describe_dialogs(page: &Page, volume: &Volume) -> Markup {
     html! {
-        @match volume.kept_since_ms {
-            Some(since) => {
-                p { (view.label("console-oldest-recovery-point")) " " (time(since)) }
-                (view.folded(view.label("console-clone-time-title"), Form {
-                    call: "clone_volume",
-                    button: view.label("console-clone"),
-                    back: "/volumes",
-                    least: Role::Operator,
-                    danger: None,
-                    fields: html! {
-                        (hidden("volume", &volume.name))
-                        (when)
-                        (text("name", view.label("console-clone-name"), "", true))
-                    },
-                }))
-                (roll_back_form(view, &volume.name, back_to, &when, here))
-            }
-            None => p { (view.label("console-no-recovery-points")) },
-        }
-        (view.folded(view.label("console-retention-title"), Form {
-            call: "set_retention_window",
-            button: view.label("console-save"),
-            back: here,
-            least: Role::Administrator,
-            danger: None,
-            fields: html! {
-                (hidden("volume", &volume.name))
-                (text("seconds", view.label("console-retention-field"), &window, true))
-                @if volume.retention_seconds > 0 {
-                    (confirmation_field(view.label("console-retention-warning"), &volume.name, false))
-                }
-            },
-        }))
+        (dialog(page, volume, "set_volume", "console-describe-title", "console-save").fields([
+            Field::text("description", "console-description").optional().value(&volume.description),
+            Field::text("labels", "console-labels-field").optional().value(label_texts(volume).join(", ")),
+        ]))
+        (dialog(page, volume, "rename_volume", "console-rename-title", "console-rename").help("console-rename-help")
+            .field(Field::text("new_name", "console-new-name").value(&volume.name)))
     }
 }
 
-/// The form that clones a snapshot, or the volume's current state.
-fn clone_form(view: View<'_>, volume: &str, snapshot: &str) -> Markup {
-    view.folded(
-        view.label("console-clone-title"),
-        Form {
-            call: "clone_volume",
-            button: view.label("console-clone"),
-            back: "/volumes",
-            least: Role::Operator,
-            danger: None,
-            fields: html! {
-                (hidden("volume", volume))
-                (hidden("snapshot", snapshot))
-                (text("name", view.label("console-clone-name"), "", true))
-            },
-        },
-    )
-}
-
-fn changes(view: View<'_>, volume: &Volume, here: &str) -> Markup {
-    let (name, nodes) = (
-        &volume.name,
-        view.console
-            .control
-            .look(|state| state.nodes().map(|(name, _)| name.to_string()).collect::<Vec<_>>()),
-    );
-    let others =
-        nodes.iter().filter(|node| **node != volume.primary).map(|node| (node.as_str(), node.as_str()));
-    let others: Vec<_> = others.collect();
-    let nowhere = [("", view.label("console-no-failback"))];
-    let nodes: Vec<_> = nodes.iter().map(|node| (node.as_str(), node.as_str())).collect();
-    let resize = |shrink: bool| {
-        html! {
-            (hidden("name", name))
-            @if shrink { (hidden("shrink", "true")) }
-            (text("size_bytes", view.label("console-new-size"), &size(volume.size_bytes), true))
-        }
-    };
+fn settings(page: &Page, volume: &Volume) -> Markup {
+    let name = &volume.name;
+    let others = node_choices(page, None).filter(|(node, _)| *node != volume.primary);
     html! {
-        @if !others.is_empty() {
-            (view.folded(view.label("console-move-title"), Form {
-                call: "move_volume",
-                button: view.label("console-move"),
-                back: here,
-                least: Role::Operator,
-                danger: None,
-                fields: html! {
-                    (hidden("name", name))
-                    (choice("to", view.label("console-destination-node"), &others, ""))
-                },
-            }))
-            (view.folded(view.label("console-home-node-title"), Form {
-                call: "set_volume_home",
-                button: view.label("console-save"),
-                back: here,
-                least: Role::Operator,
-                danger: None,
-                fields: html! {
-                    (hidden("name", name))
-                    (choice("home", view.label("console-fail-back-to"), &[&nowhere[..], &nodes].concat(), &volume.home))
-                },
-            }))
+        @if page.status.nodes.len() > 1 && volume.mirrored != Some(false) {
+            (dialog(page, volume, "move_volume", "console-move-title", "console-move")
+                .field(Field::choice("to", "console-destination-node", others)))
+            (dialog(page, volume, "set_volume_home", "console-home-node-title", "console-save").field(
+                Field::choice("home", "console-fail-back-to", node_choices(page, Some("console-no-failback"))).value(&volume.home)))
         }
-        (clone_form(view, name, ""))
-        (view.folded(view.label("console-limits-title"), Form {
-            call: "set_volume",
-            button: view.label("console-save"),
-            back: here,
-            least: Role::Operator,
-            danger: None,
-            fields: html! {
-                (hidden("name", name))
-                (text("iops", view.label("console-iops-limit"), &volume.iops_limit.to_string(), true))
-                (text("bandwidth_bytes_per_second", view.label("console-bandwidth-limit"), &exact(volume.bytes_per_second_limit), true))
-                (text("quota_bytes", view.label("console-quota"), &exact(volume.quota_bytes), true))
-                (text("reserved_bytes", view.label("console-reservation"), &exact(volume.reserved_bytes), true))
-            },
-        }))
-        (tier_form(view, volume, here))
-        (view.folded(view.label("console-expand-title"), Form {
-            call: "resize_volume",
-            button: view.label("console-expand"),
-            back: here,
-            least: Role::Operator,
-            danger: None,
-            fields: resize(false),
-        }))
-        (view.folded(view.label("console-shrink-title"), Form {
-            call: "resize_volume",
-            button: view.label("console-shrink"),
-            back: here,
-            least: Role::Administrator,
-            danger: Some((name, view.label("console-shrink-warning"))),
-            fields: resize(true),
-        }))
-        (view.folded(view.label("console-delete-title"), Form {
-            call: "delete_volume",
-            button: view.label("console-delete"),
-            back: &format!("{here}#/volumes"),
-            least: Role::Administrator,
-            danger: Some((name, view.label("console-delete-volume-warning"))),
-            fields: html! {
-                (hidden("name", name))
-                (check("force", view.label("console-force-delete")))
-            },
-        }))
+        (dialog(page, volume, "set_volume", "console-limits-title", "console-save").fields([
+            Field::text("iops", "console-iops-limit").value(volume.iops_limit),
+            Field::text("bandwidth_bytes_per_second", "console-bandwidth-limit").value(exact(volume.bytes_per_second_limit)),
+            Field::text("quota_bytes", "console-quota").value(exact(volume.quota_bytes)),
+            Field::text("reserved_bytes", "console-reservation").value(exact(volume.reserved_bytes)),
+        ]))
+        (dialog(page, volume, "set_volume", "console-tier-policy-title", "console-save").field(tier_field(page).value(&volume.tier)))
+        @if volume.detach.is_some() {
+            (page.button("detach_clone", "console-cancel-detach").hidden("name", name).hidden("cancel", true))
+        } @else if !volume.origin.is_empty() && !volume.snapshot_export {
+            (dialog(page, volume, "detach_clone", "console-detach-title", "console-detach").help("console-detach-help"))
+        }
+        (resize_dialog(page, volume, "console-shrink-title", "console-shrink").for_administrators().hidden("shrink", true)
+            .field(Field::text("size_bytes", "console-new-size").value(exact(volume.size_bytes)))
+            .danger(name, "console-shrink-warning"))
+        (dialog(page, volume, "delete_volume", "console-delete-title", "console-delete").for_administrators().then("/volumes")
+            .field(Field::check("force", "console-force-delete"))
+            .danger(name, "console-delete-volume-warning"))
     }
 }

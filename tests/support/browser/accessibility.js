@@ -23,7 +23,7 @@ for (const field of all('input:not([type=hidden]),select,textarea')) {
 for (const control of all('a[href],button,summary')) {
   if (!name(control)) say(control, 'a control without a name (4.1.2)');
 }
-for (const picture of all('img,svg')) {
+for (const picture of all('img,svg:not([aria-hidden=true])')) {
   if (!picture.getAttribute('alt') && !picture.getAttribute('aria-label')) say(picture, 'an image without a text alternative (1.1.1)');
 }
 for (const cell of all('th')) if (!cell.scope) say(cell, 'a heading of a table without a scope (1.3.1)');

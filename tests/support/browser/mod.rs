@@ -170,6 +170,26 @@ impl Browser {
         self.devtools("Emulation.clearDeviceMetricsOverride", &json!({}));
     }
 
+    /// Makes the browser prefer the dark or the light theme.
+    pub fn prefer(&self, theme: &str) {
+        let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": theme }] });
+        self.devtools("Emulation.setEmulatedMedia", &features);
+    }
+
+    pub fn set_time_zone(&self, zone: &str) {
+        self.devtools("Emulation.setTimezoneOverride", &json!({ "timezoneId": zone }));
+    }
+
+    /// Moves the pointer to the middle of an element.
+    pub fn point_at(&self, css: &str) {
+        let to = json!({ "type": "pointerMove", "origin": { ELEMENT: self.find(css).0 }, "x": 0, "y": 0 });
+        self.command(
+            "POST",
+            "/actions",
+            &json!({ "actions": [{ "type": "pointer", "id": "mouse", "actions": [to] }] }),
+        );
+    }
+
     /// Sends a Chrome DevTools Protocol command through chromedriver.
     fn devtools(&self, command: &str, parameters: &Value) {
         self.command("POST", "/goog/cdp/execute", &json!({ "cmd": command, "params": parameters }));

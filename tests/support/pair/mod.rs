@@ -51,6 +51,17 @@ impl Pair {
             .unwrap_or_else(|_| panic!("{arguments:?}: {}", errors(&output)))
     }
 
+    /// Runs a command that must succeed, and returns the lines of its output.
+    pub fn list(&self, node: &str, arguments: &[&str]) -> Vec<Value> {
+        let output = self.gemel(node, arguments);
+        assert!(output.status.success(), "{arguments:?}: {}", errors(&output));
+        String::from_utf8(output.stdout)
+            .unwrap()
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect()
+    }
+
     pub fn create(&self, node: &str, volume: &str) {
         loop {
             let output = self.gemel(node, &["volume", "create", volume, "--size", "16M", "--local"]);

@@ -63,6 +63,7 @@ struct StoredSession {
     began: Instant,
     used: Instant,
     notice: Option<Notice>,
+    refused_form: Option<RefusedForm>,
 }
 
 /// Who signed in, and how they authenticated.
@@ -82,6 +83,8 @@ pub struct Session {
     pub form_key: String,
     /// A notice to show on the next page.
     pub notice: Option<Notice>,
+    /// The form that the notice is about, if it was refused.
+    pub refused_form: Option<RefusedForm>,
     /// Whether the user was authenticated by LDAP.
     pub is_of_directory: bool,
     key: Vec<u8>,
@@ -94,6 +97,25 @@ pub struct Notice {
     pub is_done: bool,
     /// The text, as escaped HTML. Parts of it may be marked as being in another language.
     pub html: String,
+}
+
+/// What a user typed into a form that was refused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RefusedForm {
+    /// Identifies the form on its page.
+    pub id: String,
+    /// The field at fault; empty if that is unknown.
+    pub field: String,
+    /// The fields and their values, without passwords and secrets.
+    pub values: Vec<(String, String)>,
+}
+
+impl RefusedForm {
+    /// The value of a field; empty if it had none.
+    #[must_use]
+    pub fn value(&self, field: &str) -> &str {
+        self.values.iter().find(|(name, _)| name == field).map_or("", |(_, value)| value)
+    }
 }
 
 /// Why a sign-in or password change failed.
@@ -289,16 +311,24 @@ impl Accounts {
         if is_visit {
             kept.used = now;
         }
-        let notice = if is_visit { kept.notice.take() } else { None };
+        let (notice, refused_form) =
+            if is_visit { (kept.notice.take(), kept.refused_form.take()) } else { (None, None) };
         let actor = Actor { name, role, way: CallSource::Console, from: kept.from.to_string() };
         let is_of_directory = matches!(kept.proof, Credential::Directory(..));
-        Some(Session { actor, form_key: kept.form_key.clone(), notice, is_of_directory, key })
+        Some(Session { actor, form_key: kept.form_key.clone(), notice, refused_form, is_of_directory, key })
     }
 
     /// Shows a notice on the session's next page.
     pub fn say(&self, session: &Session, notice: Notice) {
         if let Some(kept) = self.lock().sessions.get_mut(&session.key) {
-            kept.notice = Some(notice);
+            (kept.notice, kept.refused_form) = (Some(notice), None);
+        }
+    }
+
+    /// Shows a form again on the session's next page, with the reason for its refusal.
+    pub fn refuse(&self, session: &Session, reason: Notice, form: RefusedForm) {
+        if let Some(kept) = self.lock().sessions.get_mut(&session.key) {
+            (kept.notice, kept.refused_form) = (Some(reason), Some(form));
         }
     }
 
@@ -336,7 +366,8 @@ impl Accounts {
             let oldest = inner.sessions.iter().min_by_key(|(_, kept)| kept.used).map(|(key, _)| key.clone());
             oldest.and_then(|oldest| inner.sessions.remove(&oldest));
         }
-        let kept = StoredSession { proof, form_key, from, began: now, used: now, notice: None };
+        let kept =
+            StoredSession { proof, form_key, from, began: now, used: now, notice: None, refused_form: None };
         inner.sessions.insert(key.digest().0, kept);
         Ok(key.to_string())
     }

@@ -4,6 +4,11 @@
 //! line prints with `--json`. An error is `{"error": TEXT, "code": CODE}`, always in English. Scripts authenticate with an
 //! API token; a console session gives read-only access.
 
+mod error_codes;
+mod openapi;
+mod routes;
+mod selection;
+
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -13,103 +18,14 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 use tonic::{Code, Status};
 
-use super::event_pages::EventQuery;
+use self::routes::{EVENTS, ROUTES, Route, Shape};
+use self::selection::Selection;
+use super::event_page::EventQuery;
 use super::visitor::Visitor;
-use super::{Console, Language, openapi};
+use super::{Console, Language};
 use gemel_control::calls::Actor;
-use gemel_message::{Message, ToMessage};
-use gemel_rpc::schema::{self, Call};
-
-/// One method of a resource.
-#[derive(Debug)]
-pub struct Route {
-    /// The HTTP method.
-    pub method: &'static str,
-    /// The path below `/api/v1`; a name in braces is a field of the request.
-    pub path: &'static str,
-    /// The call.
-    pub call: &'static str,
-}
-
-const fn route(method: &'static str, path: &'static str, call: &'static str) -> Route {
-    Route { method, path, call }
-}
-
-/// All routes.
-pub const ROUTES: &[Route] = &[
-    route("GET", "/status", "get_status"),
-    route("GET", "/cluster", "get_cluster"),
-    route("PATCH", "/cluster", "change_settings"),
-    route("POST", "/cluster/shutdown", "shutdown_cluster"),
-    route("POST", "/cluster/tokens", "create_join_token"),
-    route("DELETE", "/administrators/{name}", "revoke_administrator"),
-    route("POST", "/members/{name}/replace", "replace_member"),
-    route("DELETE", "/members/{name}", "remove_member"),
-    route("PUT", "/members/{name}/room", "set_room"),
-    route("POST", "/nodes/{node}/maintenance", "set_maintenance"),
-    route("POST", "/nodes/{node}/shutdown", "shutdown_node"),
-    route("GET", "/volumes", "list_volumes"),
-    route("POST", "/volumes", "create_volume"),
-    route("POST", "/pool/adopt-volumes", "adopt_volumes"),
-    route("GET", "/volumes/{name}", "get_volume"),
-    route("PATCH", "/volumes/{name}", "set_volume"),
-    route("DELETE", "/volumes/{name}", "delete_volume"),
-    route("POST", "/volumes/{name}/resize", "resize_volume"),
-    route("POST", "/volumes/{volume}/clone", "clone_volume"),
-    route("POST", "/volumes/{name}/move", "move_volume"),
-    route("PUT", "/volumes/{name}/home", "set_volume_home"),
-    route("POST", "/volumes/{name}/force-primary", "force_primary"),
-    route("PUT", "/volumes/{volume}/snapshot-schedule", "set_snapshot_schedule"),
-    route("PUT", "/volumes/{volume}/retention-window", "set_retention_window"),
-    route("POST", "/volumes/{volume}/snapshots", "create_snapshot"),
-    route("POST", "/snapshot-groups", "create_snapshot_group"),
-    route("POST", "/volumes/{volume}/snapshots/{name}/rollback", "roll_back_snapshot"),
-    route("DELETE", "/volumes/{volume}/snapshots/{name}", "delete_snapshot"),
-    route("GET", "/snapshots", "list_snapshots"),
-    route("GET", "/access", "list_access"),
-    route("GET", "/host-groups", "list_host_groups"),
-    route("PATCH", "/host-groups/{name}", "change_host_group"),
-    route("DELETE", "/host-groups/{name}", "remove_host_group"),
-    route("PUT", "/volumes/{volume}/access/{initiator}", "allow_access"),
-    route("DELETE", "/volumes/{volume}/access/{initiator}", "deny_access"),
-    route("PUT", "/chap/{initiator}", "set_chap"),
-    route("DELETE", "/chap/{initiator}", "clear_chap"),
-    route("GET", "/disks", "list_disks"),
-    route("POST", "/disks/fail", "fail_disk"),
-    route("POST", "/disks/replace", "replace_disk"),
-    route("POST", "/disks/spare", "change_spare"),
-    route("GET", "/pool", "get_pool"),
-    route("POST", "/pool/expand", "expand_pool"),
-    route("PUT", "/pool/rebuild-priority", "set_rebuild_priority"),
-    route("POST", "/pool/scrub", "control_scrub"),
-    route("GET", "/performance", "get_performance"),
-    route("GET", "/alerts", "list_alerts"),
-    route("PUT", "/alerts", "set_alert"),
-    route("DELETE", "/alerts/{name}", "remove_alert"),
-    route("POST", "/alerts/test", "test_alerts"),
-    route("GET", "/users", "list_users"),
-    route("POST", "/users", "add_user"),
-    route("DELETE", "/users/{name}", "remove_user"),
-    route("PUT", "/users/{name}/role", "set_user_role"),
-    route("PUT", "/users/{name}/password", "set_password"),
-    route("POST", "/users/{user}/tokens", "create_api_token"),
-    route("DELETE", "/users/{user}/tokens/{name}", "remove_api_token"),
-    route("GET", "/events", EVENTS),
-];
-
-/// The one call that this crate implements itself: the management service has no event search.
-pub const EVENTS: &str = "find_events";
-static FIND_EVENTS: Call = Call {
-    name: EVENTS,
-    about: "Search a node's event log, newest first.",
-    request: "FindEventsRequest",
-    response: "FindEventsResponse",
-};
-
-/// A call by its name.
-pub fn call(name: &str) -> Option<&'static Call> {
-    if name == EVENTS { Some(&FIND_EVENTS) } else { schema::call(name) }
-}
+use gemel_message::{Message, ToMessage, message};
+use gemel_rpc::schema;
 
 /// `/api/v1/…`
 pub async fn answer(
@@ -141,16 +57,19 @@ pub async fn answer(
         }
     };
     fields.extend(form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned());
-    let request = match request(route.call, &fields, &body) {
-        Ok(request) => Value::Object(request),
+    let read = Selection::take(route, &mut fields)
+        .and_then(|selection| Ok((selection, request(route, &fields, &body)?)));
+    let (selection, request) = match read {
+        Ok((selection, request)) => (selection, Value::Object(request)),
         Err(reason) => return status_error(&gemel_rpc::error::status(Code::InvalidArgument, reason)),
     };
     let answered = match route.call {
         EVENTS => find_events(&console, request).await,
         call => console.calls.call(actor, call, request).await,
     };
-    match answered {
-        Ok(answer) => Json(answer).into_response(),
+    match answered.map(|answer| selection.apply(route, answer)) {
+        Ok(Some(answer)) => Json(answer).into_response(),
+        Ok(None) => error(StatusCode::NOT_FOUND, "not-found", &message!("rest-item-not-found", path)),
         Err(refusal) => status_error(&refusal),
     }
 }
@@ -201,7 +120,9 @@ fn find(method: &Method, path: &str) -> Result<(&'static Route, Texts), Vec<&'st
     // A literal segment is a better match than a parameter.
     let mut matching: Vec<_> = matching.collect();
     matching.sort_by_key(|(_, fields)| fields.len());
-    let methods = matching.iter().map(|(route, _)| route.method).collect();
+    let mut methods: Vec<_> = matching.iter().map(|(route, _)| route.method).collect();
+    methods.sort_unstable();
+    methods.dedup();
     matching.into_iter().find(|(route, _)| route.method == method.as_str()).ok_or(methods)
 }
 
@@ -244,8 +165,8 @@ fn decoded(part: &str) -> Option<String> {
 }
 
 /// Assembles the request of a call from the URL's fields and the body.
-fn request(call: &str, fields: &[(String, String)], body: &Bytes) -> Result<Map<String, Value>, Message> {
-    let name = self::call(call).map_or("", |call| call.request);
+fn request(route: &Route, fields: &[(String, String)], body: &Bytes) -> Result<Map<String, Value>, Message> {
+    let name = route.request().map_or("", |request| request.name);
     let mut request = match body.as_ref() {
         [] => Map::new(),
         body => serde_json::from_slice(body)
@@ -259,6 +180,11 @@ fn request(call: &str, fields: &[(String, String)], body: &Bytes) -> Result<Map<
             return Err(Message::plain(format!("{field} has different values in the URL and in the body")));
         }
         request.insert(field, value);
+    }
+    match route.shape {
+        Shape::Preset(field) => drop(request.insert(field.to_owned(), true.into())),
+        Shape::Within(field) => request = Map::from_iter([(field.to_owned(), request.into())]),
+        _ => {}
     }
     Ok(request)
 }
@@ -287,13 +213,16 @@ mod tests {
 
     #[test]
     fn every_route_leads_to_a_call_and_every_call_has_one() {
-        let mut seen = std::collections::BTreeSet::new();
+        let (mut seen, mut names) = (std::collections::BTreeSet::new(), std::collections::BTreeSet::new());
         for route in ROUTES.iter().filter(|route| route.call != EVENTS) {
             assert!(Calls::has(route.call), "{route:?}");
-            let request = schema::message(schema::call(route.call).unwrap().request).unwrap();
-            for name in route.path.split('/').filter_map(|part| part.strip_prefix('{')) {
-                let name = name.trim_end_matches('}');
-                assert!(request.fields.iter().any(|field| field.name == name), "{route:?}");
+            let request = route.request().unwrap();
+            assert!(route.response().is_some() && names.insert(route.name), "{route:?}");
+            for name in route.parameters() {
+                let selects =
+                    |(_, fields): &routes::Step| fields.iter().any(|(parameter, _)| *parameter == name);
+                let is_selector = matches!(route.shape, Shape::Item(steps) if steps.iter().any(selects));
+                assert!(is_selector || request.fields.iter().any(|field| field.name == name), "{route:?}");
             }
             assert!(seen.insert((route.method, route.path)), "{route:?}");
         }
@@ -323,6 +252,9 @@ mod tests {
 
     #[test]
     fn a_request_is_made_of_address_and_body() {
+        let request = |name: &str, fields: &[(String, String)], body: &Bytes| {
+            request(ROUTES.iter().find(|route| route.name == name).unwrap(), fields, body)
+        };
         let fields = [("name".to_owned(), "v".to_owned()), ("force".to_owned(), "true".to_owned())];
         let made = request("delete_volume", &fields, &Bytes::new()).unwrap();
         assert_eq!(Value::Object(made), json!({ "name": "v", "force": true }));

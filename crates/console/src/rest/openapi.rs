@@ -4,8 +4,27 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::rest::{self, ROUTES, Route};
+use super::error_codes;
+use super::routes::{self, ROUTES, Route, Shape};
+use super::selection::MAX_LIMIT;
 use gemel_rpc::schema::{self, Field, Kind, Message};
+
+/// The statuses of failed requests, each with the name and the description of its response.
+const FAILURES: [(u16, &str, &str); 9] = [
+    (400, "Invalid", "The request is invalid. Nothing was changed."),
+    (401, "Unauthenticated", "The token is missing, invalid or expired."),
+    (403, "Forbidden", "The token's role does not allow this."),
+    (404, "NotFound", "The resource, or something that the request names, does not exist."),
+    (405, "MethodNotAllowed", "The resource does not support the method. `Allow` lists those that it does."),
+    (409, "Conflict", "The request conflicts with the current state. Nothing was changed."),
+    (413, "TooLarge", "The body is larger than 64 KiB."),
+    (500, "Internal", "The node failed, or the other node runs a release without this operation."),
+    (
+        503,
+        "Unavailable",
+        "There is no quorum, or a node does not respond. A change may have been made: retry it.",
+    ),
+];
 
 /// The document.
 pub fn document() -> Value {
@@ -14,6 +33,12 @@ pub fn document() -> Value {
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
         path[route.method.to_ascii_lowercase()] = operation(route, &mut named);
     }
+    let mut schemas = schemas(named);
+    schemas.insert("Error".to_owned(), error_schema());
+    let failure = |(_, name, description): (u16, &str, &str)| {
+        let content = json!({ "application/json": { "schema": reference("Error") } });
+        (name.to_owned(), json!({ "description": description, "content": content }))
+    };
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -29,20 +54,14 @@ pub fn document() -> Value {
         "paths": paths,
         "components": {
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
-            "schemas": schemas(named),
-            "responses": {
-                "Refused": {
-                    "description": "The request failed: 400 invalid request, 401 missing or invalid token, 403 insufficient \
-                                    role, 404 not found, 405 method not allowed, 409 conflict with the current state, 413 request \
-                                    too large, 429 too many attempts, 503 temporarily unavailable.",
-                    "content": { "application/json": { "schema": error_schema() } },
-                },
-            },
+            "schemas": schemas,
+            "responses": Map::from_iter(FAILURES.map(failure)),
         },
     })
 }
 
 fn error_schema() -> Value {
+    let (codes, texts): (Vec<_>, Vec<_>) = error_codes::all().into_iter().unzip();
     json!({
         "type": "object",
         "properties": {
@@ -54,6 +73,8 @@ fn error_schema() -> Value {
                 "type": "string",
                 "description": "A stable code for scripts: a specific error such as `volume-exists`, or a category such as \
                                 `invalid-argument`, `unauthenticated`, `not-found` or `method-not-allowed`.",
+                "enum": codes,
+                "x-enum-descriptions": texts,
             },
         },
         "required": ["error", "code"],
@@ -61,41 +82,35 @@ fn error_schema() -> Value {
 }
 
 fn operation(route: &Route, named: &mut BTreeSet<&'static str>) -> Value {
-    let Some((call, request)) =
-        rest::call(route.call).and_then(|call| Some((call, schema::message(call.request)?)))
+    let (Some(call), Some(request), Some(response)) =
+        (routes::call(route.call), route.request(), route.response())
     else {
         return json!({});
     };
-    let is_in_path = |field: &Field| route.path.contains(&format!("{{{}}}", field.name));
-    let has_body = !matches!(route.method, "GET" | "DELETE");
-    let parameters = request.fields.iter().filter(|field| is_in_path(field) || !has_body).map(|field| {
-        let place = if is_in_path(field) { "path" } else { "query" };
-        json!({
-            "name": field.name,
-            "in": place,
-            "required": is_in_path(field),
-            "description": field.about,
-            "schema": schema_of(field, named),
-        })
-    });
-    let parameters: Vec<_> = parameters.collect();
-    named.insert(call.response);
+    let description = match route.shape {
+        Shape::Item(_) => format!("Returns one `{}`.", response.name),
+        Shape::Preset(_) => format!("Creates or replaces the resource. {}", call.about),
+        _ => call.about.to_owned(),
+    };
+    named.insert(response.name);
+    let body = match route.shape {
+        Shape::List { .. } => json!({ "allOf": [reference(response.name), page_schema()] }),
+        _ => reference(response.name),
+    };
     let mut operation = json!({
-        "operationId": call.name,
-        "description": call.about,
-        "parameters": parameters,
-        "responses": {
-            "200": {
-                "description": "Success.",
-                "content": { "application/json": { "schema": reference(call.response) } },
-            },
-            "default": { "$ref": "#/components/responses/Refused" },
-        },
+        "operationId": route.name,
+        "description": description,
+        "parameters": parameters(route, request, named),
+        "responses": { "200": { "description": "Success.", "content": { "application/json": { "schema": body } } } },
     });
-    if has_body {
-        let fields = request.fields.iter().filter(|field| !is_in_path(field));
-        let properties: Map<_, _> =
-            fields.map(|field| (field.name.to_owned(), schema_of(field, named))).collect();
+    for (status, name, _) in FAILURES {
+        operation["responses"][status.to_string()] =
+            json!({ "$ref": format!("#/components/responses/{name}") });
+    }
+    if has_body(route) {
+        let properties: Map<_, _> = free_fields(route, request)
+            .map(|field| (field.name.to_owned(), schema_of(field, named)))
+            .collect();
         operation["requestBody"] = json!({
             "content": { "application/json": { "schema": {
                 "type": "object", "properties": properties, "additionalProperties": false,
@@ -103,6 +118,66 @@ fn operation(route: &Route, named: &mut BTreeSet<&'static str>) -> Value {
         });
     }
     operation
+}
+
+fn has_body(route: &Route) -> bool {
+    !matches!(route.method, "GET" | "DELETE")
+}
+
+/// The fields of the request that neither the path nor the route sets.
+fn free_fields<'a>(route: &'a Route, request: &'a Message) -> impl Iterator<Item = &'a Field> {
+    let is_preset = |name: &str| matches!(route.shape, Shape::Preset(field) if field == name);
+    request
+        .fields
+        .iter()
+        .filter(move |field| route.parameters().all(|name| name != field.name) && !is_preset(field.name))
+}
+
+fn parameters(route: &Route, request: &Message, named: &mut BTreeSet<&'static str>) -> Vec<Value> {
+    let parameter = |name: &str, place: &str, about: &str, schema: Value| json!({ "name": name, "in": place, "required": place == "path", "description": about, "schema": schema });
+    let mut parameters = Vec::new();
+    for name in route.parameters() {
+        let about = request.fields.iter().find(|field| field.name == name).map_or("", |field| field.about);
+        parameters.push(parameter(name, "path", about, json!({ "type": "string", "minLength": 1 })));
+    }
+    for field in free_fields(route, request).filter(|_| !has_body(route)) {
+        let schema = match field.kind {
+            Kind::Map => json!({ "type": "string", "examples": ["key=value,other=value"] }),
+            _ => value_schema(field.kind, named),
+        };
+        parameters.push(parameter(field.name, "query", field.about, schema));
+    }
+    if let Shape::List { .. } = route.shape {
+        let limit = json!({ "type": "integer", "minimum": 1, "maximum": MAX_LIMIT });
+        parameters.push(parameter("limit", "query", "The size of a page. Default: all items.", limit));
+        parameters.push(parameter(
+            "after",
+            "query",
+            "The `next` of the previous page.",
+            json!({ "type": "string" }),
+        ));
+    }
+    for field in route.filters() {
+        parameters.push(parameter(
+            field.name,
+            "query",
+            "Only items with this value.",
+            value_schema(field.kind, named),
+        ));
+    }
+    parameters
+}
+
+/// What the response of a list adds to that of its call.
+fn page_schema() -> Value {
+    json!({
+        "type": "object",
+        "properties": {
+            "total": { "type": "integer", "description": "The number of matching items on all pages." },
+            "next": { "type": ["string", "null"], "description": "The `after` of the next page; null on the last." },
+        },
+        "required": ["total", "next"],
+    })
 }
 
 /// The schemas of these messages and of all messages nested in them.
@@ -127,17 +202,22 @@ fn schema_of_message(message: &Message, named: &mut BTreeSet<&'static str>) -> V
     schema
 }
 
-fn schema_of(field: &Field, named: &mut BTreeSet<&'static str>) -> Value {
-    let one = match field.kind {
+fn value_schema(kind: Kind, named: &mut BTreeSet<&'static str>) -> Value {
+    match kind {
         Kind::Text => json!({ "type": "string" }),
         Kind::YesNo => json!({ "type": "boolean" }),
         Kind::Number(most) => json!({ "type": "integer", "minimum": 0, "maximum": most }),
         Kind::Word(words) => json!({ "type": "string", "enum": words }),
+        Kind::Map => json!({ "type": "object", "additionalProperties": { "type": "string" } }),
         Kind::Message(name) => {
             named.insert(name);
             reference(name)
         }
-    };
+    }
+}
+
+fn schema_of(field: &Field, named: &mut BTreeSet<&'static str>) -> Value {
+    let one = value_schema(field.kind, named);
     let mut schema = match (field.is_list, field.is_optional, field.kind) {
         (true, ..) => json!({ "type": "array", "items": one }),
         (false, true, Kind::Message(_)) => json!({ "oneOf": [one, { "type": "null" }] }),

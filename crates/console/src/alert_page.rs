@@ -1,0 +1,143 @@
+//! The Alerts page: the active alerts, and their recipients.
+
+use axum::response::Response;
+use maud::{Markup, PreEscaped, html};
+use tonic::Request;
+
+use super::dialog::Field;
+use super::event_page::severities;
+use super::html::{cell, failed, table, time};
+use super::layout::{Content, Page};
+use super::widgets::{card, row_actions};
+use super::words::Words;
+use gemel_message::{Message, message};
+use gemel_rpc::json::name as word;
+use gemel_rpc::management::management_server::Management;
+use gemel_rpc::management::{Alert, Attention, ListAlertsRequest, Severity};
+
+/// The number of active alerts that the page shows. `gemel status` lists all.
+const MAX_ALERTS: usize = 200;
+
+/// `GET /alerts`
+pub async fn alerts(page: Page) -> Response {
+    let recipients = match page.console.calls.look().list_alerts(Request::new(ListAlertsRequest {})).await {
+        Ok(listed) => listed.into_inner().alerts,
+        Err(refusal) => return failed(page.language, &refusal),
+    };
+    let rows: Vec<_> = recipients.iter().map(|alert| recipient_row(&page, alert)).collect();
+    let head = [
+        page.label("console-name"),
+        page.label("console-destination"),
+        page.label("console-minimum-severity"),
+        page.label("console-last-delivery"),
+        "",
+    ];
+    let add = |opener| page.dialog("set_alert", opener, "console-save").for_administrators();
+    let buttons = html! {
+        (add("console-add-email-title").fields(mail_fields(&page)).fields(when_fields(&page)))
+        (add("console-add-webhook-title").fields([
+            Field::text("alert.name", "console-name").value("webhook"),
+            Field::text("alert.webhook.url", "console-webhook-url"),
+            Field::secret("alert.webhook.token", "console-webhook-token", "off").optional(),
+        ]).fields(when_fields(&page)))
+    };
+    let words = page.language.words();
+    let main = html! {
+        (card(words.attention, "", active_alerts(&page.status.attention, MAX_ALERTS, words)))
+        (card(page.label("console-alert-recipients"), buttons, table(page.view(), &head, &rows)))
+    };
+    page.respond(Content { title: page.label("console-alerts"), main, is_live: true, ..Content::default() })
+}
+
+/// The first `most` alerts, each with its cause, what is safe, and what to do.
+pub fn active_alerts(alerts: &[Attention], most: usize, words: &Words) -> Markup {
+    let language = words.language;
+    html! {
+        @if alerts.is_empty() { p.empty { (words.none) } }
+        ul.matters {
+            @for alert in alerts.iter().take(most) {
+                li class=(word::<Severity>(alert.severity)) data-key={ (alert.kind) " " (alert.about) " " (alert.node) } {
+                    strong { (language.render_field(&alert.message, &alert.message_text)) }
+                    dl {
+                        @for event in &alert.why {
+                            // An event without a number is derived from the control state, and is not in the log.
+                            dt { @if event.sequence == 0 { (words.why) } @else { a href={ "/events?search=" (event.kind) "&node=" (alert.node) } { (words.why) } } }
+                            dd { @if event.time_ms > 0 { (time(event.time_ms)) " " } (language.render_field(&event.message, &event.message_text)) }
+                        }
+                        @if !alert.safe.is_empty() { dt { (words.what_is_safe) } dd { (language.render(&what_is_safe(alert))) } }
+                        dt { (words.to_do) } dd { (with_code(&language.render_field(&alert.action, &alert.action_text))) }
+                    }
+                }
+            }
+        }
+        @if alerts.len() > most {
+            p { a href="/alerts" { (language.render(&message!("console-more-alerts", count = alerts.len() - most))) } }
+        }
+    }
+}
+
+/// Marks what a text has in backticks as code.
+fn with_code(text: &Markup) -> Markup {
+    html! {
+        @for (index, part) in text.0.split('`').enumerate() {
+            @if index % 2 == 1 { code { (PreEscaped(part)) } } @else { (PreEscaped(part)) }
+        }
+    }
+}
+
+/// What is safe during an alert. The English comes from the runbook, and `safe.ftl` translates it by the alert's kind.
+pub fn what_is_safe(alert: &Attention) -> Message {
+    Message::from_parts(alert.safe.clone(), format!("safe-{}", alert.kind), Vec::new())
+}
+
+fn mail_fields(page: &Page) -> [Field; 8] {
+    let protections =
+        [("starttls", "STARTTLS"), ("tls", "TLS"), ("none", page.label("console-no-encryption"))];
+    [
+        Field::text("alert.name", "console-name").value("mail"),
+        Field::text("alert.mail.server", "console-smtp-server"),
+        Field::text("alert.mail.port", "console-port").value(587),
+        Field::choice("alert.mail.security", "console-encryption", protections),
+        Field::text("alert.mail.user", "console-smtp-user").optional(),
+        Field::secret("alert.mail.password", "console-password", "off").optional(),
+        Field::text("alert.mail.from", "console-mail-from"),
+        Field::text("alert.mail.to", "console-mail-to"),
+    ]
+}
+
+fn when_fields(page: &Page) -> [Field; 3] {
+    [
+        Field::choice("alert.severity", "console-minimum-severity", severities(page.language))
+            .value("warning"),
+        Field::text("alert.repeat_hours", "console-repeat-hours").value(24),
+        Field::text("alert.summary_at", "console-daily-summary").optional(),
+    ]
+}
+
+fn recipient_row(page: &Page, alert: &Alert) -> Vec<Markup> {
+    let name = &alert.name;
+    let to = match (&alert.mail, &alert.webhook) {
+        (Some(mail), _) => format!("{} ({}:{})", mail.to.join(", "), mail.server, mail.port),
+        (None, Some(webhook)) => webhook.url.clone(),
+        (None, None) => String::new(),
+    };
+    let delivery = match (alert.delivered_ms, alert.trouble.as_str()) {
+        (0, "") => cell(page.label("console-never-sent")),
+        (at, "") => time(at),
+        (_, trouble) => html! {
+            span.state.error { (page.language.words().term("failed")) }
+            small.long { (page.language.render_field(trouble, &alert.trouble_text)) }
+        },
+    };
+    let buttons = row_actions(html! {
+        (page.button("test_alerts", "console-send-test").hidden("name", name))
+        (page.dialog("remove_alert", "console-remove-title", "console-remove").for_administrators().about(name).hidden("name", name))
+    });
+    vec![
+        cell(name),
+        cell(to),
+        cell(page.language.words().state_of::<Severity>(alert.severity)),
+        delivery,
+        buttons,
+    ]
+}

@@ -1,0 +1,257 @@
+//! The layout of every page: side navigation, a bar with the nodes and the active alerts, the title and its actions.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use maud::{DOCTYPE, Markup, PreEscaped, html};
+
+use super::Console;
+use super::html::{View, head, hidden};
+use super::visitor::{FORM_KEY, Fields, SignedInUser};
+use super::widgets::{icon, logo};
+use super::words::Language;
+use gemel_cluster::state::user::Role;
+use gemel_control::accounts::{RefusedForm, Session};
+use gemel_message::{Message, message};
+use gemel_rpc::json::name as word;
+use gemel_rpc::management::{Attention, Node, NodeState, Severity, Status};
+
+/// A request for a page by a signed-in user, with the cluster's status, which every page shows.
+pub struct Page {
+    pub console: Console,
+    pub session: Session,
+    pub language: Language,
+    /// Empty if the node could not report it.
+    pub status: Status,
+    pub query: Fields,
+    path: String,
+    status_error: Option<tonic::Status>,
+    /// Whether a dialog shows the session's notice, so that the page need not.
+    is_notice_shown: AtomicBool,
+}
+
+/// What a page puts into the layout.
+#[derive(Default)]
+pub struct Content<'a> {
+    pub title: &'a str,
+    /// Buttons beside the title.
+    pub actions: Markup,
+    pub main: Markup,
+    /// Whether the browser refreshes `main` every few seconds.
+    pub is_live: bool,
+    pub has_charts: bool,
+}
+
+/// Query parameters that apply to one request, and are not carried over to links and forms.
+const TRANSIENT: [&str; 5] = ["lang", "part", "bulk", "selected", "connect"];
+/// The number of alerts that the bar names.
+const ALERTS_IN_BAR: usize = 2;
+
+impl FromRequestParts<Console> for Page {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Response> {
+        let SignedInUser { session, language } = SignedInUser::from_request_parts(parts, console).await?;
+        let (status, status_error) = match console.calls.status().await {
+            Ok(status) => (status, None),
+            Err(error) => (Status::default(), Some(error)),
+        };
+        Ok(Self {
+            console: console.clone(),
+            session,
+            language,
+            status,
+            query: Fields::parse(parts.uri.query().unwrap_or_default().as_bytes()),
+            path: parts.uri.path().to_owned(),
+            status_error,
+            is_notice_shown: AtomicBool::new(false),
+        })
+    }
+}
+
+impl Page {
+    pub fn view(&self) -> View<'_> {
+        View { console: &self.console, session: &self.session, language: self.language }
+    }
+
+    /// The label with this identifier, in the user's language.
+    pub fn label(&self, id: &'static str) -> &'static str {
+        self.language.label(id)
+    }
+
+    /// A message in the user's language.
+    pub fn text(&self, message: &Message) -> Markup {
+        self.language.render(message)
+    }
+
+    pub fn may(&self, least: Role) -> bool {
+        self.view().may(least)
+    }
+
+    /// Why there is no status. A page that shows nothing else responds with this.
+    pub fn status_error(&self) -> Option<Response> {
+        self.status_error.as_ref().map(|error| super::html::failed(self.language, error))
+    }
+
+    pub fn node(&self, name: &str) -> Option<&Node> {
+        self.status.nodes.iter().find(|node| node.name == name)
+    }
+
+    /// This page's address, with these query parameters replaced. An empty value removes a parameter.
+    pub fn link(&self, changes: &[(&str, &str)]) -> String {
+        let is_kept =
+            |name: &str| !TRANSIENT.contains(&name) && changes.iter().all(|(other, _)| *other != name);
+        let kept = self.query.request().filter(|(name, _)| is_kept(name));
+        let pairs = kept.chain(changes.iter().copied()).filter(|(_, value)| !value.is_empty());
+        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+        if query.is_empty() { self.path.clone() } else { format!("{}?{query}", self.path) }
+    }
+
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// The input and the error of the form `id`, if it has just been refused.
+    pub fn take_refusal(&self, id: &str) -> Option<(&RefusedForm, &str)> {
+        let form = self.session.refused_form.as_ref().filter(|form| form.id == id)?;
+        self.is_notice_shown.store(true, Ordering::Relaxed);
+        Some((form, self.session.notice.as_ref().map_or("", |notice| &notice.html)))
+    }
+
+    /// The whole page, or the part that the refresh script asks for.
+    pub fn respond(&self, content: Content<'_>) -> Response {
+        if self.query.get("part") == "main" {
+            return content.main.into_response();
+        }
+        let is_status_page = self.path == "/";
+        let bar = html! {
+            header #bar data-source=(if is_status_page { "/bar?part=nodes" } else { "/bar?part=all" }) {
+                (self.bar(!is_status_page))
+            }
+        };
+        let has_notice = !self.is_notice_shown.load(Ordering::Relaxed);
+        let source = self.link(&[("part", "main")]);
+        frame(self.view(), &self.path, &bar, has_notice, &source, &content).into_response()
+    }
+
+    fn bar(&self, with_alerts: bool) -> Markup {
+        let words = self.language.words();
+        let is_active = |alert: &&Attention| with_alerts && alert.severity() >= Severity::Warning;
+        let alerts: Vec<_> = self.status.attention.iter().filter(is_active).collect();
+        let more = alerts.len().saturating_sub(ALERTS_IN_BAR);
+        html! {
+            div.members {
+                strong { (self.status.cluster) }
+                @for node in &self.status.nodes {
+                    a class={ "state " (word::<NodeState>(node.state)) } href="/nodes" data-key=(node.name) {
+                        (words.node) " " (node.name) " · " (words.state_of::<NodeState>(node.state))
+                    }
+                }
+            }
+            @if let Some(error) = &self.status_error {
+                p.strip.error { (self.language.render_status(error)) }
+            }
+            @for alert in alerts.iter().take(ALERTS_IN_BAR) {
+                a class={ "strip " (word::<Severity>(alert.severity)) } href="/alerts" {
+                    (icon("alerts")) span { (self.language.render_field(&alert.message, &alert.message_text)) }
+                }
+            }
+            @if more > 0 { a.strip.more href="/alerts" { (self.text(&message!("console-more-alerts", count = more))) } }
+        }
+    }
+}
+
+/// `GET /bar`
+pub async fn bar(page: Page) -> Markup {
+    page.bar(page.query.get("part") == "all")
+}
+
+/// A complete page. `source` is the address of its live part.
+pub fn frame(
+    view: View<'_>,
+    path: &str,
+    bar: &Markup,
+    has_notice: bool,
+    source: &str,
+    content: &Content<'_>,
+) -> Markup {
+    let words = view.language.words();
+    let notice = view.session.notice.as_ref().filter(|_| has_notice);
+    let scripts = html! {
+        // Not deferred, so that the chosen theme applies before the first paint.
+        script src="/console.js" {}
+        script src="/refresh.js" defer {}
+        @if content.has_charts {
+            link rel="stylesheet" href="/uplot.css";
+            script src="/uplot.js" defer {}
+            script src="/charts.js" defer {}
+        }
+        // A reload would close a dialog, and only the status page has none.
+        @if path == "/" { noscript { meta http-equiv="refresh" content="5"; } }
+    };
+    html! {
+        (DOCTYPE)
+        html lang=(words.code) {
+            (head(content.title, scripts))
+            body.app {
+                a.skip href="#content" { (view.label("console-skip-to-content")) }
+                aside.side { (logo()) (menu(view, path)) (corner(view)) }
+                div.work {
+                    p #stale role="alert" hidden { (words.stale) " " time {} "." }
+                    (bar)
+                    main #content tabindex="-1" {
+                        div.heading { h1 { (content.title) } div.actions { (content.actions) } }
+                        @if let Some(notice) = notice {
+                            p class=(if notice.is_done { "notice good" } else { "notice bad" })
+                                role=(if notice.is_done { "status" } else { "alert" }) { (PreEscaped(&notice.html)) }
+                        }
+                        div #live data-source=[content.is_live.then_some(source)] { (content.main) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn menu(view: View<'_>, path: &str) -> Markup {
+    let pages = [
+        ("", "console-status", Role::Viewer),
+        ("volumes", "console-volumes", Role::Viewer),
+        ("hosts", "console-hosts", Role::Viewer),
+        ("top", "console-load", Role::Viewer),
+        ("disks", "console-disks", Role::Viewer),
+        ("nodes", "console-nodes", Role::Viewer),
+        ("events", "console-events", Role::Viewer),
+        ("alerts", "console-alerts", Role::Viewer),
+        ("users", "console-users", Role::Administrator),
+    ];
+    let section = path.split('/').nth(1).unwrap_or_default();
+    html! {
+        nav aria-label=(view.label("console-navigation")) {
+            @for (name, title, least) in pages {
+                @if view.may(least) {
+                    a href={ "/" (name) } aria-current=[(name == section).then_some("page")] {
+                        (icon(name)) (view.label(title))
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn corner(view: View<'_>) -> Markup {
+    let (code, name) = view.language.other();
+    html! {
+        div.corner {
+            a href="/account" { (icon("account")) (view.session.actor.name) }
+            a href={ "?lang=" (code) } lang=(code) { (icon("language")) (name) }
+            button #theme type="button" hidden { (icon("theme")) (view.label("console-theme")) }
+            form method="post" action="/logout" {
+                (hidden(FORM_KEY, &view.session.form_key))
+                button { (icon("sign-out")) (view.label("console-sign-out")) }
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The Nodes page: the members of the cluster, maintenance and shutdown.
+
+use axum::response::Response;
+use maud::{Markup, html};
+
+use super::dialog::{Dialog, Field};
+use super::html::cell;
+use super::layout::{Content, Page};
+use super::widgets::{badge, card, facts, row_actions};
+use gemel_message::message;
+use gemel_rpc::management::{Cluster, Node, NodeState};
+use gemel_rpc::text::decode;
+use gemel_rpc::time::show_duration;
+
+/// `GET /nodes`
+pub async fn nodes(page: Page) -> Response {
+    if let Some(error) = page.status_error() {
+        return error;
+    }
+    let (status, cluster) = (&page.status, page.console.control.cluster());
+    let main = html! {
+        div.columns {
+            @for node in &status.nodes { (node_part(&page, node, &cluster)) }
+            @for witness in cluster.members.iter().filter(|member| member.kind == "witness") {
+                @let room = status.witness.as_ref().map_or("", |witness| witness.room.as_str());
+                @let state = if witness.reachable { NodeState::Up } else { NodeState::Down };
+                (card(
+                    html! { (page.label("console-witness")) " " (witness.name) " " (badge::<NodeState>(page.language, state.into())) },
+                    room_dialog(&page, &witness.name, room),
+                    facts(member_facts(&page, &cluster, &witness.name, room)),
+                ))
+            }
+        }
+    };
+    let shut_down = page
+        .dialog("shutdown_cluster", "console-shut-down-cluster-title", "console-shut-down")
+        .for_administrators();
+    let shut_down = shut_down.field(Field::check("force", "console-force-shut-down"));
+    let actions = html! { (shut_down.danger(&status.cluster, "console-shut-down-cluster-warning")) };
+    page.respond(Content {
+        title: page.label("console-nodes"),
+        actions,
+        main,
+        is_live: true,
+        ..Content::default()
+    })
+}
+
+/// What is known of any member, node or witness.
+fn member_facts(page: &Page, cluster: &Cluster, name: &str, room: &str) -> Vec<(&'static str, Markup)> {
+    let Some(member) = cluster.members.iter().find(|member| member.name == name) else { return Vec::new() };
+    let words = page.language.words();
+    let votes = html! {
+        (words.yes_or_no(Some(member.votes)))
+        @if member.name == cluster.leader { " " span.tag { (page.label("console-leader")) } }
+    };
+    vec![
+        (page.label("console-reason"), page.language.render_field(&member.reason, &member.reason_text)),
+        (page.label("console-room"), cell(room)),
+        (page.label("console-reachable"), cell(words.yes_or_no(Some(member.reachable)))),
+        (page.label("console-voting"), votes),
+        (page.label("console-version"), cell(&member.version)),
+    ]
+}
+
+fn node_part(page: &Page, node: &Node, cluster: &Cluster) -> Markup {
+    let (name, is_down) = (&node.name, node.state() == NodeState::Down);
+    let served = page.status.volumes.iter().filter(|volume| volume.primary == *name).count();
+    let running = [
+        (page.label("console-uptime"), cell(show_duration(node.uptime_seconds))),
+        (page.label("console-portals"), cell(node.portals.join(", "))),
+        (page.label("console-sessions"), cell(node.sessions.to_string())),
+        (page.label("console-primary-of"), cell(served.to_string())),
+        (page.label("console-io-engine"), cell(&node.engine)),
+    ];
+    let all = member_facts(page, cluster, name, &node.room)
+        .into_iter()
+        .chain(running.into_iter().filter(|_| !is_down));
+    let warning = (!node.stop_warning.is_empty()).then(|| {
+        page.text(&message!(
+            "console-if-node-stops",
+            consequence = decode(&node.stop_warning, &node.stop_warning_text)
+        ))
+    });
+    let enter = page.dialog("set_maintenance", "console-maintenance-title", "console-enter-maintenance");
+    let enter = enter.about(name).hidden("node", name).hidden("on", true).help("console-maintenance-help");
+    let enter = match &warning {
+        Some(warning) => enter.warning(warning).field(Field::confirmation("console-type-to-confirm", name)),
+        None => enter,
+    };
+    let stop =
+        page.dialog("shutdown_node", "console-stop-service-title", "console-stop").for_administrators();
+    let stop = stop.about(name).hidden("node", name).field(Field::check("force", "console-force-stop"));
+    let stop = warning.iter().fold(stop.danger(name, "console-stop-service-warning"), Dialog::warning);
+    let body = html! {
+        (facts(all))
+        @if let Some(warning) = warning.as_ref().filter(|_| !is_down) { p.notice { (warning) } }
+        (row_actions(html! {
+            @if node.state() == NodeState::Maintenance {
+                (page.button("set_maintenance", "console-exit-maintenance").primary().hidden("node", name).hidden("on", false))
+            } @else { (enter) }
+            @if !is_down { (stop) }
+        }))
+    };
+    let title =
+        html! { (page.label("console-node")) " " (name) " " (badge::<NodeState>(page.language, node.state)) };
+    card(title, room_dialog(page, name, &node.room), body)
+}
+
+fn room_dialog<'a>(page: &'a Page, member: &str, room: &str) -> Dialog<'a> {
+    let dialog = page
+        .dialog("set_room", "console-set-room-title", "console-save")
+        .about(member)
+        .hidden("name", member);
+    dialog.field(Field::text("room", "console-room-field").optional().value(room))
+}

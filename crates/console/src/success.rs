@@ -1,0 +1,96 @@
+//! What the console says after a call has succeeded, and where it leads.
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::words::Language;
+use gemel_message::{Message, message};
+
+/// Says what was done. It includes secrets that are shown only once.
+pub fn notice(call: &str, request: &Value, answer: &Value, language: Language) -> Markup {
+    let answered = |field: &str| answer[field].as_str().unwrap_or_default();
+    let once = |secret: String| html! { (language.label("console-shown-once")) " " (secret) };
+    match call {
+        "create_api_token" | "create_join_token" => once(answered("token").to_owned()),
+        "add_user" | "set_password" if !answered("link").is_empty() => {
+            once(format!("{}{}", answer["consoles"][0].as_str().unwrap_or_default(), answered("link")))
+        }
+        _ => html! {
+            (language.render(&what_was_done(call, request, answer)))
+            @if request.get("tier").is_some() && !answered("tier_note").is_empty() {
+                " " (language.label("console-tier-no-effect"))
+            }
+        },
+    }
+}
+
+/// The page of the volume that a call has made or renamed, if the user is likely to go on there.
+pub fn page(call: &str, request: &Value, answer: &Value) -> Option<String> {
+    let is_export = call == "allow_access" && request["volume"].as_str()?.contains('@');
+    match call {
+        "rename_volume" | "clone_volume" => Some(format!("/volumes/{}", answer["name"].as_str()?)),
+        _ if is_export => Some(format!("/volumes/{}", answer["volume"].as_str()?)),
+        _ => None,
+    }
+}
+
+fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
+    let given = |field: &str| request[field].as_str().unwrap_or_default();
+    let answered = |field: &str| answer[field].as_str().unwrap_or_default();
+    let is_set = |field: &str| request[field] == true;
+    let size_of = |volume: &Value| gemel_rpc::size::show(volume["size_bytes"].as_u64().unwrap_or_default());
+    let [name, volume, initiator, node, path] = ["name", "volume", "initiator", "node", "path"].map(given);
+    match call {
+        "create_volume" => message!("console-done-create-volume", name, size = size_of(answer)),
+        "set_volume" | "set_volume_home" => message!("console-done-set-volume", name),
+        "resize_volume" => message!("console-done-resize", name, size = size_of(answer)),
+        "rename_volume" => message!("console-done-rename", name, new_name = given("new_name")),
+        "move_volume" => message!("console-done-move", name, node = answered("primary")),
+        "delete_volume" if !answer["purge_ms"].is_null() => message!("console-done-delete", name),
+        "delete_volume" | "purge_volume" => message!("console-done-purge", name),
+        "undelete_volume" => message!("console-done-undelete", name),
+        "clone_volume" => message!("console-done-clone", name, volume),
+        "detach_clone" if is_set("cancel") => message!("console-done-detach-cancel", name),
+        "detach_clone" => message!("console-done-detach", name),
+        "create_snapshot" => message!("console-done-snapshot", volume, name = answered("name")),
+        "delete_snapshot" => message!("console-done-delete-snapshot", volume, name),
+        "roll_back_snapshot" => message!("console-done-roll-back", volume),
+        "set_snapshot_schedule" if request["schedule"].is_null() => {
+            message!("console-done-remove-schedule", volume)
+        }
+        "set_snapshot_schedule" => message!("console-done-schedule", volume),
+        "set_retention_window" => message!("console-done-retention", volume),
+        "allow_access" if is_set("read_only") => message!("console-done-allow-reading", initiator, volume),
+        "allow_access" => message!("console-done-allow", initiator, volume),
+        "deny_access" => message!("console-done-deny", initiator, volume),
+        "change_host_group" => message!("console-done-group", name),
+        "remove_host_group" => message!("console-done-remove-group", name),
+        "set_chap" => message!("console-done-chap", initiator),
+        "clear_chap" => message!("console-done-clear-chap", initiator),
+        "acknowledge_host" if is_set("undo") => message!("console-done-alert-again", initiator),
+        "acknowledge_host" => message!("console-done-acknowledge", initiator),
+        "clear_reservations" => message!("console-done-clear-reservations", volume),
+        "fail_disk" => message!("console-done-fail-disk", disk = given("disk")),
+        "replace_disk" => message!("console-done-replace-disk", path),
+        "change_spare" if is_set("keep") => message!("console-done-add-spare", path),
+        "change_spare" => message!("console-done-remove-spare", path),
+        "expand_pool" => message!("console-done-expand", node),
+        "control_scrub" if given("action") == "stop" => message!("console-done-stop-scrub", node),
+        "control_scrub" => message!("console-done-start-scrub", node),
+        "set_rebuild_priority" => message!("console-done-priority", node),
+        "set_maintenance" if is_set("on") => message!("console-done-enter-maintenance", node),
+        "set_maintenance" => message!("console-done-exit-maintenance", node),
+        "shutdown_node" => message!("console-done-stop", node),
+        "shutdown_cluster" => message!("console-done-shut-down"),
+        "set_room" => message!("console-done-room", name),
+        "set_alert" => {
+            message!("console-done-recipient", name = request["alert"]["name"].as_str().unwrap_or_default())
+        }
+        "remove_alert" => message!("console-done-remove-recipient", name),
+        "add_user" => message!("console-done-add-user", name),
+        "set_user_role" => message!("console-done-role", name),
+        "remove_user" => message!("console-done-remove-user", name),
+        "remove_api_token" => message!("console-done-remove-token", name),
+        _ => message!("console-done"),
+    }
+}

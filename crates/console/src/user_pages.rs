@@ -1,0 +1,150 @@
+//! The Users page, and the signed-in user's account.
+
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use maud::{Markup, html};
+
+use super::Console;
+use super::actions::{Refusal, Submission};
+use super::dialog::Field;
+use super::html::{cell, table, time};
+use super::layout::{Content, Page};
+use super::visitor::SignedInUser;
+use super::widgets::{card, facts, row_actions};
+use gemel_cluster::state::user::Role;
+use gemel_control::accounts::SignInError;
+use gemel_message::ToMessage;
+use gemel_rpc::management::User;
+
+/// The roles up to this one.
+fn role_field(page: &Page, most: Role) -> Field {
+    let roles = Role::ALL.into_iter().filter(|role| *role <= most).map(Role::as_str);
+    Field::choice("role", "console-role", roles.map(|role| (role, page.language.words().term(role))))
+        .value("viewer")
+}
+
+/// `GET /users`
+pub async fn users(page: Page) -> Response {
+    if !page.may(Role::Administrator) {
+        return StatusCode::FORBIDDEN.into_response();
+    }
+    let rows: Vec<_> = page.console.control.users().iter().map(|user| user_row(&page, user)).collect();
+    let head = [
+        page.label("console-name"),
+        page.label("console-role"),
+        page.label("console-password"),
+        page.label("console-api-tokens"),
+        "",
+    ];
+    let main = html! { section.card { p.muted { (page.label("console-roles-help")) } (table(page.view(), &head, &rows)) } };
+    let add = page.dialog("add_user", "console-add-user-title", "console-add").primary().fields([
+        Field::text("name", "console-name"),
+        role_field(&page, Role::Administrator),
+        Field::secret("password", "console-initial-password", "new-password").optional(),
+    ]);
+    page.respond(Content {
+        title: page.label("console-users"),
+        actions: html! { (add) },
+        main,
+        ..Content::default()
+    })
+}
+
+fn user_row(page: &Page, user: &User) -> Vec<Markup> {
+    let name = &user.name;
+    let password = match (user.has_password, user.invited_until_ms) {
+        (false, Some(until)) => html! { (page.label("console-link-expires")) " " (time(until)) },
+        (has_password, _) => cell(page.language.words().yes_or_no(Some(has_password))),
+    };
+    let tokens: Vec<&str> = user.tokens.iter().map(|token| token.name.as_str()).collect();
+    let buttons = row_actions(html! {
+        (page.dialog("set_user_role", "console-change-role-title", "console-save").about(name).hidden("name", name)
+            .field(role_field(page, Role::Administrator).value(&user.role)))
+        (page.button("set_password", "console-reset-password").hidden("name", name))
+        (page.dialog("remove_user", "console-remove-title", "console-remove").about(name).hidden("name", name)
+            .danger(name, "console-remove-user-warning"))
+    });
+    vec![cell(name), cell(page.language.words().term(&user.role)), password, cell(tokens.join(", ")), buttons]
+}
+
+/// `GET /account`
+pub async fn account(page: Page) -> Response {
+    let actor = &page.session.actor;
+    let role = facts([(page.label("console-role"), cell(page.language.words().term(actor.role.as_str())))]);
+    let change =
+        page.dialog("", "console-change-password-title", "console-change-password").role(Role::Viewer);
+    let change = change.posting_to("/account/password").fields([
+        Field::secret("present", "console-current-password", "current-password"),
+        Field::secret("password", "console-new-password", "new-password"),
+        Field::secret("again", "console-confirm-password", "new-password"),
+    ]);
+    let title = page.label("console-account");
+    let main = html! {
+        @if page.session.is_of_directory {
+            (card(title, "", html! { (role) p { (page.label("console-directory-account")) } }))
+        } @else { (card(title, change, role)) (token_part(&page)) }
+    };
+    page.respond(Content { title: &actor.name, main, ..Content::default() })
+}
+
+fn token_part(page: &Page) -> Markup {
+    let actor = &page.session.actor;
+    let user = page.console.control.users().into_iter().find(|user| user.name == actor.name);
+    let tokens = user.map(|user| user.tokens).unwrap_or_default();
+    let rows = tokens.iter().map(|token| {
+        let until = token.until_ms.map_or_else(|| cell(page.label("console-never-expires")), time);
+        let remove = page.button("remove_api_token", "console-remove").role(Role::Viewer);
+        let remove = row_actions(remove.hidden("user", &actor.name).hidden("name", &token.name));
+        vec![
+            cell(&token.name),
+            cell(page.language.words().term(&token.role)),
+            time(token.created_ms),
+            until,
+            remove,
+        ]
+    });
+    let head = [
+        page.label("console-name"),
+        page.label("console-role"),
+        page.label("console-created"),
+        page.label("console-expires"),
+        "",
+    ];
+    let create =
+        page.dialog("create_api_token", "console-create-token-title", "console-create").role(Role::Viewer);
+    let create = create.hidden("user", &actor.name).fields([
+        Field::text("name", "console-token-name"),
+        role_field(page, actor.role),
+        Field::text("valid_seconds", "console-token-validity").optional().value("365d"),
+    ]);
+    let body = html! {
+        p.muted { (page.label("console-api-tokens-help")) " " a href="/api/v1/openapi.json" { "/api/v1/openapi.json" } }
+        (table(page.view(), &head, &rows.collect::<Vec<_>>()))
+    };
+    card(page.label("console-api-tokens"), create, body)
+}
+
+/// `POST /account/password`
+pub async fn change_password(State(console): State<Console>, user: SignedInUser, body: Bytes) -> Response {
+    let form = match Submission::new(&console, user, &body) {
+        Ok(form) => form,
+        Err(expired) => return *expired,
+    };
+    let (present, new) = (form.fields.get("present"), form.fields.get("password"));
+    let changed = if new == form.fields.get("again") {
+        console.accounts.change_password(&form.session, present, new).await
+    } else {
+        Err(SignInError::Different)
+    };
+    let Err(error) = changed else {
+        return form.finish(true, cell(form.language.label("console-password-changed")), "/account");
+    };
+    let field = match error {
+        SignInError::Different => "again",
+        SignInError::Refused(_) => "password",
+        _ => "present",
+    };
+    form.refuse(&Refusal::at(field, error.to_message()))
+}

@@ -1,0 +1,210 @@
+//! The list of volumes with its bulk actions, and the list of deleted volumes that can still be restored.
+
+use axum::response::Response;
+use maud::{Markup, Render, html};
+use tonic::Request;
+
+use super::dialog::{Dialog, Field};
+use super::host_pages::initiator_field;
+use super::html::{cell, failed, hidden, time};
+use super::layout::{Content, Page};
+use super::list::{Column, Key, Row, list, search};
+use super::present;
+use super::visitor::{EACH, EACH_FIELD};
+use super::volume_page::{labels, node_choices, state, tier_field};
+use super::widgets::{meter, node_name, row_actions, tabs, volume_link};
+use gemel_cluster::state::user::Role;
+use gemel_message::message;
+use gemel_rpc::management::management_server::Management;
+use gemel_rpc::management::{ListVolumesRequest, Volume};
+use gemel_rpc::size::show as size;
+
+/// `GET /volumes`
+pub async fn volumes(page: Page) -> Response {
+    if let Some(error) = page.status_error() {
+        return error;
+    }
+    let is_deleted = page.query.get("view") == "deleted";
+    let wanted = ListVolumesRequest {
+        search: page.query.get("search").to_owned(),
+        deleted: is_deleted,
+        ..Default::default()
+    };
+    let table = if is_deleted {
+        match page.console.calls.look().list_volumes(Request::new(wanted)).await {
+            Ok(listed) => deleted_table(&page, &listed.get_ref().volumes),
+            Err(refusal) => return failed(page.language, &refusal),
+        }
+    } else {
+        live_table(&page, page.status.volumes.iter().filter(|volume| wanted.matches(volume)).collect())
+    };
+    let title = page.label("console-volumes");
+    let views = [
+        ("/volumes".to_owned(), title, !is_deleted),
+        ("/volumes?view=deleted".to_owned(), page.label("console-deleted"), is_deleted),
+    ];
+    let main = html! {
+        (tabs(title, views))
+        section.card {
+            div.toolbar {
+                (search(&page, "console-search-volumes", &["view"]))
+                @if !is_deleted { (bulk_buttons(&page)) }
+            }
+            (table)
+        }
+    };
+    let actions = html! { (present::dialog(&page).primary()) (create_dialog(&page)) (bulk_dialog(&page)) };
+    page.respond(Content { title, actions, main, is_live: true, ..Content::default() })
+}
+
+fn create_dialog(page: &Page) -> Dialog<'_> {
+    page.dialog("create_volume", "console-create-volume-title", "console-create").then("/volumes").fields([
+        Field::text("name", "console-name"),
+        Field::text("size_bytes", "console-size-field"),
+        Field::text("description", "console-description").optional(),
+        Field::text("labels", "console-labels-field").optional(),
+        Field::choice("sector_bytes", "console-sector-size", [("512", "512"), ("4096", "4096")]),
+        Field::choice(
+            "primary",
+            "console-initial-primary",
+            node_choices(page, Some("console-least-loaded-node")),
+        ),
+        tier_field(page),
+        Field::check("local", "console-local-volume"),
+    ])
+}
+
+fn live_table(page: &Page, volumes: Vec<&Volume>) -> Markup {
+    let can_select = page.may(Role::Operator);
+    let select_all =
+        html! { input type="checkbox" hidden data-select-all aria-label=(page.label("console-select-all")); };
+    let mut columns: Vec<Column<Volume>> = vec![
+        Column::<Volume>::sorted(page.label("console-name"), "name", |volume| Key::text(&volume.name)),
+        // The states are numbered from best to worst.
+        Column::<Volume>::sorted(page.label("console-state"), "state", |volume| {
+            Key::Number(volume.state.unsigned_abs().into())
+        })
+        .largest_first(),
+        Column::<Volume>::sorted(page.label("console-primary-node"), "node", |volume| {
+            Key::text(&volume.primary)
+        }),
+        Column::<Volume>::sorted(page.label("console-size"), "size", |volume| Key::Number(volume.size_bytes))
+            .largest_first(),
+        Column::<Volume>::sorted(page.label("console-used"), "used", |volume| Key::Number(volume.used_bytes))
+            .largest_first(),
+        Column::<Volume>::sorted(page.label("console-sessions"), "sessions", |volume| {
+            Key::Number(volume.sessions.into())
+        })
+        .largest_first(),
+        Column::plain(page.label("console-labels")),
+    ];
+    if can_select {
+        columns.insert(0, Column::plain(select_all));
+    }
+    list(page, page.label("console-volumes"), volumes, &columns, |volume| {
+        let name = &volume.name;
+        let select =
+            html! { input type="checkbox" name="selected" value=(name) form="bulk" aria-label=(name); };
+        let cells = [
+            html! { (volume_link(name)) @if !volume.description.is_empty() { small.long { (volume.description) } } },
+            state(page, volume),
+            node_name(page, &volume.primary),
+            cell(size(volume.size_bytes)),
+            meter(volume.used_bytes, volume.size_bytes, size(volume.used_bytes)),
+            cell(volume.sessions.to_string()),
+            html! { div.long { (labels(volume)) } },
+        ];
+        (name.clone(), can_select.then_some(select).into_iter().chain(cells).collect())
+    })
+}
+
+fn deleted_table(page: &Page, volumes: &[Volume]) -> Markup {
+    let columns: [Column<Volume>; 5] = [
+        Column::<Volume>::sorted(page.label("console-name"), "name", |volume| Key::text(&volume.name)),
+        Column::<Volume>::sorted(page.label("console-size"), "size", |volume| Key::Number(volume.size_bytes))
+            .largest_first(),
+        Column::<Volume>::sorted(page.label("console-deleted-at"), "deleted", |volume| {
+            Key::Number(volume.deleted_ms())
+        })
+        .largest_first(),
+        Column::plain(page.label("console-kept-until")),
+        Column::plain(""),
+    ];
+    let row = |volume: &Volume| -> Row {
+        let name = &volume.name;
+        let undelete =
+            page.button("undelete_volume", "console-undelete").hidden("name", name).then("/volumes");
+        let purge = page.dialog("purge_volume", "console-purge-title", "console-purge").for_administrators();
+        let purge = purge.about(name).hidden("name", name).danger(name, "console-purge-warning");
+        let times = [volume.deleted_ms(), volume.purge_ms()].map(time);
+        let buttons = row_actions(html! { (undelete) (purge) });
+        (
+            name.clone(),
+            [cell(name), cell(size(volume.size_bytes))].into_iter().chain(times).chain([buttons]).collect(),
+        )
+    };
+    html! {
+        p.muted { (page.label("console-deleted-help")) }
+        (list(page, page.label("console-deleted"), volumes.iter().collect(), &columns, row))
+    }
+}
+
+/// The buttons reload the page with the selection in its query, and [`bulk_dialog`] then opens.
+fn bulk_buttons(page: &Page) -> Markup {
+    let actions = [
+        ("snapshot", "console-snapshot-title", Role::Operator),
+        ("allow", "console-allow-host-title", Role::Operator),
+        ("label", "console-label-title", Role::Operator),
+        ("move", "console-move-title", Role::Operator),
+        ("delete", "console-delete-title", Role::Administrator),
+    ];
+    let is_offered = |name: &str, least| page.may(least) && (name != "move" || page.status.nodes.len() > 1);
+    html! {
+        form #bulk.actions method="get" action="/volumes" {
+            @for name in ["search", "sort", "rows", "page"] {
+                @if !page.query.get(name).is_empty() { (hidden(name, page.query.get(name))) }
+            }
+            @for (name, label, least) in actions {
+                @if is_offered(name, least) { button name="bulk" value=(name) { (page.label(label)) } }
+            }
+        }
+    }
+}
+
+fn bulk_dialog(page: &Page) -> Markup {
+    let (action, selected) = (page.query.get("bulk"), page.query.all("selected").collect::<Vec<_>>());
+    if selected.is_empty() {
+        return html! {};
+    }
+    let (dialog, field) = match action {
+        "snapshot" => {
+            let dialog = page.dialog("create_snapshot", "console-snapshot-title", "console-create");
+            (dialog.field(Field::text("name", "console-snapshot-name").optional()), "volume")
+        }
+        "allow" => {
+            let dialog = page.dialog("allow_access", "console-allow-host-title", "console-allow");
+            (dialog.fields([initiator_field(page), Field::check("read_only", "console-read-only")]), "volume")
+        }
+        "label" => {
+            let dialog = page.dialog("set_volume", "console-label-title", "console-save");
+            (dialog.field(Field::text("labels", "console-add-labels-field")), "name")
+        }
+        "move" => {
+            let dialog = page.dialog("move_volume", "console-move-title", "console-move");
+            (dialog.field(Field::choice("to", "console-destination-node", node_choices(page, None))), "name")
+        }
+        "delete" => {
+            let dialog =
+                page.dialog("delete_volume", "console-delete-title", "console-delete").for_administrators();
+            let dialog = dialog.field(Field::check("force", "console-force-delete"));
+            (dialog.danger(&selected.len().to_string(), "console-delete-volumes-warning"), "name")
+        }
+        _ => return html! {},
+    };
+    let names = selected.join(", ");
+    let subject =
+        page.language.translate(&message!("console-selected-volumes", count = selected.len(), names = names));
+    let again: Vec<_> = selected.iter().map(|name| ("selected", *name)).chain([("bulk", action)]).collect();
+    let dialog = dialog.about(&subject).hidden(EACH, names).hidden(EACH_FIELD, field);
+    dialog.back(&page.link(&again), &page.link(&[])).open().render()
+}
