@@ -287,7 +287,8 @@ fn roll_back_to(pair: &Pair, visit: &Visit, at: &str) {
     };
     wait_until("it is reported", || has(pair, &["event", "list", "--node", &served_by], is_it));
     wait_until("that is done", || volume(pair, "office")["rollback_percent"].is_null());
-    visit.check_accessibility(page);
+    visit.goto(page);
+    visit.check_accessibility();
 }
 
 fn hosts(pair: &Pair, visit: &Visit) {

@@ -149,7 +149,7 @@ fn roles_are_enforced_and_actions_are_audited() {
     let notice = viewer.notice("/volumes");
     assert!(notice.contains("requires the operator role, but viewer has the viewer role"), "{notice}");
     operator.act("/volumes", "create_volume", &create);
-    assert_eq!(operator.notice("/volumes"), "Done.");
+    assert_eq!(operator.notice("/volumes"), "Created volume data (64M).");
     assert_eq!(service.json(&["volume", "show", "data"])[0]["size_bytes"], 64 << 20);
     operator.act(
         "/volumes/data",
@@ -163,16 +163,16 @@ fn roles_are_enforced_and_actions_are_audited() {
     ];
     operator.act("/hosts", "set_chap", &set);
     operator.act("/volumes/data", "create_snapshot", &[("volume", "data"), ("name", "before")]);
-    assert_eq!(operator.notice("/volumes/data"), "Done.");
+    assert_eq!(operator.notice("/volumes/data"), "Created snapshot data@before.");
     let page = operator.get("/volumes/data").body;
     assert!(page.contains("iqn.2026-01.org:host") && page.contains("before"), "{page}");
     assert!(!page.contains("/act/delete_volume"), "{page}");
     // The page shows the portals, and suggests known initiators.
-    let at = "Portals</dt><dd>Node a: 127.0.0.1:";
+    let at = "Portals</dt><dd><div>Node a: 127.0.0.1:";
     assert!(page.contains(at), "{page}");
     for page in ["/hosts", "/volumes/data"] {
         let offered = "<option value=\"iqn.2026-01.org:host\">";
-        assert_eq!(operator.get(page).body.contains(offered), page == "/hosts", "it may use data already");
+        assert!(operator.get(page).body.contains(offered), "{page}");
     }
     let shrink = [("name", "data"), ("size_bytes", "32M"), ("shrink", "on"), ("confirm", "data")];
     operator.act("/volumes/data", "resize_volume", &shrink);
@@ -182,32 +182,35 @@ fn roles_are_enforced_and_actions_are_audited() {
     operator.act("/volumes/data", "set_snapshot_schedule", &schedule);
     assert!(operator.notice("/volumes/data").contains("requires the administrator role"));
     operator.act("/volumes/data", "resize_volume", &[("name", "data"), ("size_bytes", "128M")]);
-    assert_eq!(operator.notice("/volumes/data"), "Done.");
+    assert_eq!(operator.notice("/volumes/data"), "Volume data now has 128M. Rescan the disk on its hosts.");
 
     // Destructive actions need confirmation. Those that are only sometimes destructive need it only then.
     let window = |seconds, confirm| [("volume", "data"), ("seconds", seconds), ("confirm", confirm)];
     administrator.act("/volumes/data", "set_retention_window", &window("8h", ""));
-    assert_eq!(administrator.notice("/volumes/data"), "Done.");
+    assert_eq!(administrator.notice("/volumes/data"), "Saved the retention window of volume data.");
     administrator.act("/volumes/data", "set_retention_window", &window("1h", ""));
     assert!(administrator.notice("/volumes/data").contains("type data to confirm"));
     assert_eq!(service.json(&["volume", "show", "data"])[0]["retention_seconds"], 28_800);
     administrator.act("/volumes/data", "set_retention_window", &window("1h", "data"));
-    assert_eq!(administrator.notice("/volumes/data"), "Done.");
+    assert_eq!(administrator.notice("/volumes/data"), "Saved the retention window of volume data.");
     let host = "iqn.2026-01.org:host";
     let take_out = |confirm| [("name", "esx"), ("removed", host), ("confirm", confirm)];
     operator.act("/hosts", "change_host_group", &[("name", "esx"), ("added", host)]);
-    assert_eq!(operator.notice("/hosts"), "Done.");
+    assert_eq!(operator.notice("/hosts"), "Saved host group esx.");
     operator.act("/volumes/data", "allow_access", &[("volume", "data"), ("initiator", "group:esx")]);
-    assert_eq!(operator.notice("/volumes/data"), "Done.");
+    assert_eq!(operator.notice("/volumes/data"), "group:esx may now use volume data.");
     operator.act("/hosts", "change_host_group", &take_out(""));
     assert!(operator.notice("/hosts").contains("type esx to confirm"));
     operator.act("/hosts", "change_host_group", &take_out("esx"));
-    assert_eq!(operator.notice("/hosts"), "Done.");
+    assert_eq!(operator.notice("/hosts"), "Saved host group esx.");
     let delete = |confirm| [("name", "data"), ("force", "on"), ("confirm", confirm)];
     administrator.act("/volumes/data", "delete_volume", &delete("dat"));
     assert!(administrator.notice("/volumes/data").contains("type data to confirm"));
     administrator.act("/volumes/data", "delete_volume", &delete("data"));
-    assert_eq!(administrator.notice("/volumes"), "Done.");
+    assert_eq!(
+        administrator.notice("/volumes"),
+        "Deleted volume data. It can be restored from the Deleted list."
+    );
     service.succeed(&["volume", "create", "other", "--size", "64M"]);
 
     let notes = audit(&service);
@@ -448,7 +451,9 @@ fn node_messages_are_in_french(mut web: Web, disk: &str) {
     let refused = web.notice("/volumes");
     assert!(refused.contains("« &lt;b&gt; » n’est pas une taille"), "{refused}");
     for search in ["data+cr%C3%A9%C3%A9", "data+CREE", "data+created"] {
-        let events = web.get(&format!("/events?search={search}")).body;
+        let page = web.get(&format!("/events?search={search}")).body;
+        // The bar above shows the active alerts.
+        let events = page.split("<main").nth(1).unwrap();
         assert!(events.contains("le volume data (64M) a été créé"), "{search}: {events}");
         assert!(!events.contains("hors service") && !events.contains("was created"), "{search}: {events}");
     }

@@ -104,7 +104,7 @@ fn a_backup_server_reads_a_volume_and_a_snapshot_and_cannot_write() {
     }
     assert!(host.write(0, 3).is_good());
     pair.list("a", &["access", "deny", "data@before", BACKUP]);
-    assert_eq!(names(&pair, &["volume", "list"]), json!(["data", "demo"]));
+    assert_eq!(names(&pair, &["volume", "list"]), json!(["demo", "data"]));
     wait_until("the snapshot can go", || {
         pair.gemel("a", &["snapshot", "delete", "data@before"]).status.success()
     });

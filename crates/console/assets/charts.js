@@ -61,6 +61,7 @@
       } else {
         element.replaceChildren();
         plots.set(element, new uPlot(options(element), values, element));
+        for (const name of element.querySelectorAll('th')) name.scope = 'row';
         resized.observe(element);
       }
     }

@@ -5,6 +5,7 @@ use axum::response::{IntoResponse, Response};
 use maud::{Markup, Render, html};
 
 use super::Console;
+use super::assets::address;
 use super::layout::{Content, frame};
 use super::visitor::FORM_KEY;
 use super::words::Language;
@@ -101,7 +102,7 @@ pub fn head(title: &str, own: impl Render) -> Markup {
             meta charset="utf-8";
             meta name="viewport" content="width=device-width, initial-scale=1";
             title { (title) " · gemel" }
-            link rel="stylesheet" href="/style.css";
+            link rel="stylesheet" href=(address("/style.css"));
             link rel="icon" href=(ICON);
             (own)
         }

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::Console;
+use super::assets::address;
 use super::html::{View, head, hidden};
 use super::visitor::{FORM_KEY, Fields, SignedInUser};
 use super::widgets::{icon, logo};
@@ -181,12 +182,12 @@ pub fn frame(
     let notice = view.session.notice.as_ref().filter(|_| has_notice);
     let scripts = html! {
         // Not deferred, so that the chosen theme applies before the first paint.
-        script src="/console.js" {}
-        script src="/refresh.js" defer {}
+        script src=(address("/console.js")) {}
+        script src=(address("/refresh.js")) defer {}
         @if content.has_charts {
-            link rel="stylesheet" href="/uplot.css";
-            script src="/uplot.js" defer {}
-            script src="/charts.js" defer {}
+            link rel="stylesheet" href=(address("/uplot.css"));
+            script src=(address("/uplot.js")) defer {}
+            script src=(address("/charts.js")) defer {}
         }
         // A reload would close a dialog, and only the status page has none.
         @if path == "/" { noscript { meta http-equiv="refresh" content="5"; } }

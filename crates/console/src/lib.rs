@@ -9,6 +9,7 @@
 
 mod actions;
 mod alert_page;
+mod assets;
 pub mod certificate;
 mod chart;
 mod confirmation;
@@ -78,16 +79,11 @@ pub struct Console {
 
 /// The style sheet of all pages.
 pub const STYLE: &str = include_str!("../assets/style.css");
-const CSS: &str = "text/css; charset=utf-8";
-const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// Maximum size of a request body, in bytes.
 const MAX_BODY_BYTES: usize = 64 << 10;
 
 /// The routes of a node's console.
 pub fn router(console: Console) -> Router {
-    let fixed = |kind: &'static str, text: &'static str| {
-        get(move || async move { ([(header::CONTENT_TYPE, kind)], text).into_response() })
-    };
     Router::new()
         .route("/", get(status_page::status))
         .route("/bar", get(layout::bar))
@@ -115,12 +111,7 @@ pub fn router(console: Console) -> Router {
         .route("/metrics", get(monitoring::metrics))
         .route("/health", get(monitoring::health))
         .route(&format!("/{AUTHORITY_NAME}"), get(authority))
-        .route("/style.css", fixed(CSS, STYLE))
-        .route("/console.js", fixed(SCRIPT, include_str!("../assets/console.js")))
-        .route("/refresh.js", fixed(SCRIPT, include_str!("../assets/refresh.js")))
-        .route("/charts.js", fixed(SCRIPT, include_str!("../assets/charts.js")))
-        .route("/uplot.css", fixed(CSS, include_str!("../assets/uplot/uPlot.min.css")))
-        .route("/uplot.js", fixed(SCRIPT, include_str!("../assets/uplot/uPlot.iife.min.js")))
+        .merge(assets::routes())
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(axum::middleware::from_fn_with_state(console.clone(), visitor::guard))
         .with_state(console)
@@ -150,17 +141,18 @@ impl Console {
     }
 }
 
-/// Adds security headers: only the console's own scripts and styles, no framing, no caching.
+/// Adds security headers: only the console's own scripts and styles, no framing, and no caching unless the response
+/// allows it.
 pub fn with_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        (header::CACHE_CONTROL, "no-store"),
     ] {
         headers.insert::<HeaderName>(name, HeaderValue::from_static(value));
     }
+    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     response
 }
 

@@ -161,7 +161,7 @@ impl Browser {
 
     /// Emulates a phone of this size, because a window cannot be that narrow.
     pub fn emulate_phone(&self, width: u32, height: u32) {
-        let size = json!({ "width": width, "height": height, "deviceScaleFactor": 2, "mobile": true });
+        let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": true });
         self.devtools("Emulation.setDeviceMetricsOverride", &size);
     }
 

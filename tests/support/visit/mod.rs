@@ -129,13 +129,13 @@ impl Visit {
         self.browser.find(".answers");
     }
 
-    pub fn check_accessibility(&self, page: &str) {
-        self.goto(page);
+    /// Checks the page that is shown.
+    pub fn check_accessibility(&self) {
         self.browser.find("main");
         // All dialogs are checked too. One that is open also stops the refresh.
         self.browser.script("document.querySelectorAll('dialog').forEach((part) => { part.open = true; });");
         let problems = self.browser.script(include_str!("../browser/accessibility.js"));
-        assert_eq!(problems, Value::Array(vec![]), "{page}: {problems:#}");
+        assert_eq!(problems, Value::Array(vec![]), "{}: {problems:#}", self.browser.url());
     }
 
     /// Checks every page in English on a light desktop and in French on a dark phone, and keeps screenshots.
@@ -150,16 +150,16 @@ impl Visit {
             let overflow =
                 "return document.documentElement.scrollWidth - document.documentElement.clientWidth;";
             assert_eq!(self.browser.script(overflow), 0, "{page} is too wide for a phone");
-            assert!(self.browser.source().contains("Se déconnecter"));
+            assert_eq!(self.browser.text_of(&self.browser.find(".corner form button")), "Se déconnecter");
             self.browser.keep_screenshot(&format!("phone-{}", name(page)));
-            self.check_accessibility(page);
+            self.check_accessibility();
         }
         self.browser.end_phone_emulation();
         self.browser.prefer("light");
         for page in PAGES {
             self.goto(&address(page, "en"));
             self.browser.keep_screenshot(&name(page));
-            self.check_accessibility(page);
+            self.check_accessibility();
         }
     }
 }
