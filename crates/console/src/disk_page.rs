@@ -131,7 +131,7 @@ fn disk_row(page: &Page, pool: &Pool, disk: &Disk) -> Vec<Markup> {
     vec![
         cell(disk.slot.map_or_else(|| "–".to_owned(), |slot| slot.to_string())),
         html! {
-            (disk.path) " "
+            div.long { (disk.path) }
             @if disk.encrypted { span.tag { (page.label("console-encrypted")) } }
             @if disk.tier == "fast" { span.tag { (page.label("console-fast-tier")) } }
             @else if disk.tier == "capacity" && pool.fast_tier.is_some() { span.tag { (page.label("console-capacity-tier")) } }

@@ -92,7 +92,7 @@ pub fn commands_dialog(page: &Page, volume: &Volume) -> Markup {
             p.subject { (volume.name) }
             (tabs(page.label("console-host-kind"), kinds))
             p { (page.label(help)) }
-            pre #commands tabindex="0" lang="en" { (commands) }
+            pre #commands autofocus tabindex="0" lang="en" { (commands) }
             p.muted { (page.label("console-commands-chap")) }
             div.buttons {
                 a.button href=(page.link(&[])) { (page.label("console-close")) }

@@ -120,9 +120,8 @@ fn find(method: &Method, path: &str) -> Result<(&'static Route, Texts), Vec<&'st
     // A literal segment is a better match than a parameter.
     let mut matching: Vec<_> = matching.collect();
     matching.sort_by_key(|(_, fields)| fields.len());
-    let mut methods: Vec<_> = matching.iter().map(|(route, _)| route.method).collect();
-    methods.sort_unstable();
-    methods.dedup();
+    let best = matching.iter().filter(|(route, _)| route.path == matching[0].0.path);
+    let methods = best.map(|(route, _)| route.method).collect();
     matching.into_iter().find(|(route, _)| route.method == method.as_str()).ok_or(methods)
 }
 
