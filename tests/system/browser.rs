@@ -37,7 +37,7 @@ fn the_console_handles_routine_administration() {
     for part in ["Is my data safe?", "Yes, with full redundancy.", "Yes, all volumes are online."] {
         assert!(text.contains(part), "{text}");
     }
-    let loads = (0..5).map(|_| first_page_ms(&visit));
+    let loads = (0..5).map(|_| visit.load_ms("/"));
     let loads: Vec<f64> = loads.collect();
     println!("first page: {loads:?} ms");
     // The fastest load measures the page rather than other load on this machine.
@@ -76,14 +76,6 @@ fn the_console_handles_routine_administration() {
     let matter = format!("a des données à jour ; le nœud {lost} est injoignable");
     wait_until("the alert is shown in French", || browser.text().contains(&matter));
     pair.demo.interrupt();
-}
-
-/// The load time of the status page, from navigation to the load event.
-fn first_page_ms(visit: &Visit) -> f64 {
-    visit.goto("/");
-    let timing = "const [page] = performance.getEntriesByType('navigation'); return page.loadEventEnd - page.startTime;";
-    wait_until("the page is there", || visit.browser.script(timing).as_f64() > Some(0.0));
-    visit.browser.script(timing).as_f64().unwrap()
 }
 
 /// Writes and reads a little as a host, and returns the primary node.

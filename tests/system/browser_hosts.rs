@@ -22,6 +22,26 @@ fn the_console_presents_disks_and_shows_hosts_lists_and_failures() {
     pair.demo.interrupt();
 }
 
+/// Prints how long pages take to load, from navigation to the load event.
+#[test]
+#[ignore = "takes minutes"]
+fn pages_with_two_thousand_volumes() {
+    let pair = Pair::start();
+    for number in 0..2000 {
+        pair.list("a", &["volume", "create", &format!("vm-{number}"), "--size", "1G"]);
+    }
+    let visit = Visit::begin(&pair);
+    for (page, count) in
+        [("/volumes", 50), ("/volumes?search=vm-1&sort=-size&rows=200&page=2", 200), ("/", 0)]
+    {
+        let mut times: Vec<_> = (0..5).map(|_| visit.load_ms(page)).collect();
+        times.sort_by(f64::total_cmp);
+        println!("{page}: median {:.0} ms, slowest {:.0} ms", times[2], times[4]);
+        assert_eq!(rows(&visit).len(), count);
+    }
+    pair.demo.interrupt();
+}
+
 fn volume(pair: &Pair, name: &str) -> Value {
     serde_json::from_slice(&pair.gemel("a", &["volume", "show", name]).stdout).unwrap_or_default()
 }

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::browser::Browser;
 use super::pair::Pair;
+use super::service::wait_until;
 
 pub const PASSWORD: &str = "correct horse battery";
 /// Every page of a demo's console.
@@ -53,6 +54,14 @@ impl Visit {
 
     pub fn goto(&self, page: &str) {
         self.browser.goto(&format!("{}{page}", self.site));
+    }
+
+    /// The load time of a page, from navigation to the load event.
+    pub fn load_ms(&self, page: &str) -> f64 {
+        self.goto(page);
+        let timing = "const [page] = performance.getEntriesByType('navigation'); return page.loadEventEnd - page.startTime;";
+        wait_until("the page is there", || self.browser.script(timing).as_f64() > Some(0.0));
+        self.browser.script(timing).as_f64().unwrap()
     }
 
     /// Opens, fills in and submits the first form on `page` that has these fields (or no visible field, if none is
