@@ -14,6 +14,7 @@ const LAYERS: &[&[&str]] = &[
     &["base", "service", "threads", "protocol-model"],
     &["store-api", "disk", "iscsi", "test-support"],
     &["array", "volume", "testkit", "load"],
+    &["map"],
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "rpc", "peer", "store-sim"],
     &["mirror-stream", "witness", "cluster-sim"],

@@ -115,8 +115,8 @@ seeded_bugs! {
     }
 }
 
-/// The mutants that the store's unit tests must find, because they need a specific scenario or a map too large for a
-/// simulated pool. The store's simulator must find all others.
+/// The mutants that the store's unit tests must find, because they need a specific scenario. The store's simulator must
+/// find those that no list names.
 pub const FOUND_BY_UNIT_TESTS: &[Mutant] = &[
     Mutant::AcceptOldIncarnation,
     Mutant::KeepIncarnation,
@@ -131,17 +131,21 @@ pub const FOUND_BY_UNIT_TESTS: &[Mutant] = &[
     Mutant::RestoredGivenUp,
     Mutant::RebuildSkipsOpenSegment,
     Mutant::ScrubNotFlushed,
-    Mutant::HoleForgottenUnderMemtable,
     Mutant::TableNotRebuilt,
     Mutant::SnapshotsBeforeMapInCheckpoint,
     Mutant::HoleForgottenUnderLateWrite,
+    Mutant::BitmapUsedBeforeIndexed,
+    Mutant::BlindMoveOverLostBlock,
+    Mutant::WriteOvertakesBarrier,
+];
+
+/// The mutants that the map's unit tests must find, because they need a map too large for a simulated pool.
+pub const FOUND_BY_MAP_TESTS: &[Mutant] = &[
+    Mutant::HoleForgottenUnderMemtable,
     Mutant::SpaceKnownUnderHole,
     Mutant::JoinedRowsNotParted,
     Mutant::ExtentBetweenRows,
     Mutant::ExtentsCountedInCheckpoint,
-    Mutant::BitmapUsedBeforeIndexed,
-    Mutant::BlindMoveOverLostBlock,
-    Mutant::WriteOvertakesBarrier,
 ];
 
 /// The mutants that the simulator's scenarios find: swapped and copied disks, and power cuts at exact moments.

@@ -422,7 +422,7 @@ mod tests {
 
     #[test]
     fn invalid_backups_are_rejected() {
-        assert!(matches!(Backup::decode("{\"format\":6}"), Err(BackupError::Newer)));
+        assert!(matches!(Backup::decode("{\"format\":7}"), Err(BackupError::Newer)));
         for text in ["", "{}", "{\"format\":1}", "x"] {
             assert!(matches!(Backup::decode(text), Err(BackupError::NoBackup(_))), "{text}");
         }

@@ -1,17 +1,18 @@
 //! Mutation testing of the simulator: some seed must detect each seeded bug in the store.
 //!
 //! `MUTANT=Name` selects one mutant, `SEEDS=n` sets the maximum number of seeds for each, and `FIRST=n` the first seed.
-//! The unit tests of `gemel-store` find [`FOUND_BY_UNIT_TESTS`].
+//! The unit tests of `gemel-store` find [`FOUND_BY_UNIT_TESTS`], and those of `gemel-map` [`FOUND_BY_MAP_TESTS`].
 
 use super::{GROWING_SEEDS, TREE_SEEDS, Theme, run_theme};
-use gemel_array::mutant::{FOUND_BY_SCENARIOS, FOUND_BY_UNIT_TESTS, Mutant, with};
+use gemel_array::mutant::{FOUND_BY_MAP_TESTS, FOUND_BY_SCENARIOS, FOUND_BY_UNIT_TESTS, Mutant, with};
 use gemel_test_support::mutant_search::{self as search, Found};
 
 #[test]
 #[ignore = "takes minutes; make mutants runs it"]
 fn every_mutant_is_found() {
-    let is_wanted =
-        |mutant: &Mutant| !FOUND_BY_UNIT_TESTS.contains(mutant) && !FOUND_BY_SCENARIOS.contains(mutant);
+    let is_wanted = |mutant: &Mutant| {
+        ![FOUND_BY_UNIT_TESTS, FOUND_BY_MAP_TESTS, FOUND_BY_SCENARIOS].concat().contains(mutant)
+    };
     let mutants: Vec<Mutant> = Mutant::ALL.into_iter().filter(is_wanted).collect();
     let seeds = search::seeds().unwrap_or(search::DEFAULT_SEEDS);
     search::all_are_found("store", &mutants, |mutant| find(mutant, seeds));

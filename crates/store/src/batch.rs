@@ -17,6 +17,7 @@ use gemel_array::{Geometry, Location, MemberSet, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
+pub(super) use gemel_map::record::{ENCODING_PLAIN, MAX_ADDRESS};
 
 /// Number of log heads: open segments that are filled concurrently.
 pub const HEADS: usize = 2;
@@ -544,16 +545,11 @@ fn read_entry(reader: &mut Reader<'_>) -> Result<Result<Entry, HeaderError>, Cut
 /// Exclusive limit on batch numbers, incarnations and generations, so that incrementing them never overflows.
 pub(super) const COUNTER_END: u64 = 1 << 63;
 
-/// The highest block address. It allows volumes of 2^60 bytes.
-pub(super) const MAX_ADDRESS: u64 = 1 << 48;
-
 const LOG_MAGIC: &[u8; 8] = b"gemelLG1";
 const CHECKPOINT_MAGIC: &[u8; 8] = b"gemelCP1";
 const CHECKSUM_OFFSET: usize = 8;
 const FIXED_BYTES: usize = 192;
 const ENTRY_BYTES: usize = 64;
-/// The block is stored as the host wrote it.
-pub(super) const ENCODING_PLAIN: u8 = 0;
 const TAG_DATA: u8 = 1;
 const TAG_MOVED: u8 = 2;
 const TAG_HOLE: u8 = 3;

@@ -52,7 +52,6 @@ mod space;
 mod tables;
 mod tiering;
 mod views;
-mod volume_map;
 mod writer;
 
 pub use activity::Activity;

@@ -26,7 +26,7 @@ use super::root::Root;
 use super::segments::SegmentTable;
 use super::sharing::{self, SharedRange, Sharing};
 use super::snapshots::Snapshots;
-use super::volume_map::{Summed, VolumeMap};
+use gemel_map::volume_map::{Summed, VolumeMap};
 
 /// The tunable settings of a store.
 #[derive(Clone, Debug)]

@@ -125,6 +125,7 @@ mod tests {
                         policies.push(policy);
                         drop(reply.send(Ok(())));
                     }
+                    Request::SetLimits(.., reply) => drop(reply.send(Ok(()))),
                     Request::ExpandPool(_, reply) => {
                         let plan = ExpansionPlan { capacity_bytes: (1000, 2000), ..ExpansionPlan::default() };
                         drop(reply.send(Ok(plan)));
@@ -140,6 +141,8 @@ mod tests {
                 () = data_plane => panic!("the request queue was closed"),
             }
         });
+        // The same policy may be sent again.
+        policies.dedup();
         policies
     }
 

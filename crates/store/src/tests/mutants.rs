@@ -1,8 +1,6 @@
-//! The seeded bugs that are found by a scenario, or by random histories of the store's state (`versions`) or of a tree
-//! (`histories`).
+//! The seeded bugs that are found by a scenario, or by random histories of the store's state (`versions`).
 
 use super::{healing, liveness, recovery, space, versions};
-use crate::map::lsm::tests::{histories, runs};
 use gemel_array::mutant::{FOUND_BY_UNIT_TESTS, Mutant, with};
 use gemel_test_support::mutant_search::{self as search, Found};
 
@@ -32,21 +30,15 @@ fn find(mutant: Mutant) -> Option<Found> {
         Mutant::RestoredGivenUp => healing::a_block_restored_during_cleaning_survives,
         Mutant::RebuildSkipsOpenSegment => healing::what_the_log_is_writing_to_is_rebuilt_too,
         Mutant::ScrubNotFlushed => healing::what_a_scrub_has_repaired_stays_so_when_the_power_fails,
-        Mutant::HoleForgottenUnderMemtable => {
-            runs::a_hole_stays_while_a_memtable_has_something_older_under_it
-        }
         Mutant::TableNotRebuilt => healing::tables_of_the_map_are_rebuilt_too,
-        Mutant::SnapshotsBeforeMapInCheckpoint | Mutant::HoleForgottenUnderLateWrite => {
-            return find_by_seed(mutant, |seed| versions::run(seed, &mut versions::Coverage::default()));
-        }
-        _ => return find_by_seed(mutant, |seed| _ = histories::run(seed)),
+        _ => return find_by_seed(mutant),
     };
     with(mutant, || Found::by_test(scenario))
 }
 
-fn find_by_seed(mutant: Mutant, history: fn(u64)) -> Option<Found> {
+fn find_by_seed(mutant: Mutant) -> Option<Found> {
     let run = |seed| {
-        history(seed);
+        versions::run(seed, &mut versions::Coverage::default());
         Ok::<(), ()>(())
     };
     let (first, count) = (search::first(), search::seeds().unwrap_or(200));

@@ -1,8 +1,9 @@
 //! Tests of the LSM tree, and in-memory storage for them whose reads complete in random order.
 
 mod amplification;
-pub(crate) mod histories;
-pub(crate) mod runs;
+mod histories;
+mod mutants;
+mod runs;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -17,7 +17,7 @@ use super::record::{END_OF_KEYS, History, Key, Resolved, Row, resolve};
 use super::storage::TableId;
 use super::sweep::{Blocks, Group, Missing, Source, Sweep};
 use super::table::{TableBuilder, TableMeta};
-use crate::map::MapValue;
+use crate::MapValue;
 use gemel_array::Location;
 use gemel_base::units::{Version, VolumeId};
 

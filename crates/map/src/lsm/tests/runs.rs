@@ -4,7 +4,7 @@ use futures::FutureExt;
 
 use super::super::{LsmMap, TreeOptions};
 use super::MemoryStorage;
-use crate::map::{HoleContext, Lineage, Map, MapEntry, MapValue, Uncounted};
+use crate::{HoleContext, Lineage, Map, MapEntry, MapValue, Uncounted};
 use gemel_array::Location;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -132,7 +132,7 @@ fn a_merge_that_forgets_holes_ends_though_old_versions_come_all_the_time() {
 }
 
 #[test]
-pub(crate) fn a_hole_stays_while_a_memtable_has_something_older_under_it() {
+pub(super) fn a_hole_stays_while_a_memtable_has_something_older_under_it() {
     let (executor, mut tree) = (Executor::new(1), tree());
     punch(&mut tree, 100..200, 5);
     write(&mut tree, 7, 9, &[]);

@@ -4,7 +4,7 @@ use futures::FutureExt;
 
 use super::super::{LsmMap, TableId, TreeOptions};
 use super::MemoryStorage;
-use crate::map::{Lineage, Map, MapEntry, MapValue, Uncounted};
+use crate::{Lineage, Map, MapEntry, MapValue, Uncounted};
 use gemel_array::{Location, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -84,7 +84,7 @@ fn random_writes_cost_little() {
     measure(50_000, 500);
 }
 
-/// `cargo test -p gemel-store what_random_writes_cost -- --ignored --nocapture`
+/// `cargo test -p gemel-map what_random_writes_cost -- --ignored --nocapture`
 #[test]
 #[ignore = "takes minutes"]
 fn what_random_writes_cost() {

@@ -17,7 +17,7 @@ use self::lookups::{changed_since, history_since, look_up};
 use self::records::Op;
 use super::super::{LsmMap, TableId, TreeOptions};
 use super::MemoryStorage;
-use crate::map::{
+use crate::{
     HoleContext, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition, Uncounted,
     View,
 };
@@ -361,7 +361,7 @@ fn check_counts(world: &Rc<World_>, is_exact: bool) {
     }
 }
 
-pub(crate) fn run(seed: u64) -> u64 {
+pub(super) fn run(seed: u64) -> u64 {
     run_with(seed, u32::MAX)
 }
 
@@ -546,7 +546,7 @@ fn the_tree_matches_the_in_memory_map() {
     run_many(0..200);
 }
 
-/// `cargo test -p gemel-store many_histories -- --ignored --nocapture`
+/// `cargo test -p gemel-map many_histories -- --ignored --nocapture`
 #[test]
 #[ignore = "takes minutes"]
 fn many_histories() {

@@ -36,11 +36,14 @@ pub(super) struct Tree<S> {
 type Candidates = (Vec<(VolumeId, u64, Version)>, Option<Key>);
 
 /// The result of a lookup for one block, with the volume that owns the entry.
-pub(crate) enum VisibleBlock {
+pub enum VisibleBlock {
+    /// The block has no entry.
     Nothing,
+    /// Its own entry.
     Entry(VolumeId, MapEntry),
     /// An extent that covers this block and the following ones.
     Extent(VolumeId, Box<MapExtent>),
+    /// An earlier block's extent covers it.
     InExtent,
 }
 

@@ -46,8 +46,8 @@ use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_store_api::{ChangedRun, Changes, StoreError};
 use lookup::Tree;
-pub(crate) use lookup::VisibleBlock;
-pub(crate) use manifest::TAG_TREE;
+pub use lookup::VisibleBlock;
+pub use manifest::TAG_TREE;
 pub use merge::MergeStep;
 use record::LogRecord;
 use space::AllocationCache;
@@ -130,7 +130,7 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// Sets [`TreeOptions::table_blocks`] for future tables.
-    pub(crate) fn set_table_blocks(&self, blocks: u32) {
+    pub fn set_table_blocks(&self, blocks: u32) {
         self.tree.state.borrow_mut().options.table_blocks = blocks;
     }
 
@@ -160,7 +160,7 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// Like [`Map::look_up`], but keeps extents whole, and returns no partial result on an error.
-    pub(crate) fn show(
+    pub fn show(
         &self,
         lineage: &Lineage,
         address: BlockAddress,
@@ -280,7 +280,7 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// For each block version: its entry if it is kept, and whether a newer one exists. It leaves the cache as it is.
-    pub(crate) fn look_up_versions(
+    pub fn look_up_versions(
         &self,
         blocks: Vec<BlockIdentity>,
     ) -> impl Future<Output = Result<Vec<Option<(MapEntry, bool)>>, StoreError>> + use<S> {
@@ -289,22 +289,22 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// Begins a scan of the locations that the current tables reference.
-    pub(crate) fn scan_references(&self) -> references::Scan<S> {
+    pub fn scan_references(&self) -> references::Scan<S> {
         references::Scan::new(self.tree.clone())
     }
 
     /// Reduces the memory for cached blocks and indexes by `bytes`.
-    pub(crate) fn shrink_cache(&self, bytes: usize) {
+    pub fn shrink_cache(&self, bytes: usize) {
         self.tree.cache.borrow_mut().shrink(bytes);
     }
 
     /// Lets the cache exceed its limit by `bytes`.
-    pub(crate) fn extend_cache(&self, bytes: usize) {
+    pub fn extend_cache(&self, bytes: usize) {
         self.tree.cache.borrow_mut().set_extra(bytes);
     }
 
     /// The blocks that lookups have found in the cache, and those that they had to read.
-    pub(crate) fn cache_counts(&self) -> (u64, u64) {
+    pub fn cache_counts(&self) -> (u64, u64) {
         let cache = self.tree.cache.borrow();
         (cache.hits, cache.misses)
     }
@@ -583,4 +583,4 @@ impl<S: TableStorage> Map for LsmMap<S> {
 const NEARLY_EXACT_DIVISOR: u64 = 64;
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -420,7 +420,7 @@ pub(super) const BOTTOM: u8 = u8::MAX;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::map::Uncounted;
+    use crate::Uncounted;
     use gemel_array::{Location, SegmentIndex, Slot};
     use gemel_base::checksum::Crc32;
 

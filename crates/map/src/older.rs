@@ -246,7 +246,7 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::map::Uncounted;
+    use crate::Uncounted;
 
     /// Snapshots at 10, 20, …, 1000, and 50 blocks that were each written right before every snapshot.
     #[test]

@@ -110,7 +110,7 @@ const GROWTH_ROWS: usize = 8;
 mod tests {
     use super::super::record::LogRecord;
     use super::*;
-    use crate::map::MapValue;
+    use crate::MapValue;
     use gemel_base::units::Version;
     use gemel_testkit::random::Random;
 

@@ -8,13 +8,13 @@ use super::lookup::Tree;
 use super::record::Key;
 use super::storage::{TableId, TableStorage};
 use super::table::Table;
-use crate::map::MapValue;
+use crate::MapValue;
 use gemel_array::Location;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_store_api::StoreError;
 
 /// Reads the tables that the tree had when the scan began. It keeps each from being freed until it has read it.
-pub(crate) struct Scan<S> {
+pub struct Scan<S> {
     tree: Rc<Tree<S>>,
     /// The remaining tables, each with the key before which its rows have been merged. The last is next, because the
     /// newest runs are merged soonest.
@@ -24,9 +24,9 @@ pub(crate) struct Scan<S> {
 
 /// The references in some blocks of a table.
 #[derive(Default)]
-pub(crate) struct Found {
-    pub(crate) places: Vec<Location>,
-    pub(crate) with_lost_blocks: BTreeSet<VolumeId>,
+pub struct Found {
+    pub places: Vec<Location>,
+    pub with_lost_blocks: BTreeSet<VolumeId>,
 }
 
 impl<S: TableStorage> Scan<S> {
@@ -40,7 +40,7 @@ impl<S: TableStorage> Scan<S> {
     }
 
     /// The next references; `None` at the end.
-    pub(crate) async fn next(&mut self) -> Result<Option<Found>, StoreError> {
+    pub async fn next(&mut self) -> Result<Option<Found>, StoreError> {
         let Some((table, from)) = self.tables.last().cloned() else { return Ok(None) };
         let (id, first) = (table.meta.id, self.next_block);
         let count = BLOCKS_PER_READ.min(table.meta.data_blocks - first);

@@ -1,4 +1,4 @@
-//! A pool's map: in memory if it is small enough, otherwise the LSM tree.
+//! A pool's map: in memory if it is small enough, otherwise the LSM tree. Both come from `gemel-map`.
 //!
 //! In the tree, the segment field of a location holds the segment's *generation* instead of its number. The tree may
 //! release a location long after its segment was emptied and reused. That release then refers to a past generation and
@@ -13,10 +13,9 @@ use foldhash::HashMap;
 use futures::FutureExt;
 use futures::future::Either;
 
-use super::lsm::{DataEntries, LsmMap, MergeStep, TreeOptions, VisibleBlock};
-use super::{
-    HoleContext, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition, Uncounted,
-};
+pub use gemel_map::*;
+
+use self::lsm::{DataEntries, LsmMap, MergeStep, TreeOptions, VisibleBlock};
 use crate::runs::Runs;
 use crate::segments::SegmentTable;
 use crate::tables::PoolTables;
@@ -237,7 +236,7 @@ impl StoreMap {
         address: BlockAddress,
         count: u64,
     ) -> impl Future<Output = Result<Runs, StoreError>> + use<> {
-        let mut runs = Runs::new(lineage.view.volume);
+        let mut runs = Runs::new(lineage.volume());
         let map = match self {
             Self::Memory(map) => {
                 map.show(lineage, address, count, |block, shown| runs.push(block, shown));

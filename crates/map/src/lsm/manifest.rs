@@ -164,7 +164,7 @@ fn read_version(reader: &mut Reader<'_>) -> Result<Version, CutShort> {
 }
 
 /// First byte of a record.
-pub(crate) const TAG_TREE: u8 = 7;
+pub const TAG_TREE: u8 = 7;
 const FORMAT: u32 = 1;
 const HEAD: u8 = 1;
 const VOLUME: u8 = 2;

@@ -78,7 +78,7 @@ impl MemoryMap {
     pub const BLOCK_BYTES: u64 = size_of::<Slot>() as u64;
 
     /// Sets whether every release that may have to read a checkpoint supports packed records.
-    pub(crate) fn allow_packing(&mut self, is_allowed: bool) {
+    pub fn allow_packing(&mut self, is_allowed: bool) {
         self.may_pack = is_allowed;
     }
 
@@ -97,7 +97,7 @@ impl MemoryMap {
     }
 
     /// [`Map::look_up`], which never waits here.
-    pub(super) fn show(
+    pub fn show(
         &self,
         lineage: &Lineage,
         address: BlockAddress,
@@ -144,18 +144,18 @@ impl MemoryMap {
     }
 
     /// Every entry that holds data: the newest in address order, then the older ones.
-    pub(crate) fn data_entries(&self) -> impl Iterator<Item = (VolumeId, BlockAddress, MapEntry, Location)> {
+    pub fn data_entries(&self) -> impl Iterator<Item = (VolumeId, BlockAddress, MapEntry, Location)> {
         let all = self.newest_entries().chain(self.older.iter());
         all.filter_map(|(volume, address, entry)| Some((volume, address, entry, entry.value.place()?)))
     }
 
     /// The newest entry of each block, in address order.
-    pub(crate) fn newest_entries(&self) -> impl Iterator<Item = (VolumeId, BlockAddress, MapEntry)> {
+    pub fn newest_entries(&self) -> impl Iterator<Item = (VolumeId, BlockAddress, MapEntry)> {
         self.newest_entries_from(VolumeId(0), BlockAddress(0))
     }
 
     /// The same, starting at a block.
-    pub(crate) fn newest_entries_from(
+    pub fn newest_entries_from(
         &self,
         volume: VolumeId,
         address: BlockAddress,
@@ -170,22 +170,17 @@ impl MemoryMap {
     }
 
     /// Every location that the map references, once each.
-    pub(crate) fn places(&self) -> impl Iterator<Item = Location> {
+    pub fn places(&self) -> impl Iterator<Item = Location> {
         self.data_entries().map(|(_, _, _, place)| place)
     }
 
     /// Every entry that is not its block's newest.
-    pub(crate) fn older_entries(&self) -> impl Iterator<Item = (VolumeId, BlockAddress, MapEntry)> {
+    pub fn older_entries(&self) -> impl Iterator<Item = (VolumeId, BlockAddress, MapEntry)> {
         self.older.iter()
     }
 
     /// The version of the block's entry that follows `version`.
-    pub(crate) fn next_version(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        version: Version,
-    ) -> Option<Version> {
+    pub fn next_version(&self, volume: VolumeId, address: BlockAddress, version: Version) -> Option<Version> {
         let mut older = self.older.range(volume, address, 1).map(|(_, entry)| entry.version);
         let newest =
             self.get(volume, address).map(|newest| newest.version).filter(|newest| *newest > version);

@@ -22,8 +22,10 @@ mod bits;
 pub mod lsm;
 mod memory;
 mod older;
-mod pool_map;
-pub(super) mod record;
+#[doc(hidden)]
+pub mod record;
+#[doc(hidden)]
+pub mod volume_map;
 
 use std::future::Future;
 use std::ops::Range;
@@ -35,7 +37,11 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 
 use gemel_store_api::{ChangedRun, Changes, StoreError};
 pub use memory::MemoryMap;
-pub(super) use pool_map::{SegmentGenerations, StoreMap, TreeMap};
+
+/// The same allocator as in `gemeld`: random histories allocate heavily.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The map's entry for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +85,9 @@ impl MapValue {
         }
     }
 
-    fn place(&self) -> Option<Location> {
+    /// The location of its data, if it has any.
+    #[must_use]
+    pub fn place(&self) -> Option<Location> {
         match self {
             Self::Data { place, .. } => Some(*place),
             Self::Hole | Self::Lost => None,
@@ -155,7 +163,7 @@ pub trait References {
 }
 
 /// Ignores references, because they are counted elsewhere or once at the end.
-struct Uncounted;
+pub struct Uncounted;
 
 impl References for Uncounted {
     fn gained(&mut self, _: Location) {}
@@ -189,6 +197,12 @@ impl Lineage {
     #[must_use]
     pub fn new(view: View, ancestors: Vec<View>) -> Self {
         Self { view, ancestors }
+    }
+
+    /// The volume of the nearest view.
+    #[must_use]
+    pub fn volume(&self) -> VolumeId {
+        self.view.volume
     }
 
     /// The views, the nearest first.

@@ -6,14 +6,14 @@ use std::ops::Deref;
 use gemel_base::units::VolumeId;
 
 /// State that contributes to `N` totals.
-pub(crate) trait Summed<const N: usize>: Default {
+pub trait Summed<const N: usize>: Default {
     /// Its contributions. Computing them must take constant time.
     fn amounts(&self) -> [u64; N];
 }
 
 /// The state of each volume. It can be read like a [`BTreeMap`].
 #[derive(Default)]
-pub(crate) struct VolumeMap<V, const N: usize> {
+pub struct VolumeMap<V, const N: usize> {
     all: BTreeMap<VolumeId, V>,
     /// The volume that was last borrowed mutably. It may have changed since.
     open: Option<VolumeId>,
@@ -31,28 +31,28 @@ impl<const N: usize> Default for Totals<N> {
 
 impl<V: Summed<N>, const N: usize> VolumeMap<V, N> {
     /// The sums of [`Summed::amounts`] over all volumes.
-    pub(crate) fn totals(&self) -> [u64; N] {
+    pub fn totals(&self) -> [u64; N] {
         let open = self.amounts_of(self.open);
         std::array::from_fn(|index| self.closed.0[index] + open[index])
     }
 
-    pub(crate) fn get_mut(&mut self, volume: &VolumeId) -> Option<&mut V> {
+    pub fn get_mut(&mut self, volume: &VolumeId) -> Option<&mut V> {
         self.open(*volume);
         self.all.get_mut(volume)
     }
 
-    pub(crate) fn get_or_default(&mut self, volume: VolumeId) -> &mut V {
+    pub fn get_or_default(&mut self, volume: VolumeId) -> &mut V {
         self.open(volume);
         self.all.entry(volume).or_default()
     }
 
-    pub(crate) fn remove(&mut self, volume: &VolumeId) -> Option<V> {
+    pub fn remove(&mut self, volume: &VolumeId) -> Option<V> {
         self.open(*volume);
         self.all.remove(volume)
     }
 
     /// Changes every volume.
-    pub(crate) fn for_each_mut(&mut self, mut change: impl FnMut(VolumeId, &mut V)) {
+    pub fn for_each_mut(&mut self, mut change: impl FnMut(VolumeId, &mut V)) {
         (self.open, self.closed) = Default::default();
         for (volume, state) in &mut self.all {
             change(*volume, state);

@@ -353,7 +353,7 @@ const NO_KEY: Key = (VolumeId(0), 0);
 mod tests {
     use super::super::record::LogRecord;
     use super::*;
-    use crate::map::MapValue;
+    use crate::MapValue;
     use gemel_base::units::Version;
     use gemel_testkit::random::Random;
 

@@ -16,7 +16,11 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
 use super::bits::{self, BitWriter, Column};
 use super::{KIND_DATA, MapEntry, MapValue};
-use crate::batch::{ENCODING_PLAIN, MAX_ADDRESS};
+
+/// The highest block address. It allows volumes of 2^60 bytes.
+pub const MAX_ADDRESS: u64 = 1 << 48;
+/// The block is stored as the host wrote it.
+pub const ENCODING_PLAIN: u8 = 0;
 
 /// Consecutive blocks that share a record.
 pub const PAGE_BLOCKS: usize = 64;
