@@ -28,6 +28,22 @@ impl Meter {
     }
 }
 
+/// Tells data that keeps arriving from a single message.
+#[derive(Default)]
+struct Flow {
+    /// For how many more ticks the last data counts as recent.
+    recent_ticks: u32,
+}
+
+impl Flow {
+    /// Notes the bytes of one tick. After packet loss, TCP delivers them in bursts with pauses in between.
+    fn continues(&mut self, arrived: u64) -> bool {
+        let (is_busy, was_busy) = (arrived >= BUSY_BYTES, self.recent_ticks > 0);
+        self.recent_ticks = if is_busy { RECENT_TICKS } else { self.recent_ticks.saturating_sub(1) };
+        is_busy && was_busy
+    }
+}
+
 /// Sends pings, and heartbeats to each of `outboxes`. Completes when nothing has arrived for `timeout`.
 pub(super) async fn until_silent(
     meter: &Meter,
@@ -35,22 +51,20 @@ pub(super) async fn until_silent(
     outboxes: &[&Outbox],
     timeout: Duration,
 ) {
-    let (mut received, mut silence, mut was_busy) = (meter.received(), Duration::ZERO, false);
+    let (mut received, mut silence, mut flow) = (meter.received(), Duration::ZERO, Flow::default());
     while silence < timeout {
         // Counted in ticks, so that time in which this thread did not run is not blamed on the peer.
         tokio::time::sleep(TICK).await;
         let arrived = meter.received() - received;
         received += arrived;
         silence = if arrived == 0 { silence + TICK } else { Duration::ZERO };
-        let is_busy = arrived >= BUSY_BYTES;
-        if is_busy && was_busy {
+        if flow.continues(arrived) {
             // Queued data serves as a heartbeat too.
             outboxes
                 .iter()
                 .filter(|outbox| outbox.is_empty())
                 .for_each(|outbox| outbox.push(Outgoing::Heartbeat, 0));
         }
-        was_busy = is_busy;
         if silence >= PING_AFTER {
             // The meter has counted the last reply. Sending fails while that reply is outstanding.
             let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
@@ -63,3 +77,18 @@ const TICK: Duration = Duration::from_millis(100);
 const PING_AFTER: Duration = Duration::from_millis(200);
 /// More bytes per tick than pings and heartbeats produce, and fewer than a 100 kbit/s link carries.
 const BUSY_BYTES: u64 = 1024;
+const RECENT_TICKS: u32 = 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_that_arrives_in_bursts_is_answered_with_heartbeats() {
+        let heartbeats = |period: u32| {
+            let mut flow = Flow::default();
+            (0..60).filter(|tick| flow.continues(if tick % period == 0 { 50_000 } else { 40 })).count()
+        };
+        assert_eq!([1, 3, 10, 20].map(heartbeats), [59, 19, 5, 0]);
+    }
+}
