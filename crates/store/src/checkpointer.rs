@@ -36,7 +36,7 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
     if !is_wanted(shared) {
         return false;
     }
-    if shared.checkpointing.try_lock().is_none() {
+    if shared.checkpointing.is_locked() {
         drop(shared.checkpointing.lock().await);
         return true;
     }
@@ -56,7 +56,7 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
 
 /// Whether a checkpoint is being written or about to be.
 pub(super) fn is_pending(shared: &Shared) -> bool {
-    shared.checkpointing.try_lock().is_none() || is_due(shared)
+    shared.checkpointing.is_locked() || is_due(shared)
 }
 
 fn is_due(shared: &Shared) -> bool {
