@@ -12,6 +12,7 @@ use super::map::lsm::TreeOptions;
 use super::pacing;
 use super::shared::Shared;
 use gemel_array::Tier;
+use gemel_base::runtime::yield_now;
 
 /// Starts the task.
 pub(super) fn start(shared: &Rc<Shared>) {
@@ -36,8 +37,13 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
     if !is_wanted(shared) {
         return false;
     }
-    if shared.checkpointing.is_locked() {
+    if shared.checkpointing.try_lock().is_none() {
         drop(shared.checkpointing.lock().await);
+        return true;
+    }
+    // The lock is not fair. Each checkpoint adds an SSTable, so keeping compaction waiting would fill the pool with them.
+    if shared.merges.awaits_checkpoint.get() && shared.is_map_behind() {
+        yield_now().await;
         return true;
     }
     let is_written = checkpoint::write(shared).await.is_ok();
@@ -56,7 +62,7 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
 
 /// Whether a checkpoint is being written or about to be.
 pub(super) fn is_pending(shared: &Shared) -> bool {
-    shared.checkpointing.is_locked() || is_due(shared)
+    shared.checkpointing.try_lock().is_none() || is_due(shared)
 }
 
 fn is_due(shared: &Shared) -> bool {

@@ -35,6 +35,8 @@ pub(super) struct Merges {
     /// The checkpoint count at the time when there was no space for the checkpoint before a full compaction. The
     /// records that it missed are compacted after the next checkpoint.
     lacks_checkpoint: Cell<Option<u64>>,
+    /// A full compaction waits for the checkpoint that precedes it.
+    pub(super) awaits_checkpoint: Cell<bool>,
     /// The last step failed because a block of the map is unreadable.
     pub(super) has_failed: Cell<bool>,
     was_reported: Cell<bool>,
@@ -197,7 +199,9 @@ pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
         map.tree().expect_full_merge()
     };
     // Compaction does not see the memtables. Without space for a checkpoint, it runs on the existing SSTables only.
+    shared.merges.awaits_checkpoint.set(true);
     let is_written = checkpoint::write(shared).await.is_ok();
+    shared.merges.awaits_checkpoint.set(false);
     let contents = shared.contents.borrow();
     if !is_written {
         contents.tree().into_iter().for_each(|map| map.tree().expect_no_full_merge(&given_up));

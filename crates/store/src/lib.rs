@@ -28,7 +28,6 @@ mod defragment;
 mod degraded;
 mod detach;
 mod expansion;
-mod fair_lock;
 mod image;
 mod liveness;
 mod log;

@@ -132,7 +132,7 @@ pub(super) struct Shared {
     /// Freed segments that are waiting to be discarded.
     pub(super) discarding: Cell<usize>,
     // Serializes checkpoints: each frees the segments that only the previous one needed.
-    pub(super) checkpointing: super::fair_lock::FairLock,
+    pub(super) checkpointing: futures::lock::Mutex<()>,
     /// Per volume, if it has been set: the version through which holes may be purged.
     pub(super) hole_floors: RefCell<BTreeMap<VolumeId, Version>>,
     pub(super) statistics: Statistics,
