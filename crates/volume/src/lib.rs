@@ -24,6 +24,7 @@ mod group;
 mod history;
 pub mod mutant;
 mod operations;
+mod pin;
 pub mod range_lock;
 mod recovery_points;
 mod resize;
@@ -103,6 +104,7 @@ impl<S: BlockStore + 'static> Volume<S> {
                 wants_space: Cell::new(false),
                 is_restoring: Cell::new(false),
                 restored_until: Cell::new(0),
+                pin: RefCell::default(),
                 gate: Rc::default(),
                 statistics: RefCell::default(),
             }),
@@ -237,6 +239,8 @@ struct Shared<S> {
     is_restoring: Cell<bool>,
     /// The block that this task has reached.
     restored_until: Cell<u64>,
+    /// The snapshot that hosts read instead of the current contents.
+    pin: RefCell<Option<pin::Pin>>,
     gate: Rc<Gate>,
     statistics: RefCell<VolumeStatistics>,
 }

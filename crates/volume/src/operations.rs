@@ -111,7 +111,11 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
         let Some(range) = self.range(address, count)? else { return Ok(Vec::new()) };
         let blocks = range.blocks();
         let (first, block_count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
-        let runs = self.shared.services.store.allocation(self.shared.id, first, block_count, limit).await;
+        let pin = self.shared.pin.borrow().clone();
+        let runs = match pin {
+            Some(pin) => pin.allocation(first, block_count, limit).await,
+            None => self.shared.services.store.allocation(self.shared.id, first, block_count, limit).await,
+        };
         let runs = runs.map_err(|error| self.device_error(error, range.start()))?;
         self.shared.gate.thawed().await;
         let logical = runs.into_iter().filter_map(|run| self.logical_run(run, address, count));
@@ -291,7 +295,11 @@ impl<S: BlockStore + 'static> Volume<S> {
     async fn read_blocks(&self, range: ByteRange) -> Result<Vec<Bytes>, DeviceError> {
         let blocks = range.blocks();
         let (first, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
-        let read = self.shared.services.store.read(self.shared.id, first, count).await;
+        let pin = self.shared.pin.borrow().clone();
+        let read = match pin {
+            Some(pin) => pin.read(first, count).await,
+            None => self.shared.services.store.read(self.shared.id, first, count).await,
+        };
         read.map_err(|error| self.device_error(error, range.start()))
     }
 

@@ -66,8 +66,12 @@ impl<S: BlockStore + 'static> Volume<S> {
         .await
     }
 
-    /// Whether the source is identical on every store that receives this volume's appends.
+    /// Whether the source is identical on every store that receives this volume's appends, and shows its current
+    /// contents.
     fn may_share(&self, source: &Self) -> bool {
+        if source.shared.pin.borrow().is_some() {
+            return false;
+        }
         match (self.shared.services.store.reach(), source.shared.services.store.reach()) {
             (WriteScope::Here, _) | (WriteScope::Both, WriteScope::Both) => true,
             (WriteScope::Both | WriteScope::Unequal, _) => false,
