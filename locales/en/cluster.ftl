@@ -11,6 +11,7 @@ name-length-invalid =
         [user] user
         [token] token
         [host-group] host group
+        [remote] remote
         [room] room
         [initiator] initiator
        *[other] { $kind }
@@ -24,6 +25,7 @@ name-character-invalid =
         [user] user
         [token] token
         [host-group] host group
+        [remote] remote
         [room] room
         [initiator] initiator
        *[other] { $kind }
@@ -43,6 +45,7 @@ name-edge-invalid =
         [user] user
         [token] token
         [host-group] host group
+        [remote] remote
         [room] room
         [initiator] initiator
        *[other] { $kind }
@@ -118,6 +121,8 @@ cluster-limit-reached =
         [group-initiators] initiators in this host group
         [alerts] alert recipients
         [users] users
+        [remotes] remotes
+        [replicas] replicas of this remote
         [tokens] tokens for this user
         [revoked-administrators] revoked administrators
        *[other] { $what }
@@ -211,3 +216,12 @@ clone-origin-deleted = volume { $volume } is a clone of { $origin }, which is de
 volume-description-invalid = a description is one line of at most { $limit } characters
 volume-label-invalid = label "{ $key }" is invalid: a key has 1 to 63 letters, digits and the characters - _ . /, and a value has at most 128 characters and no comma
 snapshot-export-read-only = volume { $volume } exports a snapshot, which hosts can only read: add --read-only, or clone the snapshot
+
+## Remotes
+remote-not-found = there is no remote { $remote }: `gemel remote list` shows all remotes
+remote-in-use = volume { $volume } is replicated to remote { $remote }: stop that first (`gemel replication remove { $volume }`)
+remote-already-paired = the two clusters are already paired under the name { $remote }
+remote-token-refused = the token has been used or has expired: create a new one there with `gemel remote token`
+remote-bandwidth-invalid = a remote can have 24 bandwidth limits, each of at least 16K per second, between 00:00 and 23:59
+remote-retention-invalid = recovery points must be kept for 1 to { $max_days } days
+replication-stale = the replication of volume { $volume } has just changed: try again

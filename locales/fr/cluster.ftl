@@ -11,6 +11,7 @@ name-length-invalid =
         [user] d’utilisateur
         [token] de jeton
         [host-group] de groupe d’hôtes
+        [remote] de site distant
         [room] de salle
         [initiator] d’initiateur
        *[other] { $kind }
@@ -24,6 +25,7 @@ name-character-invalid =
         [user] d’utilisateur
         [token] de jeton
         [host-group] de groupe d’hôtes
+        [remote] de site distant
         [room] de salle
         [initiator] d’initiateur
        *[other] { $kind }
@@ -43,6 +45,7 @@ name-edge-invalid =
         [user] d’utilisateur
         [token] de jeton
         [host-group] de groupe d’hôtes
+        [remote] de site distant
         [room] de salle
         [initiator] d’initiateur
        *[other] { $kind }
@@ -117,6 +120,8 @@ cluster-limit-reached =
         [group-initiators] initiateurs dans ce groupe d’hôtes
         [alerts] destinataires d’alertes
         [users] utilisateurs
+        [remotes] sites distants
+        [replicas] répliques de ce site distant
         [tokens] jetons pour cet utilisateur
         [revoked-administrators] administrateurs révoqués
        *[other] { $what }
@@ -210,3 +215,12 @@ clone-origin-deleted = le volume { $volume } est un clone de { $origin }, lui au
 volume-description-invalid = une description tient sur une ligne de { $limit } caractères au plus
 volume-label-invalid = l'étiquette « { $key } » est invalide : une clé a de 1 à 63 lettres, chiffres et caractères - _ . /, et une valeur a 128 caractères au plus, sans virgule
 snapshot-export-read-only = le volume { $volume } exporte un instantané, que les hôtes peuvent seulement lire : ajoutez --read-only, ou clonez l'instantané
+
+## Remotes
+remote-not-found = il n'y a pas de site distant { $remote } : `gemel remote list` les affiche tous
+remote-in-use = le volume { $volume } est répliqué vers le site distant { $remote } : arrêtez d'abord cette réplication (`gemel replication remove { $volume }`)
+remote-already-paired = les deux clusters sont déjà appairés sous le nom { $remote }
+remote-token-refused = le jeton a déjà servi ou a expiré : créez-en un nouveau là-bas avec `gemel remote token`
+remote-bandwidth-invalid = un site distant peut avoir 24 limites de débit, chacune d'au moins 16K par seconde, entre 00:00 et 23:59
+remote-retention-invalid = les points de reprise doivent être conservés de 1 à { $max_days } jours
+replication-stale = la réplication du volume { $volume } vient de changer : réessayez

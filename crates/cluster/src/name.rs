@@ -155,6 +155,11 @@ checked_name!(
     check_host_group
 );
 checked_name!(
+    /// Name of a remote cluster: 1 to 63 lower-case letters, digits, hyphens and dots.
+    RemoteName,
+    check_remote
+);
+checked_name!(
     /// Name of a room: 1 to 64 bytes of text on one line.
     RoomName,
     check_room
@@ -197,6 +202,10 @@ fn check_token(text: &str) -> Result<String, NameError> {
 
 fn check_host_group(text: &str) -> Result<String, NameError> {
     check_label("host-group", MAX_NODE_NAME_BYTES, UNDOTTED, text)
+}
+
+fn check_remote(text: &str) -> Result<String, NameError> {
+    check_label("remote", MAX_NODE_NAME_BYTES, DOTTED, text)
 }
 
 fn check_room(text: &str) -> Result<String, NameError> {

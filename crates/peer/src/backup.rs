@@ -13,10 +13,11 @@ use super::sealing::seal;
 use super::settings::PeerAddress;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{ClusterName, NodeName, VolumeName};
-use gemel_cluster::state::format::{LIFECYCLE_FORMAT, TIERING_FORMAT};
+use gemel_cluster::state::format::{LIFECYCLE_FORMAT, REPLICATION_FORMAT, TIERING_FORMAT};
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::node::{Description, KeyFingerprint};
 use gemel_cluster::state::recovery::IDENTITY_FORMAT;
+use gemel_cluster::state::replication::{ReplicationCommand, ReplicationRole, SourceState};
 use gemel_cluster::state::secret::{SEALING_FORMAT, URL_SEALING_FORMAT};
 use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
@@ -79,6 +80,7 @@ impl Backup {
                 URL_SEALING_FORMAT..IDENTITY_FORMAT => 3,
                 IDENTITY_FORMAT..TIERING_FORMAT => 4,
                 TIERING_FORMAT..LIFECYCLE_FORMAT => 5,
+                LIFECYCLE_FORMAT..REPLICATION_FORMAT => 6,
                 _ => FORMAT,
             },
             cluster: cluster.name.clone(),
@@ -202,8 +204,29 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
             token: token.clone(),
         }));
     }
+    commands.extend(replication_commands(state).map(Command::Replicate));
     commands.push(Command::ChangeSettings { settings: state.settings().clone() });
     Ok(commands)
+}
+
+/// The commands that restore remotes and replications. Sources are paused, because a restored volume may be empty, and
+/// must not become the remote's newest recovery point unasked.
+fn replication_commands(state: &ControlState) -> impl Iterator<Item = ReplicationCommand> {
+    let identity = state.remote_identity().cloned().map(ReplicationCommand::SetIdentity);
+    let remotes =
+        state.remotes().map(|(name, remote)| ReplicationCommand::SetRemote(name.clone(), remote.clone()));
+    let replications = state.all_replications().map(|(record, replication)| {
+        let mut replication = replication.clone();
+        match &mut replication.role {
+            ReplicationRole::Source(source) => {
+                *source = SourceState { is_paused: true, ..SourceState::default() }
+            }
+            ReplicationRole::Replica(replica) => replica.progress = None,
+            ReplicationRole::Promoting(_) | ReplicationRole::Promoted => {}
+        }
+        ReplicationCommand::Swap([(record.id, (None, Some(replication)))].into())
+    });
+    identity.into_iter().chain(remotes).chain(replications)
 }
 
 /// The commands that give a new volume the settings of `record`.
@@ -266,7 +289,7 @@ struct Header {
 }
 
 /// The newest backup format. Older ones can still be read.
-const FORMAT: u32 = 6;
+const FORMAT: u32 = 7;
 
 #[cfg(test)]
 mod tests {
@@ -362,6 +385,31 @@ mod tests {
     }
 
     #[test]
+    fn a_restore_keeps_remotes_and_replicas_and_pauses_sources() {
+        let before =
+            ControlState::decode(include_bytes!("../../cluster/src/state/fixtures/state-19.json")).unwrap();
+        let authority = Authority::create(ClusterUuid([7; 16])).unwrap();
+        let new = Backup::new(&before, Vec::new(), &authority).unwrap();
+        // The fixture holds no key.
+        let stored = Backup {
+            authority_certificate: authority.certificate_pem().to_owned(),
+            authority_key: authority.key_pem(),
+            ..Backup::decode(include_str!("fixtures/backup-7.json")).unwrap()
+        };
+        let shown =
+            |state: &ControlState| Vec::from_iter(state.replications().map(|(_, own)| own.shown().cloned()));
+        for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
+            let after = backup.state().unwrap();
+            assert!(
+                after.remotes().eq(before.remotes()) && after.remote_identity() == before.remote_identity()
+            );
+            assert_eq!((shown(&after), backup.format), (shown(&before), 7));
+            let source = after.replication(VolumeId(1)).unwrap().source().unwrap();
+            assert!(source.is_paused && source.pending.is_none());
+        }
+    }
+
+    #[test]
     fn a_restore_keeps_target_names_labels_read_only_access_and_deletions() {
         let (volume, mut state) = ("five".parse::<VolumeName>().unwrap(), state(LIFECYCLE_FORMAT));
         let labels = [("owner".to_owned(), "radiology".to_owned())].into();
@@ -422,7 +470,7 @@ mod tests {
 
     #[test]
     fn invalid_backups_are_rejected() {
-        assert!(matches!(Backup::decode("{\"format\":7}"), Err(BackupError::Newer)));
+        assert!(matches!(Backup::decode("{\"format\":8}"), Err(BackupError::Newer)));
         for text in ["", "{}", "{\"format\":1}", "x"] {
             assert!(matches!(Backup::decode(text), Err(BackupError::NoBackup(_))), "{text}");
         }

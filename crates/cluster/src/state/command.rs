@@ -15,6 +15,7 @@ use super::limits::VolumeLimits;
 use super::node::{Description, KeyFingerprint};
 use super::portals::NodePortal;
 use super::recovery::{StoredCopy, VolumeLabel};
+use super::replication::ReplicationCommand;
 use super::retention::RetentionSeconds;
 use super::schedule::SnapshotSchedule;
 use super::tier::Tier;
@@ -503,6 +504,8 @@ pub enum Command {
         /// The token's name.
         name: TokenName,
     },
+    /// Changes remotes or replications. Since format 19.
+    Replicate(ReplicationCommand),
 }
 
 /// The result of an accepted command.

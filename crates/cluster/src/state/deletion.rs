@@ -132,6 +132,7 @@ impl ControlState {
             self.purge(clone, now_unix_ms);
         }
         let Some(record) = self.volumes.remove(&id) else { return };
+        self.replications.remove(&id);
         let tombstone = Tombstone {
             name: record.name.clone(),
             deleted_unix_ms: record.deleted_unix_ms.unwrap_or(now_unix_ms),

@@ -26,6 +26,8 @@ pub mod portals;
 mod reason;
 pub mod recovery;
 mod rejection;
+pub mod remote;
+pub mod replication;
 pub mod retention;
 pub mod schedule;
 pub mod secret;
@@ -97,6 +99,12 @@ pub struct ControlState {
     /// Since format 18.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     accepted_single_paths: BTreeSet<AllowedInitiator>,
+    /// Since format 19.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    remotes: remote::Remotes,
+    /// Since format 19.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    replications: BTreeMap<VolumeId, replication::Replication>,
 }
 
 impl ControlState {
@@ -122,6 +130,8 @@ impl ControlState {
             clear_secrets_revision: 0,
             rooms: BTreeMap::new(),
             accepted_single_paths: BTreeSet::new(),
+            remotes: remote::Remotes::default(),
+            replications: BTreeMap::new(),
         }
     }
 
@@ -364,6 +374,7 @@ impl ControlState {
             Command::InviteUser { name, invitation } => self.invite_user(&name, invitation),
             Command::AddToken { user, name, token } => self.add_token(&user, name, token),
             Command::RemoveToken { user, name } => Ok(self.remove_token(&user, &name)),
+            Command::Replicate(command) => self.replicate(command),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Why a command was rejected, and what to do instead.
 
-use crate::name::{HostGroupName, InitiatorName, NodeName, TokenName, UserName, VolumeName};
+use crate::name::{HostGroupName, InitiatorName, NodeName, RemoteName, TokenName, UserName, VolumeName};
 use gemel_base::units::VolumeId;
 use gemel_message::{Message, ToMessage, message};
 
@@ -31,6 +31,28 @@ pub enum Rejection {
         /// One of the volumes.
         volume: VolumeName,
     },
+    /// No remote has this name.
+    NoSuchRemote(RemoteName),
+    /// A volume is replicated to the remote.
+    RemoteInUse {
+        /// The remote.
+        remote: RemoteName,
+        /// One of the volumes.
+        volume: VolumeName,
+    },
+    /// The cluster is already a remote, under this name.
+    AlreadyPaired(RemoteName),
+    /// The pairing token is unknown, used or expired.
+    BadRemoteToken,
+    /// A bandwidth limit is invalid.
+    BadBandwidth,
+    /// The retention time of recovery points is out of range.
+    BadReplicaRetention {
+        /// The maximum.
+        max_days: u64,
+    },
+    /// A volume's replication record has changed since it was read.
+    StaleReplication(VolumeName),
     /// There is no cluster yet.
     NoCluster,
     /// The cluster already exists.
@@ -262,6 +284,13 @@ impl ToMessage for Rejection {
             Self::NewerFormat { needed, present } => message!("cluster-upgrade-required", needed, present),
             Self::NoSuchHostGroup(group) => message!("host-group-not-found", group),
             Self::HostGroupInUse { group, volume } => message!("host-group-in-use", group, volume),
+            Self::NoSuchRemote(remote) => message!("remote-not-found", remote),
+            Self::RemoteInUse { remote, volume } => message!("remote-in-use", remote, volume),
+            Self::AlreadyPaired(remote) => message!("remote-already-paired", remote),
+            Self::BadRemoteToken => message!("remote-token-refused"),
+            Self::BadBandwidth => message!("remote-bandwidth-invalid"),
+            Self::BadReplicaRetention { max_days } => message!("remote-retention-invalid", max_days),
+            Self::StaleReplication(volume) => message!("replication-stale", volume),
             Self::NoCluster => message!("cluster-not-created"),
             Self::ClusterExists { name } => message!("cluster-exists", name),
             Self::NoSuchNode(node) => message!("node-not-found", node),

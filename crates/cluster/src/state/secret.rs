@@ -82,6 +82,12 @@ impl SecretContext {
         Self(parts.iter().flat_map(part).collect())
     }
 
+    /// The context of the key with which the cluster authenticates to remotes.
+    #[must_use]
+    pub fn remote_identity() -> Self {
+        Self::new(&["remote-identity"])
+    }
+
     /// The encoded context.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
@@ -195,6 +201,9 @@ impl ControlState {
                 change(placed);
                 Ok::<(), Infallible>(())
             });
+        }
+        if let Some(identity) = &mut copy.remotes.identity {
+            change((SecretContext::remote_identity(), identity));
         }
         copy
     }

@@ -11,8 +11,8 @@ fn damaged_and_newer_states_are_refused() {
     let text = String::from_utf8(machine.state.encode()).unwrap();
     let decode = |text: &str| ControlState::decode(text.as_bytes());
     assert_eq!(decode(&text).unwrap(), machine.state);
-    let newer = text.replace("\"format\":18", "\"format\":19");
-    assert!(matches!(decode(&newer), Err(DecodeError::Newer { format: 19 })));
+    let newer = text.replace("\"format\":19", "\"format\":20");
+    assert!(matches!(decode(&newer), Err(DecodeError::Newer { format: 20 })));
     assert!(matches!(decode(&text[..text.len() - 1]), Err(DecodeError::Malformed { .. })));
     for (good, bad) in
         [("\"name\":\"x\"", "\"name\":\"X\""), ("\"sector\":512", "\"sector\":520"), ("07070707", "0707070")]
@@ -177,6 +177,13 @@ fn format_18_is_still_read() {
     let log = include_str!("../fixtures/commands-18.json");
     let state = made_from(ControlState::in_format(18), log, 1 << 60);
     check_read(include_bytes!("../fixtures/state-18.json"), &state);
+}
+
+#[test]
+fn format_19_is_still_read() {
+    let log = include_str!("../fixtures/commands-19.json");
+    let state = made_from(ControlState::in_format(19), log, 1 << 60);
+    check_read(include_bytes!("../fixtures/state-19.json"), &state);
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod formats;
 mod lifecycle;
 mod random;
 mod recovery;
+mod remotes;
 mod secrets;
 mod users;
 mod volumes;

@@ -1,0 +1,292 @@
+//! Asynchronous replication in the control state: each volume's role, and the recovery points that both nodes must agree on.
+//!
+//! The rules are in the crate `gemel-replication`. It changes records only by compare-and-swap, all volumes of a group
+//! at once. Invariant: creating a replica changes no other volume, not even a deleted one.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::node::KeyFingerprint;
+use super::remote::{Remote, RemoteInvitation};
+use super::secret::Secret;
+use super::user::KeyDigest;
+use super::volume::{MAX_VOLUMES, NewVolume, Redundancy, SectorSize, VolumeRecord, Watermark};
+use super::{ClusterUuid, ControlState, Outcome, Rejection};
+use crate::name::{NodeName, RemoteName, VolumeName};
+use gemel_base::units::VolumeId;
+
+/// A volume's part in replication.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Replication {
+    /// The log index of the last change to this record.
+    pub revision: u64,
+    /// The other cluster.
+    pub remote: RemoteName,
+    /// The volume's name there.
+    pub remote_volume: VolumeName,
+    /// Identifies the volume in both clusters. `None` for an accepted volume until a source has sent to it.
+    pub id: Option<ClusterUuid>,
+    /// Shared by the volumes that are replicated at one cut.
+    pub group: u64,
+    /// The time between recovery points.
+    pub every_seconds: u64,
+    /// The age of the last recovery point at which an alert is raised.
+    pub objective_seconds: u64,
+    /// When the volume took its role, in milliseconds since the Unix epoch.
+    pub since_unix_ms: u64,
+    /// Its role.
+    pub role: ReplicationRole,
+}
+
+/// The direction of a volume's replication.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum ReplicationRole {
+    /// It is sent to the remote.
+    Source(SourceState),
+    /// It is received from the remote. Hosts read its last recovery point.
+    Replica(ReplicaState),
+    /// It is being reset to this recovery point. Hosts cannot write yet.
+    Promoting(ReceivedPoint),
+    /// It was a replica, and is now writable.
+    Promoted,
+}
+
+/// The state of a source.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct SourceState {
+    /// Whether the schedule is suspended.
+    pub is_paused: bool,
+    /// The number of transfers that administrators have requested.
+    pub requests: u64,
+    /// Whether the last of them is still owed.
+    pub is_requested: bool,
+    /// Whether the next transfer compares all data.
+    pub verifies: bool,
+    /// The cut that is being sent.
+    pub pending: Option<Cut>,
+    /// Whether the remote has this volume's part of the pending cut.
+    pub is_sent: bool,
+    /// The last cut that the remote has in full.
+    pub last: Option<Cut>,
+}
+
+/// A snapshot of a group's volumes at the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Cut {
+    /// A random number, shared by the group.
+    pub id: u32,
+    /// When it was taken, in milliseconds since the Unix epoch.
+    pub unix_ms: u64,
+    /// The volume's size at that time.
+    pub size_bytes: u64,
+    /// The value of [`SourceState::requests`] at that time.
+    pub requests: u64,
+    /// Whether its transfer compares all data.
+    pub verifies: bool,
+}
+
+/// The state of a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ReplicaState {
+    /// Whether its contents from before it became a replica still have to be kept in a snapshot.
+    pub has_unsaved_contents: bool,
+    /// Whether verification has failed, so that the next transfer must compare all data.
+    pub is_suspect: bool,
+    /// The snapshot that is being received, by its id, and the block below which the volume equals it.
+    pub progress: Option<(u64, u64)>,
+    /// A complete recovery point that waits for the rest of the group.
+    pub received: Option<ReceivedPoint>,
+    /// The recovery point that hosts read.
+    pub shown: Option<ReceivedPoint>,
+}
+
+/// A recovery point of a replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReceivedPoint {
+    /// The name of its snapshot.
+    pub name: String,
+    /// The version of its snapshot.
+    pub version: Watermark,
+    /// The id of the source's cut. `None` for the volume's contents from before it became a replica.
+    pub cut: Option<u32>,
+    /// When the source had this state, in milliseconds since the Unix epoch.
+    pub unix_ms: u64,
+}
+
+/// A change to remotes or replications.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum ReplicationCommand {
+    /// Sets the cluster's private key, unless it has one.
+    SetIdentity(Secret),
+    /// Records a pairing token.
+    Invite(RemoteInvitation),
+    /// Uses a pairing token.
+    Admit {
+        /// Digest of the token's secret.
+        secret: KeyDigest,
+        /// The name that the remote proposes for itself.
+        name: RemoteName,
+        /// The remote's key.
+        key: KeyFingerprint,
+        /// The time, in milliseconds since the Unix epoch.
+        now_unix_ms: u64,
+    },
+    /// Adds or replaces a remote.
+    SetRemote(RemoteName, Remote),
+    /// Removes a remote.
+    RemoveRemote(RemoteName),
+    /// Creates an empty replica. In a pair it is mirrored.
+    CreateReplica {
+        /// Its name, which no volume may have, deleted or not.
+        name: VolumeName,
+        /// Its size.
+        size_bytes: u64,
+        /// Its sector size.
+        sector: SectorSize,
+        /// Its initial primary.
+        primary: NodeName,
+        /// Its record.
+        replication: Box<Replication>,
+    },
+    /// Replaces or removes records, if each still has the given revision or is still absent.
+    Swap(BTreeMap<VolumeId, (Option<u64>, Option<Replication>)>),
+}
+
+impl Replication {
+    /// The source's state, if that is its role.
+    #[must_use]
+    pub fn source(&self) -> Option<&SourceState> {
+        if let ReplicationRole::Source(source) = &self.role { Some(source) } else { None }
+    }
+
+    /// The replica's state, if that is its role.
+    #[must_use]
+    pub fn replica(&self) -> Option<&ReplicaState> {
+        if let ReplicationRole::Replica(replica) = &self.role { Some(replica) } else { None }
+    }
+
+    /// Whether the two volumes are replicated at one cut.
+    #[must_use]
+    pub fn is_in_group_with(&self, other: &Self) -> bool {
+        self.group == other.group
+            && self.remote == other.remote
+            && self.source().is_some() == other.source().is_some()
+    }
+
+    /// Whether only replication may write to the volume.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        matches!(self.role, ReplicationRole::Replica(_) | ReplicationRole::Promoting(_))
+    }
+
+    /// The recovery point that hosts read instead of the volume's current contents.
+    #[must_use]
+    pub fn shown(&self) -> Option<&ReceivedPoint> {
+        match &self.role {
+            ReplicationRole::Replica(replica) => replica.shown.as_ref(),
+            ReplicationRole::Promoting(point) => Some(point),
+            ReplicationRole::Source(_) | ReplicationRole::Promoted => None,
+        }
+    }
+
+    /// Whether the replica needs this snapshot.
+    #[must_use]
+    pub fn needs(&self, snapshot: Watermark) -> bool {
+        let received = self.replica().and_then(|replica| replica.received.as_ref());
+        self.shown().into_iter().chain(received).any(|point| point.version == snapshot)
+    }
+}
+
+impl ControlState {
+    /// A volume's replication record.
+    #[must_use]
+    pub fn replication(&self, volume: VolumeId) -> Option<&Replication> {
+        self.replications.get(&volume)
+    }
+
+    /// The replicated volumes that are not deleted, by number.
+    pub fn replications(&self) -> impl Iterator<Item = (&VolumeRecord, &Replication)> {
+        self.all_replications().filter(|(record, _)| !record.is_deleted())
+    }
+
+    /// Like [`Self::replications`], including deleted volumes that are still kept.
+    pub fn all_replications(&self) -> impl Iterator<Item = (&VolumeRecord, &Replication)> {
+        self.replications.iter().filter_map(|(id, replication)| Some((self.volume_by_id(*id)?, replication)))
+    }
+
+    /// Whether a volume is a replica that has not been promoted.
+    #[must_use]
+    pub fn is_replica(&self, volume: VolumeId) -> bool {
+        self.replication(volume).is_some_and(Replication::is_read_only)
+    }
+
+    pub(super) fn replicate(&mut self, command: ReplicationCommand) -> Result<Outcome, Rejection> {
+        match command {
+            ReplicationCommand::SetIdentity(key) => Ok(self.set_remote_identity(key)),
+            ReplicationCommand::Invite(invitation) => self.invite_remote(invitation),
+            ReplicationCommand::Admit { secret, name, key, now_unix_ms } => {
+                self.admit_remote(&secret, (&name, key), now_unix_ms)
+            }
+            ReplicationCommand::SetRemote(name, remote) => self.set_remote(name, remote),
+            ReplicationCommand::RemoveRemote(name) => self.remove_remote(&name),
+            ReplicationCommand::CreateReplica { name, size_bytes, sector, primary, replication } => {
+                let redundancy = if self.nodes.len() == 2 { Redundancy::Mirrored } else { Redundancy::Local };
+                let created_unix_ms = replication.since_unix_ms;
+                let new = NewVolume { name, size_bytes, sector, redundancy, primary, created_unix_ms };
+                self.create_replica(new, *replication)
+            }
+            ReplicationCommand::Swap(changes) => self.swap_replications(changes),
+        }
+    }
+
+    fn create_replica(&mut self, new: NewVolume, replication: Replication) -> Result<Outcome, Rejection> {
+        self.remote(&replication.remote)?;
+        if self.volumes().any(|record| record.name == new.name) {
+            return Err(Rejection::VolumeExists(new.name));
+        }
+        if self.volumes.len() >= MAX_VOLUMES {
+            return Err(Rejection::LimitReached { what: "volumes", limit: MAX_VOLUMES });
+        }
+        if self.replications.values().filter(|known| known.remote == replication.remote).count()
+            >= MAX_REPLICAS
+        {
+            return Err(Rejection::LimitReached { what: "replicas", limit: MAX_REPLICAS });
+        }
+        let outcome = self.create_volume(new)?;
+        let replication = Replication { revision: self.applied_index, ..replication };
+        self.replications.insert(VolumeId(self.last_volume_id), replication);
+        Ok(outcome)
+    }
+
+    fn swap_replications(
+        &mut self,
+        changes: BTreeMap<VolumeId, (Option<u64>, Option<Replication>)>,
+    ) -> Result<Outcome, Rejection> {
+        for (id, (expected, _)) in &changes {
+            let record = self.volume_by_id(*id).ok_or(Rejection::NoSuchVolumeId(*id))?;
+            if self.replication(*id).map(|known| known.revision) != *expected {
+                return Err(Rejection::StaleReplication(record.name.clone()));
+            }
+        }
+        for (id, (_, new)) in changes {
+            match new {
+                Some(new) => {
+                    self.replications.insert(id, Replication { revision: self.applied_index, ..new })
+                }
+                None => self.replications.remove(&id),
+            };
+        }
+        Ok(Outcome::Changed)
+    }
+}
+
+/// Replicas of one remote, which leaves most volume numbers to others.
+const MAX_REPLICAS: usize = 1024;
