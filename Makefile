@@ -42,8 +42,8 @@ conformance:
 model:
 	cargo test --locked -p gemel-protocol-model -- large_scopes does_harm --ignored --nocapture --test-threads 1
 
-# Random simulator runs of the store and of the whole cluster, with crashes and faults. SEED=n replays one seed.
-# WORLD=store or WORLD=cluster selects one simulator. Ends with a summary.
+# Random simulator runs of the store, the cluster and replication, with crashes and faults. SEED=n replays one seed.
+# WORLD=store, cluster or replication selects one simulator. Ends with a summary.
 sim:
 	SEEDS=$(SEEDS) scripts/sim.sh
 
@@ -70,7 +70,7 @@ bench:
 	scripts/prerequisites.sh bench
 	$(BENCH) e2e -- $(CASES)
 ifneq ($(FULL),)
-	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh cleaning copy scrub unmapped stream
+	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh cleaning copy scrub unmapped stream replication
 	cargo test --locked -p gemel-store-sim amplification -- --nocapture --include-ignored --test-threads 1
 	$(BENCH) parts -- LZ4
 	for part in 64 16 8; do $(BENCH) map -- $$part || exit 1; done

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Random simulator runs. WORLD=store or WORLD=cluster selects one simulator, SEEDS=n sets the number of seeds, FIRST=n
+# Random simulator runs. WORLD=store, cluster or replication selects one simulator, SEEDS=n sets the number of seeds, FIRST=n
 # the first one, and SEED=n replays one. The last line is `sim: N seeds, M failed`; each seed runs in every selected
 # simulator.
 set -u
@@ -11,12 +11,13 @@ logs=target/tmp
 mkdir -p "$logs"
 status=0
 failed=0
-for world in ${WORLD:-store cluster}; do
+for world in ${WORLD:-store cluster replication}; do
     log="$logs/sim-$world.log"
     case $world in
         store) set -- -p gemel-store-sim --test store random ;;
         cluster) set -- -p gemel-cluster-sim random_lives_of_the_cluster ;;
-        *) echo "unknown WORLD $world: use store or cluster" >&2 && exit 2 ;;
+        replication) set -- -p gemel-cluster-sim random_lives_of_two_sites ;;
+        *) echo "unknown WORLD $world: use store, cluster or replication" >&2 && exit 2 ;;
     esac
     { cargo test --locked "$@" -- --nocapture 2>&1 || echo "the run failed"; } | tee "$log"
     grep -q '^the run failed$' "$log" && status=1

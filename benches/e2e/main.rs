@@ -22,6 +22,7 @@ mod ports;
 mod process;
 mod profile;
 mod raw;
+mod replication;
 mod report;
 mod scrub;
 mod selection;
@@ -54,8 +55,15 @@ const GIB: u64 = 1 << 30;
 const DEFAULT_GROUPS: &[Group] =
     &[aged::GROUP, variants::DEGRADED, variants::VOLUMES, variants::FAIRNESS, pair::GROUP, variants::THREADS];
 /// The groups that run only by name.
-const OTHER_GROUPS: &[Group] =
-    &[fresh::GROUP, cleaning::GROUP, copy::GROUP, scrub::GROUP, unmapped::GROUP, stream::GROUP];
+const OTHER_GROUPS: &[Group] = &[
+    fresh::GROUP,
+    cleaning::GROUP,
+    copy::GROUP,
+    scrub::GROUP,
+    unmapped::GROUP,
+    stream::GROUP,
+    replication::GROUP,
+];
 
 fn main() -> ExitCode {
     match run() {

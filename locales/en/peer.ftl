@@ -66,3 +66,10 @@ quorum-consensus-start-failed = cannot start consensus: { $error }
 quorum-log-exists = a cluster already exists in { $directory }
 quorum-start-failed = cannot start the quorum service: { $reason }
 quorum-thread-exited = the quorum thread has exited
+
+## Remotes
+remote-token-missing = this is not a pairing token: create one on the other cluster with `gemel remote token`
+remote-token-damaged = the pairing token is damaged: copy all of it
+remote-token-newer = the pairing token was created by a newer release: upgrade this cluster
+remote-identity-unusable = the cluster's replication key is unusable: { $error }
+remote-key-differs = a different cluster responds at this address

@@ -56,3 +56,8 @@ safe-chap-unreadable = all data. Only this host is unable to log in.
 safe-certificate-expires = all data, and hosts are not affected. Once the certificate expires, browsers warn about the console, and scripts that use the REST API fail.
 safe-single-path = all data. Only this host is affected, and only while that node is down.
 safe-last-path = all data. The hosts wait, or report I/O errors, until the node is back.
+
+## Replication
+safe-replication-behind = all data at the source, and the recovery points that have arrived.
+safe-replication-failed = all data at the source, and the recovery points that have arrived.
+safe-replication-diverged = both copies. Neither is overwritten until you choose one.

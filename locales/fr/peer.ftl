@@ -66,3 +66,10 @@ quorum-consensus-start-failed = impossible de démarrer le consensus : { $error 
 quorum-log-exists = un cluster existe déjà dans { $directory }
 quorum-start-failed = impossible de démarrer le service de quorum : { $reason }
 quorum-thread-exited = le thread du quorum s’est arrêté
+
+## Remotes
+remote-token-missing = ceci n'est pas un jeton d'appairage : créez-en un sur l'autre cluster avec `gemel remote token`
+remote-token-damaged = le jeton d'appairage est abîmé : copiez-le en entier
+remote-token-newer = le jeton d'appairage vient d'une version plus récente : mettez ce cluster à niveau
+remote-identity-unusable = la clé de réplication du cluster est inutilisable : { $error }
+remote-key-differs = un autre cluster répond à cette adresse

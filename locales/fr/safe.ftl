@@ -56,3 +56,8 @@ safe-chap-unreadable = toutes les données. Seul cet hôte ne peut pas se connec
 safe-certificate-expires = toutes les données, et les hôtes ne sont pas touchés. Une fois le certificat expiré, les navigateurs affichent un avertissement pour la console, et les scripts qui utilisent l’API REST échouent.
 safe-single-path = toutes les données. Seul cet hôte est touché, et seulement tant que ce nœud est arrêté.
 safe-last-path = toutes les données. Les hôtes attendent, ou signalent des erreurs d’E/S, jusqu’au retour du nœud.
+
+## Replication
+safe-replication-behind = toutes les données de la source, et les points de reprise déjà arrivés.
+safe-replication-failed = toutes les données de la source, et les points de reprise déjà arrivés.
+safe-replication-diverged = les deux copies. Aucune n'est écrasée avant votre choix.

@@ -16,7 +16,7 @@ const LAYERS: &[&[&str]] = &[
     &["array", "volume", "testkit", "load"],
     &["map"],
     &["store", "scsi", "mirror", "cluster"],
-    &["pair", "rpc", "peer", "store-sim"],
+    &["pair", "replication", "rpc", "peer", "store-sim"],
     &["mirror-stream", "witness", "cluster-sim"],
     &["node"],
     &["data-plane", "control", "cli"],

@@ -1,11 +1,12 @@
-//! The console in a real browser, against a real pair: hosts, long lists, everyday changes to volumes, and every page
-//! while a disk and a node are down.
+//! The console in a real browser, against a real pair: hosts, long lists, everyday changes to volumes, replication, and
+//! every page while a disk and a node are down.
 
 use serde_json::{Value, json};
 
 use crate::support::guest::Guest;
 use crate::support::pair::Pair;
-use crate::support::service::wait_until;
+use crate::support::ports::free_port;
+use crate::support::service::{Service, wait_until};
 use crate::support::visit::{PAGES, Visit};
 
 const HOST: &str = "iqn.1998-01.com.vmware:esx1";
@@ -18,6 +19,7 @@ fn the_console_presents_disks_and_shows_hosts_lists_and_failures() {
     hosts(&pair, &visit);
     changes(&pair, &visit);
     lists(&pair, &visit);
+    replication(&pair, &visit);
     failures(&pair, &visit);
     pair.demo.interrupt();
 }
@@ -174,6 +176,36 @@ fn lists(pair: &Pair, visit: &Visit) {
         "Restored volume vm-51.",
     );
     assert!(volume(pair, "vm-5").is_null());
+}
+
+/// The pair sends a volume to a third site, and gets it back.
+fn replication(pair: &Pair, visit: &Visit) {
+    let mut third = Service::new(4);
+    third.extra = format!("[replication]\nlisten = [\"127.0.0.1:{}\"]\n", free_port());
+    third.configure();
+    third.format();
+    third.start();
+    pair.list("a", &["volume", "create", "records", "--size", "16M"]);
+    let token = third.json(&["remote", "token"]).remove(0);
+    let act = |call, fields: &[(&str, &str)], said| visit.done("/replication", (call, None), fields, said);
+    act(
+        "add_remote",
+        &[("name", "dr"), ("token", token["token"].as_str().unwrap())],
+        "Paired with remote dr",
+    );
+    act("set_remote", &[("bandwidth", "80Mbit, 07:00-19:00=2M")], "limits of remote dr");
+    act("add_replication", &[("volumes", "records"), ("every_seconds", "5m")], "has started");
+    act("run_replication", &[], "is being sent");
+    pair.list("a", &["replication", "run", "records", "--wait"]);
+    third.succeed(&["replication", "promote", "records", "--confirm", "records"]);
+    third.succeed(&["replication", "reverse", "records", "--wait"]);
+    act("clone_volume", &[], "records-test");
+    act("promote_replica", &[("confirm", "records")], "was promoted");
+    act("reverse_replication", &[("confirm", "records")], "has started");
+    pair.list("a", &["replication", "run", "records", "--wait"]);
+    assert_eq!(third.json(&["replication", "list"])[0]["role"], "replica");
+    visit.goto("/replication");
+    visit.browser.keep_screenshot("replication");
 }
 
 fn failures(pair: &Pair, visit: &Visit) {

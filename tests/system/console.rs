@@ -14,7 +14,7 @@ use crate::support::service::Service;
 use crate::support::web::Web;
 
 const PASSWORD: &str = "correct horse battery";
-const PAGES: [&str; 13] = [
+const PAGES: [&str; 14] = [
     "/",
     "/volumes",
     "/hosts",
@@ -24,6 +24,7 @@ const PAGES: [&str; 13] = [
     "/top",
     "/disks",
     "/nodes",
+    "/replication",
     "/events",
     "/alerts",
     "/users",

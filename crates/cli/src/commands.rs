@@ -16,8 +16,8 @@ use super::error::{CliError, REFUSED};
 use super::snapshot::CloneVerb;
 use super::support::{self, SupportVerb};
 use super::{
-    RunSetup, alert, bench, client, cluster, demo, drill, expand, host, locate, manual, prompt, show,
-    snapshot, top, user, volume,
+    RunSetup, alert, bench, client, cluster, demo, drill, expand, host, locate, manual, prompt, remote,
+    replication, show, snapshot, top, user, volume,
 };
 use gemel_rpc::NODE_FILTER_KEY;
 use gemel_rpc::management::management_client::ManagementClient;
@@ -174,6 +174,8 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
         Noun::Disk(verb) => session.disk(verb).await?,
         Noun::Pool(verb) => session.pool(verb).await?,
         Noun::Access(verb) => session.access(verb).await?,
+        Noun::Remote(verb) => remote::run(&mut session.client, output, verb).await?,
+        Noun::Replication(verb) => replication::run(&mut session.client, output, verb).await?,
         Noun::Host(verb) => host::run(&mut session.client, output, verb).await?,
         Noun::Reservation(verb) => host::reservations(&mut session.client, output, verb).await?,
         Noun::Top(arguments) => top::run(&mut session.client, output, arguments).await?,

@@ -21,6 +21,8 @@ mod locate;
 mod manual;
 mod portals;
 mod prompt;
+mod remote;
+mod replication;
 pub mod setup_args;
 mod show;
 mod snapshot;

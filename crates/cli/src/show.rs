@@ -53,6 +53,12 @@ pub fn status(status: &Status) -> String {
     }
     page.push_str("\nVolumes\n");
     page.push_str(&volumes(&status.volumes));
+    let replications: Vec<_> =
+        status.volumes.iter().filter_map(|volume| volume.replication.clone()).collect();
+    if !replications.is_empty() {
+        page.push_str("\nReplication\n");
+        page.push_str(&super::replication::replications(&replications));
+    }
     page
 }
 
@@ -377,6 +383,7 @@ pub fn volume(volume: &Volume) -> String {
         ("window", window_of(volume)),
         (if volume.snapshot_export { "exports" } else { "clone of" }, volume.origin.clone()),
         ("detaching", volume.detach.as_ref().map(detach).unwrap_or_default()),
+        ("remote", volume.replication.as_ref().map(super::replication::summary).unwrap_or_default()),
         ("limits", limits_of(volume)),
         ("quota", some_size(volume.quota_bytes)),
         ("reserved", some_size(volume.reserved_bytes)),

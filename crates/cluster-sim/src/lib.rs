@@ -13,6 +13,7 @@
 //!   serves a volume;
 //! - [`reservations`]: persistent reservations are linearizable and fence preempted hosts;
 //! - [`snapshots`]: a snapshot shows one point in time and never changes;
+//! - [`replication`]: a third site shows only states that its source had;
 //! - at the end of a run, the cluster recovers unaided, every volume is served, and both replicas are equal.
 
 #![cfg(test)]
@@ -28,6 +29,7 @@ mod mutants;
 mod network;
 mod oracle;
 mod planned;
+mod replication;
 mod reservations;
 mod room;
 mod runs;

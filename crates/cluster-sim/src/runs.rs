@@ -31,7 +31,7 @@ use gemel_testkit::fault::{Effect, Fault, Frequency};
 const RUN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a run reached each named situation.
-type CoverageCounts = BTreeMap<&'static str, u64>;
+pub(super) type CoverageCounts = BTreeMap<&'static str, u64>;
 
 pub(super) fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
     run_with(seed, false, live)
@@ -109,7 +109,7 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
 }
 
 /// Injects one random fault.
-async fn inject_fault(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), String> {
+pub(super) async fn inject_fault(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), String> {
     let random = &cluster.random;
     let (node, member) = (random.index(2), random.index(3));
     upgrade::maybe_propose_new_command(cluster);
@@ -205,7 +205,7 @@ async fn inject_fault(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(
 }
 
 /// Repairs some of the faults.
-fn repair_some(cluster: &Rc<Cluster>) -> Result<(), String> {
+pub(super) fn repair_some(cluster: &Rc<Cluster>) -> Result<(), String> {
     let random = &cluster.random;
     let often = || random.below(3) > 0;
     for (one, other) in [(0, 1), (0, WITNESS), (1, WITNESS)] {
@@ -470,11 +470,21 @@ const REQUIRED_COVERAGE: [&str; 55] = [
 
 #[test]
 fn random_lives_of_the_cluster_lose_nothing() {
+    run_seeds("cluster", CI_SEEDS, &REQUIRED_COVERAGE, run);
+}
+
+/// Runs the seeds that the environment selects, or else `ci_seeds` of them, on two threads.
+pub(super) fn run_seeds(
+    world: &str,
+    ci_seeds: u64,
+    required: &[&str],
+    run: fn(u64) -> Result<(CoverageCounts, u64), String>,
+) {
     let (first, count) = match number("SEED") {
         Some(seed) => (seed, 1),
         None => (
             number("FIRST").unwrap_or(1 + gemel_test_support::seed_offset()),
-            number("SEEDS").unwrap_or(CI_SEEDS),
+            number("SEEDS").unwrap_or(ci_seeds),
         ),
     };
     // Pools of a typical size keep their map on disk. So do two runs in seven, unless specific seeds are requested.
@@ -496,7 +506,7 @@ fn random_lives_of_the_cluster_lose_nothing() {
                         .for_each(|(what, times)| *all.entry(what).or_insert(0) += times);
                 }
                 Err(problem) => {
-                    println!("{problem}\n  replay: make sim WORLD=cluster SEED={seed}");
+                    println!("{problem}\n  replay: make sim WORLD={world} SEED={seed}");
                     failed.lock().unwrap().push(seed);
                 }
             }
@@ -510,8 +520,8 @@ fn random_lives_of_the_cluster_lose_nothing() {
     for (what, times) in &all {
         println!("{times:>10} {what}");
     }
-    let never: Vec<_> = REQUIRED_COVERAGE.iter().filter(|what| !all.contains_key(*what)).collect();
-    println!("cluster: {count} seeds, {} failed", failed.len());
+    let never: Vec<_> = required.iter().filter(|what| !all.contains_key(**what)).collect();
+    println!("{world}: {count} seeds, {} failed", failed.len());
     assert!(failed.is_empty(), "failing seeds: {failed:?}");
     assert!(count < COVERAGE_SEEDS || never.is_empty(), "never reached: {never:?}");
 }

@@ -88,6 +88,8 @@ fn unconfirmed<'a>(
         "set_retention_window" | "set_snapshot_schedule" if is_loss => text("volume"),
         "change_host_group" if is_loss => text("name"),
         "set_maintenance" if is_loss => text("node"),
+        "promote_replica" | "reverse_replication" | "accept_replication" => text("volume"),
+        "remove_remote" => text("name"),
         "fail_disk" => text("disk"),
         "replace_disk" if has("force") => text("path"),
         "expand_pool" if has("force") => text("node"),

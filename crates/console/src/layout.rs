@@ -224,6 +224,7 @@ fn menu(view: View<'_>, path: &str) -> Markup {
         ("top", "console-load", Role::Viewer),
         ("disks", "console-disks", Role::Viewer),
         ("nodes", "console-nodes", Role::Viewer),
+        ("replication", "console-replication", Role::Viewer),
         ("events", "console-events", Role::Viewer),
         ("alerts", "console-alerts", Role::Viewer),
         ("users", "console-users", Role::Administrator),

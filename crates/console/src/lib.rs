@@ -28,6 +28,7 @@ mod monitoring;
 mod node_page;
 mod picture;
 mod present;
+mod replication_page;
 mod rest;
 mod sign_in;
 mod snapshot_part;
@@ -98,6 +99,7 @@ pub fn router(console: Console) -> Router {
         .route("/disks", get(disk_page::disks))
         .route("/disks/expand", get(expansion_page::leave).post(expansion_page::preview))
         .route("/nodes", get(node_page::nodes))
+        .route("/replication", get(replication_page::replication))
         .route("/users", get(user_pages::users))
         .route("/events", get(event_page::events))
         .route("/alerts", get(alert_page::alerts))

@@ -11,7 +11,9 @@ pub fn notice(call: &str, request: &Value, answer: &Value, language: Language) -
     let answered = |field: &str| answer[field].as_str().unwrap_or_default();
     let once = |secret: String| html! { (language.label("console-shown-once")) " " (secret) };
     match call {
-        "create_api_token" | "create_join_token" => once(answered("token").to_owned()),
+        "create_api_token" | "create_join_token" | "create_remote_token" => {
+            once(answered("token").to_owned())
+        }
         "add_user" | "set_password" if !answered("link").is_empty() => {
             once(format!("{}{}", answer["consoles"][0].as_str().unwrap_or_default(), answered("link")))
         }
@@ -70,6 +72,20 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
         "acknowledge_host" if is_set("undo") => message!("console-done-alert-again", initiator),
         "acknowledge_host" => message!("console-done-acknowledge", initiator),
         "clear_reservations" => message!("console-done-clear-reservations", volume),
+        "add_remote" => message!("console-done-add-remote", name),
+        "set_remote" => message!("console-done-set-remote", name),
+        "remove_remote" => message!("console-done-remove-remote", name),
+        "add_replication" | "reverse_replication" => {
+            message!(
+                "console-done-replicate",
+                remote = answer["replications"][0]["remote"].as_str().unwrap_or_default()
+            )
+        }
+        "set_replication" => message!("console-done-set-replication", volume),
+        "run_replication" => message!("console-done-run-replication", volume),
+        "remove_replication" => message!("console-done-remove-replication", volume),
+        "promote_replica" => message!("console-done-promote", volume),
+        "accept_replication" => message!("console-done-accept", volume),
         "fail_disk" => message!("console-done-fail-disk", disk = given("disk")),
         "replace_disk" => message!("console-done-replace-disk", path),
         "change_spare" if is_set("keep") => message!("console-done-add-spare", path),

@@ -11,6 +11,7 @@ use super::host_pages::{access_mode, connected_part, initiator_field, rejected_l
 use super::html::{cell, table};
 use super::layout::{Content, Page};
 use super::present;
+use super::replication_page;
 use super::snapshot_part::{clone_dialog, create_dialog, snapshot_parts, snapshots_of};
 use super::widgets::{badge, card, facts, meter, node_name, row_actions, volume_link};
 use gemel_rpc::management::management_server::Management;
@@ -107,6 +108,9 @@ fn details(page: &Page, volume: &Volume) -> Markup {
     let detach = volume.detach.as_ref().map(|detach| {
         html! { (progress(detach.percent)) " " (language.render_field(&detach.waiting, &detach.waiting_text)) }
     });
+    let replication = volume.replication.as_ref().map(|own| {
+        html! { a href="/replication" { (replication_page::direction(page, own)) } " " (replication_page::state(page, own)) }
+    });
     facts([
         (page.label("console-state"), state(page, volume)),
         (page.label("console-offline-reason"), language.render_field(&volume.trouble, &volume.trouble_text)),
@@ -119,6 +123,7 @@ fn details(page: &Page, volume: &Volume) -> Markup {
         (page.label("console-primary-node"), node_name(page, &volume.primary)),
         (page.label("console-home-node"), cell(&volume.home)),
         (page.label("console-last-change"), language.render_field(&volume.reason, &volume.reason_text)),
+        (page.label("console-replication"), replication.unwrap_or_default()),
         (page.label("console-clone-origin"), origin),
         (page.label("console-detach-progress"), detach.unwrap_or_default()),
         (page.label("console-rollback-progress"), volume.rollback_percent.map(progress).unwrap_or_default()),
@@ -199,7 +204,7 @@ pub fn node_choices<'a>(
 }
 
 /// Formats a size so that it parses back to the same value.
-fn exact(bytes: u64) -> String {
+pub fn exact(bytes: u64) -> String {
     let shown = size(bytes);
     if shown.contains('.') { bytes.to_string() } else { shown }
 }

@@ -214,7 +214,9 @@ const TERMS: &[&str] = &[
     "up", "maintenance", "down", "unspecified", "unknown",
     "viewer", "operator", "administrator",
     "info", "warning", "error",
-    "manual", "schedule", "resync",
+    "manual", "schedule", "resync", "received",
+    "source", "replica", "promoting", "promoted", "connected", "disconnected",
+    "waiting", "transferring", "paused", "behind", "diverged", "stopped",
     "node", "witness",
 ];
 

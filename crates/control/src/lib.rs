@@ -17,6 +17,7 @@ pub mod pool_watch;
 pub mod power;
 mod quota_watch;
 pub mod recreation_watch;
+pub mod replication;
 pub mod snapshot_commands;
 
 gemel_message::catalog!("control", "services", "safe");

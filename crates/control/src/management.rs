@@ -12,6 +12,7 @@ mod disks;
 mod events;
 mod hosts;
 mod people;
+mod replication;
 mod snapshots;
 mod volumes;
 
@@ -31,6 +32,7 @@ use super::cluster_stop;
 use super::control::{Control, Refusal, properties_of};
 use super::history::History;
 use super::images::Answers;
+use super::replication::ReplicationHandle;
 use gemel_cluster::name::NameError;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::event_log::EventLog;
@@ -50,6 +52,7 @@ pub struct ManagementService {
     /// Addresses of this node's console.
     consoles: Vec<String>,
     history: Arc<History>,
+    pub(super) replication: ReplicationHandle,
 }
 
 impl ManagementService {
@@ -64,7 +67,16 @@ impl ManagementService {
         consoles: Vec<String>,
         history: Arc<History>,
     ) -> Self {
-        Self { control, events, alerts, desk, others, consoles, history }
+        Self {
+            control,
+            events,
+            alerts,
+            desk,
+            others,
+            consoles,
+            history,
+            replication: ReplicationHandle::default(),
+        }
     }
 }
 
@@ -175,6 +187,21 @@ service! {
         control_scrub(ControlScrubRequest) -> Scrub;
         expand_pool(ExpandPoolRequest) -> PoolExpansion;
         get_pool(GetPoolRequest) -> Pool;
+    }
+    replication {
+        create_remote_token(CreateRemoteTokenRequest) -> RemoteToken;
+        add_remote(AddRemoteRequest) -> Remote;
+        list_remotes(ListRemotesRequest) -> ListRemotesResponse;
+        set_remote(SetRemoteRequest) -> Remote;
+        remove_remote(RemoveRemoteRequest) -> RemoveRemoteResponse;
+        add_replication(AddReplicationRequest) -> ListReplicationsResponse;
+        list_replications(ListReplicationsRequest) -> ListReplicationsResponse;
+        set_replication(SetReplicationRequest) -> ListReplicationsResponse;
+        run_replication(RunReplicationRequest) -> ListReplicationsResponse;
+        remove_replication(RemoveReplicationRequest) -> RemoveReplicationResponse;
+        promote_replica(PromoteReplicaRequest) -> ListReplicationsResponse;
+        reverse_replication(ReverseReplicationRequest) -> ListReplicationsResponse;
+        accept_replication(AcceptReplicationRequest) -> ListReplicationsResponse;
     }
     people {
         set_alert(SetAlertRequest) -> Alert;

@@ -8,7 +8,7 @@ use gemel_node::engine::{
     DiskState, EngineReport, FastTierReport, PerformanceReport, PoolReport, VolumeReport,
 };
 use gemel_rpc::json::name;
-use gemel_rpc::management::{Health, NodeState, Severity, Status, VolumeState, WitnessState};
+use gemel_rpc::management::{Health, NodeState, Replication, Severity, Status, VolumeState, WitnessState};
 use gemel_volume::statistics::{OperationKind, OperationStatistics};
 
 /// Upper bounds of the latency buckets, as powers of two of nanoseconds (16 us to 34 s). The histogram's counts are
@@ -20,6 +20,7 @@ const LATENCY_BUCKETS: std::ops::RangeInclusive<u32> = 14..=35;
 pub fn page(report: &EngineReport, status: &Status) -> String {
     let mut page = Page::default();
     cluster(&mut page, status);
+    replication(&mut page, status);
     volumes(&mut page, report);
     pool(&mut page, report);
     restripe(&mut page, &report.pool);
@@ -64,6 +65,25 @@ fn cluster(page: &mut Page, status: &Status) {
         Some((volume_label(&it.name), resync.to_copy_bytes.saturating_sub(resync.copied_bytes)))
     });
     page.gauge("gemel_volume_resync_left_bytes", "Bytes that remain to be resynced.", left);
+}
+
+fn replication(page: &mut Page, status: &Status) {
+    let each = |value: fn(&Replication) -> Option<u64>| -> Vec<Series> {
+        let series = |own: &Replication| {
+            let labels =
+                vec![label("volume", &own.volume), label("remote", &own.remote), label("role", &own.role)];
+            Some((labels, value(own)?))
+        };
+        status.volumes.iter().filter_map(|volume| series(volume.replication.as_ref()?)).collect()
+    };
+    let help = "Age of the last recovery point.";
+    page.gauge("gemel_replication_age_seconds", help, each(|own| own.age_seconds));
+    let help = "Age of the last recovery point at which an alert is raised.";
+    page.gauge("gemel_replication_objective_seconds", help, each(|own| Some(own.objective_seconds)));
+    let help = "Offset of the transfer in progress, in percent of the volume.";
+    page.gauge("gemel_replication_transfer_percent", help, each(|own| Some(own.transfer?.percent.into())));
+    let help = "Bytes that the volume's primary has sent or received, after compression.";
+    page.counter("gemel_replication_bytes_total", help, each(|own| Some(own.wire_bytes)));
 }
 
 fn volumes(page: &mut Page, report: &EngineReport) {

@@ -153,6 +153,8 @@ impl Services {
             }
         });
         let mut background = vec![looking, watching, keeping, asking, tokio::task::spawn_local(alerts.run())];
+        let replicating = gemel_control::replication::run(service.clone(), config.replication.listen.clone());
+        background.push(tokio::task::spawn_local(replicating));
         background.push(tokio::task::spawn_local(service.watch_hosts()));
         background.push(tokio::task::spawn_local(control.clone().sample_load()));
         background.extend(power.map(|power| tokio::task::spawn_local(power.run())));

@@ -78,6 +78,8 @@ pub struct AccessRules {
     pub chap: Vec<ChapRule>,
     /// The volumes that some initiators may only read, and who may write to them.
     pub write_access: Vec<(VolumeId, WriteAccess)>,
+    /// The volumes of which hosts read a snapshot instead of the current contents.
+    pub pinned: Vec<(VolumeId, Version)>,
 }
 
 /// CHAP credentials of an initiator.
@@ -183,6 +185,9 @@ pub enum Request {
     IsCutOff(VolumeId, Version, u64, Reply<bool>),
     /// Read a block range from a snapshot of a volume that this node serves.
     ReadSnapshot(VolumeId, Version, Range<u64>, Reply<Vec<Bytes>>),
+    /// Read a block range of a volume that this node serves, from a snapshot or the live volume, even if hosts read
+    /// another one.
+    ReadUnpinned(VolumeId, Option<Version>, Range<u64>, Reply<Vec<Bytes>>),
     /// Compute the digest of a block range of a volume that this node serves, from a snapshot or the live volume.
     Digest(VolumeId, Option<Version>, Range<u64>, Reply<u64>),
     /// Write whole blocks, starting at the given block, to a volume that this node serves.

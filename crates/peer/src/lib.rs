@@ -4,7 +4,7 @@
 //! [`hello`], [`link`]), and the clock and thread ([`quorum`]). [`authority`] issues member certificates,
 //! [`console_authority`] issues console certificates, and [`joining`] admits new members. [`sealing`] hides secrets
 //! from the witness, [`settings`] is the configuration shared by nodes and witness, and `probe` detects failed network
-//! paths.
+//! paths. [`remote`] pairs and connects two clusters for replication.
 //!
 //! Left to others: the consensus rules, and the connections for mirrored writes (`gemel-mirror-stream`).
 
@@ -20,6 +20,7 @@ pub mod log_file;
 pub mod mirror_message;
 mod probe;
 pub mod quorum;
+pub mod remote;
 pub mod sealing;
 pub mod settings;
 #[cfg(test)]
@@ -37,6 +38,12 @@ pub mod messages {
     impl std::fmt::Debug for JoinRequest {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             write!(f, "JoinRequest({}, secret withheld)", self.name)
+        }
+    }
+
+    impl std::fmt::Debug for PairRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "PairRequest({}, secret withheld)", self.cluster)
         }
     }
 

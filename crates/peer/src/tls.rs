@@ -290,7 +290,7 @@ fn build_configs(
 }
 
 /// Prefers AES-128-GCM, which has 10 rounds per block where AES-256 has 14. It matches the strength of the P-256 keys.
-fn provider() -> CryptoProvider {
+pub(crate) fn provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider

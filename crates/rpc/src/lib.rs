@@ -111,6 +111,18 @@ pub mod management {
         }
     }
 
+    impl std::fmt::Debug for RemoteToken {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("RemoteToken(withheld)")
+        }
+    }
+
+    impl std::fmt::Debug for AddRemoteRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "AddRemoteRequest({}, withheld)", self.name)
+        }
+    }
+
     impl std::fmt::Debug for AddUserRequest {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             write!(f, "AddUserRequest({}, {}, withheld)", self.name, self.role)

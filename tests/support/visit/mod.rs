@@ -10,7 +10,7 @@ use super::service::wait_until;
 
 pub const PASSWORD: &str = "correct horse battery";
 /// Every page of a demo's console.
-pub const PAGES: [&str; 16] = [
+pub const PAGES: [&str; 17] = [
     "/",
     "/volumes",
     "/volumes?view=deleted",
@@ -23,6 +23,7 @@ pub const PAGES: [&str; 16] = [
     "/top",
     "/disks",
     "/nodes",
+    "/replication",
     "/events",
     "/alerts",
     "/users",

@@ -27,6 +27,8 @@ use super::bench::BenchArguments;
 use super::cluster::args::ClusterVerb;
 use super::drill::DrillArguments;
 use super::host::{HostVerb, ReservationVerb};
+use super::remote::RemoteVerb;
+use super::replication::ReplicationVerb;
 use super::setup_args::SetupArguments;
 use super::snapshot::{CloneVerb, SnapshotVerb};
 use super::support::SupportVerb;
@@ -87,6 +89,12 @@ pub enum Noun {
     /// Clone volumes and snapshots.
     #[command(subcommand)]
     Clone(CloneVerb),
+    /// Pair with other clusters, for replication to a third site.
+    #[command(subcommand)]
+    Remote(RemoteVerb),
+    /// Replicate volumes to a remote, and recover from there.
+    #[command(subcommand)]
+    Replication(ReplicationVerb),
     /// Manage the disks of a pool.
     #[command(subcommand)]
     Disk(DiskVerb),

@@ -276,16 +276,22 @@ impl DemoDirectory {
             let places = MemberPaths::new(kind, &arguments)?;
             let text = match (&members, kind) {
                 (Some(members), SeatKind::Witness) => witness_text(&places, members),
-                _ => NodeConfiguration {
-                    places: &places,
-                    name: &own.name,
-                    cluster: &cluster_name()?,
-                    disks: &arguments.disk,
-                    portals: &arguments.portal,
-                    console: arguments.console,
-                    members,
+                _ => {
+                    NodeConfiguration {
+                        places: &places,
+                        name: &own.name,
+                        cluster: &cluster_name()?,
+                        disks: &arguments.disk,
+                        portals: &arguments.portal,
+                        console: arguments.console,
+                        members,
+                    }
+                    .text()
+                        + &format!(
+                            "\n[replication]\nlisten = [\"{}\"]\n",
+                            address(seat, ports.replication(*nodes))?
+                        )
                 }
-                .text(),
             };
             let path = &places.configuration;
             fs::write(path, text).map_err(|error| local("write", path, &error))?;
@@ -340,6 +346,11 @@ impl Ports {
     /// Console and metrics.
     pub fn console(self) -> u16 {
         self.iscsi + 2
+    }
+
+    /// Replication, which is opened only by `gemel remote token`. A single node uses the port that a pair mirrors on.
+    fn replication(self, nodes: u32) -> u16 {
+        self.iscsi.saturating_add(if nodes == 1 { 3 } else { 5 })
     }
 }
 

@@ -73,8 +73,10 @@ pub async fn export(
         Some(_) => return Err(CliError::Usage("specify a snapshot as VOLUME@NAME".to_owned())),
         None => (arguments.source.clone(), None),
     };
-    let size_bytes =
-        client.get_volume(GetVolumeRequest { name: volume.clone() }).await?.into_inner().size_bytes;
+    let found = client.get_volume(GetVolumeRequest { name: volume.clone() }).await?.into_inner();
+    let size_bytes = found.size_bytes;
+    // A replica shows its last recovery point.
+    let snapshot = snapshot.or(found.replication.map(|own| own.snapshot).filter(|shown| !shown.is_empty()));
     let (format, compression) = arguments.checked_format()?;
     let device_bytes = if arguments.since.is_some() && format == ImageFormat::Raw { 0 } else { size_bytes };
     let sink = Sink::open(&arguments.file, (format, compression), device_bytes);

@@ -23,7 +23,7 @@ macro_rules! catalogs {
 }
 
 /// Any of these messages can be the cause of an error, although many occur only in events.
-const CATALOGS: [&str; 16] = catalogs![
+const CATALOGS: [&str; 17] = catalogs![
     "array",
     "base",
     "cluster",
@@ -35,6 +35,7 @@ const CATALOGS: [&str; 16] = catalogs![
     "node",
     "pair",
     "peer",
+    "replication",
     "rpc",
     "services",
     "store",

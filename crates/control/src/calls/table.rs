@@ -21,6 +21,8 @@ calls! {
         list_hosts(ListHostsRequest) -> ListHostsResponse, view, not_audited;
         list_reservations(ListReservationsRequest) -> ListReservationsResponse, view, not_audited;
         get_load(GetLoadRequest) -> Load, view, not_audited;
+        list_remotes(ListRemotesRequest) -> ListRemotesResponse, view, not_audited;
+        list_replications(ListReplicationsRequest) -> ListReplicationsResponse, view, not_audited;
 
         // Shortening a retention window deletes data.
         create_volume(CreateVolumeRequest) -> Volume,
@@ -147,6 +149,37 @@ calls! {
         create_join_token(CreateJoinTokenRequest) -> JoinToken, administer,
             |m| audited(format!("cluster token {}", m.name));
 
+        create_remote_token(CreateRemoteTokenRequest) -> RemoteToken, administer, |m| {
+            audited(format!("remote token{}{}", option("name", &m.name), limits(m.quota_bytes, m.keep_seconds)))
+        };
+        add_remote(AddRemoteRequest) -> Remote, administer,
+            |m| audited(format!("remote add {}{}", m.name, flag(m.replace, "replace")));
+        set_remote(SetRemoteRequest) -> Remote, administer, |m| {
+            let others = option("bandwidth", m.bandwidth()) + &option("address", &m.addresses.join(","));
+            audited(format!("remote set {}{}{others}", m.name, limits(m.quota_bytes, m.keep_seconds)))
+        };
+        remove_remote(RemoveRemoteRequest) -> RemoveRemoteResponse, administer, |m| audited(format!("remote remove {}", m.name));
+        // This copies data to another site.
+        add_replication(AddReplicationRequest) -> ListReplicationsResponse, administer, |m| {
+            let options = seconds("every", m.every_seconds) + &seconds("objective", m.objective_seconds);
+            audited(format!("replication add {} --to {}{options}", m.volumes.join(" "), m.remote))
+        };
+        set_replication(SetReplicationRequest) -> ListReplicationsResponse, administer, |m| {
+            let verb = m.paused.map_or("set", |paused| if paused { "pause" } else { "resume" });
+            let options = seconds("every", m.every_seconds) + &seconds("objective", m.objective_seconds);
+            audited(format!("replication {verb} {}{options}", m.volume))
+        };
+        run_replication(RunReplicationRequest) -> ListReplicationsResponse, operate,
+            |m| audited(format!("replication run {}{}", m.volume, flag(m.verify, "verify")));
+        remove_replication(RemoveReplicationRequest) -> RemoveReplicationResponse, administer,
+            |m| audited(format!("replication remove {}", m.volume));
+        promote_replica(PromoteReplicaRequest) -> ListReplicationsResponse, administer,
+            |m| audited(format!("replication promote {}", m.volume));
+        reverse_replication(ReverseReplicationRequest) -> ListReplicationsResponse, administer,
+            |m| audited(format!("replication reverse {}{}", m.volume, option("to", &m.remote)));
+        accept_replication(AcceptReplicationRequest) -> ListReplicationsResponse, administer,
+            |m| audited(format!("replication accept {} --from {}", m.volume, m.remote));
+
         set_alert(SetAlertRequest) -> Alert, administer, |m| {
             audited(format!("alert add {}", m.alert.as_ref().map_or("", |alert| alert.name.as_str())))
         };
@@ -201,6 +234,19 @@ fn flag(is_set: bool, name: &str) -> String {
     if is_set { format!(" --{name}") } else { String::new() }
 }
 
+fn option(name: &str, value: &str) -> String {
+    if value.is_empty() { String::new() } else { format!(" --{name} {value}") }
+}
+
+fn seconds(name: &str, seconds: Option<u64>) -> String {
+    option(name, &seconds.map(|seconds| format!("{seconds}s")).unwrap_or_default())
+}
+
+/// The command-line form of a remote's limits.
+fn limits(quota_bytes: Option<u64>, keep_seconds: Option<u64>) -> String {
+    option("quota", &quota_bytes.map(size).unwrap_or_default()) + &seconds("keep", keep_seconds)
+}
+
 fn forced(force: bool) -> String {
     flag(force, "force")
 }
@@ -236,7 +282,7 @@ fn source_argument(snapshot: &str, at_ms: Option<u64>) -> String {
 }
 
 fn on(node: &str) -> String {
-    if node.is_empty() { String::new() } else { format!(" --node {node}") }
+    option("node", node)
 }
 
 /// Any console user may create and remove their own API tokens. A token does not grant that right.

@@ -58,11 +58,17 @@ pub enum Kind {
     RecoveryStalled,
     /// A host reaches a mirrored volume through one node only.
     SinglePath,
+    /// The last recovery point is older than its objective.
+    ReplicationBehind,
+    /// Replication cannot continue without an administrator.
+    ReplicationFailed,
+    /// A replica was promoted while its source is running.
+    ReplicationDiverged,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 28] = [
         Self::NotServed,
         Self::NotRedundant,
         Self::MemberUnreachable,
@@ -88,6 +94,9 @@ impl Kind {
         Self::StateUnwritable,
         Self::RecoveryStalled,
         Self::SinglePath,
+        Self::ReplicationBehind,
+        Self::ReplicationFailed,
+        Self::ReplicationDiverged,
     ];
 
     /// The kind's stable name.
@@ -119,6 +128,9 @@ impl Kind {
             Self::StateUnwritable => "state-unwritable",
             Self::RecoveryStalled => "recovery-stalled",
             Self::SinglePath => "single-path",
+            Self::ReplicationBehind => "replication-behind",
+            Self::ReplicationFailed => "replication-failed",
+            Self::ReplicationDiverged => "replication-diverged",
         }
     }
 

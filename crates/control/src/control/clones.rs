@@ -23,11 +23,14 @@ impl Control {
     /// Clones a volume that this node serves, or one of its snapshots.
     pub async fn clone_volume(
         &self,
-        request: messages::CloneVolumeRequest,
+        mut request: messages::CloneVolumeRequest,
     ) -> Result<messages::Volume, Refusal> {
         let (volume, name): (VolumeName, VolumeName) = (request.volume.parse()?, request.name.parse()?);
         if !request.snapshot.is_empty() && request.at_ms.is_some() {
             return Err(Refusal::Invalid(message!("clone-source-ambiguous").into()));
+        }
+        if request.at_ms.is_none() {
+            request.snapshot = self.or_shown(&volume, &request.snapshot)?;
         }
         let mut change_lock = self.change_lock().await;
         let (id, size_bytes) = self.find(&volume)?;

@@ -89,7 +89,10 @@ impl Control {
         taken.sort_by(|one, other| one.volume.cmp(&other.volume));
         let names: Vec<String> = taken.iter().map(|taken| format!("{}@{name}", taken.volume)).collect();
         let message = message!("group-snapshots-created", snapshots = names.join(", "));
-        self.events.log_info("snapshot-created", message, &[]);
+        // Replication takes one as often as every minute, which would push other events out of the log.
+        if !gemel_replication::is_cut_name(&name) {
+            self.events.log_info("snapshot-created", message, &[]);
+        }
         Ok(taken)
     }
 
@@ -235,6 +238,7 @@ impl Control {
         if !(1..=MAX_GROUP_VOLUMES).contains(&volumes.len()) {
             return Err(Refusal::Invalid(message!("group-size-invalid", max = MAX_GROUP_VOLUMES).into()));
         }
+        volumes.iter().try_for_each(|volume| self.check_not_replica(volume))?;
         self.machine.read(|state| {
             let member = |volume: VolumeName| {
                 let record = state.volume(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;

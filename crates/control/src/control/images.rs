@@ -39,7 +39,7 @@ impl Control {
     ) -> Result<ResponseStream<VolumePiece>, Refusal> {
         let name: VolumeName = request.volume.parse()?;
         let (id, size_bytes) = self.find(&name)?;
-        let snapshot = self.snapshot_if_named(id, &name, &request.snapshot).await?;
+        let snapshot = self.snapshot_if_named(id, &name, &self.or_shown(&name, &request.snapshot)?).await?;
         let since = self.snapshot_if_named(id, &name, &request.since).await?;
         let (at, since) = (snapshot.as_ref().map(|at| at.version), since.map(|since| since.version));
         let invalid = |message: Message| Err(Refusal::Invalid(message.into()));
@@ -97,6 +97,7 @@ impl Control {
     ) -> Result<ResponseStream<WriteVolumeResponse>, Refusal> {
         let name: VolumeName = first.volume.parse()?;
         let (id, size_bytes) = self.find(&name)?;
+        self.check_not_replica(&name)?;
         let sessions = self.report().await?.volume(id).map_or(0, |volume| volume.sessions);
         refuse_in_use(&name, sessions)?;
         let (sender, receiver) = mpsc::channel(PIECES_AHEAD);

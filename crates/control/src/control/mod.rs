@@ -31,6 +31,9 @@ mod protection;
 pub mod quotas;
 mod recovery;
 mod redundancy;
+mod remotes;
+mod replicas;
+mod replication_status;
 mod reservations;
 mod retention;
 mod schedules;
@@ -77,6 +80,8 @@ use machine::{LocalMachine, Machine};
 pub use next_loss::NextLoss;
 pub use portals::OwnPortals;
 pub(crate) use properties::properties_of;
+pub(crate) use remotes::checked_addresses;
+pub(crate) use replicas::ServedVolume;
 
 /// The control plane, shared by the services that call it.
 pub struct Control {
@@ -130,6 +135,7 @@ pub struct Control {
     known_hosts: std::sync::Mutex<hosts::KnownHosts>,
     // A lock for the same reason.
     load_history: std::sync::Mutex<load::LoadHistory>,
+    replication_activities: gemel_replication::Activities,
 }
 
 /// Why an operation was refused or failed. The text says what to do.
@@ -215,6 +221,7 @@ impl Control {
             detach_progress: std::sync::Mutex::default(),
             known_hosts: std::sync::Mutex::default(),
             load_history: std::sync::Mutex::default(),
+            replication_activities: gemel_replication::Activities::default(),
         })
     }
 
@@ -274,17 +281,29 @@ impl Control {
     /// The access lists and CHAP credentials that the data plane enforces.
     pub fn access_rules(&self) -> AccessRules {
         self.machine.read(|state| {
+            let is_closed = |record: &VolumeRecord| {
+                let has_no_point = state
+                    .replication(record.id)
+                    .is_some_and(|own| own.is_read_only() && own.shown().is_none());
+                record.is_being_imported() || record.is_deleted() || has_no_point
+            };
             let initiators = |record: &VolumeRecord| {
-                state
-                    .let_in(record)
-                    .into_iter()
-                    .filter(|_| !record.is_being_imported() && !record.is_deleted())
-                    .collect()
+                state.let_in(record).into_iter().filter(|_| !is_closed(record)).collect()
             };
             let allowed = state.volumes().map(|record| (record.id, initiators(record))).collect();
-            let restricted = state.volumes().filter(|record| !record.read_only.is_empty());
-            let write_access = restricted.map(|record| (record.id, state.write_access(record))).collect();
-            AccessRules { allowed, chap: self.chap_rules(state), write_access }
+            let write_access = state.volumes().filter_map(|record| match state.is_replica(record.id) {
+                true => Some((record.id, [("*".to_owned(), false)].into())),
+                false => (!record.read_only.is_empty()).then(|| (record.id, state.write_access(record))),
+            });
+            let pinned = state
+                .replications()
+                .filter_map(|(record, own)| Some((record.id, own.shown()?.version.into())));
+            AccessRules {
+                allowed,
+                chap: self.chap_rules(state),
+                write_access: write_access.collect(),
+                pinned: pinned.collect(),
+            }
         })
     }
 
@@ -424,14 +443,17 @@ impl From<Rejection> for Refusal {
             | Rejection::NoDeletedVolume(_)
             | Rejection::NoSuchUser(_)
             | Rejection::NoSuchNode(_)
+            | Rejection::NoSuchRemote(_)
             | Rejection::NoSuchHostGroup(_) => Self::NotFound(text),
-            Rejection::StaleReservations { .. } => Self::Stale(text),
+            Rejection::StaleReservations { .. } | Rejection::StaleReplication(_) => Self::Stale(text),
             Rejection::BadSize { .. }
             | Rejection::SecretLength { .. }
             | Rejection::SecretReused { .. }
             | Rejection::BadSetting { .. }
             | Rejection::BadLimit { .. }
             | Rejection::BadAlert
+            | Rejection::BadBandwidth
+            | Rejection::BadReplicaRetention { .. }
             | Rejection::BadVolumeDescription { .. }
             | Rejection::BadLabel { .. }
             | Rejection::ProtectedTooLong { .. }

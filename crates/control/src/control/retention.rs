@@ -109,7 +109,7 @@ impl Control {
             let all: Vec<VolumeWindow> = self.machine.read(|state| {
                 state
                     .live_volumes()
-                    .filter(|record| record.primary == self.node)
+                    .filter(|record| record.primary == self.node && !state.is_replica(record.id))
                     .map(VolumeWindow::new)
                     .collect()
             });

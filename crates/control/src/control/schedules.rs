@@ -50,6 +50,9 @@ impl Control {
         if let ScheduleChange::End(every_seconds) = change {
             self.check_has_schedule(&volume, every_seconds)?;
         }
+        if let ScheduleChange::Set(_) = change {
+            self.check_not_replica(&volume)?;
+        }
         let command = self.machine.read(|state| state.schedule_command(volume.clone(), change));
         if super::volumes::changed(&self.machine.apply(vec![command]).await?) {
             let message = describe_change(&volume, change);
@@ -79,7 +82,8 @@ impl Control {
             tokio::time::sleep(TICK).await;
             let scheduled: Vec<(VolumeId, VolumeName, SnapshotSchedules)> = self.machine.read(|state| {
                 let own = state.live_volumes().filter(|record| record.primary == self.node);
-                let scheduled = own.filter(|record| !record.snapshot_schedules.is_empty());
+                let scheduled = own
+                    .filter(|record| !record.snapshot_schedules.is_empty() && !state.is_replica(record.id));
                 scheduled
                     .map(|record| (record.id, record.name.clone(), record.snapshot_schedules.clone()))
                     .collect()

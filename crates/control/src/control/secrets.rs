@@ -52,7 +52,7 @@ impl Secrets {
         self.key.get()
     }
 
-    fn open(&self, (place, secret): SecretWithContext<'_>) -> Result<(), UnsealError> {
+    pub(super) fn open(&self, (place, secret): SecretWithContext<'_>) -> Result<(), UnsealError> {
         match self.key() {
             Some(key) => key.open(&place, secret),
             None if secret.is_sealed() => Err(UnsealError),
@@ -60,7 +60,7 @@ impl Secrets {
         }
     }
 
-    fn seal(&self, placed: SecretWithContext<'_>) -> Result<(), Refusal> {
+    pub(super) fn seal(&self, placed: SecretWithContext<'_>) -> Result<(), Refusal> {
         let Some(key) = self.key() else {
             return Err(Refusal::Broken(
                 message!("secrets-cannot-encrypt", reason = self.missing_key()).into(),
@@ -69,7 +69,7 @@ impl Secrets {
         seal(key, placed).map_err(random_failed)
     }
 
-    fn missing_key(&self) -> Message {
+    pub(super) fn missing_key(&self) -> Message {
         let path =
             self.authority.as_ref().map(|(directory, _)| directory.join(CA_KEY_NAME)).unwrap_or_default();
         message!("secrets-ca-key-missing", path = path.display())

@@ -60,6 +60,7 @@ impl Control {
         let (id, _) = self.find(&volume)?;
         let wanted = self.snapshot_named(id, &volume, &request.name).await?;
         self.check_not_needed_by_import(id, &request.name)?;
+        self.check_not_shown(&volume, &wanted)?;
         self.purge_deleted_clones(&wanted).await?;
         self.drop_snapshot(&volume, &wanted).await?;
         let message = message!("snapshot-deleted", volume, snapshot = request.name);
@@ -76,6 +77,7 @@ impl Control {
     ) -> Result<messages::Snapshot, Refusal> {
         let volume: VolumeName = request.volume.parse()?;
         let (id, _) = self.find(&volume)?;
+        self.check_not_replica(&volume)?;
         let wanted = match request.at_ms {
             Some(at_ms) => self.recovery_point_at(id, &volume, at_ms).await?,
             None => self.snapshot_named(id, &volume, &request.name).await?,
@@ -131,6 +133,7 @@ impl Control {
         name: &str,
         (kind, protected_until_unix_ms): (SnapshotKind, Option<u64>),
     ) -> Result<VolumeSnapshot, Refusal> {
+        self.check_not_replica(volume)?;
         let wanted = vec![(id, Self::record(name, (kind, protected_until_unix_ms))?)];
         let taken = self.engine.ask(|reply| Request::TakeSnapshots(wanted, None, reply)).await;
         let taken = taken.map_err(|error| refusal(volume, name, error))?.into_iter().next();
@@ -210,6 +213,7 @@ impl Control {
                 SnapshotKind::Schedule { .. } => "schedule",
                 SnapshotKind::Moment { .. } => "moment",
                 SnapshotKind::BeforeResync => "resync",
+                SnapshotKind::Manual if gemel_replication::is_recovery_point(record) => "received",
                 SnapshotKind::Manual | SnapshotKind::Rollback { .. } => "manual",
             }
             .to_owned(),

@@ -64,6 +64,7 @@ impl Control {
                     items.extend(self.found_volumes_alert(state));
                     items.extend(self.watchdog_alerts(state, report));
                     items.extend(self.import_alerts(state));
+                    items.extend(self.replication_alerts(state));
                     items.extend(self.quota_alerts(state, report));
                     items.extend(self.maintenance_alerts(state));
                     items.extend(self.single_path_alerts(state));
@@ -191,6 +192,7 @@ impl Control {
             purge_ms: record.deleted_unix_ms.map(|deleted_ms| deleted_ms.saturating_add(KEEP_DELETED_MS)),
             detach: self.detach_message(record),
             snapshot_export: record.is_snapshot_export,
+            replication: self.replication_message(state, record),
             ..super::volumes::identity(state, record)
         }
     }

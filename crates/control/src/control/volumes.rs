@@ -189,6 +189,15 @@ impl Control {
         &self,
         request: messages::ResizeVolumeRequest,
     ) -> Result<messages::Volume, Refusal> {
+        self.check_not_replica(&request.name.parse()?)?;
+        self.resize(request).await
+    }
+
+    /// Changes the size of any volume, including a replica.
+    pub(crate) async fn resize(
+        &self,
+        request: messages::ResizeVolumeRequest,
+    ) -> Result<messages::Volume, Refusal> {
         let name: VolumeName = request.name.parse()?;
         let _change_lock = self.change_lock().await;
         let (id, before_bytes) = self.find(&name)?;

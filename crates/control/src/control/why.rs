@@ -112,6 +112,8 @@ impl Kind {
             Self::DiskSlow => (&["disk-slow"], &[]),
             Self::StateUnwritable => (&["state-unwritable"], &["state-writable"]),
             Self::SinglePath => (&["login-refused"], &[]),
+            Self::ReplicationBehind | Self::ReplicationFailed => (&["replication-changed"], &[]),
+            Self::ReplicationDiverged => (&["replica-promoted"], &[]),
             Self::RecoveryStalled => {
                 (&["disk-slow", "member-lost", "member-refused"], &["volume-in-sync", "disk-rebuilt"])
             }

@@ -43,7 +43,7 @@ impl ManagementService {
     }
 
     /// The other node's pool, if that node responds.
-    pub(super) async fn other_pool(&self) -> Option<messages::Pool> {
+    pub(crate) async fn other_pool(&self) -> Option<messages::Pool> {
         let other = self.others.iter().flat_map(PeerClients::names).next()?.clone();
         let asked = async {
             let mut client = self.forwarding_client(Some(other.clone()), false).await.ok()??;

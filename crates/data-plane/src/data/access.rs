@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
 
-use gemel_base::units::VolumeId;
+use gemel_base::units::{Version, VolumeId};
 use gemel_node::engine::{AccessRules, ChapRule};
 use gemel_scsi::write_access::WriteAccess;
 
@@ -16,6 +16,7 @@ pub struct Access {
     allowed: RefCell<HashMap<VolumeId, HashSet<String>>>,
     chap: RefCell<HashMap<String, ChapRule>>,
     write_access: RefCell<HashMap<VolumeId, WriteAccess>>,
+    pinned: RefCell<HashMap<VolumeId, Version>>,
     require_chap: Cell<bool>,
 }
 
@@ -40,6 +41,7 @@ impl Access {
             rules.write_access.iter().filter(|(volume, rules)| self.write_access(*volume) != *rules);
         narrowed.extend(changed.map(|(volume, _)| *volume));
         self.write_access.replace(rules.write_access.into_iter().collect());
+        self.pinned.replace(rules.pinned.into_iter().collect());
         let chap = rules.chap.into_iter().map(|rule| (rule.initiator.to_ascii_lowercase(), rule));
         self.chap.replace(chap.collect());
         narrowed
@@ -55,6 +57,11 @@ impl Access {
     /// Who may write to a volume; empty if all of its initiators may.
     pub fn write_access(&self, volume: VolumeId) -> WriteAccess {
         self.write_access.borrow().get(&volume).cloned().unwrap_or_default()
+    }
+
+    /// The snapshot that hosts read instead of a volume's current contents.
+    pub fn pinned(&self, volume: VolumeId) -> Option<Version> {
+        self.pinned.borrow().get(&volume).copied()
     }
 
     /// The CHAP credentials of an initiator.

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::{LocalBoxFuture, select};
 
+use super::access::Access;
 use super::pool::Pool;
 use super::volumes::Unit;
 use gemel_base::runtime::RuntimeHandle;
@@ -144,6 +145,7 @@ impl<P: Pool> ExportedLuns<P> {
 pub(super) struct HostAccess<P: Pool> {
     pub(super) luns: Rc<ExportedLuns<P>>,
     pub(super) pool: Rc<P>,
+    pub(super) access: Rc<Access>,
 }
 
 impl<P: Pool> HostAccess<P> {
@@ -158,6 +160,7 @@ impl<P: Pool> HostAccess<P> {
         let saved = reservations(&record).map_err(|error| unreadable(&error))?;
         // The other node is fenced and can no longer change anything, so forwarded commands in doubt can end.
         self.luns.front.serves_itself(id);
+        volume.pin(self.access.pinned(id));
         unit.attach_device(volume, &saved).map_err(|error| unreadable(&error))?;
         self.pool.bind_space(id, true);
         self.luns.update_states(id);
@@ -172,7 +175,8 @@ impl<P: Pool> Hosts<P> for HostAccess<P> {
         record: &VolumeRecord,
         volume: Volume<ServedStore<P>>,
     ) -> LocalBoxFuture<'static, Result<(), String>> {
-        let presented = Self { luns: self.luns.clone(), pool: self.pool.clone() };
+        let presented =
+            Self { luns: self.luns.clone(), pool: self.pool.clone(), access: self.access.clone() };
         let (id, is_handed_over) = (record.id, record.began_by == Some(Transition::Move));
         Box::pin(async move {
             if is_handed_over {

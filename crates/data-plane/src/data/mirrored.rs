@@ -159,7 +159,11 @@ impl<P: Pool> Mirrored<P> {
             runtime,
             buffers: buffers.clone(),
             surroundings: Rc::new(around),
-            hosts: Rc::new(HostAccess { luns: luns.clone(), pool: pool.clone() }),
+            hosts: Rc::new(HostAccess {
+                luns: luns.clone(),
+                pool: pool.clone(),
+                access: volumes.access().clone(),
+            }),
             patience,
         });
         let is_leaving = Cell::new(false);

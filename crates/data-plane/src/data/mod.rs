@@ -443,6 +443,12 @@ impl<P: Pool> DataThread<P> {
                     let thread = self.clone();
                     self.spawn_request(reply, async move { thread.read_snapshot(id, at, blocks).await });
                 }
+                Request::ReadUnpinned(id, at, blocks, reply) => {
+                    let thread = self.clone();
+                    self.spawn_request(reply, async move {
+                        Ok(thread.device(id)?.read_unpinned(at, blocks).await?)
+                    });
+                }
                 Request::Fill(id, block, filling, reply) => {
                     let thread = self.clone();
                     self.spawn_request(reply, async move { thread.fill(id, block, filling).await });

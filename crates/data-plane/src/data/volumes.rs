@@ -211,7 +211,7 @@ impl<P: Pool> Volumes<P> {
 
     fn add(&self, spec: VolumeSpec, unit: Rc<Unit<P>>) {
         unit.rate_limiter().set(spec.limits);
-        unit.set_write_access(self.access.write_access(spec.id));
+        self.apply_access(spec.id, &unit);
         self.pool.set_space_rule(spec.id, spec.space);
         self.pool.set_tier_policy(spec.id, spec.tier);
         let served = ServedVolume {
@@ -244,12 +244,21 @@ impl<P: Pool> Volumes<P> {
         }
     }
 
-    /// Tells the logical units which initiators may write, after the access rules have changed.
+    /// Tells the logical units which initiators may write and what they read, after the access rules have changed.
     pub fn apply_write_access(&self) {
-        self.served
-            .borrow()
-            .values()
-            .for_each(|served| served.unit.set_write_access(self.access.write_access(served.id)));
+        self.served.borrow().values().for_each(|served| self.apply_access(served.id, &served.unit));
+    }
+
+    fn apply_access(&self, id: VolumeId, unit: &Unit<P>) {
+        unit.set_write_access(self.access.write_access(id));
+        if unit.device().is_some_and(|volume| volume.pin(self.access.pinned(id))) {
+            unit.contents_changed();
+        }
+    }
+
+    /// The access rules.
+    pub(super) fn access(&self) -> &Rc<Access> {
+        &self.access
     }
 
     /// Removes all reservations and registrations of a volume that this node serves.

@@ -5,6 +5,7 @@
 
 mod fast_disks;
 pub mod floating;
+pub mod replication;
 pub mod snapshots;
 pub mod timeouts;
 pub mod ups;
@@ -16,6 +17,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::config::floating::FloatingConfig;
+use crate::config::replication::ReplicationConfig;
 use crate::config::snapshots::SnapshotsConfig;
 use crate::config::timeouts::TimeoutsConfig;
 use crate::config::ups::UpsConfig;
@@ -72,6 +74,9 @@ pub struct Config {
     /// Commands before and after snapshots.
     #[serde(default)]
     pub snapshots: SnapshotsConfig,
+    /// Replication from remote clusters.
+    #[serde(default)]
+    pub replication: ReplicationConfig,
     /// The UPS of this node's room.
     #[serde(default)]
     pub ups: Option<UpsConfig>,

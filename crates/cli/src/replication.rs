@@ -1,0 +1,331 @@
+//! `gemel replication`: sends volumes to a remote, and recovers from there.
+
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use tonic::Response;
+use tonic::transport::Channel;
+
+use super::commands::Output;
+use super::error::CliError;
+use super::image::progress::Progress;
+use super::prompt;
+use super::show::table;
+use gemel_rpc::management::management_client::ManagementClient;
+use gemel_rpc::management::{
+    AcceptReplicationRequest, AddReplicationRequest, ListRemotesRequest, ListReplicationsRequest,
+    ListReplicationsResponse, PromoteReplicaRequest, Remote, RemoveReplicationRequest, Replication,
+    ReverseReplicationRequest, RunReplicationRequest, SetReplicationRequest,
+};
+use gemel_rpc::size::show as show_size;
+use gemel_rpc::time::{parse_duration, show_duration, show_seconds};
+
+/// `gemel replication`
+#[derive(Debug, Subcommand)]
+pub enum ReplicationVerb {
+    /// Replicate volumes to a remote. Several volumes form a group, with recovery points of the same instant.
+    Add {
+        /// The volumes.
+        #[arg(required = true, value_name = "VOLUME")]
+        volumes: Vec<String>,
+        /// The remote.
+        #[arg(long, value_name = "REMOTE")]
+        to: String,
+        /// Name of the volume there (default: the same).
+        #[arg(long = "as", value_name = "NAME")]
+        name: Option<String>,
+        #[command(flatten)]
+        schedule: Schedule,
+    },
+    /// List the replicated volumes, and the age of their last recovery points.
+    List {
+        /// Only this volume's group.
+        volume: Option<String>,
+    },
+    /// Send a recovery point of a volume and its group now.
+    Run {
+        /// The volume.
+        volume: String,
+        /// Show the progress, and wait until the remote has the recovery point.
+        #[arg(long)]
+        wait: bool,
+        /// Read and compare all data on both clusters, and send what differs.
+        #[arg(long)]
+        verify: bool,
+    },
+    /// Change the schedule of a volume and its group.
+    Set {
+        /// The volume.
+        volume: String,
+        #[command(flatten)]
+        schedule: Schedule,
+    },
+    /// Suspend the schedule of a volume and its group.
+    Pause {
+        /// The volume.
+        volume: String,
+    },
+    /// Resume the schedule of a volume and its group.
+    Resume {
+        /// The volume.
+        volume: String,
+    },
+    /// Stop replicating a volume. The remote keeps its recovery points.
+    Remove {
+        /// The volume.
+        volume: String,
+    },
+    /// Make a replica and its group writable, at their last recovery point. This ends their replication.
+    ///
+    /// To test recovery instead, use `gemel volume clone`.
+    Promote {
+        /// The replica.
+        volume: String,
+        /// The volume's name, to confirm without a prompt.
+        #[arg(long, value_name = "VOLUME")]
+        confirm: Option<String>,
+    },
+    /// Replicate a promoted volume and its group back to the former source.
+    ///
+    /// No host may be logged in to the volumes there. They become read-only, and their contents are kept as snapshots.
+    Reverse {
+        /// The promoted volume.
+        volume: String,
+        /// The remote, if the former source has been replaced by one of another name.
+        #[arg(long, value_name = "REMOTE")]
+        to: Option<String>,
+        /// The volume's name, to confirm without a prompt.
+        #[arg(long, value_name = "VOLUME")]
+        confirm: Option<String>,
+        /// Show the progress, and wait until the remote has the first recovery point.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Make an existing volume a replica: a first copy that was imported here, or a promotion that you want to undo.
+    ///
+    /// Its contents are kept as a snapshot, and only what differs from them is sent.
+    Accept {
+        /// The volume.
+        volume: String,
+        /// The remote that may overwrite it.
+        #[arg(long, value_name = "REMOTE")]
+        from: String,
+        /// The volume's name, to confirm without a prompt.
+        #[arg(long, value_name = "VOLUME")]
+        confirm: Option<String>,
+    },
+}
+
+/// When recovery points are sent.
+#[derive(Debug, Args)]
+pub struct Schedule {
+    /// Time between recovery points, from 1m (at first 15m).
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    every: Option<u64>,
+    /// Raise an alert when the last recovery point is older than this (default: twice --every).
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    objective: Option<u64>,
+}
+
+type Client = ManagementClient<Channel>;
+
+/// Runs the command.
+pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> Result<(), CliError> {
+    let pause = |volume, paused| SetReplicationRequest { volume, paused: Some(paused), ..Default::default() };
+    let listed = match verb {
+        ReplicationVerb::Add { volumes, to: remote, name, schedule } => {
+            let Schedule { every: every_seconds, objective: objective_seconds } = schedule;
+            let remote_volume = name.unwrap_or_default();
+            let request =
+                AddReplicationRequest { volumes, remote, every_seconds, objective_seconds, remote_volume };
+            client.add_replication(request).await?
+        }
+        ReplicationVerb::List { volume } => list(client, &volume.unwrap_or_default()).await?,
+        ReplicationVerb::Run { volume, wait, verify } => {
+            let started =
+                client.run_replication(RunReplicationRequest { volume: volume.clone(), verify }).await?;
+            if wait { wait_for_transfer(client, &volume, started).await? } else { started }
+        }
+        ReplicationVerb::Set {
+            volume,
+            schedule: Schedule { every: every_seconds, objective: objective_seconds },
+        } => {
+            if every_seconds.or(objective_seconds).is_none() {
+                return Err(CliError::Usage("specify --every or --objective".to_owned()));
+            }
+            client
+                .set_replication(SetReplicationRequest {
+                    volume,
+                    every_seconds,
+                    objective_seconds,
+                    paused: None,
+                })
+                .await?
+        }
+        ReplicationVerb::Pause { volume } => client.set_replication(pause(volume, true)).await?,
+        ReplicationVerb::Resume { volume } => client.set_replication(pause(volume, false)).await?,
+        ReplicationVerb::Remove { volume } => {
+            client.remove_replication(RemoveReplicationRequest { volume: volume.clone() }).await?;
+            return output.done_with_text("removed", &volume, &format!("{volume} is no longer replicated"));
+        }
+        ReplicationVerb::Promote { volume, confirm } => promote(client, &volume, confirm).await?,
+        ReplicationVerb::Reverse { volume, to, confirm, wait } => {
+            let warning = || {
+                format!(
+                    "The remote's copy of {volume} becomes read-only and is overwritten. It is kept as a snapshot."
+                )
+            };
+            prompt::confirm_at_terminal(&volume, confirm, warning)?;
+            let request =
+                ReverseReplicationRequest { volume: volume.clone(), remote: to.unwrap_or_default() };
+            let started = client.reverse_replication(request).await?;
+            if wait { wait_for_transfer(client, &volume, started).await? } else { started }
+        }
+        ReplicationVerb::Accept { volume, from: remote, confirm } => {
+            let warning = || {
+                format!(
+                    "Volume {volume} becomes read-only, and {remote} overwrites it. It is kept as a snapshot."
+                )
+            };
+            prompt::confirm_at_terminal(&volume, confirm, warning)?;
+            client.accept_replication(AcceptReplicationRequest { volume, remote }).await?
+        }
+    };
+    output.list(&listed.get_ref().replications, replications)
+}
+
+type Listed = Response<ListReplicationsResponse>;
+
+async fn list(client: &mut Client, volume: &str) -> Result<Listed, CliError> {
+    Ok(client.list_replications(ListReplicationsRequest { volume: volume.to_owned() }).await?)
+}
+
+async fn promote(client: &mut Client, volume: &str, confirm: Option<String>) -> Result<Listed, CliError> {
+    let before = list(client, volume).await?.into_inner().replications;
+    prompt::confirm_by_name(volume, confirm, || {
+        format!(
+            "{}These volumes become writable, and stop following their source. Make sure that no host uses it.",
+            replications(&before)
+        )
+    })?;
+    let mut listed = client.promote_replica(PromoteReplicaRequest { volume: volume.to_owned() }).await?;
+    let mut patience = Patience::default();
+    while let Some(slow) = listed.get_ref().replications.iter().find(|own| own.role == "promoting") {
+        patience.check(slow, true)?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        listed = list(client, volume).await?;
+    }
+    for own in before.iter().filter(|own| own.role == "replica") {
+        if let Some(unix_ms) = own.last_point_ms {
+            eprintln!("{} has the source's state of {}", own.volume, show_seconds(unix_ms));
+        }
+    }
+    let remotes = client.list_remotes(ListRemotesRequest {}).await?.into_inner().remotes;
+    let is_source = |remote: &&Remote| before.iter().any(|own| own.remote == remote.name);
+    if let Some(Remote { name, .. }) = remotes.iter().find(is_source).filter(|remote| remote.connected) {
+        eprintln!("warning: the source, {name}, is still running; hosts must not use both copies");
+    }
+    Ok(listed)
+}
+
+/// Waits for the transfer that a call has requested.
+async fn wait_for_transfer(
+    client: &mut Client,
+    volume: &str,
+    mut listed: Listed,
+) -> Result<Listed, CliError> {
+    let own =
+        |listed: &Listed| listed.get_ref().replications.iter().find(|own| own.volume == volume).cloned();
+    let Replication { requests, paused: was_paused, .. } = own(&listed).unwrap_or_default();
+    let (mut progress, mut moved_bytes, mut patience) =
+        (Progress::new("sending", 100), 0, Patience::default());
+    loop {
+        let now = own(&listed).unwrap_or_default();
+        if now.role != "source" || now.paused && !was_paused {
+            return Err(CliError::Refused(format!("the replication of {volume} was paused or reversed")));
+        }
+        if now.completed_requests >= requests {
+            progress.at(100, now.last_transfer.map_or(0, |last| last.data_bytes).saturating_sub(moved_bytes));
+            progress.done();
+            return Ok(listed);
+        }
+        let group = &listed.get_ref().replications;
+        let failed = group.iter().find(|own| !own.problem.is_empty() && own.failed_requests >= own.requests);
+        patience.check(failed.unwrap_or(&now), failed.is_some())?;
+        if let Some(transfer) =
+            group.iter().filter_map(|own| own.transfer).min_by_key(|transfer| transfer.percent)
+        {
+            progress.at(transfer.percent.into(), transfer.data_bytes.saturating_sub(moved_bytes));
+            moved_bytes = transfer.data_bytes;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        listed = list(client, volume).await?;
+    }
+}
+
+/// Waits out a broken link or a failover, but not a refusal.
+#[derive(Default)]
+struct Patience(Option<Instant>);
+
+impl Patience {
+    fn check(&mut self, own: &Replication, is_current: bool) -> Result<(), CliError> {
+        if own.problem.is_empty() || !is_current {
+            self.0 = None;
+            return Ok(());
+        }
+        let is_refused = ["failed", "diverged"].contains(&own.state.as_str());
+        if self.0.is_none() && !is_refused {
+            eprintln!("waiting: {}", own.problem);
+        }
+        match is_refused || self.0.get_or_insert_with(Instant::now).elapsed() > PROBLEM_TIMEOUT {
+            true => Err(CliError::Refused(format!("{}. The node keeps trying", own.problem))),
+            false => Ok(()),
+        }
+    }
+}
+
+/// The table of `gemel replication list` and `gemel status`.
+pub fn replications(all: &[Replication]) -> String {
+    let rows = all.iter().map(|own| {
+        let group: Vec<_> =
+            own.group.iter().filter(|member| **member != own.volume).map(String::as_str).collect();
+        vec![
+            own.volume.clone(),
+            own.role.clone(),
+            format!("{}:{}", own.remote, own.remote_volume),
+            state(own),
+            own.age_seconds.map_or_else(|| "-".to_owned(), show_duration),
+            show_duration(own.objective_seconds),
+            show_duration(own.every_seconds),
+            group.join(", "),
+        ]
+    });
+    let problems = all.iter().filter(|own| !own.problem.is_empty());
+    table(&["VOLUME", "ROLE", "REMOTE", "STATE", "AGE", "OBJECTIVE", "EVERY", "WITH"], rows)
+        + &problems.map(|own| format!("  {}: {}\n", own.volume, own.problem)).collect::<String>()
+}
+
+/// One line for `gemel volume show`.
+pub fn summary(own: &Replication) -> String {
+    let last = own.last_point_ms.map_or_else(|| "none".to_owned(), show_seconds);
+    format!(
+        "{} with {}:{}, {}; last recovery point {last}",
+        own.role,
+        own.remote,
+        own.remote_volume,
+        state(own)
+    )
+}
+
+fn state(own: &Replication) -> String {
+    let Some(transfer) = own.transfer else { return own.state.clone() };
+    let rate = show_size(transfer.wire_bytes * 1000 / transfer.elapsed_ms.max(1000));
+    format!("{} {} %, {rate}/s", own.state, transfer.percent)
+}
+
+fn seconds(text: &str) -> Result<u64, String> {
+    parse_duration(text).map(|duration| duration.as_secs())
+}
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const PROBLEM_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,0 +1,379 @@
+//! Replication between the pair and a third site, with the production [`Replicator`] on each node.
+//!
+//! A run replicates a group of two volumes while machines crash and the link breaks. It then loses both rooms, promotes
+//! the third site, reverses the replication to the pair under the same faults, and promotes the pair again. The oracles:
+//! - hosts at a destination read only states that the source had, both volumes at the same cut, and never an older one;
+//! - a promoted group has the state that it showed;
+//! - no transfer fails verification, and the last one arrives without intervention;
+//! - what the pair had before the reversal remains in a snapshot.
+
+mod machines;
+mod scenarios;
+mod site;
+mod third;
+mod workload;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+
+use self::site::SimSite;
+use self::third::ThirdSite;
+use self::workload::{BLOCKS, Contents, Workload, contents_of};
+use super::runs::{self, CoverageCounts, compare, heal, until_caught_up};
+use super::{Cluster, NAMES, VOLUMES, micros};
+use gemel_base::runtime::Runtime;
+use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::name::{RemoteName, VolumeName};
+use gemel_cluster::state::node::KeyFingerprint;
+use gemel_cluster::state::remote::{Remote, RemotePolicy};
+use gemel_cluster::state::replication::{Replication, ReplicationCommand, ReplicationRole};
+use gemel_cluster::state::{Command, ControlState};
+use gemel_pair::ServedStore;
+use gemel_replication::frame::{Control, Frame};
+use gemel_replication::mutant::{self, Mutant};
+use gemel_replication::{Activities, Failure, NewReplication, Pressure, Replicator, Settings};
+use gemel_store::Store;
+use gemel_test_support::mutant_search::{self as search, Found};
+use gemel_testkit::executor::World;
+use gemel_volume::Volume;
+use gemel_volume::device::BlockDevice;
+
+type SimVolume = Volume<ServedStore<Store>>;
+type SimReplicator = Rc<Replicator<SimSite>>;
+
+/// The place of the third site, after the two nodes.
+const THIRD: usize = 2;
+const VOLUME_NAMES: [&str; 2] = ["x", "y"];
+/// One second of cluster time.
+const SECOND: Duration = Duration::from_millis(10);
+
+/// Both sites and the link between them.
+struct Sites {
+    cluster: Rc<Cluster>,
+    third: ThirdSite,
+    replicators: [RefCell<Option<SimReplicator>>; 3],
+    workload: Workload,
+    is_linked: Cell<bool>,
+    /// Setting a flag breaks that session.
+    sessions: RefCell<Vec<Rc<Cell<bool>>>>,
+    has_faults: Cell<bool>,
+    is_full: Cell<bool>,
+    pressure: Cell<Pressure>,
+    /// Whether a scenario plays the source, and sends wrong data.
+    is_hostile: Cell<bool>,
+    /// The position in the history of the newest state that the destination has shown.
+    shown: Cell<u64>,
+    /// The blocks of data that have crossed the link.
+    sent_blocks: Cell<u64>,
+}
+
+fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
+    with_sites(seed, false, live)
+}
+
+fn with_sites(
+    seed: u64,
+    is_orderly: bool,
+    live: impl AsyncFnOnce(Rc<Sites>) -> Result<(), String>,
+) -> Result<(CoverageCounts, u64), String> {
+    let made = RefCell::new(None);
+    let outcome = runs::run_with(seed, is_orderly, async |cluster| {
+        let sites = Sites::new(cluster, seed);
+        made.replace(Some(sites.clone()));
+        sites.pair_up().await?;
+        live(sites).await
+    });
+    // This breaks the reference cycles.
+    if let Some(sites) = made.take() {
+        sites.third.crash();
+        sites.replicators.iter().for_each(|replicator| drop(replicator.take()));
+    }
+    outcome
+}
+
+async fn live(sites: Rc<Sites>) -> Result<(), String> {
+    let cluster = &sites.cluster;
+    sites.start_host(false);
+    sites.add().await?;
+    sites.endure(true).await?;
+    sites.until("there is a recovery point", true, |own| own.shown().is_some()).await?;
+    cluster.trace(|| "both rooms are lost".to_owned());
+    sites.request(false).await;
+    cluster.clock.sleep(micros(cluster.random.below(120_000))).await;
+    (0..2).for_each(|node| cluster.crash(node));
+    let promoted = sites.promote(true).await?;
+    sites.repair().await?;
+    sites.stop_host().await?;
+    let diverged = sites.workload.current.borrow().clone();
+    sites.workload.reset(promoted);
+    sites.start_host(true);
+    cluster.trace(|| "reverse".to_owned());
+    sites.act(true, async |replicator| replicator.reverse(&name(0), None).await).await?;
+    sites.endure(false).await?;
+    sites.repair().await?;
+    sites.stop_host().await?;
+    sites.synchronize(true).await?;
+    sites.check_kept(&diverged).await?;
+    if sites.promote(false).await? != *sites.workload.current.borrow() {
+        return Err("the pair lacks the last writes after failing back".to_owned());
+    }
+    sites.repair().await?;
+    for volume in VOLUMES {
+        cluster.until_restored(volume).await?;
+        until_caught_up(cluster, volume).await?;
+        compare(cluster, volume).await?;
+    }
+    Ok(())
+}
+
+impl Sites {
+    fn new(cluster: Rc<Cluster>, seed: u64) -> Rc<Self> {
+        Rc::new(Self {
+            third: ThirdSite::new(seed, &cluster.random),
+            cluster,
+            replicators: Default::default(),
+            workload: Workload::default(),
+            is_linked: Cell::new(true),
+            sessions: RefCell::default(),
+            has_faults: Cell::default(),
+            is_full: Cell::default(),
+            pressure: Cell::new(Pressure::None),
+            is_hostile: Cell::default(),
+            shown: Cell::default(),
+            sent_blocks: Cell::default(),
+        })
+    }
+
+    async fn pair_up(self: &Rc<Self>) -> Result<(), String> {
+        self.workload.reset([0, 1].map(|_| vec![0; BLOCKS as usize]));
+        self.cluster.bootstrap().await?;
+        self.cluster.clock.spawn(Box::pin(self.clone().start_replicators()));
+        self.repair().await?;
+        self.third.change(Command::Replicate(set_remote(remote(), 1))).unwrap();
+        let pair = async |replicator: SimReplicator| {
+            gemel_replication::Site::apply(replicator.site(), set_remote(remote(), 2)).await
+        };
+        self.act(false, pair).await
+    }
+
+    async fn add(self: &Rc<Self>) -> Result<(), String> {
+        let volumes = [0, 1].map(|index| (name(index), name(index))).into();
+        let settings = Settings { every_seconds: Some(60), ..Settings::default() };
+        let new = NewReplication { volumes, remote: remote(), settings };
+        self.act(false, async move |replicator| replicator.add(new.clone()).await).await
+    }
+
+    /// Injects faults while recovery points go to one site, and checks what that site shows.
+    async fn endure(self: &Rc<Self>, is_to_third: bool) -> Result<(), String> {
+        let (cluster, random) = (&self.cluster, &self.cluster.random);
+        self.has_faults.set(true);
+        for _ in 0..10 + random.below(8) {
+            self.request(!is_to_third).await;
+            for _ in 0..2 {
+                cluster.clock.sleep(micros(random.below(70_000))).await;
+                self.check_shown(is_to_third).await?;
+            }
+            match random.below(16) {
+                0..5 => runs::inject_fault(cluster, None).await?,
+                5..7 => self.crash(THIRD),
+                7..11 => {
+                    cluster.count_event("broken links");
+                    self.is_linked.set(random.coin());
+                    self.sessions.take().iter().for_each(|is_broken| is_broken.set(true));
+                }
+                11 => self.is_full.set(true),
+                12 => self.pressure.set(Pressure::Critical),
+                13..15 => self.drop_cut(!is_to_third).await,
+                _ => {}
+            }
+            cluster.clock.sleep(micros(random.below(10_000))).await;
+            runs::repair_some(cluster)?;
+            if random.below(4) > 0 {
+                self.repair_remote();
+            }
+        }
+        self.repair().await
+    }
+
+    /// Deletes a snapshot at the source, as an administrator might.
+    async fn drop_cut(self: &Rc<Self>, is_third: bool) {
+        let (index, is_newest) = (self.cluster.random.index(2), self.cluster.random.below(4) > 0);
+        let drop_one = async move |volume: SimVolume| {
+            let snapshots = volume.snapshots().await.ok()?;
+            let mut cuts = snapshots.iter().filter(|(_, snapshot)| snapshot.name.starts_with("replication-"));
+            volume.drop_snapshot(if is_newest { cuts.next_back() } else { cuts.next() }?.0, 0).await.ok()
+        };
+        self.briefly(self.on_volume(is_third, index, drop_one)).await;
+    }
+
+    /// Promotes a site's replicas despite crashes. Returns their contents.
+    async fn promote(self: &Rc<Self>, is_third: bool) -> Result<[Contents; 2], String> {
+        self.cluster.trace(|| "promote".to_owned());
+        self.has_faults.set(true);
+        let promoting = async {
+            self.act(is_third, async |replicator| replicator.promote(&name(1)).await).await?;
+            self.until("the replicas are promoted", is_third, |own| own.role == ReplicationRole::Promoted)
+                .await
+        };
+        promoting.await?;
+        self.has_faults.set(false);
+        let contents = loop {
+            self.restart(is_third)?;
+            match self.read(is_third, [None; 2]).await {
+                Some(contents) => break contents,
+                None => self.cluster.clock.sleep(SECOND).await,
+            }
+        };
+        self.check_state(&contents)
+            .map(|()| contents)
+            .map_err(|problem| format!("after a promotion: {problem}"))
+    }
+
+    /// Sends a recovery point without faults, and checks that the destination shows the source's current state.
+    async fn synchronize(self: &Rc<Self>, is_from_third: bool) -> Result<(), String> {
+        let request =
+            self.act(is_from_third, async |replicator| replicator.request(&name(0), false).await).await?;
+        let is_done = |own: &Replication| {
+            own.source().is_some_and(|source| !source.is_requested && source.last.is_some())
+        };
+        self.until(&format!("request {request} is complete"), is_from_third, is_done).await?;
+        loop {
+            match self.check_shown(!is_from_third).await? {
+                Some(shown) if shown == *self.workload.current.borrow() => return Ok(()),
+                Some(_) => return Err("the destination lacks the last recovery point".to_owned()),
+                None => self.cluster.clock.sleep(SECOND).await,
+            }
+        }
+    }
+
+    /// Reads the destination as a host does, while transfers go on. `None` if it cannot be read now.
+    async fn check_shown(self: &Rc<Self>, is_third: bool) -> Result<Option<[Contents; 2]>, String> {
+        self.cluster.check()?;
+        let shown = |index| {
+            self.record(is_third, index)?
+                .shown()
+                .filter(|point| point.cut.is_some())
+                .map(|point| point.version.into())
+        };
+        let at = match [shown(0), shown(1)] {
+            [None, None] => return Ok(None),
+            [Some(one), Some(other)] => [Some(one), Some(other)],
+            _ => return Err("only a part of the group has a recovery point".to_owned()),
+        };
+        let Some(contents) = self.read(is_third, at).await else { return Ok(None) };
+        self.cluster.count_event("recovery points read");
+        self.check_state(&contents).map(|()| Some(contents))
+    }
+
+    fn check_state(&self, contents: &[Contents; 2]) -> Result<(), String> {
+        let position = self.workload.position(contents)?;
+        // A state can recur, so its position may grow.
+        let is_older = position < self.shown.replace(position);
+        if is_older { Err("the destination has gone back to an older state".to_owned()) } else { Ok(()) }
+    }
+
+    /// Checks that each of the pair's volumes has a snapshot with these contents.
+    async fn check_kept(self: &Rc<Self>, contents: &[Contents; 2]) -> Result<(), String> {
+        for (index, wanted) in contents.iter().enumerate() {
+            let read_all = async |volume: SimVolume| {
+                let mut all = Vec::new();
+                for (version, _) in volume.snapshots().await.ok()? {
+                    all.push(contents_of(&volume.read_unpinned(Some(version), 0..BLOCKS).await.ok()?));
+                }
+                Some(all)
+            };
+            let all = loop {
+                match self.on_volume(false, index, read_all).await {
+                    Some(all) => break all,
+                    None => self.cluster.clock.sleep(SECOND).await,
+                }
+            };
+            if !all.contains(wanted) {
+                return Err("the reversal has lost what the pair had".to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    async fn stop_host(&self) -> Result<(), String> {
+        self.workload.is_wanted.set(false);
+        self.cluster.until("the host stops", 4000, || !self.workload.is_running.get()).await
+    }
+
+    fn note_frame(&self, frame: &Bytes) {
+        match Frame::decode(frame) {
+            Ok(Frame::Control(Control::Start { base, from })) => {
+                self.cluster.count_event(if base.is_some() {
+                    "incremental transfers"
+                } else {
+                    "full comparisons"
+                });
+                if from > 0 {
+                    self.cluster.count_event("resumed transfers");
+                }
+            }
+            Ok(Frame::Control(Control::Refused(failure))) => {
+                self.cluster.trace(|| format!("refused: {failure:?}"))
+            }
+            Ok(Frame::Survey { runs, .. }) if !runs.is_empty() => {
+                self.cluster.count_event("surveys of changes")
+            }
+            Ok(Frame::Data { runs, .. }) => {
+                let data = runs.iter().filter(|(_, data)| data.is_some());
+                self.sent_blocks
+                    .update(|sent| sent + data.map(|(blocks, _)| blocks.end - blocks.start).sum::<u64>());
+            }
+            _ => {}
+        }
+    }
+}
+
+fn name(index: usize) -> VolumeName {
+    VOLUME_NAMES[index].parse().unwrap()
+}
+
+/// The name that each site has for the other.
+fn remote() -> RemoteName {
+    "other".parse().unwrap()
+}
+
+fn set_remote(name: RemoteName, key: u8) -> ReplicationCommand {
+    let remote =
+        Remote { key: KeyFingerprint(vec![key; 32]), addresses: Vec::new(), policy: RemotePolicy::default() };
+    ReplicationCommand::SetRemote(name, remote)
+}
+
+#[test]
+fn random_lives_of_two_sites_lose_nothing() {
+    let required = [
+        "recovery points read",
+        "incremental transfers",
+        "full comparisons",
+        "resumed transfers",
+        "surveys of changes",
+        "cuts released",
+        "diverged contents saved",
+        "crashes of the third site",
+        "broken links",
+        "failovers",
+        "moves",
+    ];
+    runs::run_seeds("replication", 20, &required, run);
+}
+
+#[test]
+#[ignore = "takes minutes; make mutants runs it"]
+fn every_mutant_is_found() {
+    let seeds = search::seeds().unwrap_or(search::DEFAULT_SEEDS);
+    // A unit test of retention finds the other one.
+    let mutants: Vec<_> =
+        Mutant::ALL.into_iter().filter(|mutant| *mutant != Mutant::AgedFromCreation).collect();
+    let live = |seed| run(seed).map(drop);
+    search::all_are_found("replication", &mutants, |found| {
+        Found::by_seed(1..=seeds, |seed| mutant::with(found, || live(seed)), live)
+    });
+}

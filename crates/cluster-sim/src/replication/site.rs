@@ -1,0 +1,265 @@
+//! A simulated node as replication sees it, and the link between the sites.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures::channel::{mpsc, oneshot};
+use futures::{SinkExt, StreamExt};
+
+use super::{SECOND, SimVolume, Sites, THIRD};
+use crate::micros;
+use gemel_base::clocks::Clocks;
+use gemel_base::runtime::Runtime;
+use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::name::{NodeName, RemoteName};
+use gemel_cluster::quorum::ProposalError;
+use gemel_cluster::state::replication::ReplicationCommand;
+use gemel_cluster::state::{Command, ControlState};
+use gemel_message::Message;
+use gemel_replication::{Event, Failure, FailureKind, Link, Pressure, Site, SiteVolume, Snapshot};
+use gemel_store_api::BlockRun;
+use gemel_testkit::executor::World;
+use gemel_volume::device::BlockDevice;
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+use gemel_volume::{SnapshotError, coordinate_group, group_barrier, take_group_snapshot};
+
+/// One process of a node of the pair, or of the third site.
+pub(super) struct SimSite {
+    pub sites: Rc<Sites>,
+    /// 0, 1 or [`THIRD`].
+    pub place: usize,
+    pub node: NodeName,
+    pub world: Rc<World>,
+}
+
+impl Site for SimSite {
+    type Volume = Served;
+
+    fn node(&self) -> &NodeName {
+        &self.node
+    }
+
+    fn clocks(&self) -> Clocks {
+        let uptime_ms = self.world.now().0 * 1000 / SECOND.as_nanos() as u64;
+        let unix_ms = 1_800_000_000_000 + uptime_ms;
+        Clocks { unix_ms, steady_ms: unix_ms, uptime_ms }
+    }
+
+    fn minute_of_day(&self) -> u32 {
+        0
+    }
+
+    fn state<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
+        match self.place {
+            THIRD => look(&self.sites.third.state.borrow()),
+            node => look(&self.sites.cluster.incarnation(node).unwrap().member.state()),
+        }
+    }
+
+    async fn apply(&self, command: ReplicationCommand) -> Result<(), Failure> {
+        let (sites, command) = (&self.sites, Command::Replicate(command));
+        let applied = match self.place {
+            THIRD => sites.third.apply(&self.world, command).await.map_err(Failure::from),
+            node => match sites.cluster.incarnation(node).unwrap().propose(command).await {
+                Some(Ok(_)) => Ok(()),
+                Some(Err(ProposalError::Rejected(rejection))) => Err(rejection.into()),
+                _ => Err(elsewhere()),
+            },
+        };
+        // A record changes between any two steps, so this is where a crash is most likely to matter.
+        if sites.has_faults.get() && sites.cluster.random.below(16) == 0 {
+            let (sites, place) = (sites.clone(), self.place);
+            self.sites.cluster.clock.spawn(Box::pin(async move { sites.crash(place) }));
+            self.world.sleep(micros(100)).await;
+        }
+        applied
+    }
+
+    fn volume(&self, id: VolumeId) -> Result<Served, Failure> {
+        self.sites.volume_at(self.place, id).map(Served).ok_or_else(elsewhere)
+    }
+
+    async fn grow(&self, _: VolumeId, _: u64) -> Result<(), Failure> {
+        unreachable!("simulated volumes keep their size")
+    }
+
+    async fn snapshot_group(&self, volumes: &[VolumeId], name: &str) -> Result<(), Failure> {
+        let (sites, is_third) = (&self.sites, self.place == THIRD);
+        let epochs = || {
+            sites.state_of(is_third, |state| {
+                volumes.iter().map(|id| state.volume_by_id(*id).unwrap().epoch).collect::<Vec<_>>()
+            })
+        };
+        let (before, mut parts, mut results) = (epochs(), Vec::new(), Vec::new());
+        let places: Option<Vec<_>> = volumes.iter().map(|id| sites.server(is_third, *id)).collect();
+        let places = places.ok_or_else(elsewhere)?;
+        for place in (0..=THIRD).filter(|place| places.contains(place)) {
+            let member = |id: &VolumeId| {
+                let (random, taken_unix_ms) = (self.world.random().max(1), self.clocks().unix_ms);
+                let (name, kind) = (name.to_owned(), SnapshotKind::Manual);
+                let record = SnapshotRecord {
+                    id: random,
+                    name,
+                    taken_unix_ms,
+                    protected_until_unix_ms: None,
+                    kind,
+                    group: Some(1),
+                };
+                Some((sites.volume_at(place, *id)?, record))
+            };
+            let own = volumes.iter().zip(&places).filter(|(_, at)| **at == place).map(|(id, _)| member(id));
+            let own: Vec<_> = own.collect::<Option<_>>().ok_or_else(elsewhere)?;
+            let ((participant, part), (done, result)) = (group_barrier(), oneshot::channel());
+            let world = sites.world(place).ok_or_else(elsewhere)?;
+            world.clone().spawn(Box::pin(async move {
+                let _ =
+                    done.send(take_group_snapshot(&own, Some(participant), &(world as _), SECOND * 10).await);
+            }));
+            parts.push(part);
+            results.push(result);
+        }
+        if coordinate_group(&mut parts).await.is_err() || epochs() != before {
+            return Err(elsewhere());
+        }
+        parts.iter().for_each(|part| drop(part.go_on.unbounded_send(())));
+        for result in results {
+            result.await.map_err(|_| elsewhere())??;
+        }
+        Ok(())
+    }
+
+    async fn sessions(&self, _: VolumeId) -> Result<u64, Failure> {
+        Ok(0)
+    }
+
+    async fn room(&self, _: &RemoteName) -> Result<u64, Failure> {
+        Ok(if self.sites.is_full.get() { 0 } else { 1 << 20 })
+    }
+
+    async fn pressure(&self, _: VolumeId) -> Pressure {
+        self.sites.pressure.get()
+    }
+
+    fn routes(&self, _: &RemoteName) -> usize {
+        if self.place == THIRD { 2 } else { 1 }
+    }
+
+    async fn connect(&self, _: &RemoteName, route: usize) -> Result<Link, Failure> {
+        self.world.sleep(micros(500)).await;
+        let (outgoing, incoming) =
+            self.sites.connect(if self.place == THIRD { route } else { THIRD }, super::remote())?;
+        Ok(Link::new(outgoing, incoming.map(Ok).boxed_local()))
+    }
+
+    fn log(&self, _: VolumeId, event: Event) {
+        let cluster = &self.sites.cluster;
+        cluster.trace(|| format!("{}: {event:?}", self.node));
+        match event {
+            // Verification would hide a fault in the transfer, by repeating it in full.
+            Event::VerificationFailed if !self.sites.is_hostile.get() => {
+                cluster.fail("a transfer failed verification".to_owned())
+            }
+            Event::SnapshotsReleased => cluster.count_event("cuts released"),
+            Event::ContentsSaved(_) => cluster.count_event("diverged contents saved"),
+            _ => {}
+        }
+    }
+}
+
+impl Sites {
+    /// Opens a session to a node, as the remote with this name.
+    pub(super) fn connect(
+        self: &Rc<Self>,
+        to: usize,
+        remote: RemoteName,
+    ) -> Result<(mpsc::Sender<Bytes>, mpsc::Receiver<Bytes>), Failure> {
+        let found = self.replicator(to).filter(|_| self.is_linked.get());
+        let replicator = found.ok_or_else(|| FailureKind::Link.because(Message::plain("no route")))?;
+        let is_broken = Rc::new(Cell::new(false));
+        self.sessions.borrow_mut().push(is_broken.clone());
+        let ((there, arriving), (back, returning)) = (self.pipe(&is_broken), self.pipe(&is_broken));
+        let link = Link::new(back, arriving.map(Ok).boxed_local());
+        replicator.site().world.spawn(Box::pin(replicator.clone().serve(remote, link)));
+        Ok((there, returning))
+    }
+
+    /// One direction of a session. Frames come in bursts, and each end notices a break at its own time.
+    fn pipe(self: &Rc<Self>, is_broken: &Rc<Cell<bool>>) -> (mpsc::Sender<Bytes>, mpsc::Receiver<Bytes>) {
+        let ((input, mut frames), (mut delivered, output)) = (mpsc::channel::<Bytes>(1), mpsc::channel(1));
+        let (sites, is_broken) = (self.clone(), is_broken.clone());
+        self.cluster.clock.spawn(Box::pin(async move {
+            let (clock, random) = (&sites.cluster.clock, &sites.cluster.random);
+            loop {
+                let frame = match futures::future::select(frames.next(), clock.sleep(SECOND)).await {
+                    futures::future::Either::Left((None, _)) => break,
+                    futures::future::Either::Left((frame, _)) => frame,
+                    futures::future::Either::Right(_) => None,
+                };
+                let is_slow = frame.as_ref().is_some_and(|frame| frame.len() > 1000) && random.below(3) == 0;
+                clock.sleep(micros(random.below(if is_slow { 70_000 } else { 50 }))).await;
+                if is_broken.get() {
+                    drop(frames);
+                    return clock.sleep(micros(random.below(100_000))).await;
+                }
+                if let Some(frame) = frame {
+                    sites.note_frame(&frame);
+                    if delivered.send(frame).await.is_err() {
+                        break;
+                    }
+                }
+            }
+        }));
+        (input, output)
+    }
+}
+
+fn elsewhere() -> Failure {
+    FailureKind::Elsewhere.because(Message::plain("not served"))
+}
+
+pub(super) struct Served(SimVolume);
+
+impl SiteVolume for Served {
+    async fn snapshots(&self) -> Result<Vec<Snapshot>, Failure> {
+        Ok(self.0.snapshots().await?)
+    }
+
+    async fn take_snapshot(&self, record: SnapshotRecord) -> Result<Version, Failure> {
+        Ok(self.0.take_snapshot(&record).await?)
+    }
+
+    async fn drop_snapshot(&self, (version, _): &Snapshot) -> Result<(), Failure> {
+        Ok(self.0.drop_snapshot(*version, 0).await?)
+    }
+
+    async fn roll_back(&self, to: Version, before: SnapshotRecord) -> Result<(), Failure> {
+        Ok(self.0.roll_back(to, &before).await.map(drop)?)
+    }
+
+    async fn ranges(
+        &self,
+        at: Option<Version>,
+        since: Option<Version>,
+        blocks: Range<u64>,
+    ) -> Result<(Vec<BlockRun>, Option<u64>), Failure> {
+        Ok(self.0.ranges(at, since, blocks).await?)
+    }
+
+    async fn read(&self, at: Option<Version>, blocks: Range<u64>) -> Result<Vec<Bytes>, Failure> {
+        Ok(self.0.read_unpinned(at, blocks).await?)
+    }
+
+    async fn digest(&self, at: Option<Version>, blocks: Range<u64>) -> Result<u64, Failure> {
+        self.0.digest(at, blocks).await.map_err(SnapshotError::into)
+    }
+
+    async fn write(&self, first: u64, data: Bytes) -> Result<(), Failure> {
+        Ok(self.0.write(first * 8, vec![data]).await?)
+    }
+
+    async fn unmap(&self, blocks: Range<u64>) -> Result<(), Failure> {
+        Ok(self.0.unmap(blocks.start * 8, (blocks.end - blocks.start) * 8).await?)
+    }
+}

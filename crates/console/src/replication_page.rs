@@ -1,0 +1,211 @@
+//! The Replication page: replicated volumes with the age of their last recovery points, and the paired clusters.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use tonic::Request;
+
+use super::dialog::Field;
+use super::html::{cell, failed, table, time};
+use super::layout::{Content, Page};
+use super::widgets::{card, meter, row_actions, volume_link};
+use gemel_rpc::management::management_server::Management;
+use gemel_rpc::management::{ListRemotesRequest, Remote, Replication};
+use gemel_rpc::size::show as size;
+use gemel_rpc::time::show_duration;
+
+/// `GET /replication`
+pub async fn replication(page: Page) -> Response {
+    let remotes = match page.console.calls.look().list_remotes(Request::new(ListRemotesRequest {})).await {
+        Ok(listed) => listed.into_inner().remotes,
+        Err(refusal) => return failed(page.language, &refusal),
+    };
+    let mut all: Vec<_> =
+        page.status.volumes.iter().filter_map(|volume| volume.replication.as_ref()).collect();
+    all.sort_by_key(|own| (["ok", "transferring"].contains(&own.state.as_str()), &own.volume));
+    let rows: Vec<_> = all.iter().take(MAX_ROWS).map(|own| row(&page, own, &remotes)).collect();
+    let head =
+        ["console-volume", "console-direction", "console-state", "console-last-point", "console-objective"];
+    let remote_rows: Vec<_> = remotes.iter().map(|remote| remote_row(&page, remote)).collect();
+    let remote_head = [
+        "console-name",
+        "console-state",
+        "console-space-here",
+        "console-keep-points",
+        "console-bandwidth-limits",
+    ];
+    let labels =
+        |ids: [&'static str; 5]| ids.map(|id| page.label(id)).into_iter().chain([""]).collect::<Vec<_>>();
+    let pairing = html! {
+        (page.dialog("add_remote", "console-add-remote-title", "console-save").for_administrators().help("console-add-remote-help")
+            .fields([Field::text("name", "console-name"), Field::secret("token", "console-pairing-token", "off"), addresses()]))
+        (page.dialog("create_remote_token", "console-remote-token-title", "console-create").for_administrators().help("console-remote-token-help")
+            .fields([Field::text("name", "console-name").optional(), addresses()]).fields(limits(None)))
+    };
+    let main = html! {
+        (card(page.label("console-replicated-volumes"), "", html! {
+            (table(page.view(), &labels(head), &rows))
+            @if all.len() > MAX_ROWS {
+                p { (page.language.render(&gemel_message::message!("console-and-more", count = all.len() - MAX_ROWS))) }
+            }
+        }))
+        (card(page.label("console-remotes"), pairing, table(page.view(), &labels(remote_head), &remote_rows)))
+    };
+    let actions = html! {
+        @if !remotes.is_empty() {
+            (page.dialog("add_replication", "console-replicate-title", "console-save").for_administrators().primary()
+                .help("console-replicate-help")
+                .fields([Field::text("volumes", "console-volumes"), remote_choice(&remotes)]).fields(schedule(None)))
+        }
+    };
+    page.respond(Content {
+        title: page.label("console-replication"),
+        actions,
+        main,
+        is_live: true,
+        ..Content::default()
+    })
+}
+
+/// A replication's state, with its progress or its problem.
+pub fn state(page: &Page, own: &Replication) -> Markup {
+    let class = match own.state.as_str() {
+        "ok" | "transferring" => "ok",
+        "behind" | "paused" => "warning",
+        "failed" | "diverged" => "error",
+        _ => "",
+    };
+    html! {
+        span class={ "state " (class) } { (page.language.words().term(&own.state)) }
+        @if let Some(transfer) = own.transfer {
+            " " (meter(transfer.percent.into(), 100, format!("{} %, {}", transfer.percent, size(transfer.data_bytes))))
+        }
+        @if !own.problem.is_empty() { small.long { (page.language.render_field(&own.problem, &own.problem_text)) } }
+    }
+}
+
+/// A volume's role, and the other end.
+pub fn direction(page: &Page, own: &Replication) -> Markup {
+    let arrow = match own.role.as_str() {
+        "source" => " → ",
+        "replica" => " ← ",
+        _ => " · ",
+    };
+    html! { (page.language.words().term(&own.role)) (arrow) (own.remote) ":" (own.remote_volume) }
+}
+
+fn row(page: &Page, own: &Replication, remotes: &[Remote]) -> Vec<Markup> {
+    let volume = &own.volume;
+    let dialog = |call, opener, submit| {
+        page.dialog(call, opener, submit).for_administrators().about(volume).hidden("volume", volume)
+    };
+    let pause = if own.paused { "console-resume-replication" } else { "console-pause-replication" };
+    let remove = dialog("remove_replication", "console-remove-title", "console-remove")
+        .help("console-remove-replication-help");
+    let buttons = row_actions(html! {
+        @match own.role.as_str() {
+            "source" => {
+                (page.button("run_replication", "console-send-now").hidden("volume", volume))
+                (page.button("set_replication", pause).for_administrators().hidden("volume", volume).hidden("paused", !own.paused))
+                (dialog("set_replication", "console-replication-schedule-title", "console-save").fields(schedule(Some(own))))
+                (remove)
+            }
+            "replica" => {
+                @if !own.snapshot.is_empty() {
+                    (dialog("clone_volume", "console-test-recovery-title", "console-create").help("console-test-recovery-help")
+                        .field(Field::text("name", "console-name").value(format!("{volume}-test"))))
+                    (dialog("promote_replica", "console-promote-title", "console-promote").danger(volume, "console-promote-warning"))
+                }
+            }
+            "promoted" => {
+                (dialog("reverse_replication", "console-reverse-title", "console-reverse")
+                    .field(remote_choice(remotes).value(&own.remote)).danger(volume, "console-reverse-warning"))
+                (dialog("accept_replication", "console-accept-title", "console-save")
+                    .field(remote_choice(remotes).value(&own.remote)).danger(volume, "console-accept-warning"))
+                (remove)
+            }
+            _ => {}
+        }
+    });
+    let others: Vec<_> = own.group.iter().filter(|member| *member != volume).map(String::as_str).collect();
+    vec![
+        html! { (volume_link(volume)) @if !others.is_empty() { small.long { "+ " (others.join(", ")) } } },
+        direction(page, own),
+        state(page, own),
+        own.last_point_ms.map(time).unwrap_or_default(),
+        match own.age_seconds {
+            Some(age) => meter(
+                age,
+                own.objective_seconds,
+                format!("{} / {}", show_duration(age), show_duration(own.objective_seconds)),
+            ),
+            None => cell(show_duration(own.objective_seconds)),
+        },
+        buttons,
+    ]
+}
+
+fn remote_row(page: &Page, remote: &Remote) -> Vec<Markup> {
+    let (name, words) = (&remote.name, page.language.words());
+    let dialog = |call, opener, submit| {
+        page.dialog(call, opener, submit).for_administrators().about(name).hidden("name", name)
+    };
+    let bandwidth = if remote.bandwidth.is_empty() { "none" } else { &remote.bandwidth };
+    let buttons = row_actions(html! {
+        (dialog("set_remote", "console-remote-limits-title", "console-save").help("console-remote-limits-help")
+            .fields(limits(Some(remote))).field(Field::text("bandwidth", "console-bandwidth-limits").value(bandwidth)))
+        (dialog("remove_remote", "console-remove-title", "console-remove").danger(name, "console-remove-remote-warning"))
+    });
+    let (class, state) = if remote.connected { ("ok", "connected") } else { ("error", "disconnected") };
+    vec![
+        html! { (name) small.long { (remote.addresses.join(", ")) } },
+        html! { span class={ "state " (class) } { (words.term(state)) } },
+        match remote.quota_bytes {
+            0 => cell(size(remote.used_bytes)),
+            quota => {
+                meter(remote.used_bytes, quota, format!("{} / {}", size(remote.used_bytes), size(quota)))
+            }
+        },
+        cell(exact(remote.keep_seconds)),
+        cell(&remote.bandwidth),
+        buttons,
+    ]
+}
+
+fn remote_choice(remotes: &[Remote]) -> Field {
+    Field::choice("remote", "console-remote", remotes.iter().map(|remote| (&remote.name, &remote.name)))
+}
+
+fn addresses() -> Field {
+    Field::text("addresses", "console-remote-addresses").optional()
+}
+
+fn limits(remote: Option<&Remote>) -> [Field; 2] {
+    let quota = super::volume_page::exact(remote.map_or(0, |remote| remote.quota_bytes));
+    [
+        Field::text("quota_bytes", "console-remote-quota").value(quota),
+        Field::text("keep_seconds", "console-keep-points")
+            .value(remote.map_or("30d".to_owned(), |remote| exact(remote.keep_seconds))),
+    ]
+}
+
+fn schedule(own: Option<&Replication>) -> [Field; 2] {
+    let objective = own.filter(|own| own.objective_seconds != 2 * own.every_seconds);
+    [
+        Field::text("every_seconds", "console-replicate-every")
+            .value(exact(own.map_or(900, |own| own.every_seconds))),
+        Field::text("objective_seconds", "console-objective-field")
+            .optional()
+            .value(objective.map(|own| exact(own.objective_seconds)).unwrap_or_default()),
+    ]
+}
+
+/// A duration in the largest unit that keeps it exact.
+fn exact(seconds: u64) -> String {
+    let units = [(86_400, "d"), (3600, "h"), (60, "m")];
+    let (unit_seconds, unit) =
+        units.into_iter().find(|(unit, _)| seconds.is_multiple_of(*unit)).unwrap_or((1, "s"));
+    format!("{}{unit}", seconds / unit_seconds)
+}
+
+/// Volumes that need attention come first. `gemel replication list` shows all.
+const MAX_ROWS: usize = 200;

@@ -1,0 +1,271 @@
+//! The calls for remotes and replication.
+
+use super::*;
+use crate::control::checked_addresses;
+use crate::replication::{NodeReplicator, links};
+use gemel_cluster::name::{RemoteName, VolumeName};
+use gemel_cluster::state::format::REPLICATION_FORMAT;
+use gemel_cluster::state::{ControlState, Rejection};
+use gemel_node::own_addresses::expand_portals;
+use gemel_peer::settings::with_port;
+use gemel_replication::{NewReplication, Settings};
+
+type Replications = Answer<messages::ListReplicationsResponse>;
+
+pub(super) async fn create_remote_token(
+    service: &ManagementService,
+    request: Request<messages::CreateRemoteTokenRequest>,
+) -> Answer<messages::RemoteToken> {
+    let create = async {
+        let (needed, present) = (REPLICATION_FORMAT, service.control.look(ControlState::format));
+        if present < needed {
+            return Err(Rejection::NewerFormat { needed, present }.into());
+        }
+        let listening = service.replication.listen().await?;
+        let port = listening
+            .first()
+            .ok_or_else(|| Refusal::Impossible(message!("replication-port-disabled").into()))?
+            .port();
+        let mut addresses = request.get_ref().addresses.clone();
+        if addresses.is_empty() {
+            let own = expand_portals(&listening).into_iter().map(|(address, _)| address.to_string());
+            let peers = service
+                .others
+                .iter()
+                .flat_map(|others| others.names().flat_map(|name| others.addresses(name.as_str())));
+            let with_own_port =
+                |address| Some(format!("{}:{port}", with_port(address, port).rsplit_once(':')?.0));
+            addresses =
+                own.take(4).chain(peers.map(String::as_str).filter_map(with_own_port).take(4)).collect();
+        }
+        if addresses.is_empty() {
+            addresses.push("localhost".to_owned());
+        }
+        service.control.create_remote_token(request.get_ref(), checked_addresses(&addresses, port)?).await
+    };
+    answer(create.await)
+}
+
+pub(super) async fn add_remote(
+    service: &ManagementService,
+    request: Request<messages::AddRemoteRequest>,
+) -> Answer<messages::Remote> {
+    let cluster = service.control.look(|state| state.cluster().map(|cluster| cluster.name.to_string()));
+    let pair = |identity, token| links::pair(identity, token, cluster.unwrap_or_default());
+    service.control.add_remote(request.get_ref(), pair).await.map_err(status)?;
+    // It has just responded.
+    answer(
+        remote(service, &request.get_ref().name)
+            .await
+            .map(|remote| messages::Remote { connected: true, ..remote }),
+    )
+}
+
+pub(super) async fn list_remotes(
+    service: &ManagementService,
+    _: Request<messages::ListRemotesRequest>,
+) -> Answer<messages::ListRemotesResponse> {
+    answer(remotes(service).await.map(|remotes| messages::ListRemotesResponse { remotes }))
+}
+
+pub(super) async fn set_remote(
+    service: &ManagementService,
+    request: Request<messages::SetRemoteRequest>,
+) -> Answer<messages::Remote> {
+    service.control.set_remote(request.get_ref()).await.map_err(status)?;
+    answer(remote(service, &request.get_ref().name).await)
+}
+
+pub(super) async fn remove_remote(
+    service: &ManagementService,
+    request: Request<messages::RemoveRemoteRequest>,
+) -> Answer<messages::RemoveRemoteResponse> {
+    answer(
+        service
+            .control
+            .remove_remote(&request.get_ref().name)
+            .await
+            .map(|()| messages::RemoveRemoteResponse {}),
+    )
+}
+
+pub(super) async fn add_replication(
+    service: &ManagementService,
+    request: Request<messages::AddReplicationRequest>,
+) -> Replications {
+    let messages::AddReplicationRequest { volumes, remote, every_seconds, objective_seconds, remote_volume } =
+        request.into_inner();
+    if !remote_volume.is_empty() && volumes.len() > 1 {
+        return Err(error::status(Code::InvalidArgument, message!("replication-one-name-only")));
+    }
+    let named = |volume: &String| {
+        Ok((volume.parse()?, if remote_volume.is_empty() { volume } else { &remote_volume }.parse()?))
+    };
+    let new = NewReplication {
+        volumes: volumes.iter().map(named).collect::<Result<_, _>>().map_err(invalid_name)?,
+        remote: remote.parse().map_err(invalid_name)?,
+        settings: Settings { every_seconds, objective_seconds, is_paused: None },
+    };
+    service.replication.call(async move |replicator| replicator.add(new).await).await.map_err(status)?;
+    log_change(service, message!("replication-added", volumes = volumes.join(", "), remote), &remote);
+    list(service, &volumes[0]).await
+}
+
+pub(super) async fn list_replications(
+    service: &ManagementService,
+    request: Request<messages::ListReplicationsRequest>,
+) -> Replications {
+    list(service, &request.get_ref().volume).await
+}
+
+pub(super) async fn set_replication(
+    service: &ManagementService,
+    request: Request<messages::SetReplicationRequest>,
+) -> Replications {
+    let messages::SetReplicationRequest { volume, every_seconds, objective_seconds, paused } =
+        request.into_inner();
+    let settings = Settings { every_seconds, objective_seconds, is_paused: paused };
+    let listed =
+        act(service, &volume, async move |replicator, volume| replicator.set(&volume, settings).await)
+            .await?;
+    if let Some(first) = listed.get_ref().replications.first() {
+        log_change(service, message!("replication-changed", volume, remote = first.remote), &first.remote);
+    }
+    Ok(listed)
+}
+
+pub(super) async fn run_replication(
+    service: &ManagementService,
+    request: Request<messages::RunReplicationRequest>,
+) -> Replications {
+    let messages::RunReplicationRequest { volume, verify } = request.into_inner();
+    let name: VolumeName = volume.parse().map_err(invalid_name)?;
+    let requested = service.replication.call(async move |replicator| replicator.request(&name, verify).await);
+    let requests = requested.await.map_err(status)?;
+    let mut listed = list(service, &volume).await?;
+    // The other node's status may not have the request yet.
+    let own = listed.get_mut().replications.iter_mut().filter(|own| own.volume == volume);
+    own.for_each(|own| own.requests = requests);
+    Ok(listed)
+}
+
+pub(super) async fn remove_replication(
+    service: &ManagementService,
+    request: Request<messages::RemoveReplicationRequest>,
+) -> Answer<messages::RemoveReplicationResponse> {
+    let remove = async |message: messages::RemoveReplicationRequest| {
+        let volume: VolumeName = message.volume.parse()?;
+        service.replication.call(async move |replicator| replicator.remove(&volume).await).await?;
+        let removed = message!("replication-removed", volume = message.volume);
+        service.control.events().log_info("replication-removed", removed, &[("volume", message.volume)]);
+        Ok(messages::RemoveReplicationResponse {})
+    };
+    route_call!(
+        service,
+        request,
+        remove_replication,
+        |message| service.control.primary_of(&message.volume),
+        remove
+    )
+}
+
+pub(super) async fn promote_replica(
+    service: &ManagementService,
+    request: Request<messages::PromoteReplicaRequest>,
+) -> Replications {
+    let volume = &request.get_ref().volume;
+    let name: VolumeName = volume.parse().map_err(invalid_name)?;
+    let promoted = service.replication.call(async move |replicator| replicator.promote(&name).await);
+    let promoted = promoted.await.map_err(status)?;
+    let deadline = tokio::time::Instant::now() + PROMOTION_WAIT;
+    while service.control.look(|state| promoted.iter().any(|id| state.is_replica(*id)))
+        && tokio::time::Instant::now() < deadline
+    {
+        tokio::time::sleep(PROMOTION_WAIT / 500).await;
+    }
+    let listed = list(service, volume).await?;
+    for messages::Replication { volume, remote, .. } in &listed.get_ref().replications {
+        let evidence = [("volume", volume.clone()), ("remote", remote.clone())];
+        service.control.events().log_warning(
+            "replica-promoted",
+            message!("replica-promotion", volume, remote),
+            &evidence,
+        );
+    }
+    Ok(listed)
+}
+
+pub(super) async fn reverse_replication(
+    service: &ManagementService,
+    request: Request<messages::ReverseReplicationRequest>,
+) -> Replications {
+    let messages::ReverseReplicationRequest { volume, remote } = request.into_inner();
+    let to: Option<RemoteName> =
+        (!remote.is_empty()).then(|| remote.parse()).transpose().map_err(invalid_name)?;
+    let listed =
+        act(service, &volume, async |replicator, volume| replicator.reverse(&volume, to).await.map(drop))
+            .await?;
+    if let Some(first) = listed.get_ref().replications.first() {
+        let (volumes, remote) = (first.group.join(", "), &first.remote);
+        log_change(service, message!("replication-added", volumes, remote), remote);
+    }
+    Ok(listed)
+}
+
+pub(super) async fn accept_replication(
+    service: &ManagementService,
+    request: Request<messages::AcceptReplicationRequest>,
+) -> Replications {
+    let messages::AcceptReplicationRequest { volume, remote } = request.into_inner();
+    let from: RemoteName = remote.parse().map_err(invalid_name)?;
+    let listed =
+        act(service, &volume, async move |replicator, volume| replicator.accept(&volume, &from).await)
+            .await?;
+    log_change(service, message!("replication-accepted", volume, remote), &remote);
+    Ok(listed)
+}
+
+/// Performs an act on the replication thread, and returns the volume's group.
+async fn act<F: Future<Output = Result<(), gemel_replication::Failure>> + 'static>(
+    service: &ManagementService,
+    volume: &str,
+    act: impl FnOnce(NodeReplicator, VolumeName) -> F + Send + 'static,
+) -> Replications {
+    let name = volume.parse().map_err(invalid_name)?;
+    service.replication.call(|replicator| act(replicator, name)).await.map_err(status)?;
+    list(service, volume).await
+}
+
+/// The replications of a volume's group or, without a volume, all. Each is reported by its primary.
+async fn list(service: &ManagementService, volume: &str) -> Replications {
+    let status =
+        cluster::get_status(service, Request::new(messages::GetStatusRequest {})).await?.into_inner();
+    let all = status.volumes.into_iter().filter_map(|volume| volume.replication);
+    let is_wanted =
+        |own: &messages::Replication| volume.is_empty() || own.group.iter().any(|member| member == volume);
+    let mut replications: Vec<_> = all.filter(is_wanted).collect();
+    if replications.is_empty() && !volume.is_empty() {
+        return Err(error::status(
+            Code::NotFound,
+            message!("volume-not-replicated", volume = volume.escape_debug()),
+        ));
+    }
+    replications.sort_by(|one, other| one.volume.cmp(&other.volume));
+    Ok(Response::new(messages::ListReplicationsResponse { replications }))
+}
+
+async fn remotes(service: &ManagementService) -> Result<Vec<messages::Remote>, Refusal> {
+    service.control.remotes(&service.replication.connected().await?).await
+}
+
+async fn remote(service: &ManagementService, name: &str) -> Result<messages::Remote, Refusal> {
+    let found = remotes(service).await?.into_iter().find(|remote| remote.name == name);
+    Ok(found.ok_or(Rejection::NoSuchRemote(name.parse()?))?)
+}
+
+fn log_change(service: &ManagementService, message: Message, remote: &str) {
+    service.control.events().log_info("replication-changed", message, &[("remote", remote.to_owned())]);
+}
+
+/// After this time, the call returns volumes that are still `promoting`.
+const PROMOTION_WAIT: Duration = Duration::from_secs(10);

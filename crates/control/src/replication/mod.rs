@@ -1,0 +1,217 @@
+//! The replication thread. It runs the node's [`Replicator`], so that compression, hashing and TLS delay neither hosts
+//! nor management.
+
+pub(crate) mod bandwidth;
+pub(crate) mod links;
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::{LocalSet, spawn_local};
+use tonic::{Request, Status};
+
+use self::links::Links;
+use crate::control::{Control, Refusal, ServedVolume};
+use crate::management::ManagementService;
+use gemel_base::clocks::Clocks;
+use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::{NodeName, RemoteName};
+use gemel_cluster::state::replication::ReplicationCommand;
+use gemel_cluster::state::{ControlState, Rejection};
+use gemel_message::message;
+use gemel_replication::{Event, Failure, FailureKind, Link, Pressure, Replicator, Site};
+use gemel_rpc::management::management_server::Management;
+use gemel_rpc::management::{CreateSnapshotGroupRequest, ResizeVolumeRequest};
+
+/// Runs the replication thread for a node that listens on `listen`, until the future is dropped.
+pub async fn run(service: Arc<ManagementService>, listen: Vec<SocketAddr>) {
+    let (jobs, queue) = mpsc::channel(16);
+    let (weak, of_thread) = (jobs.downgrade(), service.clone());
+    let _ = service.replication.0.set(jobs.downgrade()); // this is the only place that sets it
+    let spawned = tokio::runtime::Builder::new_current_thread().enable_all().build().and_then(|runtime| {
+        let work = move || LocalSet::new().block_on(&runtime, work(of_thread, listen, weak, queue));
+        std::thread::Builder::new().name("replication".to_owned()).spawn(work)
+    });
+    match spawned {
+        // The thread ends when `jobs` is dropped.
+        Ok(_) => std::future::pending().await,
+        Err(error) => tracing::error!(%error, "cannot start the replication thread"),
+    }
+}
+
+async fn work(
+    service: Arc<ManagementService>,
+    listen: Vec<SocketAddr>,
+    jobs: mpsc::WeakSender<Job>,
+    mut queue: mpsc::Receiver<Job>,
+) {
+    let control = service.control.clone();
+    let activities = control.replication_activities();
+    let site = NodeSite { links: Links::new(control.clone(), listen, jobs), control, service };
+    let runtime = Rc::new(ThreadRuntime(std::time::Instant::now()));
+    let replicator = Replicator::new(site, runtime, Duration::from_secs(1), activities);
+    spawn_local(replicator.clone().run());
+    spawn_local(Links::run(replicator.clone()));
+    while let Some(job) = queue.recv().await {
+        job(replicator.clone());
+    }
+}
+
+pub(crate) type NodeReplicator = Rc<Replicator<NodeSite>>;
+type Job = Box<dyn FnOnce(NodeReplicator) + Send>;
+
+/// The management service's access to the replication thread.
+#[derive(Default)]
+pub(crate) struct ReplicationHandle(std::sync::OnceLock<mpsc::WeakSender<Job>>);
+
+impl ReplicationHandle {
+    /// Runs `work` on the thread. It completes even if the caller does not wait.
+    pub(crate) async fn call<T: Send + 'static, F: Future<Output = Result<T, Failure>> + 'static>(
+        &self,
+        work: impl FnOnce(NodeReplicator) -> F + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let (reply, answer) = oneshot::channel();
+        let job = move |replicator: NodeReplicator| {
+            spawn_local(async move {
+                let _ = reply.send(work(replicator.clone()).await);
+                replicator.start_due_work();
+            });
+        };
+        let stopped = || Refusal::Silent(message!("replication-not-running").into());
+        let jobs = self.0.get().and_then(mpsc::WeakSender::upgrade).ok_or_else(stopped)?;
+        jobs.send(Box::new(job)).await.map_err(|_| stopped())?;
+        drop(jobs);
+        Ok(answer.await.map_err(|_| stopped())??)
+    }
+
+    /// Opens the replication port, and returns its addresses.
+    pub(crate) async fn listen(&self) -> Result<Vec<SocketAddr>, Refusal> {
+        self.call(async |replicator| Ok(replicator.site().links.start_listening().await?)).await
+    }
+
+    /// The remotes that this node has a connection to.
+    pub(crate) async fn connected(&self) -> Result<Vec<RemoteName>, Refusal> {
+        self.call(async |replicator| Ok(replicator.site().links.connected())).await
+    }
+}
+
+/// This node, as replication sees it.
+pub(crate) struct NodeSite {
+    control: Arc<Control>,
+    service: Arc<ManagementService>,
+    links: Links,
+}
+
+impl NodeSite {
+    fn name(&self, id: VolumeId) -> Result<String, Rejection> {
+        self.state(|state| state.volume_by_id(id).map(|record| record.name.to_string()))
+            .ok_or(Rejection::NoSuchVolumeId(id))
+    }
+}
+
+impl Site for NodeSite {
+    type Volume = ServedVolume;
+
+    fn node(&self) -> &NodeName {
+        self.control.node()
+    }
+
+    fn clocks(&self) -> Clocks {
+        self.control.clocks()
+    }
+
+    fn minute_of_day(&self) -> u32 {
+        let now = jiff::ZonedDateTime::now();
+        now.hour() as u32 * 60 + now.minute() as u32
+    }
+
+    fn state<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
+        self.control.look(look)
+    }
+
+    async fn apply(&self, command: ReplicationCommand) -> Result<(), Failure> {
+        Ok(self.control.apply_replication(command).await?)
+    }
+
+    fn volume(&self, id: VolumeId) -> Result<ServedVolume, Failure> {
+        Ok(ServedVolume { control: self.control.clone(), id })
+    }
+
+    async fn grow(&self, id: VolumeId, size_bytes: u64) -> Result<(), Failure> {
+        self.control
+            .resize(ResizeVolumeRequest { name: self.name(id)?, size_bytes, ..Default::default() })
+            .await?;
+        Ok(())
+    }
+
+    async fn snapshot_group(&self, volumes: &[VolumeId], name: &str) -> Result<(), Failure> {
+        let volumes = volumes.iter().map(|id| self.name(*id)).collect::<Result<_, _>>()?;
+        let request = CreateSnapshotGroupRequest {
+            volumes,
+            name: name.to_owned(),
+            crash_consistent: true,
+            ..Default::default()
+        };
+        self.service
+            .create_snapshot_group(Request::new(request))
+            .await
+            .map(drop)
+            .map_err(|error| failure(&error))
+    }
+
+    async fn sessions(&self, id: VolumeId) -> Result<u64, Failure> {
+        self.service.sessions_of(&self.name(id)?).await.map_err(|error| failure(&error))
+    }
+
+    async fn room(&self, remote: &RemoteName) -> Result<u64, Failure> {
+        let is_peer_up = self.service.names_of_others().any(|node| self.control.is_reachable(&node));
+        let peer = if is_peer_up { self.service.other_pool().await } else { None };
+        Ok(self.control.room_for(remote, peer).await?)
+    }
+
+    async fn pressure(&self, id: VolumeId) -> Pressure {
+        self.control.space_pressure(id).await
+    }
+
+    fn routes(&self, remote: &RemoteName) -> usize {
+        self.links.routes(remote)
+    }
+
+    async fn connect(&self, remote: &RemoteName, route: usize) -> Result<Link, Failure> {
+        self.links.connect(remote, route).await
+    }
+
+    fn log(&self, id: VolumeId, event: Event) {
+        self.control.log_replication(id, event);
+    }
+}
+
+/// These calls fail during a failover or a rollback. If that lasts, the recovery point's age raises the alert.
+fn failure(error: &Status) -> Failure {
+    FailureKind::Elsewhere.because(gemel_rpc::error::message(error))
+}
+
+/// Time since the thread started, and tasks on its `LocalSet`.
+struct ThreadRuntime(std::time::Instant);
+
+impl Runtime for ThreadRuntime {
+    fn now(&self) -> Instant {
+        Instant(self.0.elapsed().as_nanos() as u64)
+    }
+
+    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+
+    fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
+        spawn_local(task);
+    }
+
+    fn random(&self) -> u64 {
+        getrandom::u64().unwrap_or_else(|_| self.now().0)
+    }
+}

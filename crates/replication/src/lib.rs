@@ -1,0 +1,111 @@
+//! Asynchronous replication to another cluster: schedules, transfers, recovery points, promotion and reversal.
+//!
+//! Each node runs one [`Replicator`], which works on the volumes that the node serves. The source takes a snapshot of a
+//! group (a *cut*) and sends each volume's changes. The destination writes them to its replica, verifies the result and
+//! takes a snapshot (a *recovery point*). Hosts there read that snapshot once the whole group has one.
+//!
+//! Guarantees:
+//! - A replica shows only states that its source had, and a group's replicas show the same cut.
+//! - A remote can add recovery points to its own replicas, within its quota. It cannot remove any, or affect other volumes.
+//! - Contents that hosts wrote are kept in a snapshot before replication overwrites them.
+//! - Any step can be interrupted. All progress is in the control state and the snapshots.
+//!
+//! Left to the [`Site`]: the control state, the volumes, authenticated links, and keeping hosts from writing to replicas.
+
+mod activity;
+mod admission;
+mod failure;
+pub mod frame;
+mod link;
+pub mod mutant;
+mod plan;
+mod points;
+mod promotion;
+mod receiver;
+mod records;
+mod roles;
+mod runs;
+mod schedule;
+mod sender;
+mod site;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+
+pub use self::activity::{Activities, Activity, Transfer};
+pub use self::failure::{Failure, FailureKind};
+pub use self::link::Link;
+pub use self::points::{is_cut_name, is_recovery_point};
+pub use self::roles::{NewReplication, Settings};
+pub use self::site::{Event, Pressure, Site, SiteVolume, Snapshot};
+use gemel_base::clocks::ExpiryCutoff;
+use gemel_base::runtime::{Instant, RuntimeHandle};
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_cluster::name::RemoteName;
+use gemel_volume::range_lock::{LockMode, RangeGuard, RangeLock};
+
+gemel_message::catalog!("replication");
+
+/// One node's part in replication.
+pub struct Replicator<S> {
+    site: S,
+    runtime: RuntimeHandle,
+    /// The unit of all delays: one second, except in simulations.
+    second: Duration,
+    activities: Activities,
+    workers: RefCell<BTreeMap<VolumeId, schedule::Worker>>,
+    /// Serializes the writers of each replica. A volume's number is its range.
+    writers: Rc<RangeLock>,
+    /// Dropping a sender asks the volume's current writer to stop.
+    preemptions: RefCell<BTreeMap<VolumeId, oneshot::Sender<()>>>,
+    inbound: RefCell<BTreeMap<RemoteName, Rc<receiver::Inbound>>>,
+    /// When the bandwidth limit allows the next frame to each remote.
+    send_at: RefCell<BTreeMap<RemoteName, Instant>>,
+    cutoff: RefCell<ExpiryCutoff>,
+}
+
+impl<S: Site> Replicator<S> {
+    /// A replicator that reports to `activities`. `second` is the unit of its delays. Call [`Self::run`] next.
+    pub fn new(site: S, runtime: RuntimeHandle, second: Duration, activities: Activities) -> Rc<Self> {
+        Rc::new(Self {
+            site,
+            runtime,
+            second,
+            activities,
+            workers: RefCell::default(),
+            writers: Rc::default(),
+            preemptions: RefCell::default(),
+            inbound: RefCell::default(),
+            send_at: RefCell::default(),
+            cutoff: RefCell::default(),
+        })
+    }
+
+    /// Its site.
+    pub fn site(&self) -> &S {
+        &self.site
+    }
+
+    /// Becomes the only writer of a volume, after the current one has stopped and its writes have ended. The receiver
+    /// completes when another writer wants the volume.
+    async fn claim(&self, volume: VolumeId) -> (RangeGuard, oneshot::Receiver<()>) {
+        let (preempt, preempted) = oneshot::channel();
+        self.preemptions.borrow_mut().insert(volume, preempt);
+        let number = u64::from(volume.0);
+        (self.writers.acquire(number..number + 1, LockMode::Exclusive).await, preempted)
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.site.clocks().unix_ms
+    }
+
+    fn after(&self, seconds: u32) -> Instant {
+        Instant(self.runtime.now().0 + (self.second * seconds).as_nanos() as u64)
+    }
+}
+
+const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;

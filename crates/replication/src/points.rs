@@ -1,0 +1,237 @@
+//! The snapshots that replication takes: their names, and when they are deleted.
+//!
+//! A source keeps the last cut that the remote has, as the next base, and the pending one. A destination keeps recovery
+//! points by its own clock and its own policy. A point's age counts from when the next one arrived, and no point is
+//! deleted to make room for another. So a source can make a good point expire neither by sending many nor by waiting.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use super::frame::Point;
+use super::mutant::{self, Mutant};
+use super::records::record_in;
+use super::{Event, Failure, Pressure, Replicator, Site, SiteVolume, Snapshot};
+use gemel_base::units::VolumeId;
+use gemel_cluster::state::replication::{Cut, Replication, ReplicationRole};
+use gemel_volume::SnapshotError;
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+
+impl<S: Site> Replicator<S> {
+    /// Deletes the volume's snapshots that replication no longer needs.
+    pub(super) async fn tidy(&self, id: VolumeId) -> Result<(), Failure> {
+        let volume = self.site.volume(id)?;
+        let snapshots = volume.snapshots().await?;
+        let (own, keep_seconds) = self.site.state(|state| {
+            let (_, own) = record_in(state, id)?;
+            Ok::<_, Failure>((
+                own.clone(),
+                state.remote(&own.remote).ok().map(|remote| remote.policy.keep_seconds),
+            ))
+        })?;
+        let clocks = self.site.clocks();
+        let mut surplus = unused_cuts(&own, &snapshots, clocks.unix_ms);
+        surplus.extend(snapshots.iter().filter(|(_, snapshot)| is_own(DISCARDED, snapshot)));
+        // Without its remote there is no policy, and everything is kept.
+        if let Some(keep_ms) = keep_seconds.map(|seconds| seconds * 1000) {
+            let before = |kept_ms: u64| self.cutoff.borrow_mut().before_ms(clocks, kept_ms.min(keep_ms));
+            let tiers = [(1, before(DAY_MS)), (HOUR_MS, before(7 * DAY_MS)), (DAY_MS, before(keep_ms))];
+            // Once the remote has a cut of this volume, the newest recovery point is no longer its base.
+            let end_ms = own.source().and_then(|source| source.last).map(|_| own.since_unix_ms);
+            surplus.extend(expired_points(&snapshots, tiers, end_ms));
+        }
+        for snapshot in surplus.into_iter().filter(|(version, _)| !own.needs((*version).into())) {
+            volume.drop_snapshot(snapshot).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a source's cuts if they endanger host writes. The next transfer then compares all data.
+    pub(super) async fn relieve(&self, id: VolumeId) -> Result<(), Failure> {
+        let is_failing = self.activities.of(id).problem.is_some();
+        let is_stuck = |own: &Replication| {
+            let source = own.source()?;
+            let age_ms =
+                self.now_ms().saturating_sub(source.last.map_or(own.since_unix_ms, |cut| cut.unix_ms));
+            Some((is_failing || source.is_paused) && age_ms / 1000 > own.objective_seconds)
+        };
+        let is_stuck = self.site.state(|state| state.replication(id).and_then(is_stuck)) == Some(true);
+        let threshold = if is_stuck { Pressure::Short } else { Pressure::Critical };
+        if self.site.pressure(id).await >= threshold && self.drop_cuts(id).await? {
+            self.site.log(id, Event::SnapshotsReleased);
+        }
+        Ok(())
+    }
+
+    /// Deletes all cuts of a volume. Returns whether that changed anything.
+    pub(super) async fn drop_cuts(&self, id: VolumeId) -> Result<bool, Failure> {
+        let volume = self.site.volume(id)?;
+        let before = volume.snapshots().await?;
+        for snapshot in before.iter().filter(|(_, snapshot)| is_own(CUT, snapshot)) {
+            volume.drop_snapshot(snapshot).await?;
+        }
+        Ok(volume.snapshots().await?.len() < before.len())
+    }
+}
+
+/// The cuts that are neither a base nor being sent.
+fn unused_cuts<'a>(own: &Replication, snapshots: &'a [Snapshot], now_ms: u64) -> Vec<&'a Snapshot> {
+    let cuts = snapshots.iter().filter(|(_, snapshot)| is_own(CUT, snapshot));
+    match &own.role {
+        ReplicationRole::Source(source) => {
+            let (last, pending) = (source.last.map(cut_name), source.pending.map(cut_name));
+            let base = snapshots.iter().find(|(_, snapshot)| Some(&snapshot.name) == last.as_ref());
+            let is_unused = |(version, snapshot): &&Snapshot| match base {
+                _ if [&last, &pending].iter().any(|name| name.as_ref() == Some(&snapshot.name)) => false,
+                Some((base, _)) if version < base => true,
+                // A cut from before the volume became a source may be the only common base.
+                _ if last.is_none() && snapshot.taken_unix_ms < own.since_unix_ms => false,
+                // A cut is recorded just after it is taken.
+                _ => snapshot.taken_unix_ms + UNRECORDED_MS < now_ms,
+            };
+            cuts.filter(is_unused).collect()
+        }
+        _ if own.shown().is_some_and(|shown| shown.cut.is_some()) => cuts.collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// The recovery points that no tier keeps. A tier `(step_ms, since_ms)` keeps each point that was the newest at a multiple
+/// of `step_ms` from `since_ms` on. The last point counts as the newest until `end_ms`, if given.
+fn expired_points(snapshots: &[Snapshot], tiers: [(u64, u64); 3], end_ms: Option<u64>) -> Vec<&Snapshot> {
+    let points: Vec<_> = snapshots.iter().filter(|(_, snapshot)| is_own(RECEIVED, snapshot)).collect();
+    let ends = points.iter().skip(1).map(|(_, next)| next.taken_unix_ms).chain(end_ms);
+    let is_expired = |((_, point), end_ms): &(&Snapshot, u64)| {
+        let start_ms = point.taken_unix_ms;
+        let end_ms = if mutant::is(Mutant::AgedFromCreation) { start_ms } else { start_ms.max(*end_ms) };
+        tiers.iter().all(|(step_ms, since_ms)| start_ms.max(*since_ms).next_multiple_of(*step_ms) > end_ms)
+    };
+    points.iter().copied().zip(ends).filter(is_expired).map(|(point, _)| point).collect()
+}
+
+/// A volume's snapshots. Fails during a rollback, when the volume's changes cannot be listed.
+pub(super) async fn settled_snapshots(volume: &impl SiteVolume) -> Result<Vec<Snapshot>, Failure> {
+    let snapshots = volume.snapshots().await?;
+    match snapshots.iter().any(|(_, snapshot)| matches!(snapshot.kind, SnapshotKind::Rollback { .. })) {
+        true => Err(SnapshotError::RollingBack.into()),
+        false => Ok(snapshots),
+    }
+}
+
+pub(super) fn cut_name(cut: Cut) -> String {
+    name(CUT, cut.unix_ms, cut.id)
+}
+
+/// The record of a recovery point. It has the id of the source's snapshot, the source's time in its name, and the
+/// destination's time for retention.
+pub(super) fn received_record(point: &Point, known: &[Snapshot], now_ms: u64) -> SnapshotRecord {
+    let names = (0..).map(|offset| name(RECEIVED, point.unix_ms.min(now_ms), point.cut.wrapping_add(offset)));
+    let mut free = names.filter(|name| known.iter().all(|(_, snapshot)| snapshot.name != *name));
+    record(point.snapshot, free.next().unwrap_or_default(), now_ms)
+}
+
+/// The record of a snapshot of this node's own making.
+pub(super) fn new_record(prefix: &str, random: u64, now_ms: u64) -> SnapshotRecord {
+    record(random, name(prefix, now_ms, random as u32), now_ms)
+}
+
+/// Whether the remote may have a snapshot with the same id and contents.
+pub(super) fn is_base(snapshot: &SnapshotRecord) -> bool {
+    is_own(CUT, snapshot) || is_own(RECEIVED, snapshot)
+}
+
+/// Whether a snapshot is a recovery point that was received from a remote.
+#[must_use]
+pub fn is_recovery_point(snapshot: &SnapshotRecord) -> bool {
+    is_own(RECEIVED, snapshot)
+}
+
+/// Whether a snapshot with this name is a source's cut.
+#[must_use]
+pub fn is_cut_name(name: &str) -> bool {
+    is_named(CUT, name)
+}
+
+fn record(id: u64, name: String, taken_unix_ms: u64) -> SnapshotRecord {
+    let (id, kind) = (id.max(1), SnapshotKind::Manual);
+    SnapshotRecord { id, name, taken_unix_ms, protected_until_unix_ms: None, kind, group: None }
+}
+
+fn name(prefix: &str, unix_ms: u64, number: u32) -> String {
+    let time =
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms.min(MAX_UNIX_MS)));
+    format!("{prefix}{time}-{number:08x}")
+}
+
+fn is_own(prefix: &str, snapshot: &SnapshotRecord) -> bool {
+    snapshot.kind == SnapshotKind::Manual && is_named(prefix, &snapshot.name)
+}
+
+/// Whether a name is one that only replication gives.
+fn is_named(prefix: &str, name: &str) -> bool {
+    name.strip_prefix(prefix).and_then(|rest| rest.rsplit_once('-')).is_some_and(|(time, number)| {
+        humantime::parse_rfc3339(time).is_ok() && number.len() == 8 && u32::from_str_radix(number, 16).is_ok()
+    })
+}
+
+const CUT: &str = "replication-";
+const RECEIVED: &str = "received-";
+/// A volume's contents from before it became a replica. Only an administrator deletes them.
+pub(super) const SAVED: &str = "before-replication-";
+/// The incomplete transfer that a promotion has rolled back.
+pub(super) const DISCARDED: &str = "discarded-transfer-";
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+const UNRECORDED_MS: u64 = 300_000;
+/// The end of the year 9999.
+const MAX_UNIX_MS: u64 = 253_402_300_799_999;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_base::units::Version;
+
+    /// Receives a point at each time, and expires points for 30 days' retention after each. Returns the remaining times.
+    fn kept(times_ms: impl IntoIterator<Item = u64>) -> Vec<u64> {
+        let mut snapshots = Vec::new();
+        for (sequence, now_ms) in (1..).zip(times_ms) {
+            snapshots.push((Version { epoch: 1, sequence }, new_record(RECEIVED, sequence, now_ms)));
+            let tiers =
+                [(1, now_ms - DAY_MS), (HOUR_MS, now_ms - 7 * DAY_MS), (DAY_MS, now_ms - 30 * DAY_MS)];
+            let expired: Vec<_> =
+                expired_points(&snapshots, tiers, None).iter().map(|point| point.0).collect();
+            snapshots.retain(|(version, _)| !expired.contains(version));
+        }
+        snapshots.iter().map(|(_, snapshot)| snapshot.taken_unix_ms).collect()
+    }
+
+    const START_MS: u64 = 20_000 * DAY_MS + 7;
+
+    #[test]
+    fn points_are_thinned_to_hours_after_a_day_and_to_days_after_a_week() {
+        let last_ms = START_MS + 40 * DAY_MS;
+        let kept = kept((START_MS..=last_ms).step_by(HOUR_MS as usize / 2));
+        let count = |from: u64, to: u64| {
+            kept.iter().filter(|ms| (last_ms - to * DAY_MS..last_ms - from * DAY_MS).contains(*ms)).count()
+        };
+        assert_eq!([count(0, 1), count(2, 7), count(8, 30), count(31, 41)], [48, 5 * 24, 22, 0]);
+    }
+
+    #[test]
+    fn neither_a_flood_nor_a_long_pause_expires_a_good_point() {
+        let good_ms = START_MS + 1000;
+        let attack = |from_ms: u64| (0..300).map(move |second| from_ms + second * 1000);
+        for pause_ms in [1000, 90 * DAY_MS] {
+            let times = || [START_MS, good_ms].into_iter().chain(attack(good_ms + pause_ms));
+            assert!(kept(times()).contains(&good_ms), "{pause_ms}");
+        }
+        let waited = || kept([good_ms, good_ms + 90 * DAY_MS]).contains(&good_ms);
+        assert!(waited() && !mutant::with(Mutant::AgedFromCreation, waited));
+    }
+
+    #[test]
+    fn an_administrators_snapshots_are_not_mistaken_for_cuts() {
+        for name in ["replication-test", "replication-2026-12-27", "replication-2026-12-27T10:00:00Z-1"] {
+            assert!(!is_base(&record(1, name.to_owned(), 0)), "{name}");
+        }
+        assert!(is_base(&new_record(CUT, 5, START_MS)) && !is_base(&new_record(SAVED, 5, START_MS)));
+    }
+}

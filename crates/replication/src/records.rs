@@ -1,0 +1,84 @@
+//! Reads and changes replication records. A change is a compare-and-swap on all records of a group, so it fails if it was
+//! computed from an outdated state, and a proposal that arrives late has no effect.
+
+use std::collections::BTreeMap;
+
+use super::{Failure, FailureKind, Replicator, Site};
+use gemel_base::units::VolumeId;
+use gemel_cluster::state::replication::{Replication, ReplicationCommand};
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{ControlState, Rejection};
+use gemel_message::message;
+
+/// The records of the volumes that are replicated together.
+pub(super) type Group = BTreeMap<VolumeId, Replication>;
+
+impl<S: Site> Replicator<S> {
+    /// Changes the records of a volume's group. `change` runs again if they have changed in the meantime, and may remove
+    /// records.
+    pub(super) async fn modify<T>(
+        &self,
+        volume: VolumeId,
+        mut change: impl FnMut(&ControlState, &mut Group) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut attempts = 0;
+        loop {
+            let (swap, result) = self.site.state(|state| {
+                let mut group = group_of(state, volume)?;
+                let revisions: Vec<_> = group.iter().map(|(id, known)| (*id, known.revision)).collect();
+                let result = change(state, &mut group)?;
+                let swap =
+                    revisions.into_iter().map(|(id, revision)| (id, (Some(revision), group.remove(&id))));
+                Ok::<_, Failure>((ReplicationCommand::Swap(swap.collect()), result))
+            })?;
+            attempts += 1;
+            match self.site.apply(swap).await {
+                Err(failure) if failure.kind == FailureKind::Stale && attempts < MAX_ATTEMPTS => {
+                    self.runtime.sleep(self.second / 100 * (self.runtime.random() % 8) as u32).await;
+                }
+                applied => return applied.map(|()| result),
+            }
+        }
+    }
+
+    pub(super) fn record(&self, volume: VolumeId) -> Result<(VolumeRecord, Replication), Failure> {
+        self.site.state(|state| record_in(state, volume).map(|(record, own)| (record.clone(), own.clone())))
+    }
+
+    /// Fails unless this node is the primary of the volume, in the same epoch as in `record`.
+    pub(super) fn check_served(&self, state: &ControlState, record: &VolumeRecord) -> Result<(), Failure> {
+        let now = state.volume_by_id(record.id).filter(|now| !now.is_deleted());
+        match now.is_some_and(|now| now.primary == *self.site.node() && now.epoch == record.epoch) {
+            true => Ok(()),
+            false => {
+                Err(FailureKind::Elsewhere
+                    .because(message!("replication-volume-moved", volume = record.name)))
+            }
+        }
+    }
+}
+
+/// The records of a replicated volume that is not deleted.
+pub(super) fn record_in(
+    state: &ControlState,
+    id: VolumeId,
+) -> Result<(&VolumeRecord, &Replication), Failure> {
+    let record = state.volume_by_id(id).filter(|record| !record.is_deleted());
+    let record = record.ok_or(Rejection::NoSuchVolumeId(id))?;
+    let missing = || FailureKind::NotFound.because(message!("replication-not-found", volume = record.name));
+    Ok((record, state.replication(id).ok_or_else(missing)?))
+}
+
+pub(super) fn group_of(state: &ControlState, volume: VolumeId) -> Result<Group, Failure> {
+    let (_, own) = record_in(state, volume)?;
+    let members = state.replications().filter(|(_, other)| own.is_in_group_with(other));
+    Ok(members.map(|(record, replication)| (record.id, replication.clone())).collect())
+}
+
+/// The failure of a step whose record no longer asks for it.
+pub(super) fn superseded() -> Failure {
+    FailureKind::Stale.because(message!("replication-superseded"))
+}
+
+/// Each failed attempt means that another volume of the group has made progress.
+const MAX_ATTEMPTS: u32 = 64;

@@ -1,0 +1,321 @@
+//! Decides what each volume that this node serves has to do next, and starts it.
+//!
+//! The primary of a group's first volume takes the cuts. Each volume's primary sends that volume. A new cut is taken only
+//! when the last one has arrived and the remote accepts more, so a source holds at most two.
+
+use std::rc::Rc;
+
+use super::admission::refused;
+use super::frame::Intent;
+use super::points::cut_name;
+use super::records::{Group, group_of, superseded};
+use super::{Failure, FailureKind, Pressure, Replicator, Site};
+use gemel_base::runtime::Instant;
+use gemel_base::units::VolumeId;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::replication::{Cut, Replication, ReplicationRole, SourceState};
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::message;
+
+/// This node's memory of one volume.
+#[derive(Default)]
+pub(super) struct Worker {
+    /// The route on which the remote last served the volume.
+    pub(super) route: usize,
+    running: Option<Work>,
+    /// Whether work is due but too much is running.
+    is_waiting: bool,
+    failures: u32,
+    /// The kind of work and the number of requests at the last attempt. If they change, there is no delay.
+    attempted: Option<(Work, u64)>,
+    retry_at: Instant,
+    check_at: Instant,
+    /// The record's revision when its snapshots were last tidied, and when that is due again anyway.
+    tidied: (u64, Instant),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Work {
+    /// Ask the remote whether it would accept a transfer, which detects a promotion there.
+    Check,
+    Cut,
+    Send,
+    /// Complete or abandon the pending cut after the group has changed.
+    Settle,
+    SaveContents,
+    Promote,
+}
+
+impl<S: Site> Replicator<S> {
+    /// Replicates the volumes that this node serves, until the task is dropped.
+    pub async fn run(self: Rc<Self>) {
+        let working = async {
+            loop {
+                let is_idle = self.start_due_work();
+                self.runtime.sleep(if is_idle { self.second / 2 } else { self.second / 10 }).await;
+            }
+        };
+        let tidying = async {
+            loop {
+                self.tidy_all().await;
+                self.runtime.sleep(self.second / 2).await;
+            }
+        };
+        futures::future::join(working, tidying).await;
+    }
+
+    /// Whether a volume waits for a running transfer to end.
+    pub(super) fn is_any_waiting(&self) -> bool {
+        self.workers.borrow().values().any(|worker| worker.is_waiting)
+    }
+
+    /// Starts the work that is due, without waiting for [`Self::run`] to notice. Returns whether nothing is running.
+    pub fn start_due_work(self: &Rc<Self>) -> bool {
+        let (now, now_ms) = (self.runtime.now(), self.now_ms());
+        let mut workers = self.workers.borrow_mut();
+        let mut due = self.site.state(|state| {
+            let is_served = |id| {
+                let is_primary =
+                    state.volume_by_id(id).is_some_and(|record| record.primary == *self.site.node());
+                is_primary && state.replication(id).is_some()
+            };
+            workers.retain(|id, worker| worker.running.is_some() || is_served(*id));
+            self.activities.retain(is_served);
+            let mut due = Vec::new();
+            for (record, own) in
+                state.replications().filter(|(record, _)| record.primary == *self.site.node())
+            {
+                let worker = workers.entry(record.id).or_default();
+                worker.is_waiting = false;
+                if worker.running.is_some() {
+                    continue;
+                }
+                let check = own.source().filter(|_| now >= worker.check_at).map(|_| Work::Check);
+                let attempt = next_work(state, record, own, now_ms).or(check);
+                let attempt = attempt.map(|work| (work, own.source().map_or(0, |source| source.requests)));
+                if let Some(attempt) =
+                    attempt.filter(|_| now >= worker.retry_at || attempt != worker.attempted)
+                {
+                    due.push((worker.retry_at, record.id, attempt));
+                }
+            }
+            due
+        });
+        // The volume that has waited longest goes first.
+        due.sort_by_key(|(since, id, _)| (*since, *id));
+        let mut running = workers.values().filter(|worker| worker.running.is_some()).count();
+        for (_, id, (work, requests)) in due {
+            let worker = workers.entry(id).or_default();
+            worker.is_waiting = running >= MAX_RUNNING && work != Work::Promote;
+            if !worker.is_waiting {
+                (worker.running, worker.attempted) = (Some(work), Some((work, requests)));
+                running += 1;
+                self.runtime.spawn(Box::pin(self.clone().attempt(id, work, requests)));
+            }
+        }
+        running == 0
+    }
+
+    async fn attempt(self: Rc<Self>, id: VolumeId, work: Work, requests: u64) {
+        let problem = self.perform(id, work).await.err().filter(|failure| *failure != superseded());
+        {
+            let mut workers = self.workers.borrow_mut();
+            let worker = workers.entry(id).or_default();
+            worker.running = None;
+            worker.failures = if problem.is_some() { worker.failures.saturating_add(1) } else { 0 };
+            let is_transient = problem.as_ref().is_none_or(|problem| problem.kind.is_transient());
+            let longest = if is_transient { MAX_RETRY_SECONDS } else { CHECK_SECONDS };
+            worker.retry_at = self.after(worker.failures.saturating_pow(2).min(longest));
+            worker.check_at = self.after(if problem.is_some() { 0 } else { CHECK_SECONDS });
+        }
+        self.activities.set_problem(id, problem, (self.now_ms(), requests));
+        self.start_due_work();
+    }
+
+    async fn perform(&self, id: VolumeId, work: Work) -> Result<(), Failure> {
+        let (record, own) = self.record(id)?;
+        match work {
+            Work::Check => self.offer(&record, &own, Intent::Check).await.map(drop),
+            Work::Cut => self.cut(&record, &own).await,
+            Work::Send => self.send_or_abandon(&record, &own).await,
+            Work::Settle => {
+                self.modify(id, |_, group| {
+                    settle(group);
+                    Ok(())
+                })
+                .await
+            }
+            Work::SaveContents => {
+                let _writer = self.claim(id).await;
+                self.save_contents(id).await
+            }
+            Work::Promote => self.finish_promotion(id).await,
+        }
+    }
+
+    async fn send_or_abandon(&self, record: &VolumeRecord, own: &Replication) -> Result<(), Failure> {
+        let (id, source) = (record.id, own.source().ok_or_else(superseded)?);
+        let cut = source.pending.ok_or_else(superseded)?;
+        // The delays keep cuts from piling up if the next one fares no better.
+        let (outcome, delay_seconds) = match self.send(record, own, cut).await {
+            Ok(true) => {
+                return self.modify_cut(id, cut, |member, source| source.is_sent |= member == id).await;
+            }
+            Ok(false) => (
+                Ok(()),
+                u64::from(MAX_RETRY_SECONDS).saturating_sub(self.now_ms().abs_diff(cut.unix_ms) / 1000)
+                    as u32,
+            ),
+            // Hosts may have overwritten the unreadable blocks by the next cut.
+            Err(failure) if failure.kind == FailureKind::Unreadable => (Err(failure), CHECK_SECONDS),
+            Err(failure) => return Err(failure),
+        };
+        self.activities.set_problem(id, outcome.clone().err(), (self.now_ms(), source.requests));
+        self.runtime.sleep(self.second * delay_seconds).await;
+        self.modify_cut(id, cut, |_, source| (source.pending, source.is_sent) = (None, false))
+            .await
+            .and(outcome)
+    }
+
+    async fn cut(&self, record: &VolumeRecord, own: &Replication) -> Result<(), Failure> {
+        if self.site.pressure(record.id).await == Pressure::Critical {
+            return Err(refused(message!("replication-source-full", volume = record.name)));
+        }
+        self.offer(record, own, Intent::Check).await?;
+        let members = |state: &ControlState| {
+            let group = group_of(state, record.id)?;
+            let sized =
+                group.keys().filter_map(|id| state.volume_by_id(*id)).map(|record| match record.import {
+                    None => Ok((record.id, record.size_bytes)),
+                    Some(_) => Err(FailureKind::Stale
+                        .because(message!("replication-import-running", volume = record.name))),
+                });
+            Ok::<_, Failure>((sized.collect::<Result<Vec<_>, _>>()?, group))
+        };
+        // A request that arrives from now on is not served by this cut.
+        let (sizes, before) = self.site.state(members)?;
+        let (id, unix_ms) = (self.runtime.random() as u32, self.now_ms());
+        let cut = Cut { id, unix_ms, size_bytes: 0, requests: 0, verifies: false };
+        self.site.snapshot_group(&before.keys().copied().collect::<Vec<_>>(), &cut_name(cut)).await?;
+        self.modify(record.id, |state, group| {
+            if members(state)?.0 != sizes {
+                return Err(superseded());
+            }
+            for (id, size_bytes) in sizes.iter().copied() {
+                let SourceState { requests, verifies, .. } = *before[&id].source().ok_or_else(superseded)?;
+                let source =
+                    sources(group).find(|(member, source)| *member == id && source.pending.is_none());
+                source.ok_or_else(superseded)?.1.pending =
+                    Some(Cut { size_bytes, requests, verifies, ..cut });
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Changes the volumes of a group for which `cut` is pending.
+    async fn modify_cut(
+        &self,
+        id: VolumeId,
+        cut: Cut,
+        change: impl Fn(VolumeId, &mut SourceState),
+    ) -> Result<(), Failure> {
+        self.modify(id, |_, group| {
+            let pending =
+                sources(group).filter(|(_, source)| source.pending.is_some_and(|own| own.id == cut.id));
+            pending.for_each(|(member, source)| change(member, source));
+            settle(group);
+            Ok(())
+        })
+        .await
+    }
+
+    async fn tidy_all(&self) {
+        let served: Vec<(VolumeId, u64, bool)> = self.site.state(|state| {
+            let served = state.replications().filter(|(record, _)| record.primary == *self.site.node());
+            served.map(|(record, own)| (record.id, own.revision, own.source().is_some())).collect()
+        });
+        for (id, revision, is_source) in served {
+            // Failures are retried on the next pass.
+            if is_source {
+                let _ = self.relieve(id).await;
+            } else {
+                self.forget_silent_source(id);
+            }
+            let tidied = self.workers.borrow().get(&id).map(|worker| worker.tidied).unwrap_or_default();
+            if (tidied.0 != revision || self.runtime.now() >= tidied.1) && self.tidy(id).await.is_ok() {
+                self.workers.borrow_mut().entry(id).or_default().tidied =
+                    (revision, self.after(CHECK_SECONDS));
+            }
+        }
+    }
+
+    /// Ends the report that a promoted volume's source is alive, once the source has stopped asking.
+    fn forget_silent_source(&self, id: VolumeId) {
+        let now_ms = self.now_ms();
+        self.activities.update(id, |activity| {
+            let is_old = now_ms.abs_diff(activity.problem_unix_ms) > u64::from(CHECK_SECONDS) * 3000;
+            activity.problem.take_if(|problem| is_old && problem.kind == FailureKind::Diverged);
+        });
+    }
+}
+
+/// What a volume's record asks for.
+fn next_work(state: &ControlState, record: &VolumeRecord, own: &Replication, now_ms: u64) -> Option<Work> {
+    let source = match &own.role {
+        ReplicationRole::Source(source) => source,
+        ReplicationRole::Replica(replica) => {
+            return replica.has_unsaved_contents.then_some(Work::SaveContents);
+        }
+        ReplicationRole::Promoting(_) => return Some(Work::Promote),
+        ReplicationRole::Promoted => return None,
+    };
+    let is_due = |last: Cut| !(last.unix_ms..last.unix_ms + own.every_seconds * 1000).contains(&now_ms);
+    let is_wanted = source.is_requested
+        || !source.is_paused && (source.pending.is_some() || source.last.is_none_or(is_due));
+    if !is_wanted {
+        return None;
+    }
+    let group: Vec<_> = state.replications().filter(|(_, other)| own.is_in_group_with(other)).collect();
+    let members = || group.iter().filter_map(|(_, member)| member.source());
+    let cut_of = |source: &SourceState| source.pending.map(|cut| cut.id);
+    let is_first = group.first().is_some_and(|(first, _)| first.id == record.id);
+    if members().any(|member| cut_of(member) != cut_of(source)) || members().all(|member| member.is_sent) {
+        return Some(Work::Settle);
+    }
+    match source.pending {
+        Some(_) => (!source.is_sent).then_some(Work::Send),
+        None => is_first.then_some(Work::Cut),
+    }
+}
+
+/// Completes the pending cut once all volumes are sent. Abandons it if it lacks a volume, such as an undeleted one.
+fn settle(group: &mut Group) {
+    let cuts: Vec<_> = sources(group).map(|(_, source)| source.pending.map(|cut| cut.id)).collect();
+    let is_whole = cuts.windows(2).all(|pair| pair[0] == pair[1]);
+    if is_whole && !sources(group).all(|(_, source)| source.is_sent) {
+        return;
+    }
+    for (_, source) in sources(group) {
+        source.is_sent = false;
+        if let Some(cut) = source.pending.take().filter(|_| is_whole) {
+            source.last = Some(cut);
+            if cut.requests == source.requests {
+                (source.is_requested, source.verifies) = (false, false);
+            }
+        }
+    }
+}
+
+fn sources(group: &mut Group) -> impl Iterator<Item = (VolumeId, &mut SourceState)> {
+    group.iter_mut().filter_map(|(id, own)| match &mut own.role {
+        ReplicationRole::Source(source) => Some((*id, source)),
+        _ => None,
+    })
+}
+
+/// Volumes that a node works on at a time.
+const MAX_RUNNING: usize = 8;
+const CHECK_SECONDS: u32 = 60;
+/// The longest delay before a step is retried after a transient failure.
+const MAX_RETRY_SECONDS: u32 = 10;

@@ -1,0 +1,256 @@
+//! The source's end of a session: offers a volume to the remote's nodes, and sends one snapshot.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures::channel::mpsc;
+use futures::future::{Either, select};
+use futures::{SinkExt, StreamExt, TryStreamExt, stream};
+
+use super::frame::{self, Control, Frame, Intent, Offer, Point};
+use super::link::{Incoming, Outgoing, within};
+use super::plan::{Batch, Piece, Plan, Survey};
+use super::points::{cut_name, is_base};
+use super::records::{group_of, record_in, superseded};
+use super::runs::{self, Changes, QUERIES_AT_A_TIME};
+use super::{BLOCK_BYTES, Failure, FailureKind, Link, Replicator, Site, SiteVolume, Transfer};
+use gemel_base::runtime::Instant;
+use gemel_base::units::Version;
+use gemel_cluster::name::RemoteName;
+use gemel_cluster::state::replication::{Cut, Replication};
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::message;
+
+/// A transfer that the destination has accepted.
+struct Sending<'a, V> {
+    record: &'a VolumeRecord,
+    remote: &'a RemoteName,
+    volume: &'a V,
+    cut: Cut,
+    at: Version,
+    base: Option<Version>,
+    /// The blocks that are left.
+    blocks: Range<u64>,
+}
+
+impl<S: Site> Replicator<S> {
+    /// Sends a volume's part of the pending cut. Returns false if its snapshot was deleted or cut off by a shrink.
+    pub(super) async fn send(
+        &self,
+        record: &VolumeRecord,
+        own: &Replication,
+        cut: Cut,
+    ) -> Result<bool, Failure> {
+        let volume = self.site.volume(record.id)?;
+        let (mut snapshots, name) = (volume.snapshots().await?, cut_name(cut));
+        let found = snapshots.iter().position(|(_, snapshot)| snapshot.name == name);
+        let Some(index) = found.filter(|_| record.size_bytes >= cut.size_bytes) else { return Ok(false) };
+        let (at, snapshot) = (snapshots[index].0, snapshots[index].1.id);
+        snapshots.retain(|(version, snapshot)| *version < at && is_base(snapshot) && !cut.verifies);
+        let bases = snapshots.iter().rev().take(MAX_BASES).map(|(_, snapshot)| snapshot.id).collect();
+        let volumes = self.site.state(|state| group_of(state, record.id))?.len();
+        let point =
+            Point { snapshot, cut: cut.id, volumes, unix_ms: cut.unix_ms, size_bytes: cut.size_bytes, bases };
+        let (link, answer) = self.offer(record, own, Intent::Transfer(point)).await?;
+        let Control::Start { base, from } = answer else { return Ok(true) };
+        let version_of =
+            |id| snapshots.iter().find(|(_, snapshot)| snapshot.id == id).map(|(version, _)| *version);
+        let base = base.map(|id| version_of(id).ok_or_else(frame::invalid)).transpose()?;
+        let end = cut.size_bytes / BLOCK_BYTES;
+        let sending = Sending {
+            record,
+            remote: &own.remote,
+            volume: &volume,
+            cut,
+            at,
+            base,
+            blocks: from.min(end)..end,
+        };
+        let transfer = Transfer {
+            started_unix_ms: self.now_ms(),
+            position_bytes: sending.blocks.start * BLOCK_BYTES,
+            size_bytes: cut.size_bytes,
+            is_full: base.is_none(),
+            ..Transfer::default()
+        };
+        self.activities.begin(record.id, transfer);
+        let sent = self.transfer(&sending, link).await;
+        self.activities.end(record.id, sent.is_ok(), self.now_ms());
+        sent.map(|()| true)
+    }
+
+    /// Makes an offer to the remote's nodes in turn, until one serves the volume. Returns `Start` or `Done`.
+    pub(super) async fn offer(
+        &self,
+        record: &VolumeRecord,
+        own: &Replication,
+        intent: Intent,
+    ) -> Result<(Link, Control), Failure> {
+        let (remote, is_transfer) = (&own.remote, matches!(intent, Intent::Transfer(_)));
+        self.site.state(|state| state.remote(remote).map(drop))?;
+        let offer = Offer {
+            id: own.id.unwrap_or_else(|| self.site.state(|state| state.volume_uuid(record))),
+            name: own.remote_volume.clone(),
+            source_name: record.name.clone(),
+            sector: record.sector,
+            group: own.group,
+            every_seconds: own.every_seconds,
+            objective_seconds: own.objective_seconds,
+            intent,
+        };
+        let first = self.workers.borrow().get(&record.id).map_or(0, |worker| worker.route);
+        let (routes, mut failure) = (self.site.routes(remote), super::link::closed());
+        for route in (first..first + routes).map(|route| route % routes) {
+            let attempt = async {
+                let mut link = self.site.connect(remote, route).await?;
+                link.outgoing.control(Control::Offer(offer.clone())).await?;
+                match link.incoming.next().await?.0 {
+                    Frame::Control(start @ Control::Start { .. }) if is_transfer => Ok((link, start)),
+                    Frame::Control(Control::Done) => Ok((link, Control::Done)),
+                    other => Err(refusal(remote, other)),
+                }
+            };
+            match within(&*self.runtime, self.second * OFFER_SECONDS, attempt).await {
+                Err(other) if other.kind.is_transient() => failure = other,
+                answered => {
+                    self.workers.borrow_mut().entry(record.id).or_default().route = route;
+                    return answered;
+                }
+            }
+        }
+        Err(match failure.kind {
+            FailureKind::Link => {
+                FailureKind::Link.because(message!("remote-unreachable", remote, reason = failure))
+            }
+            _ => failure,
+        })
+    }
+
+    async fn transfer(&self, sending: &Sending<'_, S::Volume>, link: Link) -> Result<(), Failure> {
+        let Link { mut outgoing, mut incoming } = link;
+        let (surveyed, surveys) = mpsc::channel(1);
+        let writing = Box::pin(self.send_changes(sending, surveys, &mut outgoing));
+        let reading = Box::pin(read_answers(sending.remote, &mut incoming, surveyed));
+        match select(writing, reading).await {
+            Either::Left((Ok(()), reading)) => reading.await,
+            // The destination may have said why it closed the link.
+            Either::Left((Err(failure), reading)) if failure.kind == FailureKind::Link => {
+                within(&*self.runtime, self.second * OFFER_SECONDS, reading).await.and(Err(failure))
+            }
+            Either::Left((Err(failure), _)) => Err(failure),
+            Either::Right((read, _)) => read.and(Err(frame::invalid())),
+        }
+    }
+
+    async fn send_changes(
+        &self,
+        sending: &Sending<'_, S::Volume>,
+        surveys: mpsc::Receiver<Survey>,
+        outgoing: &mut Outgoing,
+    ) -> Result<(), Failure> {
+        let Sending { record, volume, at, base, .. } = *sending;
+        let plan = Plan::new(volume, (at, base), sending.blocks.clone(), surveys);
+        let batches =
+            stream::try_unfold(plan, async |mut plan| Ok(plan.next().await?.map(|batch| (batch, plan))));
+        let mut frames = std::pin::pin!(batches.map_ok(|batch| read(volume, at, batch)).try_buffered(2));
+        let turn_ends = self.after(TURN_SECONDS);
+        while let Some((through, runs)) = frames.try_next().await? {
+            let data_bytes = runs.iter().flat_map(|(_, data)| data).map(|data| data.len() as u64).sum();
+            let frame = Frame::Data { through, runs }.encode();
+            let wire_bytes = frame.len() as u64;
+            self.throttle(sending.remote, wire_bytes).await;
+            self.site.state(|state| {
+                self.check_served(state, record)?;
+                let source = record_in(state, record.id)?.1.source().ok_or_else(superseded)?;
+                let is_wanted =
+                    source.pending == Some(sending.cut) && (source.is_requested || !source.is_paused);
+                let is_turn_over = self.runtime.now() > turn_ends && self.is_any_waiting();
+                if is_wanted && !is_turn_over { Ok(()) } else { Err(superseded()) }
+            })?;
+            outgoing.send(frame).await?;
+            self.activities.advance(
+                record.id,
+                through * BLOCK_BYTES,
+                (data_bytes, wire_bytes),
+                self.now_ms(),
+            );
+        }
+        outgoing.control(Control::Sent).await?;
+        let digest = Changes::new(volume, Some(at), base, sending.blocks.end).digest().await?;
+        outgoing.control(Control::Commit(digest)).await
+    }
+
+    /// Waits until the bandwidth limit allows this many bytes. The nodes that have something to send share the limit.
+    async fn throttle(&self, remote: &RemoteName, bytes: u64) {
+        let rate = self.site.state(|state| {
+            let policy = &state.remote(remote).ok()?.policy;
+            let limit = (!policy.bandwidth.is_empty())
+                .then(|| policy.bytes_per_second_at(self.site.minute_of_day()))??;
+            let is_sending = |own: &Replication| {
+                own.remote == *remote
+                    && own.source().is_some_and(|source| source.pending.is_some() && !source.is_sent)
+            };
+            let mut sending = state.replications().filter(|(_, own)| is_sending(own));
+            Some(limit / (1 + u64::from(sending.any(|(record, _)| record.primary != *self.site.node()))))
+        });
+        let Some(rate) = rate else { return };
+        let (now, second) = (self.runtime.now(), self.second.as_nanos() as u64);
+        let due = {
+            let mut send_at = self.send_at.borrow_mut();
+            let due = send_at.entry(remote.clone()).or_default();
+            // A little credit makes up for timers that fire late.
+            *due = Instant(due.0.max(now.0.saturating_sub(second / 20)) + bytes * second / rate);
+            *due
+        };
+        self.runtime.sleep(due.since(now)).await;
+    }
+}
+
+/// Passes the survey on, and returns the destination's verdict.
+async fn read_answers(
+    remote: &RemoteName,
+    incoming: &mut Incoming,
+    mut surveyed: mpsc::Sender<Survey>,
+) -> Result<(), Failure> {
+    loop {
+        match incoming.next().await?.0 {
+            // If the plan has ended, its own result counts.
+            Frame::Survey { through, runs } => drop(surveyed.send((through, runs)).await),
+            Frame::Control(Control::Done) => return Ok(()),
+            other => return Err(refusal(remote, other)),
+        }
+    }
+}
+
+/// The failure for a frame that ends the session.
+fn refusal(remote: &RemoteName, frame: Frame) -> Failure {
+    let Frame::Control(Control::Refused(reason)) = frame else { return frame::invalid() };
+    let is_kept = reason.kind.is_transient() || reason.kind == FailureKind::Diverged;
+    let kind = if is_kept { reason.kind } else { FailureKind::Refused };
+    kind.because(message!("remote-refused", remote, reason))
+}
+
+/// Reads the data of a batch, and leaves out what the destination has.
+async fn read(
+    volume: &impl SiteVolume,
+    at: Version,
+    (through, pieces): Batch,
+) -> Result<(u64, Vec<(Range<u64>, Option<Bytes>)>), Failure> {
+    let read_one = async |(blocks, piece): (Range<u64>, Piece)| {
+        if piece == Piece::Hole {
+            return Ok(Some((blocks, None)));
+        }
+        let data = volume.read(Some(at), blocks.clone()).await?;
+        let is_there = matches!(piece, Piece::DataUnless(hash) if hash == runs::hash(&data));
+        Ok::<_, Failure>((!is_there).then(|| (blocks, Some(data.concat().into()))))
+    };
+    let runs: Vec<_> = stream::iter(pieces).map(read_one).buffered(QUERIES_AT_A_TIME).try_collect().await?;
+    Ok((through, runs.into_iter().flatten().collect()))
+}
+
+/// The newest snapshots that are offered as a base.
+const MAX_BASES: usize = 64;
+/// Longer than the destination takes to create a volume or to fail over.
+const OFFER_SECONDS: u32 = 40;
+/// After this time, a transfer lets waiting volumes go first, and then resumes.
+const TURN_SECONDS: u32 = 60;

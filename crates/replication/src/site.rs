@@ -1,0 +1,109 @@
+//! What replication needs of its node. The daemon implements this with the control plane and the data plane, and the
+//! simulator with simulated ones.
+
+#![allow(async_fn_in_trait)] // replication runs on one thread
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::{Failure, Link};
+use gemel_base::clocks::Clocks;
+use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::name::{NodeName, RemoteName};
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::replication::ReplicationCommand;
+use gemel_store_api::BlockRun;
+use gemel_volume::snapshot::SnapshotRecord;
+
+/// A node of a cluster.
+pub trait Site: 'static {
+    /// A volume that the node serves.
+    type Volume: SiteVolume;
+
+    /// The node's name.
+    fn node(&self) -> &NodeName;
+    /// The node's clocks.
+    fn clocks(&self) -> Clocks;
+    /// The minutes since midnight, in local time.
+    fn minute_of_day(&self) -> u32;
+    /// Reads the node's copy of the control state.
+    fn state<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T;
+    /// Applies a command durably. On success, it is in [`Self::state`], a new replica is being served, and hosts see
+    /// the change.
+    async fn apply(&self, command: ReplicationCommand) -> Result<(), Failure>;
+    /// Opens a volume.
+    fn volume(&self, id: VolumeId) -> Result<Self::Volume, Failure>;
+    /// Enlarges a volume that the node serves.
+    async fn grow(&self, id: VolumeId, size_bytes: u64) -> Result<(), Failure>;
+    /// Takes a group snapshot, whichever nodes serve the volumes.
+    async fn snapshot_group(&self, volumes: &[VolumeId], name: &str) -> Result<(), Failure>;
+    /// The number of host sessions to a volume, on all nodes.
+    async fn sessions(&self, id: VolumeId) -> Result<u64, Failure>;
+    /// The bytes that a remote may still write, given its quota and the pool.
+    async fn room(&self, remote: &RemoteName) -> Result<u64, Failure>;
+    /// How short of space a volume is.
+    async fn pressure(&self, id: VolumeId) -> Pressure;
+    /// The number of ways to reach a remote. Each leads to one of its nodes.
+    fn routes(&self, remote: &RemoteName) -> usize;
+    /// Opens a link, whose other end is passed to [`crate::Replicator::serve`].
+    async fn connect(&self, remote: &RemoteName, route: usize) -> Result<Link, Failure>;
+    /// Logs an event about a volume.
+    fn log(&self, id: VolumeId, event: Event);
+}
+
+/// A volume, addressed in 4 KiB blocks. `at` selects a snapshot or, if `None`, the current contents.
+pub trait SiteVolume {
+    /// Its snapshots, oldest first, including the marker of a rollback in progress.
+    async fn snapshots(&self) -> Result<Vec<Snapshot>, Failure>;
+    /// Takes a snapshot.
+    async fn take_snapshot(&self, record: SnapshotRecord) -> Result<Version, Failure>;
+    /// Deletes a snapshot, unless a clone needs it.
+    async fn drop_snapshot(&self, snapshot: &Snapshot) -> Result<(), Failure>;
+    /// See [`gemel_volume::Volume::roll_back`].
+    async fn roll_back(&self, to: Version, before: SnapshotRecord) -> Result<(), Failure>;
+    /// See [`gemel_volume::Volume::ranges`].
+    async fn ranges(
+        &self,
+        at: Option<Version>,
+        since: Option<Version>,
+        blocks: Range<u64>,
+    ) -> Result<(Vec<BlockRun>, Option<u64>), Failure>;
+    /// See [`gemel_volume::Volume::read_unpinned`].
+    async fn read(&self, at: Option<Version>, blocks: Range<u64>) -> Result<Vec<Bytes>, Failure>;
+    /// See [`gemel_volume::Volume::digest`].
+    async fn digest(&self, at: Option<Version>, blocks: Range<u64>) -> Result<u64, Failure>;
+    /// Writes whole blocks durably.
+    async fn write(&self, first: u64, data: Bytes) -> Result<(), Failure>;
+    /// Unmaps blocks durably.
+    async fn unmap(&self, blocks: Range<u64>) -> Result<(), Failure>;
+}
+
+/// A snapshot's version and record.
+pub type Snapshot = (Version, SnapshotRecord);
+
+/// How short of space a volume is, in its pool or its quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pressure {
+    /// There is enough.
+    None,
+    /// The error threshold has been reached.
+    Short,
+    /// Host writes are about to fail.
+    Critical,
+}
+
+/// A change that no local administrator has asked for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The remote has created the replica.
+    ReplicaCreated(RemoteName),
+    /// The remote has reversed the replication: the volume is now a replica.
+    Reversed(RemoteName),
+    /// The volume's contents were kept in this snapshot before it was overwritten.
+    ContentsSaved(String),
+    /// A received recovery point differed from the source's snapshot, and was discarded.
+    VerificationFailed,
+    /// The source's snapshots were deleted for lack of space.
+    SnapshotsReleased,
+}

@@ -1,0 +1,33 @@
+# Asynchronous replication (crates/replication).
+
+remote-refused = remote { $remote } reports: { $reason }
+remote-unreachable = remote { $remote } is unreachable: { $reason }
+replication-link-closed = the connection was closed
+replication-link-timed-out = the connection timed out
+replication-protocol-unsupported = the other cluster uses replication protocol { $version }, but this release supports only { $supported }: upgrade the older cluster
+replication-frame-invalid = the other cluster sent an invalid message: run the same release on both
+replication-too-many-sessions = too many transfers are running
+replication-superseded = the replication has changed in the meantime
+replication-volume-moved = volume { $volume } is served by the other node, or is changing its primary
+replication-not-found = volume { $volume } is not replicated: `gemel replication list` shows all replications
+replication-exists = volume { $volume } is already replicated with remote { $remote }: use `gemel replication reverse` if it was promoted, or `gemel replication remove`
+replication-group-invalid = a replication has 1 to { $max } volumes, with different names at the remote
+replication-interval-invalid = the interval must be between 1 minute and 31 days
+replication-objective-invalid = the objective must be longer than the interval, and at most 62 days
+replication-not-a-source = volume { $volume } is not sent from here: run this command on the other cluster
+replication-not-a-replica = volume { $volume } is the source, and is already writable: promote its replica on the other cluster
+replication-not-promoted = volume { $volume } is not a promoted replica: run `gemel replication promote` first, on the cluster that has the replica
+replication-source-full = there is no space for a snapshot of volume { $volume } in its pool or its quota
+replication-import-running = volume { $volume } is being imported
+replication-source-alive = its former source, remote { $remote }, is still running
+replica-promoted = volume { $volume } has been promoted there, and is not overwritten
+replica-deleted = volume { $volume } has been deleted there: undelete it, or purge it to start over
+replica-name-taken = another volume is named { $volume } there. Choose a different name with `--as`, or let it be overwritten with `gemel replication accept { $volume } --from { $remote }` there
+replica-needs-quota = it stores no volumes of this cluster until it has a quota for them: run `gemel remote set { $remote } --quota SIZE` there
+replica-sector-differs = volume { $volume } has a different sector size there
+replica-in-use = hosts or an import are using volume { $volume }: disconnect them first
+replica-no-space = the destination is full: its pool has reached the error threshold, or the quota of remote { $remote } is used up. Add space, raise the quota (`gemel remote set { $remote } --quota SIZE`) or delete recovery points there
+replica-too-many-points = volume { $volume } has too many recovery points there: wait until some expire, or delete some
+replica-verification-failed = the received data differs from the source's snapshot; all data will be compared
+replica-not-removable = volume { $volume } is a replica: promote it or delete it instead
+replica-has-no-point = volume { $volume } has no complete recovery point yet

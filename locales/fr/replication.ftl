@@ -1,0 +1,33 @@
+# Réplication asynchrone (crates/replication).
+
+remote-refused = le site distant { $remote } signale : { $reason }
+remote-unreachable = le site distant { $remote } est injoignable : { $reason }
+replication-link-closed = la connexion a été fermée
+replication-link-timed-out = la connexion a expiré
+replication-protocol-unsupported = l'autre cluster utilise le protocole de réplication { $version }, mais cette version ne gère que le { $supported } : mettez à niveau le cluster le plus ancien
+replication-frame-invalid = l'autre cluster a envoyé un message non valide : utilisez la même version des deux côtés
+replication-too-many-sessions = trop de transferts sont en cours
+replication-superseded = la réplication a changé entre-temps
+replication-volume-moved = le volume { $volume } est servi par l'autre nœud, ou change de primaire
+replication-not-found = le volume { $volume } n'est pas répliqué : `gemel replication list` affiche toutes les réplications
+replication-exists = le volume { $volume } est déjà répliqué avec le site distant { $remote } : utilisez `gemel replication reverse` s'il a été promu, ou `gemel replication remove`
+replication-group-invalid = une réplication compte de 1 à { $max } volumes, sous des noms différents sur le site distant
+replication-interval-invalid = l'intervalle doit être compris entre 1 minute et 31 jours
+replication-objective-invalid = l'objectif doit dépasser l'intervalle, sans excéder 62 jours
+replication-not-a-source = le volume { $volume } n'est pas envoyé depuis ici : lancez cette commande sur l'autre cluster
+replication-not-a-replica = le volume { $volume } est la source, déjà accessible en écriture : promouvez sa réplique sur l'autre cluster
+replication-not-promoted = le volume { $volume } n'est pas une réplique promue : lancez d'abord `gemel replication promote` sur le cluster qui a la réplique
+replication-source-full = il n'y a pas de place pour un instantané du volume { $volume } dans son pool ou son quota
+replication-import-running = le volume { $volume } est en cours d'importation
+replication-source-alive = son ancienne source, le site distant { $remote }, fonctionne toujours
+replica-promoted = le volume { $volume } y a été promu, et n'est pas écrasé
+replica-deleted = le volume { $volume } y a été supprimé : restaurez-le, ou purgez-le pour recommencer
+replica-name-taken = un autre volume s'y appelle { $volume }. Choisissez un autre nom avec `--as`, ou laissez-le être écrasé en y lançant `gemel replication accept { $volume } --from { $remote }`
+replica-needs-quota = il ne stocke aucun volume de ce cluster sans quota : lancez-y `gemel remote set { $remote } --quota TAILLE`
+replica-sector-differs = le volume { $volume } y a une autre taille de secteur
+replica-in-use = des hôtes ou une importation utilisent le volume { $volume } : déconnectez-les d'abord
+replica-no-space = la destination est pleine : son pool a atteint le seuil d'erreur, ou le quota du site distant { $remote } est épuisé. Ajoutez-y de l'espace, relevez le quota (`gemel remote set { $remote } --quota TAILLE`) ou supprimez des points de reprise
+replica-too-many-points = le volume { $volume } y a trop de points de reprise : attendez que certains expirent, ou supprimez-en
+replica-verification-failed = les données reçues diffèrent de l'instantané de la source ; toutes les données seront comparées
+replica-not-removable = le volume { $volume } est une réplique : promouvez-le ou supprimez-le
+replica-has-no-point = le volume { $volume } n'a pas encore de point de reprise complet

@@ -1,0 +1,248 @@
+//! Asynchronous replication between two single nodes, as their administrators and hosts see it.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use gemel::iscsi::initiator::LoginSettings;
+use rand::{Rng, SeedableRng};
+use serde_json::Value;
+
+use crate::support::initiator::Session;
+use crate::support::node::target_name;
+use crate::support::ports::free_port;
+use crate::support::service::{Service, wait_until};
+
+const MIB: usize = 1 << 20;
+const DATA_PROTECT: u8 = 7;
+
+/// A source, and a destination that it knows as `dr`. There it is called `test`.
+fn paired(token_options: &[&str]) -> (Service, Service) {
+    let (source, mut third, port) = (Service::serving(), Service::new(4), free_port());
+    third.extra = format!("[replication]\nlisten = [\"127.0.0.1:{port}\"]\n");
+    third.configure();
+    third.format();
+    third.start();
+    assert!(
+        std::net::TcpStream::connect(("127.0.0.1", port)).is_err(),
+        "the port is closed until it is needed"
+    );
+    let token = third.json(&[&["remote", "token", "--address", "localhost"], token_options].concat());
+    let token = token[0]["token"].as_str().unwrap();
+    assert!(third.refuse(&["remote", "add", "self", token]).1.contains("this cluster issued the token"));
+    source.succeed(&["remote", "add", "dr", token]);
+    assert!(source.refuse(&["remote", "add", "dr", token]).1.contains("has been used"));
+    (source, third)
+}
+
+pub fn noise(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut data = vec![0; bytes];
+    rand_chacha::ChaCha8Rng::seed_from_u64(seed).fill_bytes(&mut data);
+    data
+}
+
+fn login(node: &Service, volume: &str) -> Session {
+    node.succeed(&["access", "allow", volume, "*"]);
+    let settings = LoginSettings::normal("iqn.2026-11.io.gemel:host", &target_name(volume));
+    Session::open(SocketAddr::from(([127, 0, 0, 1], node.iscsi)), settings).unwrap()
+}
+
+/// Reads the first MiB, after any unit attentions.
+fn read(session: &mut Session) -> Vec<u8> {
+    (0..4).map(|_| session.read(0, 0, 2048).unwrap()).find(|outcome| outcome.is_good()).unwrap().data.to_vec()
+}
+
+/// Writes as a host does, and to the expected contents.
+fn write(node: &Service, expected: &mut [u8], offset: usize, data: &[u8]) {
+    let mut session = login(node, "db");
+    read(&mut session);
+    for (at, piece) in (offset..).step_by(MIB).zip(data.chunks(MIB)) {
+        assert!(session.write(0, at as u64 / 512, Bytes::copy_from_slice(piece)).unwrap().is_good());
+    }
+    expected[offset..][..data.len()].copy_from_slice(data);
+}
+
+fn replication(node: &Service) -> Value {
+    node.json(&["replication", "list", "db"]).remove(0)
+}
+
+/// Sends a recovery point, and returns the bytes of data that it took.
+fn run(node: &Service) -> usize {
+    let before = replication(node)["wire_bytes"].as_u64().unwrap();
+    (node.json(&["replication", "run", "db", "--wait"])[0]["wire_bytes"].as_u64().unwrap() - before) as usize
+}
+
+fn alerts(node: &Service) -> String {
+    String::from_utf8(node.gemel(&["status", "--json"]).stdout).unwrap()
+}
+
+fn snapshots(node: &Service, prefix: &str) -> Vec<String> {
+    let names = node
+        .json(&["snapshot", "list", "db"])
+        .into_iter()
+        .map(|snapshot| snapshot["name"].as_str().unwrap().to_owned());
+    names.filter(|name| name.starts_with(prefix)).map(|name| format!("db@{name}")).collect()
+}
+
+/// Creates and replicates the volume `db`. Returns its contents.
+fn start(source: &Service) -> Vec<u8> {
+    let mut expected = vec![0; 16 * MIB];
+    source.succeed(&["volume", "create", "db", "--size", "16M"]);
+    write(source, &mut expected, 0, &noise(1, 8 * MIB));
+    source.succeed(&["replication", "add", "db", "--to", "dr", "--every", "1h"]);
+    run(source);
+    expected
+}
+
+#[test]
+fn a_replica_shows_whole_recovery_points_and_a_transfer_resumes() {
+    let (mut source, mut third) = paired(&[]);
+    let mut expected = start(&source);
+    assert!(third.contents("db") == expected);
+    write(&source, &mut expected, 4096, &noise(2, 8192));
+    write(&source, &mut expected, 12 * MIB, &[7; MIB]);
+    assert!((8192..32 << 10).contains(&run(&source)), "only changes travel, compressed");
+    wait_until("the source keeps one snapshot", || snapshots(&source, "replication-").len() == 1);
+
+    let mut host = login(&third, "db");
+    assert!(read(&mut host) == expected[..MIB]);
+    let refused = host.write(0, 0, Bytes::from(vec![1; 512])).unwrap();
+    assert_eq!(refused.sense_codes().unwrap().0, DATA_PROTECT);
+    let shown = format!("db@{}", replication(&third)["snapshot"].as_str().unwrap());
+    for command in [
+        &["snapshot", "create", "db"][..],
+        &["snapshot", "delete", &shown],
+        &["snapshot", "rollback", &shown, "--confirm", "db", "--force"],
+        &["volume", "resize", "db", "+1M"],
+        &["replication", "remove", "db"],
+    ] {
+        assert!(third.refuse(command).1.contains("replica"), "{command:?}");
+    }
+
+    let before = expected.clone();
+    write(&source, &mut expected, 0, &noise(3, 8 * MIB));
+    source.succeed(&["remote", "set", "dr", "--bandwidth", "1M"]);
+    source.succeed(&["replication", "run", "db"]);
+    wait_until("half has arrived", || replication(&third)["transfer"]["data_bytes"].as_u64() > Some(4 << 20));
+    assert!(read(&mut host) == before[..MIB], "hosts read the last recovery point");
+    source.end("-KILL");
+    wait_until("the destination notices", || replication(&third)["transfer"].is_null());
+    third.end("-KILL");
+    third.start();
+    third.succeed(&["volume", "clone", "db", "test"]);
+    assert!(third.contents("db") == before && third.contents("test") == before);
+    assert!(
+        login(&third, "test")
+            .write(0, 0, Bytes::from(vec![1; 512]))
+            .unwrap()
+            .sense_codes()
+            .is_none_or(|sense| sense.0 != DATA_PROTECT)
+    );
+    source.start();
+    source.succeed(&["remote", "set", "dr", "--bandwidth", "none"]);
+    run(&source);
+    assert!(third.contents("db") == expected);
+    assert!(replication(&source)["wire_bytes"].as_u64().unwrap() < 5 << 20, "it resumed");
+
+    // Whatever the source does, the recovery points stay.
+    let points = snapshots(&third, "received-");
+    source.succeed(&["volume", "resize", "db", "--size", "4M", "--shrink"]);
+    run(&source);
+    assert!(third.contents("db") == [&expected[..4 * MIB], &[0; 12 * MIB]].concat());
+    source.succeed(&["volume", "resize", "db", "--size", "20M"]);
+    run(&source);
+    assert!(third.contents("db") == source.contents("db"));
+    source.succeed(&["volume", "delete", "db", "--purge"]);
+    source.succeed(&["volume", "create", "db", "--size", "16M"]);
+    assert!(
+        source.refuse(&["replication", "add", "db", "--to", "dr"]).1.contains("another volume is named db")
+    );
+    third.succeed(&["remote", "remove", "test"]);
+    assert!(
+        source
+            .refuse(&["replication", "add", "db", "--to", "dr", "--as", "new"])
+            .1
+            .contains("no longer paired")
+    );
+    assert!(third.contents(points.last().unwrap())[..16 * MIB] == expected);
+}
+
+#[test]
+fn a_promotion_beside_a_living_source_is_detected_and_loses_neither_copy() {
+    let (source, third) = paired(&[]);
+    let mut at_source = start(&source);
+    let mut at_third = at_source.clone();
+    write(&source, &mut at_source, 0, &noise(2, 2 * MIB));
+    source.succeed(&["remote", "set", "dr", "--bandwidth", "256K"]);
+    source.succeed(&["replication", "run", "db"]);
+    wait_until("a part has arrived", || {
+        replication(&third)["transfer"]["data_bytes"].as_u64() > Some(256 << 10)
+    });
+    assert_eq!(third.refuse(&["replication", "promote", "db", "--confirm", "other"]).0, 64);
+    third.succeed(&["replication", "promote", "db", "--confirm", "db"]);
+    write(&third, &mut at_third, 9 * MIB, &noise(3, 4096));
+    assert!(source.refuse(&["replication", "run", "db", "--wait"]).1.contains("has been promoted there"));
+    assert!([&source, &third].iter().all(|node| alerts(node).contains("replication-diverged")));
+
+    let host = login(&source, "db");
+    assert!(third.refuse(&["replication", "reverse", "db"]).1.contains("disconnect them first"));
+    drop(host);
+    wait_until("the source yields", || {
+        third.gemel(&["replication", "reverse", "db", "--wait"]).status.success()
+    });
+    assert!(
+        replication(&third)["last_transfer"]["wire_bytes"].as_u64().unwrap() < 3 << 20,
+        "only the difference goes back"
+    );
+    assert!(source.contents("db") == at_third && third.contents("db") == at_third);
+    assert!(source.contents(&snapshots(&source, "before-replication-")[0]) == at_source);
+
+    source.succeed(&["remote", "set", "dr", "--bandwidth", "none"]);
+    source.succeed(&["replication", "promote", "db", "--confirm", "db"]);
+    write(&source, &mut at_third, 0, &noise(4, 4096));
+    source.succeed(&["replication", "reverse", "db", "--wait"]);
+    assert!(third.contents("db") == at_third);
+    assert!([&source, &third].iter().all(|node| node.gemel(&["status"]).status.success()));
+}
+
+#[test]
+fn a_first_copy_can_be_carried_over_and_a_quota_holds() {
+    let (source, third) = paired(&["--quota", "12M"]);
+    let mut expected = vec![0; 16 * MIB];
+    source.succeed(&["volume", "create", "db", "--size", "16M"]);
+    write(&source, &mut expected, 0, &noise(1, 8 * MIB));
+    let file = source.folder.path().join("db.qcow2").display().to_string();
+    source.succeed(&["volume", "export", "db", &file]);
+    third.succeed(&["volume", "import", &file, "db"]);
+    write(&source, &mut expected, MIB, &noise(2, 4096));
+    assert!(
+        source
+            .refuse(&["replication", "add", "db", "--to", "dr"])
+            .1
+            .contains("gemel replication accept db --from test")
+    );
+    third.succeed(&["replication", "accept", "db", "--from", "test"]);
+    assert!(
+        source.refuse(&["replication", "add", "db", "--to", "dr", "--every", "59s"]).1.contains("1 minute")
+    );
+    source.succeed(&["replication", "add", "db", "--to", "dr", "--every", "1m"]);
+    run(&source);
+    assert!(
+        third.contents("db") == expected && replication(&source)["wire_bytes"].as_u64().unwrap() < 100 << 10
+    );
+
+    let before = expected.clone();
+    write(&source, &mut expected, 0, &noise(3, 8 * MIB));
+    assert!(source.refuse(&["replication", "run", "db", "--wait"]).1.contains("the destination is full"));
+    assert!([&source, &third].iter().all(|node| alerts(node).contains("replication-failed")));
+    assert!(third.json(&["remote", "list"])[0]["used_bytes"].as_u64().unwrap() <= 12 << 20);
+    assert!(third.contents("db") == before);
+    third.succeed(&["remote", "set", "test", "--quota", "1G", "--keep", "7days"]);
+    source.succeed(&["replication", "run", "db", "--wait", "--verify"]);
+    assert!(third.contents("db") == expected && replication(&source)["last_transfer"]["full"] == true);
+    assert!([&source, &third].iter().all(|node| node.gemel(&["status"]).status.success()));
+
+    third.succeed(&["volume", "create", "own", "--size", "1M"]);
+    assert!(third.refuse(&["replication", "add", "own", "--to", "test"]).1.contains("until it has a quota"));
+    source.succeed(&["replication", "remove", "db"]);
+    assert!(snapshots(&source, "replication-").is_empty());
+}
