@@ -1,5 +1,7 @@
 //! Primaries that crash, are partitioned, stall or hand over: which node continues, and with which data.
 
+use futures::future::join;
+
 use super::*;
 use gemel_volume::device::BlockDevice;
 
@@ -128,9 +130,16 @@ pub(crate) async fn a_paused_primary(cluster: Rc<Cluster>) {
     pass(&cluster, 600).await;
     cluster.set_paused(P, false);
     one.timeout.set(Some(Duration::from_millis(40)));
-    assert_eq!(one.read(P, sectors(0)).await, None);
-    until(&cluster, "the queued write has ended", || queued.get().is_some()).await;
-    assert_eq!(queued.get(), Some(false));
+    let stops_at_once = async {
+        let epoch = cluster.record(VOLUME).unwrap().epoch;
+        let report = || cluster.incarnation(P)?.data()?.node.report(VOLUME);
+        let knows = || report().is_some_and(|report| report.epoch >= epoch);
+        until(&cluster, "the old primary knows that it was replaced", knows).await;
+        // Much later, it would also give up because it has no lease (`Timeouts::isolation`).
+        pass(&cluster, 2).await;
+        assert_eq!(queued.get(), Some(false), "a replaced primary refuses the commands that it holds");
+    };
+    assert_eq!(join(one.read(P, sectors(0)), stops_at_once).await.0, None);
     heals(&cluster).await;
 }
 
