@@ -24,6 +24,8 @@ pub const HEADS: usize = 2;
 
 /// Maximum number of entries in a batch.
 pub const MAX_ENTRIES: usize = 4096;
+/// The entries that a header of one block holds.
+pub(super) const ENTRIES_IN_FIRST_BLOCK: usize = (BLOCK_SIZE - FIXED_BYTES) / ENTRY_BYTES;
 
 /// One use of a segment. Each reuse gives the segment a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

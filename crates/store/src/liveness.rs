@@ -3,7 +3,7 @@
 //! A bit is toggled whenever its location gains or loses a reference. A bitmap is used only if the number of set bits
 //! equals the segment's reference count. Then no location has two references, and a clear bit means none. A referenced
 //! block may be dead, because the map learns of overwrites late. Moving it anyway is harmless: the map ignores a move
-//! of a version that it no longer shows.
+//! of a version that it no longer shows. To save that write, the cleaner looks for overwrites in mostly live victims.
 //!
 //! The exception is a version that was rewritten with other data and then lost, because any move replaces a lost block.
 //! The cleaner therefore looks up the blocks of volumes that have lost blocks.

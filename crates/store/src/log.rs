@@ -16,7 +16,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::channel::oneshot;
 
-use gemel_array::geometry::{StripeLayout, data_columns};
+use gemel_array::geometry::{MAX_SLOTS, StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::{EXPANSION_FORMAT, LogKey, MIN_FORMAT, Uuid};
 use gemel_array::{Location, MemberSet, SegmentIndex, Tier};
@@ -25,8 +25,8 @@ use gemel_base::runtime::Instant;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 
 use super::batch::{
-    BatchHeader, BatchKind, Entry, HEADS, HeadRecord, MAX_ENTRIES, SegmentUse, block_place, header_blocks,
-    height,
+    BatchHeader, BatchKind, ENTRIES_IN_FIRST_BLOCK, Entry, HEADS, HeadRecord, MAX_ENTRIES, SegmentUse,
+    block_place, header_blocks, height,
 };
 use super::narrow;
 use super::queue::{AppendQueue, SMALL_BLOCKS};
@@ -192,6 +192,8 @@ pub(super) struct BatchResources<'a> {
     pub(super) bypasses: &'a dyn Fn(VolumeId) -> bool,
     pub(super) has_hard_disks: bool,
     pub(super) allows_narrow_stripes: bool,
+    /// Whether a batch of moves beside host writes is limited to [`SHORT_MOVE_BLOCKS`].
+    pub(super) has_short_moves: bool,
     /// Free segments that each head has to leave for others.
     pub(super) keep_free: [usize; HEADS],
     pub(super) now: Instant,
@@ -348,8 +350,7 @@ impl Log {
             return None;
         }
         let (open, rows) = room?;
-        let is_on_hard_disks = supply.has_hard_disks && tier == Some(Tier::Capacity);
-        let (mut load, mut bulk_blocks) = (self.empty_batch(queue, open, rows, is_on_hard_disks), 0);
+        let (mut load, mut bulk_blocks) = (self.empty_batch(queue, open, rows, supply), 0);
         match queue {
             FOREGROUND => {
                 bulk_blocks =
@@ -370,13 +371,16 @@ impl Log {
         queue: usize,
         open: OpenSegment,
         rows: u32,
-        is_on_hard_disks: bool,
+        supply: &BatchResources<'_>,
     ) -> BatchContents {
+        let tier = supply.segments.tier_of(open.segment_use.segment);
+        let is_on_hard_disks = supply.has_hard_disks && tier == Tier::Capacity;
         let columns = data_columns(open.members);
         let is_beside_hosts =
             queue != FOREGROUND && self.next_number <= self.last_foreground + RECENT_BATCHES;
         let max_rows = match (is_beside_hosts, is_on_hard_disks) {
             (true, true) => TALL_ROWS / 2,
+            (true, false) if supply.has_short_moves => SHORT_MOVE_BLOCKS / columns,
             (true, false) => CONCURRENT_MOVE_BLOCKS.div_ceil(columns),
             (false, _) => usize::MAX,
         };
@@ -657,6 +661,10 @@ const OVERLAP_BLOCKS: usize = 64;
 /// Maximum blocks, including the header, in a batch of moves while hosts write. Batches settle in order, so host
 /// batches wait behind it.
 const CONCURRENT_MOVE_BLOCKS: usize = 96;
+/// The same where saving space matters more than the cleaner's speed: one header block and the moves that it can list.
+/// Moves also stay queued longer, and replace more of the padding in host batches.
+const SHORT_MOVE_BLOCKS: usize = 1 + ENTRIES_IN_FIRST_BLOCK;
+const _: () = assert!(SHORT_MOVE_BLOCKS >= MAX_SLOTS);
 /// The height of a batch on hard disks, if enough is queued: 1 MiB takes about as long to transfer as to seek to.
 const TALL_ROWS: usize = 256;
 /// Hosts count as writing if one of this many latest batches was a foreground batch.

@@ -16,7 +16,7 @@ use super::batch::{Content, Entry};
 use super::log::{Batch, BatchResources, CLEANING, FOREGROUND, PROMOTION, Settling};
 use super::map::MapExtent;
 use super::shared::{Shared, add};
-use super::{restripe, tiering};
+use super::{cleaner, restripe, tiering};
 use gemel_store_api::StoreError;
 
 /// Starts the tasks.
@@ -56,7 +56,7 @@ async fn run_writer(shared: Rc<Shared>) {
 /// Starts the next batch of `queue` if one is due and there is space for it.
 fn start_batch(shared: &Rc<Shared>, queue: usize) -> bool {
     // Host batches settle behind batches of moves, so those overlap only while hosts depend on the cleaner.
-    let is_urgent = shared.pacing.is_on() || shared.stalled[FOREGROUND].get();
+    let is_urgent = is_cleaning_urgent(shared);
     // On hard disks, fewer batches are taller.
     let limit = if shared.options.has_hard_disks && !shared.tiering.is_on() { 2 } else { usize::MAX };
     let max_in_flight =
@@ -81,6 +81,11 @@ fn start_batch(shared: &Rc<Shared>, queue: usize) -> bool {
         shared.progress.notify(); // the cleaner has to free space
     }
     started
+}
+
+/// Whether hosts are throttled to the cleaner's rate, or wait for it.
+fn is_cleaning_urgent(shared: &Shared) -> bool {
+    shared.pacing.is_on() || shared.stalled[FOREGROUND].get()
 }
 
 /// Whether a seal is needed: a batch that proves that the last one was acknowledged. Any batch in flight will do that.
@@ -121,6 +126,9 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
             || restripe::is_outgrown(shared, members)
             || (head == FOREGROUND && fast.is_misplaced(shared.array.tier_of(segment)))
     };
+    // A slower cleaner needs more checkpoints, which are cheap only if the map is on disk.
+    let may_slow_down = queue == CLEANING && shared.has_tree.get() && !is_cleaning_urgent(shared);
+    let has_short_moves = may_slow_down && cleaner::is_costly(shared);
     let mut by_tier = [members; 2];
     by_tier[Tier::Fast as usize] = tiering::members(shared);
     let batch = {
@@ -137,6 +145,7 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
             bypasses: &|volume| may_bypass && shared.tiering.is_kept_off(volume),
             has_hard_disks: shared.options.has_hard_disks,
             allows_narrow_stripes: shared.allows_narrow_stripes.get(),
+            has_short_moves,
         };
         shared.log.borrow_mut().build(queue, &mut supply)
     };

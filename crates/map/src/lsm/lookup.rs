@@ -8,17 +8,19 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use futures::future::join_all;
 
 use super::super::{Lineage, MapEntry, MapExtent, View};
 use super::cache::{Cache, Pins, Unreadable};
 use super::collector::{Collector, Wanted};
+use super::index::Index;
 use super::record::{Key, LogRecord, Resolved, Row, resolve, shown_at};
 use super::storage::{TableId, TableStorage};
 use super::sweep::{Blocks, Group, Missing, Source, Sweep};
 use super::table::Table;
-use super::tree::State;
+use super::tree::{BOTTOM, State};
 use super::{DataEntries, block};
 use gemel_array::SegmentIndex;
 use gemel_base::runtime::yield_now;
@@ -180,6 +182,23 @@ impl<S: TableStorage> Tree<S> {
             attempt.fetch(missing).await;
         }
         Ok(found)
+    }
+
+    /// Implements [`LsmMap::may_be_overwritten`](super::LsmMap::may_be_overwritten).
+    pub(super) fn may_be_overwritten(&self, block: BlockIdentity) -> bool {
+        let BlockIdentity { volume, address, version } = block;
+        let (state, blocks) = (self.state.borrow(), address.0..address.0 + 1);
+        let mut is_in_memory = false;
+        for memtable in state.memtables() {
+            memtable.rows_overlapping(volume, &blocks, |row| is_in_memory |= row.record.version > version);
+        }
+        let may_have_newer = |table: &Rc<Table>| {
+            let lists_it = |index: &Arc<Index>| index.blocks_with(volume, &blocks).next().is_some();
+            table.meta.summary(volume).is_some_and(|summary| summary.greatest > version)
+                && table.index.borrow().as_ref().is_some_and(lists_it)
+        };
+        let upper = state.runs.iter().filter(|run| run.level != BOTTOM);
+        is_in_memory || upper.flat_map(|run| run.tables_of(volume, &blocks).0).any(may_have_newer)
     }
 
     /// The version of the block's entry that follows `version`.

@@ -288,6 +288,12 @@ impl<S: TableStorage> LsmMap<S> {
         async move { tree.look_up_versions(&blocks).await }
     }
 
+    /// Whether a lookup is likely to find a newer version that no merge has applied to this one yet. It reads nothing:
+    /// it consults the memtables, and those filters that are in memory. The answer may be wrong either way.
+    pub fn may_be_overwritten(&self, block: BlockIdentity) -> bool {
+        self.tree.may_be_overwritten(block)
+    }
+
     /// Begins a scan of the locations that the current tables reference.
     pub fn scan_references(&self) -> references::Scan<S> {
         references::Scan::new(self.tree.clone())

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::is_mostly_live;
 use crate::background::{self, Block};
 use crate::batch::{BatchHeader, BatchKind, Content};
 use crate::image::SegmentImage;
@@ -53,6 +54,10 @@ pub(super) async fn collect(
     let (listed, has_all_headers) =
         compute(&*shared.runtime, header_bytes, move || list(&listing, &info, live)).await;
     let (mut referenced, unknown) = sort_out(shared, segment, listed);
+    // On hard disks, a lookup takes a seek, which costs more than the move that it may save.
+    if is_mostly_live(shared, &info) && !shared.options.has_hard_disks {
+        referenced = without_overwritten(shared, &referenced).await;
+    }
     let (mut live, older) = look_up(shared, &unknown).await?;
     if !mutant::is(Mutant::SharersNotMoved) {
         live.extend(sharing::live_in(shared, segment).await?.into_iter().filter_map(Block::of_entry));
@@ -111,6 +116,23 @@ fn sort_out(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> (
     blocks
         .into_iter()
         .partition(|block| !segments.liveness.with_lost_blocks().contains(&block.identity.volume))
+}
+
+/// Drops referenced blocks that are dead, although no merge has released them yet. Only the likely ones are looked up.
+async fn without_overwritten(shared: &Shared, blocks: &[Block]) -> Vec<Block> {
+    let is_likely = |block: &Block| {
+        shared.contents.borrow().tree().is_some_and(|map| map.tree().may_be_overwritten(block.identity))
+    };
+    let (mut kept, mut likely) = (Vec::with_capacity(blocks.len()), Vec::new());
+    for some in blocks.chunks(BLOCKS_PER_SLICE) {
+        for block in some {
+            if is_likely(block) { likely.push(*block) } else { kept.push(*block) }
+        }
+        shared.runtime.give_way().await;
+    }
+    // If the map is unreadable there, they can still be moved.
+    kept.extend(look_up(shared, &likely).await.map_or(likely, |(live, _)| live));
+    kept
 }
 
 /// Those of `blocks` that the map has at their location, and those among them that have a newer version.

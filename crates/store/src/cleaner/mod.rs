@@ -115,6 +115,23 @@ fn victims_in_progress(shared: &Shared) -> usize {
     cleaned.iter().filter(|segment| shared.array.tier_of(**segment) == Tier::Capacity).count()
 }
 
+/// Whether a victim that is being cleaned is [mostly live](is_mostly_live).
+pub(super) fn is_costly(shared: &Shared) -> bool {
+    let contents = shared.contents.borrow();
+    shared
+        .healing
+        .cleaned
+        .borrow()
+        .iter()
+        .any(|victim| is_mostly_live(shared, contents.segments.get(*victim)))
+}
+
+/// Cleaning costs u / (1 - u) moves per write if it moves the share u of each victim. Above one half, every wasted
+/// block causes several more writes, so it pays to avoid waste.
+fn is_mostly_live(shared: &Shared, segment: &Segment) -> bool {
+    u64::from(segment.live_blocks) * 2 > shared.array.geometry().data_blocks(segment.members)
+}
+
 /// Moves the live blocks of `victims`. Returns false if the pool has stopped.
 #[cfg(test)]
 pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<gemel_array::SegmentIndex>) -> bool {

@@ -46,6 +46,23 @@ fn the_cleaner_moves_the_live_blocks_without_reading_the_map() {
 }
 
 #[test]
+fn the_cleaner_leaves_out_overwritten_blocks_of_a_mostly_live_segment() {
+    let pool = half_overwritten();
+    let segment = pool.full_segments()[30];
+    let live = || pool.store.segments()[segment.index()].1.live_blocks;
+    let before = live();
+    // Some overwrites are in a table, and some in the memtable.
+    pool.write(VOLUME, (2000..4000).step_by(20)).unwrap();
+    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    pool.write(VOLUME, (2010..4000).step_by(20)).unwrap();
+    assert_eq!(live(), before, "no merge has released the overwritten blocks");
+    clean(&pool, segment);
+    let left_out = u64::from(before) - pool.store.statistics().moved_blocks.get();
+    assert!(left_out.abs_diff(u64::from(before) / 10) <= 1, "{left_out} of {before}");
+    pool.read(0..BLOCKS);
+}
+
+#[test]
 pub(super) fn blocks_survive_cleaning_while_bitmaps_are_rebuilt() {
     let mut pool = half_overwritten();
     pool.restart();
