@@ -144,7 +144,7 @@ pub(super) async fn scrub_segment(
         // Release the lock: scanning a large map takes longer than writes can go without a checkpoint.
         let _held = SegmentPin::segment(shared, index);
         drop(no_release);
-        scrub_by_map(shared, &image, index, &info, &mut report).await?;
+        scrub_by_map(shared, (&image, through), index, &info, &mut report).await?;
     }
     finish(shared, report).await
 }
@@ -203,19 +203,17 @@ async fn scrub_table(
     };
 }
 
-/// Scrubs a segment with an unrecoverable header. The map still knows its contents.
+/// Scrubs a segment with an unrecoverable header. The map still knows its contents. The batches up to `through` were
+/// durable before the image was read.
 async fn scrub_by_map(
     shared: &Rc<Shared>,
-    image: &SegmentImage,
+    (image, through): (&SegmentImage, u64),
     index: SegmentIndex,
     info: &Segment,
     report: &mut ScrubReport,
 ) -> Result<(), StoreError> {
     // The image may lack batches that were in flight when it was read, or were written since.
-    let is_being_filled = || {
-        let last_batch = shared.contents.borrow().segments.get(index).last_batch;
-        last_batch != info.last_batch || shared.log.borrow().durable < last_batch
-    };
+    let is_being_filled = || shared.contents.borrow().segments.get(index).last_batch > through;
     let inside = shared.contents.borrow().map.entries_in(index);
     for (volume, address, live) in tolerate_map_damage(inside.await, report)? {
         let MapValue::Data { place, checksum } = live.value else { continue };
@@ -226,7 +224,12 @@ async fn scrub_by_map(
         if image.raw(slot, row, 1).is_some_and(|raw| Crc32::of(&raw) == plain) {
             continue;
         }
+        let is_right_now = async || {
+            shared.array.read_rows(index, slot, row, 1).await.is_ok_and(|raw| Crc32::of(&raw) == plain)
+        };
         match image.verified(info.members, slot, row, plain) {
+            // Its disk was read before the batch reached it, and the others afterwards.
+            Some(_) if is_being_filled() && is_right_now().await => {}
             Some(block) => repair(shared, report, place, block).await,
             None if is_being_filled() => {}
             // It may have been written, or repaired, since the segment was read.

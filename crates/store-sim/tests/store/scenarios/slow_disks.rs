@@ -45,3 +45,23 @@ fn a_disk_that_the_pool_needs_is_waited_for() {
         assert!(store.array().live().contains(Slot(2)) && !store.is_offline());
     }
 }
+
+#[test]
+fn a_scrub_does_not_take_a_write_in_flight_for_corruption() {
+    let stall = |millis| Effect::Stall(Duration::from_millis(millis));
+    for slow_writer in 0..4 {
+        let rig = Rig::new(73, 4);
+        let store = rig.open();
+        rig.write(&store, 0, 8, 1);
+        let (segment, _) =
+            store.segments().into_iter().find(|(_, segment)| segment.live_blocks >= 8).unwrap();
+        rig.media[slow_writer].inject(Fault::once(Operation::Write, stall(10)));
+        let overwrite = rig.append(&store, 0, 8, 2);
+        rig.world.borrow().spawn(Box::pin(async move { overwrite.await.unwrap() }));
+        rig.wait(Duration::from_millis(2));
+        // The overwrite settles while the scrub waits for this disk.
+        rig.media[(slow_writer + 1) % 4].inject(Fault::once(Operation::Read, stall(30)));
+        let report = rig.block_on(store.scrub_segment(segment)).unwrap();
+        assert_eq!((report.found, report.repaired), (0, 0), "disk {slow_writer}");
+    }
+}
