@@ -169,8 +169,7 @@ impl Client {
         self.site.oracle.borrow_mut().set_state(volume, VolumeState::Exists);
         self.use_tenant(volume, blocks).await?;
         if is_clone && self.random.coin() {
-            let (detached, used) =
-                futures::join!(self.detach_clone(volume, blocks), self.use_tenant(volume, blocks));
+            let (detached, used) = futures::join!(self.detach_clone(volume), self.use_tenant(volume, blocks));
             detached.and(used)?;
         }
         if self.random.chance(700_000) {

@@ -104,10 +104,11 @@ impl Client {
     }
 
     /// Makes a clone independent. Its origin snapshot may then be dropped.
-    pub(super) async fn detach_clone(&self, clone: u32, blocks: u64) -> Result<(), End> {
+    pub(super) async fn detach_clone(&self, clone: u32) -> Result<(), End> {
         self.site.oracle.borrow_mut().set_link(clone, Link::Detaching);
-        // The copies take space while they are being written.
-        let pending = &self.site.pending_blocks;
+        // The copies take space while they are being written. The clone inherits all of its origin, although its
+        // client uses only a part.
+        let (pending, blocks) = (&self.site.pending_blocks, self.site.blocks);
         pending.set(pending.get() + blocks);
         let unlinked = self.store.unlink_clone(VolumeId(clone)).await;
         pending.set(pending.get() - blocks);
