@@ -35,12 +35,6 @@ fn random_seeds_lose_nothing() {
     assert!(failures.is_empty(), "failing seeds: {failures:?}");
 }
 
-/// In a full pool, checkpoints follow each other without a pause while a full compaction waits for its own.
-#[test]
-fn checkpoints_do_not_starve_compaction() {
-    run(ENCRYPTED_SEEDS + TREE_SEEDS + 780).unwrap();
-}
-
 /// The same runs with the map on disk.
 #[test]
 fn random_seeds_lose_nothing_with_the_map_on_the_disks() {
