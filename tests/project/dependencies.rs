@@ -17,7 +17,7 @@ const LAYERS: &[&[&str]] = &[
     &["map"],
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "replication", "rpc", "peer", "store-sim"],
-    &["mirror-stream", "witness", "cluster-sim"],
+    &["mirror-stream", "witness", "image", "cluster-sim"],
     &["node"],
     &["data-plane", "control", "cli"],
     &["console"],

@@ -40,6 +40,7 @@ const EDGES: &[&str] = &[
     "service",
     "threads",
     "load",
+    "image",
     "node",
     "data-plane",
     "control",
