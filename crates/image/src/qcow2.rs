@@ -214,8 +214,10 @@ impl Layout {
 
     /// Whether the range of this L2 table contains any allocated or zero cluster.
     fn has_table(&self, table: u64) -> bool {
-        let (first, end) = (table * ENTRIES_IN_CLUSTER, (table + 1) * ENTRIES_IN_CLUSTER);
-        [&self.mapped, &self.zeros].iter().any(|set| set.next(first).is_some_and(|next| next < end))
+        let count = (ENTRIES_IN_CLUSTER / 64) as usize;
+        let has_any =
+            |set: &Clusters| set.words.iter().skip(table as usize * count).take(count).any(|word| *word != 0);
+        has_any(&self.mapped) || has_any(&self.zeros)
     }
 
     fn first_level_at(&self) -> u64 {
@@ -289,6 +291,15 @@ const FLAG_COPIED: u64 = 1 << 63;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_sparse_volume_has_only_the_tables_that_it_needs() {
+        let size_bytes = 64 << 40;
+        let mut mapped = Clusters::none(size_bytes);
+        mapped.add(TABLE_SPAN - 1, 2);
+        mapped.add(size_bytes - 1, 1);
+        assert_eq!(Layout::new(size_bytes, mapped, Clusters::default(), None).l2_clusters, 3);
+    }
 
     #[test]
     fn clusters_are_found_in_order() {
