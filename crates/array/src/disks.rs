@@ -39,6 +39,7 @@ struct Shared {
     counters: Counters,
     replacement: Replacement,
     stall_limit: Cell<Duration>,
+    is_read_only: bool,
 }
 
 /// Counts of the operations that the array has issued to its disks.
@@ -122,10 +123,7 @@ impl Array {
         events: EventSink,
     ) -> Self {
         let membership = Membership::new(record, disks, runtime.clone(), events);
-        let (counters, replacement) = Default::default();
-        let stall_limit = Cell::new(STALL_LIMIT);
-        let shared = Shared { membership, runtime, buffers, counters, replacement, stall_limit };
-        let array = Self { shared: Rc::new(shared) };
+        let array = Self::without_tasks(membership, runtime, buffers, false);
         let watchdog = Rc::downgrade(&array.shared);
         let runtime = array.shared.runtime.clone();
         array.shared.runtime.spawn(Box::pin(async move {
@@ -147,6 +145,25 @@ impl Array {
             }
         }));
         array
+    }
+
+    pub(super) fn without_tasks(
+        membership: Membership,
+        runtime: RuntimeHandle,
+        buffers: BufferPool,
+        is_read_only: bool,
+    ) -> Self {
+        let (counters, replacement) = Default::default();
+        let stall_limit = Cell::new(STALL_LIMIT);
+        let shared =
+            Shared { membership, runtime, buffers, counters, replacement, stall_limit, is_read_only };
+        Self { shared: Rc::new(shared) }
+    }
+
+    /// Whether it was opened by [`Array::open_read_only`].
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.shared.is_read_only
     }
 
     pub(super) fn runtime(&self) -> &RuntimeHandle {
@@ -601,9 +618,9 @@ impl Array {
         sum.ok_or(ArrayError::Unreadable)
     }
 
-    /// Writes back rows that were reconstructed and verified. Does nothing if the disk is not in use.
+    /// Writes back rows that were reconstructed and verified. Does nothing if the disk is not in use or is read-only.
     pub async fn repair_rows(&self, segment: SegmentIndex, slot: Slot, row: u32, data: Bytes) {
-        if self.shared.membership.disk(slot).is_some() && !self.lacks(slot, segment) {
+        if !self.is_read_only() && self.shared.membership.disk(slot).is_some() && !self.lacks(slot, segment) {
             add(&self.membership().watch(slot).repairs, (data.len() / BLOCK_SIZE) as u64);
             self.write_rows(slot, segment, row, data).await;
         }

@@ -395,7 +395,8 @@ fn assign_slots(
 }
 
 /// Whether a member's superblock is older than the generation that the newest record confirms for it.
-fn is_older_copy(found: &Superblock, ruling: &PoolRecord) -> bool {
+#[must_use]
+pub fn is_older_copy(found: &Superblock, ruling: &PoolRecord) -> bool {
     // A disk that has just joined gets its first generation after the others.
     let is_joining = ruling
         .rebuild
@@ -446,7 +447,7 @@ pub async fn pool_of(disk: &Rc<dyn Disk>) -> Option<Uuid> {
 
 /// The newer valid superblock copy on a disk and its index, or the reason why there is none. A copy that would lie past
 /// the end of the disk counts as absent.
-pub(super) async fn read_superblock(
+pub async fn read_superblock(
     disk: &Rc<dyn Disk>,
 ) -> Result<Result<(Superblock, u64), SuperblockError>, DiskError> {
     let mut best: Option<(Superblock, u64)> = None;

@@ -152,7 +152,8 @@ impl PoolRecord {
 
     /// A tier that lacks data if only the disks in `whole` can be read, with the number of its disks that are missing
     /// and the number that may be.
-    pub(super) fn shortfall(&self, whole: MemberSet) -> Option<(usize, usize)> {
+    #[must_use]
+    pub fn shortfall(&self, whole: MemberSet) -> Option<(usize, usize)> {
         let is_unprotected = self.layout.is_unprotected && !mutant::is(Mutant::ParityClaimedTooEarly);
         Tier::ALL.into_iter().find_map(|tier| {
             let (all, lost) = (self.slots(tier), self.slots(tier).difference(whole));

@@ -24,12 +24,14 @@ mod election;
 mod hard_disks;
 mod hints;
 mod membership;
+mod read_only;
 mod slow;
 mod watch;
 
 pub use disks::{Array, ArrayError, DiskState, DiskStatus};
 pub use election::{
-    FormatOptions, OpenError, OpenReport, find_lost, is_complete, pool_of, refuse_unless_blank,
+    FormatOptions, OpenError, OpenReport, find_lost, is_complete, is_older_copy, pool_of, read_superblock,
+    refuse_unless_blank,
 };
 pub use expansion::{ExpandError, NewDisks};
 pub use geometry::{Geometry, Location, MemberSet, SegmentIndex, Slot};

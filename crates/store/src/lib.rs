@@ -59,7 +59,7 @@ pub use defragment::IdleThreshold;
 pub use expansion::Expansion;
 pub use pool::{PoolError, PoolUsage, Store};
 pub use rebuild::RebuildProgress;
-pub use recovery::{RecoveryError, RecoveryReport};
+pub use recovery::{RecoveryError, RecoveryReport, Salvage};
 pub use restripe::RestripeProgress;
 pub use scrub::ScrubReport;
 pub use shared::{Statistics, StoreOptions};

@@ -25,7 +25,7 @@ use super::defragment;
 use super::log::{Item, Log, Pending, Tracker};
 use super::map::Map;
 use super::map::lsm::TreeUsage;
-use super::recovery::{self, RecoveryError, RecoveryReport};
+use super::recovery::{self, RecoveryError, RecoveryReport, Salvage};
 use super::root::{LogPosition, MAX_RECOVERY_BOUNDARIES};
 use super::segments::{Segment, SegmentState, SegmentTable};
 use super::shared::{Shared, Statistics, StoreOptions, VolumeState, add};
@@ -77,7 +77,8 @@ pub struct PoolUsage {
 }
 
 impl Store {
-    /// Recovers the pool on an open array and starts its tasks.
+    /// Recovers the pool on an open array and starts its tasks. On a read-only array it starts none and writes nothing,
+    /// and the store may only be read.
     pub async fn open(
         array: Array,
         runtime: RuntimeHandle,
@@ -109,6 +110,7 @@ impl Store {
             merges: Merges::default(),
             has_tree: Cell::new(recovered.contents.tree().is_some()),
             contents: RefCell::new(recovered.contents),
+            salvage: recovered.salvage,
             log: RefCell::new(log),
             root: RefCell::new(root.clone()),
             reserved_blocks: Cell::new(0),
@@ -143,8 +145,11 @@ impl Store {
         if let Some(map) = shared.contents.borrow().tree() {
             map.tables().attach(&shared);
         }
-        liveness::enable(&shared);
         rebuild::resume(&shared);
+        if shared.array.is_read_only() {
+            return Ok((Self { shared }, report));
+        }
+        liveness::enable(&shared);
         if must_checkpoint {
             // The new checkpoint starts at the new incarnation, so it replaces all recovery boundaries.
             checkpoint::write(&shared).await.map_err(|_| RecoveryError::Offline)?;
@@ -162,6 +167,12 @@ impl Store {
         restripe::start(&shared);
         tiering::start(&shared);
         Ok((Self { shared }, report))
+    }
+
+    /// The damage that was passed over when a read-only array was opened.
+    #[must_use]
+    pub fn salvage(&self) -> Salvage {
+        self.shared.salvage
     }
 
     /// Sets whether future checkpoints may pack the map into a third of the space. Earlier releases cannot open such a

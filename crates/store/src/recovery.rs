@@ -11,6 +11,8 @@
 //!
 //! A read error is not taken as the end of the log. The read is retried, and the pool is not opened while more disks
 //! are completely unreadable than parity covers.
+//!
+//! A read-only array is recovered as far as possible instead, and nothing is repaired: see [`Salvage`].
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -43,6 +45,17 @@ pub struct RecoveryReport {
     pub kept_unproven: u64,
     /// Batches at the end that were incomplete, or followed an incomplete one.
     pub discarded_batches: u64,
+}
+
+/// The damage that recovery of a read-only array has passed over. Any of it keeps a writable pool from opening.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub struct Salvage {
+    /// The log breaks off before its end, so acknowledged writes are missing.
+    pub is_log_broken: bool,
+    /// Unreadable records of volumes and snapshots. These exist, with their previous record or an empty one.
+    pub lost_records: u64,
+    /// The map points at a segment that is not in use.
+    pub is_map_inconsistent: bool,
 }
 
 /// Why a pool can't be recovered.
@@ -93,13 +106,16 @@ pub(super) struct Recovered {
     pub(super) report: RecoveryReport,
     /// The replayed records in which the cleaner marked blocks as lost.
     pub(super) given_up: Vec<Entry>,
+    pub(super) salvage: Salvage,
 }
 
 /// Recovers the contents of the pool on `array`. Nothing of the new incarnation is durable yet.
 pub(super) async fn recover(array: &Array, options: &StoreOptions) -> Result<Recovered, RecoveryError> {
     let mut recovered = recover_contents(array, options).await?;
     let contents = &mut recovered.contents;
-    expansion::convert_map_on_opening(contents, array, options);
+    if !array.is_read_only() {
+        expansion::convert_map_on_opening(contents, array, options);
+    }
     if let Some(map) = contents.tree() {
         // No earlier recovery had this incarnation, so no SSTable has these numbers.
         map.tree().number_tables_from(TableId(recovered.position.incarnation << 32));
@@ -137,22 +153,33 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
     let Some(start) = root.replay else { return first_opening(array, contents, root) };
     let mut walk = Walk::new(array, start, &root.joints);
     walk.observe_heads(&mut contents.segments, &start);
-    walk.follow(&mut contents.segments).await?;
+    let mut salvage = Salvage::default();
+    match walk.follow(&mut contents.segments).await {
+        Err(RecoveryError::AcknowledgedBatchLost { .. } | RecoveryError::StaleSuperblock)
+            if array.is_read_only() =>
+        {
+            salvage.is_log_broken = true;
+        }
+        followed => followed?,
+    }
     let (kept, report) = walk.keep_complete_batches().await?;
     walk.images.clear();
     let mut given_up = Vec::new();
     for header in walk.headers.drain(..).take(kept) {
-        apply(array, &mut contents, &header).await?;
+        apply(array, &mut contents, &header, &mut salvage).await?;
         given_up.extend(header.entries.into_iter().filter(|entry| entry.content == Content::Lost));
     }
     let mut position = walk.positions[kept];
     position.incarnation = walk.newest_incarnation + u64::from(!mutant::is(Mutant::KeepIncarnation));
-    finish(&mut contents, &position)?;
+    match finish(&mut contents, &position) {
+        Err(_) if array.is_read_only() => salvage.is_map_inconsistent = true,
+        finished => finished?,
+    }
     // The kept batches may be only in a disk's cache, if a killed process left them there.
     if !mutant::is(Mutant::TailNotFlushed) {
         array.flush().await.map_err(offline)?;
     }
-    Ok(Recovered { contents, root, position, report, given_up })
+    Ok(Recovered { contents, root, position, report, given_up, salvage })
 }
 
 /// Opens a new pool: allocates the segments of both heads.
@@ -167,7 +194,8 @@ fn first_opening(array: &Array, mut contents: Contents, root: Root) -> Result<Re
             segment.ok_or(RecoveryError::TooSmall)?;
         }
     }
-    Ok(Recovered { contents, root, position, report: RecoveryReport::default(), given_up: Vec::new() })
+    let (report, given_up, salvage) = Default::default();
+    Ok(Recovered { contents, root, position, report, given_up, salvage })
 }
 
 /// Corrects the segments' states and counts after replay.
@@ -550,7 +578,12 @@ fn expected_column(header: &BatchHeader, slot: Slot, columns: &[Vec<Bytes>]) -> 
 }
 
 /// Applies a kept batch.
-async fn apply(array: &Array, contents: &mut Contents, header: &BatchHeader) -> Result<(), RecoveryError> {
+async fn apply(
+    array: &Array,
+    contents: &mut Contents,
+    header: &BatchHeader,
+    salvage: &mut Salvage,
+) -> Result<(), RecoveryError> {
     let mut entries = header.entries_with_places().peekable();
     while let Some((entry, place)) = entries.next() {
         if contents.drop_in_replay(entry, entries.peek().map(|(next, _)| *next)) {
@@ -567,7 +600,15 @@ async fn apply(array: &Array, contents: &mut Contents, header: &BatchHeader) -> 
             // Without its record, only the copy's blocks are lost, and the peer may repair them. Everything else stays
             // readable.
             if payload.is_none() && (array.is_offline() || !matches!(entry.content, Content::Shared { .. })) {
-                return Err(lost);
+                if !array.is_read_only() {
+                    return Err(lost);
+                }
+                salvage.lost_records += 1;
+                if matches!(entry.content, Content::Volume { .. })
+                    && contents.volumes.get(&entry.volume).is_some()
+                {
+                    continue;
+                }
             }
         }
         let forgotten = match entry.content {
@@ -586,7 +627,7 @@ async fn apply(array: &Array, contents: &mut Contents, header: &BatchHeader) -> 
 
 /// Fails if the disks are completely unreadable. Call it before treating unreadable data as lost.
 async fn check_disks_readable(array: &Array) -> Result<(), RecoveryError> {
-    match array.is_silent().await {
+    match !array.is_read_only() && array.is_silent().await {
         _ if array.is_offline() => Err(RecoveryError::Offline),
         true => Err(RecoveryError::Silent),
         false => Ok(()),

@@ -103,6 +103,7 @@ pub(super) struct Shared {
     pub(super) has_tree: Cell<bool>,
     /// The state of its compaction.
     pub(super) merges: Merges,
+    pub(super) salvage: super::recovery::Salvage,
     pub(super) log: RefCell<Log>,
     pub(super) root: RefCell<Root>,
     /// Blocks reserved for appends that have not settled.
