@@ -30,7 +30,7 @@ pub mod runtime;
 pub mod scrubber;
 mod snapshots;
 mod thread_times;
-mod volume_records;
+pub mod volume_records;
 pub mod volumes;
 
 use std::path::PathBuf;

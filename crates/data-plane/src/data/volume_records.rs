@@ -29,10 +29,11 @@ pub(super) struct VolumeRecords {
 
 /// The two parts of a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Record {
+pub struct Record {
     /// An encoded [`Coverage`]; empty for a volume without a mirror.
-    pub(super) replica: Vec<u8>,
-    pub(super) label: Option<VolumeLabel>,
+    pub replica: Vec<u8>,
+    /// `None` if release 0.1.0 wrote the record.
+    pub label: Option<VolumeLabel>,
 }
 
 impl VolumeRecords {
@@ -125,7 +126,9 @@ impl VolumeRecords {
 }
 
 impl Record {
-    fn encode(&self) -> Vec<u8> {
+    /// The bytes that the store keeps.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
         let Some(label) = &self.label else { return self.replica.clone() };
         let mut bytes = vec![WITH_LABEL];
         bytes.put_u16(self.replica.len() as u16);
@@ -134,7 +137,9 @@ impl Record {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Self {
+    /// Reverses [`Self::encode`]. A label that cannot be decoded is left out.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Self {
         let with_label = || {
             let mut reader = Reader::new(bytes.strip_prefix(&[WITH_LABEL])?);
             let length = usize::from(reader.u16().ok()?);
