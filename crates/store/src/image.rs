@@ -261,7 +261,7 @@ impl SegmentImage {
             let slots = (0..self.columns.len() as u8).map(Slot);
             slots.filter_map(move |slot| {
                 let found = decode(row, |first, count| self.raw(slot, first, count));
-                found.map(|found| found.0).filter(|header| self.is_own(header))
+                found.map(|found| found.0).filter(|header| self.is_own(header) && header.is_within(&self.geometry))
             })
         })
     }

@@ -18,7 +18,7 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, Geometry, Location, MemberSet, SegmentIndex, Tier};
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::runtime::compute;
-use gemel_base::units::BLOCK_SIZE;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 
 use super::batch::{SegmentUse, put_segment_use, read_segment_use};
 use super::log::zero_block;
@@ -314,6 +314,10 @@ impl PoolTables {
         let places: Vec<(Location, MemberSet)> = {
             let whole = self.0.whole.borrow();
             let layout = whole.get(&table).ok_or(StoreError::Offline)?;
+            if blocks.end > layout.blocks {
+                // Only a corrupt manifest asks for this. The map replaces the address with that of its lookup.
+                return Err(StoreError::Medium { volume: VolumeId(0), address: BlockAddress(0) });
+            }
             blocks.clone().filter_map(|block| layout.location_of(block, &geometry)).collect()
         };
         let mut data = array.buffers().get(blocks.len() * BLOCK_SIZE);

@@ -197,6 +197,9 @@ impl Store {
                 contents.map.run_from(&lineage, block)
             };
             let (length, mapped) = run.await?;
+            if length == 0 {
+                return Err(StoreError::Medium { volume, address: block }); // a table's keys are out of order
+            }
             let length = length.min(count - offset);
             let full = runs.len() == limit;
             match runs.last_mut() {

@@ -169,6 +169,11 @@ impl Index {
         key
     }
 
+    /// The number of data blocks.
+    pub(super) fn block_count(&self) -> u32 {
+        self.count
+    }
+
     /// Bytes that it takes in memory.
     pub(super) fn memory(&self) -> usize {
         size_of::<Self>()
@@ -256,7 +261,7 @@ fn encode_gaps(rows: &[Row], bytes: &mut Vec<u8>) {
     addresses.dedup();
     let span = addresses[addresses.len() - 1] - addresses[0];
     let mean = span / addresses.len() as u64;
-    let parameter = bits::width_of(mean).saturating_sub(1).min(56);
+    let parameter = bits::width_of(mean).saturating_sub(1).min(MAX_RICE_PARAMETER.into());
     bytes.put_u8(parameter as u8);
     bytes.put_u16(addresses.len() as u16);
     let mut writer = BitWriter::default();
@@ -284,7 +289,7 @@ impl Marks {
         let (step, mut distance, mut at) = (mark_step(count), 0, 0);
         for index in 1..=MARKS * step {
             let Some((gap, length)) = bits::get_rice(gaps, at, parameter) else { break };
-            (distance, at) = (distance + gap + 1, at + length);
+            (distance, at) = (gap.saturating_add(distance).saturating_add(1), at + length);
             if index % step == 0
                 && let (Ok(distance), Ok(at)) = (distance.try_into(), at.try_into())
             {
@@ -302,7 +307,7 @@ fn mark_step(count: usize) -> usize {
 
 /// The Rice parameter, the number of addresses and the gaps; `None` if the addresses are unknown.
 fn split_gaps(bytes: &[u8]) -> Option<(u32, usize, &[u8])> {
-    let [parameter, low, high, gaps @ ..] = bytes else { return None };
+    let [parameter @ 0..=MAX_RICE_PARAMETER, low, high, gaps @ ..] = bytes else { return None };
     Some((u32::from(*parameter), usize::from(u16::from_le_bytes([*low, *high])), gaps))
 }
 
@@ -318,7 +323,7 @@ fn gaps_have(bytes: &[u8], marks: &Marks, wanted: Range<u64>) -> bool {
     };
     while distance < wanted.start && index + 1 < count {
         let Some((gap, length)) = bits::get_rice(gaps, at, parameter) else { return true };
-        (distance, at, index) = (distance + gap + 1, at + length, index + 1);
+        (distance, at, index) = (gap.saturating_add(distance).saturating_add(1), at + length, index + 1);
     }
     wanted.contains(&distance)
 }
@@ -346,6 +351,7 @@ fn read_varint(reader: &mut Reader<'_>) -> Result<u128, CutShort> {
 const RESTART_BLOCKS: u32 = 16;
 /// Skip pointers per block. A few are enough to shorten the search, and each costs a sixth of a bit per row.
 const MARKS: usize = 4;
+const MAX_RICE_PARAMETER: u8 = 56;
 const MAYBE: u8 = 0xff;
 const NO_KEY: Key = (VolumeId(0), 0);
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use super::record::{History, Key};
-use super::table::{Table, TableMeta};
+use super::table::{MAX_COUNT, Table, TableMeta};
 use super::tree::{Job, Run, State};
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::codec::{CutShort, Reader, Writer};
@@ -129,6 +129,9 @@ fn load_volume(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutSh
     for _ in 0..reader.u32()? {
         let (snapshot, _, died) = (read_version(reader)?, reader.u32()?, reader.u32()?);
         snapshots.extend(Some(snapshot).filter(|_| died == ALIVE));
+    }
+    if in_tables > MAX_COUNT {
+        return Ok(false);
     }
     snapshots.sort_unstable();
     let known = state.volumes.get_or_default(volume);

@@ -87,7 +87,7 @@ impl TableMeta {
         }
     }
 
-    /// Decodes what [`Self::encode`] wrote; `None` for an unknown format.
+    /// Decodes what [`Self::encode`] wrote; `None` for an unknown format or impossible counts.
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Option<Self>, CutShort> {
         if reader.u32()? != FORMAT {
             return Ok(None);
@@ -105,7 +105,9 @@ impl TableMeta {
             let (greatest_sequence, counted, older) = (reader.u64()?, reader.u64()?, reader.u64()?);
             volumes.push(Summary { volume, least, greatest, greatest_sequence, counted, older });
         }
-        Ok(Some(Self { id, data_blocks, footer_blocks, rows, first, last, volumes }))
+        let is_sound = data_blocks.max(footer_blocks) <= MAX_BLOCKS
+            && volumes.iter().fold(rows, |most, summary| most.max(summary.counted).max(summary.older)) <= MAX_COUNT;
+        Ok(is_sound.then_some(Self { id, data_blocks, footer_blocks, rows, first, last, volumes }))
     }
 }
 
@@ -147,7 +149,7 @@ pub(super) fn read_index(meta: &TableMeta, blocks: &[u8]) -> Option<Index> {
     let bytes = parts.concat();
     let mut reader = Reader::new(&bytes);
     TableMeta::decode(&mut reader).ok()?.filter(|found| found == meta)?;
-    Index::decode(&mut reader).ok()?
+    Index::decode(&mut reader).ok()?.filter(|index| index.block_count() == meta.data_blocks)
 }
 
 /// Builds a table.
@@ -296,6 +298,9 @@ impl TableBuilder {
 }
 
 /// Format of tables.
+/// Far more blocks than a table has, and more rows than a pool has. Sums of such counts do not overflow.
+const MAX_BLOCKS: u32 = 1 << 24;
+pub(super) const MAX_COUNT: u64 = 1 << 44;
 const FORMAT: u32 = 1;
 /// Bytes of the checksum at the start of each footer block.
 const FOOTER_HEAD: usize = 4;
