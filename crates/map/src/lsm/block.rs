@@ -76,7 +76,8 @@ fn fields_of(row: &Row) -> Fields {
 #[inline(always)]
 fn row_of(volume: VolumeId, fields: &Fields) -> Option<Row> {
     let [start, length, epoch, sequence, _, kind, segment, slot, sectors, sector, checksum] = *fields;
-    let place = Location::from_bits(segment << 32 | slot << 24 | (sectors * SECTORS + sector));
+    let place =
+        Location::from_bits(segment << 32 | slot << 24 | sectors.wrapping_mul(SECTORS).wrapping_add(sector));
     let value = MapValue::of_parts(kind as u8 & 3, place, Crc32(checksum as u32))?;
     let record = LogRecord {
         version: Version { epoch: epoch as u32, sequence },
@@ -233,11 +234,17 @@ pub(super) fn rows_overlapping(
     let are_single = packed.columns[LENGTH] == Column::default();
     let first = packed.rows_before(addresses.start)?;
     for index in 0..if are_single { 0 } else { first } {
-        if packed.field(START, index)?.saturating_add(packed.field(LENGTH, index)?) >= addresses.start {
+        let start = packed.field(START, index)?;
+        if start < addresses.end && start.saturating_add(packed.field(LENGTH, index)?) >= addresses.start {
             packed.unpack(index..index + 1, &mut found)?;
         }
     }
-    packed.unpack(first..packed.rows_before(addresses.end)?, found)
+    packed.unpack(first..packed.rows_before(addresses.end)?, |row| {
+        // The search returns other rows too if the block is not sorted.
+        if addresses.contains(&row.start) {
+            found(row);
+        }
+    })
 }
 
 /// A block in its packed form.

@@ -148,7 +148,7 @@ fn load_space(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutSho
         runs.push((reader.u64()?, reader.u64()?));
     }
     let is_sound = |(first, count): &(u64, u64)| {
-        *count <= MAX_REGIONS && first.checked_add(*count).is_some_and(|end| end <= MAX_REGIONS)
+        *count <= MAX_FULL_REGIONS && first.checked_add(*count).is_some_and(|end| end <= MAX_REGIONS)
     };
     let Some(known) = state.volumes.get_mut(&volume).filter(|_| runs.iter().all(is_sound)) else {
         return Ok(false);
@@ -179,3 +179,5 @@ const ALIVE: u32 = u32::MAX;
 const REGIONS_PER_RECORD: usize = 1024;
 /// The number of regions in the largest volume.
 const MAX_REGIONS: u64 = 1 << 36;
+/// One run of full regions has at most 1 PiB, which bounds the work of loading it.
+const MAX_FULL_REGIONS: u64 = 1 << 26;

@@ -106,7 +106,8 @@ impl TableMeta {
             volumes.push(Summary { volume, least, greatest, greatest_sequence, counted, older });
         }
         let is_sound = data_blocks.max(footer_blocks) <= MAX_BLOCKS
-            && volumes.iter().fold(rows, |most, summary| most.max(summary.counted).max(summary.older)) <= MAX_COUNT;
+            && volumes.iter().fold(rows, |most, summary| most.max(summary.counted).max(summary.older))
+                <= MAX_COUNT;
         Ok(is_sound.then_some(Self { id, data_blocks, footer_blocks, rows, first, last, volumes }))
     }
 }
