@@ -261,7 +261,9 @@ impl SegmentImage {
             let slots = (0..self.columns.len() as u8).map(Slot);
             slots.filter_map(move |slot| {
                 let found = decode(row, |first, count| self.raw(slot, first, count));
-                found.map(|found| found.0).filter(|header| self.is_own(header) && header.is_within(&self.geometry))
+                found
+                    .map(|found| found.0)
+                    .filter(|header| self.is_own(header) && header.is_within(&self.geometry))
             })
         })
     }
@@ -302,8 +304,16 @@ pub(super) async fn first_header(
     segment: SegmentIndex,
 ) -> Result<Option<BatchHeader>, ArrayError> {
     let geometry = array.geometry();
-    let top = |slot, count| async move { array.read_rows(segment, slot, 0, count).await.ok() };
-    for slot in array.slots(array.tier_of(segment)).iter() {
+    let slots = array.slots(array.tier_of(segment));
+    let top = |slot, count| async move {
+        match array.read_rows(segment, slot, 0, count).await {
+            Err(_) if array.is_read_only() => {
+                array.reconstruct_rows(segment, slots, slot, 0, count).await.ok()
+            }
+            read => read.ok(),
+        }
+    };
+    for slot in slots.iter() {
         let Some(first) = top(slot, 1).await else { continue };
         let Some(blocks) = BatchHeader::peek_blocks(&first) else { continue };
         let Some(whole) = top(slot, (blocks as u32).min(geometry.rows)).await else { continue };

@@ -103,7 +103,8 @@ pub(super) async fn plan(
     let (mut runs, geometry) = (lookup.await?.all, shared.array.geometry());
     // The locations in a table are not checked when it is loaded.
     for run in &mut runs {
-        let is_outside = |place: Location| !place.is_within(&geometry) || place.row() + run.count > geometry.rows;
+        let is_outside =
+            |place: Location| !place.is_within(&geometry) || place.row() + run.count > geometry.rows;
         if matches!(run.source, Source::Rows { place, .. } if is_outside(place)) {
             run.source = Source::Lost;
         }

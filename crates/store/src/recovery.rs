@@ -14,6 +14,8 @@
 //!
 //! A read-only array is recovered as far as possible instead, and nothing is repaired: see [`Salvage`].
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
@@ -124,8 +126,10 @@ pub(super) async fn recover(array: &Array, options: &StoreOptions) -> Result<Rec
 }
 
 async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recovered, RecoveryError> {
-    let within = |root: &Root| root.is_within(&array.geometry());
-    let root = Root::decode(&array.root()).filter(within).ok_or(RecoveryError::Root)?;
+    let is_sound = |root: &Root| {
+        root.is_within(&array.geometry()) && (root.replay.is_some() || root.checkpoint.is_none())
+    };
+    let root = Root::decode(&array.root()).filter(is_sound).ok_or(RecoveryError::Root)?;
     let mut contents = match &root.checkpoint {
         Some(reference) => {
             let mut rereads = 0;
@@ -369,12 +373,14 @@ impl<'a> Walk<'a> {
     /// Searches beyond the end of the chain for proof that more batches were acknowledged, or that the log continued in
     /// an incarnation unknown to the superblock. It checks the segments that the heads name, and then those named by
     /// any headers that it finds. The missing batch may have been the only one to name the next segment, so if a head
-    /// has none, every segment that was free is a candidate.
+    /// has none, every segment that was free is a candidate. Rescue must expect damage that wipes out whole segments, so it
+    /// always checks those that the heads were likely to take next.
     async fn look_beyond(&mut self, segments: &SegmentTable) -> Result<(), RecoveryError> {
         let position = self.position();
         let mut named: Vec<SegmentUse> =
             position.heads.iter().flat_map(|head| [head.current, head.next]).flatten().collect();
-        if position.heads.iter().any(|head| head.next.is_none()) {
+        let is_open_ended = position.heads.iter().any(|head| head.next.is_none());
+        if is_open_ended || self.array.is_read_only() {
             // A checkpoint with SSTables is captured after the start of replay. It may therefore list segments as in
             // use that the chain has not reached.
             let may_be = |info: &Segment| match info.state {
@@ -389,8 +395,12 @@ impl<'a> Walk<'a> {
                     header.number > position.last_number || header.incarnation > position.incarnation;
                 header.kind == BatchKind::Log && is_later
             };
-            let tops = segments.iter().filter(|(_, info)| may_be(info));
-            let tops = tops.map(|(segment, _)| first_header(self.array, segment));
+            let mut tops: Vec<_> =
+                segments.iter().filter(|(_, info)| may_be(info)).map(|(segment, _)| segment).collect();
+            if !is_open_ended {
+                tops = following(&tops, &position);
+            }
+            let tops = tops.into_iter().map(|segment| first_header(self.array, segment));
             let mut tops = stream::iter(tops).buffered(CONCURRENT_HEADER_READS);
             while let Some(first) = tops.next().await {
                 named.extend(first.map_err(offline)?.filter(is_beyond).map(|header| header.place));
@@ -450,6 +460,17 @@ impl<'a> Walk<'a> {
         report.discarded_batches = (self.headers.len() - kept) as u64;
         Ok((kept, report))
     }
+}
+
+/// Those of the sorted `candidates` that closely follow a head's next segment. Segments are mostly taken in that order.
+fn following(candidates: &[SegmentIndex], position: &LogPosition) -> Vec<SegmentIndex> {
+    let after = |next: SegmentUse| {
+        let (before, after) = candidates.split_at(candidates.partition_point(|other| *other < next.segment));
+        after.iter().chain(before).take(SEGMENTS_SEARCHED_BY_RESCUE).copied()
+    };
+    BTreeSet::from_iter(position.heads.iter().filter_map(|head| head.next).flat_map(after))
+        .into_iter()
+        .collect()
 }
 
 async fn image_of<'i>(
@@ -642,3 +663,5 @@ fn offline(_: ArrayError) -> RecoveryError {
 const MAX_REREADS: u32 = 3;
 /// The number of segments whose first headers are read concurrently.
 const CONCURRENT_HEADER_READS: usize = 32;
+/// For each head. Every segment costs a seek on each disk, so searching a large pool would take hours.
+const SEGMENTS_SEARCHED_BY_RESCUE: usize = 512;
