@@ -8,6 +8,7 @@ pub use gemel_iscsi as iscsi;
 pub use gemel_message as message;
 pub use gemel_mirror as mirror;
 pub use gemel_pair as pair;
+pub use gemel_rescue as rescue;
 pub use gemel_rpc as rpc;
 pub use gemel_scsi as scsi;
 pub use gemel_volume as volume;

@@ -20,7 +20,7 @@ const LAYERS: &[&[&str]] = &[
     &["mirror-stream", "witness", "image", "cluster-sim"],
     &["node"],
     &["data-plane", "control", "cli"],
-    &["console"],
+    &["console", "rescue"],
     &["daemon", "setup"],
     &["gemel"],
 ];

@@ -45,6 +45,7 @@ const EDGES: &[&str] = &[
     "data-plane",
     "control",
     "console",
+    "rescue",
     "daemon",
     "witness",
     "cli",
@@ -52,7 +53,8 @@ const EDGES: &[&str] = &[
     "gemel",
 ];
 /// Crates for tests, which use what they need.
-const FOR_TESTS: &[&str] = &["test-support", "testkit", "store-sim", "cluster-sim", "protocol-model"];
+const FOR_TESTS: &[&str] =
+    &["test-support", "testkit", "store-sim", "cluster-sim", "protocol-model"];
 
 /// Lines above which a file has to say why it is not split, in a line that starts with this marker.
 const MAX_FILE_LINES: usize = 800;

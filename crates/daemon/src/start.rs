@@ -105,6 +105,9 @@ enum Task {
         #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]
         confirm: String,
     },
+    /// Read volumes from a pool's disks alone, without a service or a configuration. Never writes to the disks.
+    #[command(subcommand)]
+    Rescue(gemel_rescue::RescueTask),
     /// Run as root by the systemd unit after the service exits: power off the machine after a power failure, if
     /// configured.
     #[command(hide = true)]
@@ -155,6 +158,7 @@ pub fn run() -> ExitCode {
         }
         Some(Task::Key(task)) => commands::run(task, &arguments.config).map(print_result),
         Some(Task::Erase { confirm }) => commands::erase(&arguments.config, confirm).map(print_result),
+        Some(Task::Rescue(task)) => gemel_rescue::run(task).map_err(Failure::from),
         Some(Task::AfterStop { status }) => after_stop(status, &arguments.config),
         None => LocalSet::new().block_on(&runtime, serve(&arguments)),
     };
