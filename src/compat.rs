@@ -104,6 +104,7 @@ pub mod peer {
 
 /// The simulator: a seeded scheduler, disks with faults, and the store's world.
 pub mod sim {
+    pub use gemel_rescue_sim as rescue_world;
     pub use gemel_store_sim as store_world;
     pub use gemel_testkit::*;
 }

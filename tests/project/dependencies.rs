@@ -21,7 +21,7 @@ const LAYERS: &[&[&str]] = &[
     &["node"],
     &["data-plane", "control", "cli"],
     &["console", "rescue"],
-    &["daemon", "setup"],
+    &["daemon", "setup", "rescue-sim"],
     &["gemel"],
 ];
 

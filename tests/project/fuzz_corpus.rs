@@ -49,3 +49,8 @@ fn batch_header() {
 fn checkpoint() {
     replay("checkpoint", gemel::store::fuzzing::checkpoint);
 }
+
+#[test]
+fn rescue() {
+    replay("rescue", |data| drop(gemel::sim::rescue_world::damage::rescue(data)));
+}

@@ -54,7 +54,7 @@ const EDGES: &[&str] = &[
 ];
 /// Crates for tests, which use what they need.
 const FOR_TESTS: &[&str] =
-    &["test-support", "testkit", "store-sim", "cluster-sim", "protocol-model"];
+    &["test-support", "testkit", "store-sim", "cluster-sim", "rescue-sim", "protocol-model"];
 
 /// Lines above which a file has to say why it is not split, in a line that starts with this marker.
 const MAX_FILE_LINES: usize = 800;
