@@ -59,6 +59,7 @@ mod quorum_processes;
 mod real_initiators;
 mod real_initiators_options;
 mod replication;
+mod rescue;
 mod scale;
 mod sealed_secrets;
 mod snapshots;
