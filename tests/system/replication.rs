@@ -127,6 +127,10 @@ fn a_replica_shows_whole_recovery_points_and_a_transfer_resumes() {
     source.end("-KILL");
     wait_until("the destination notices", || replication(&third)["transfer"].is_null());
     third.end("-KILL");
+    let disks = third.disks.iter().map(|disk| disk.to_str().unwrap());
+    let rescued =
+        third.gemeld(&Vec::from_iter(["rescue", "inspect", "--quick", "--disk"].into_iter().chain(disks)));
+    assert!(String::from_utf8_lossy(&rescued.stdout).contains(&format!("unfinished transfer: use {shown}")));
     third.start();
     third.succeed(&["volume", "clone", "db", "test"]);
     assert!(third.contents("db") == before && third.contents("test") == before);

@@ -2,7 +2,8 @@
 
 use crate::findings::Warning;
 use crate::pool::Pool;
-use gemel_base::units::{Version, VolumeId};
+use crate::runtime::complete;
+use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::state::recovery::VolumeLabel;
 use gemel_data_plane::data::volume_records::Record;
 use gemel_mirror::Coverage;
@@ -23,6 +24,8 @@ pub(crate) struct Volume {
     pub(crate) origin: Option<(VolumeId, Version)>,
     /// The target of an unfinished rollback.
     pub(crate) rollback_to: Option<Version>,
+    /// The name of its last recovery point from a remote, if it was written after that.
+    written_after: Option<String>,
     /// Oldest first, like the recovery points.
     pub(crate) snapshots: Vec<Snapshot>,
     pub(crate) recovery_points: Vec<RecoveryPoint>,
@@ -67,7 +70,17 @@ impl Volume {
             );
             Warning::partial("resync-unfinished", message)
         });
-        resync.into_iter().chain(self.staleness.clone().filter(|_| at.is_none())).collect()
+        let transfer = self.written_after.as_ref().map(|point| {
+            let name = self.name();
+            let message = format!(
+                "replica {name} was written after its last recovery point. Unless it was promoted, that is an unfinished transfer: use {name}@{point}"
+            );
+            Warning::partial("transfer-unfinished", message)
+        });
+        resync
+            .into_iter()
+            .chain(transfer.into_iter().chain(self.staleness.clone()).filter(|_| at.is_none()))
+            .collect()
     }
 
     /// Whether both are copies of one mirrored volume.
@@ -104,12 +117,27 @@ pub(crate) fn volumes(store: &Store) -> Vec<Volume> {
             complete_through,
             origin: store.origin(id),
             rollback_to: target.filter(|target| entries.iter().any(|entry| entry.version == *target)),
+            written_after: entries.last().and_then(|last| written_after(store, id, last)),
             snapshots: snapshots(&entries),
             recovery_points: entries.iter().filter_map(point).collect(),
             staleness: None,
         }
     };
     store.volumes().into_iter().map(describe).collect()
+}
+
+/// The name of a snapshot, if it is a recovery point from a remote and the volume has changed since.
+fn written_after(store: &Store, id: VolumeId, snapshot: &SnapshotEntry) -> Option<String> {
+    let record =
+        SnapshotRecord::decode(&snapshot.record).ok().filter(gemel_replication::is_recovery_point)?;
+    let mut next = Some(BlockAddress(0));
+    while let Some(from) = next {
+        match complete(store.changed_between(id, snapshot.version, Version::GREATEST, from, 1)) {
+            Ok(changes) if changes.runs.is_empty() => next = changes.next.filter(|next| *next > from),
+            _ => return Some(record.name),
+        }
+    }
+    None
 }
 
 /// Marks each replica that is behind its copy in another pool. One pool alone cannot show that.
