@@ -26,6 +26,8 @@ fn a_demo_in_a_temporary_folder_leaves_nothing_behind() {
     let dir = demo.fact("folder");
     assert!(Path::new(&dir).join("a/gemeld.log").exists());
     assert!(demo.fact("url").starts_with("iscsi://127.0.0.1:"));
+    let configuration = gemel::daemon::config::Config::load(&Path::new(&dir).join("a/gemeld.toml")).unwrap();
+    assert!(configuration.replication.listen.iter().all(|address| address.ip().is_loopback()));
     let pid = node_pid(Path::new(&dir));
     demo.interrupt();
     assert!(!is_running(pid));

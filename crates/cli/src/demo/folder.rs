@@ -276,27 +276,33 @@ impl DemoDirectory {
             let places = MemberPaths::new(kind, &arguments)?;
             let text = match (&members, kind) {
                 (Some(members), SeatKind::Witness) => witness_text(&places, members),
-                _ => {
-                    NodeConfiguration {
-                        places: &places,
-                        name: &own.name,
-                        cluster: &cluster_name()?,
-                        disks: &arguments.disk,
-                        portals: &arguments.portal,
-                        console: arguments.console,
-                        members,
-                    }
-                    .text()
-                        + &format!(
-                            "\n[replication]\nlisten = [\"{}\"]\n",
-                            address(seat, ports.replication(*nodes))?
-                        )
+                _ => NodeConfiguration {
+                    places: &places,
+                    name: &own.name,
+                    cluster: &cluster_name()?,
+                    disks: &arguments.disk,
+                    portals: &arguments.portal,
+                    console: arguments.console,
+                    members,
                 }
+                .text(),
             };
             let path = &places.configuration;
             fs::write(path, text).map_err(|error| local("write", path, &error))?;
+            self.configure_replication(seat, *ports, *nodes)?;
         }
         Ok(())
+    }
+
+    /// Adds the replication port to a node's configuration. By default it would be open on all of the machine's addresses.
+    pub fn configure_replication(&self, seat: &DemoMember, ports: Ports, nodes: u32) -> Result<(), CliError> {
+        if !seat.is_node() {
+            return Ok(());
+        }
+        let (path, address) = (self.configuration(seat), address(seat, ports.replication(nodes))?);
+        let text = fs::read_to_string(&path).map_err(|error| local("read", &path, &error))?;
+        let text = format!("{text}\n[replication]\nlisten = [\"{address}\"]\n");
+        fs::write(&path, text).map_err(|error| local("write", &path, &error))
     }
 
     /// Deletes the directory and its contents.

@@ -226,6 +226,7 @@ async fn make(
     let ports = Ports::choose(arguments.port, nodes)?;
     folder.create(nodes, arguments.disks, arguments.disk_size)?;
     let made = cluster::init::run(&folder.init_arguments(nodes, ports)?)?;
+    folder.configure_replication(members[0].seat, ports, nodes)?;
     members[0].format().await?;
     if nodes > 1 {
         members[0].start()?;
@@ -240,6 +241,7 @@ async fn make(
                 error => return Err(error),
             }
         }
+        folder.configure_replication(member.seat, ports, nodes)?;
         if member.seat.is_node() {
             member.format().await?;
         }
