@@ -372,39 +372,24 @@ impl<'a> Walk<'a> {
 
     /// Searches beyond the end of the chain for proof that more batches were acknowledged, or that the log continued in
     /// an incarnation unknown to the superblock. It checks the segments that the heads name, and then those named by
-    /// any headers that it finds. The missing batch may have been the only one to name the next segment, so if a head
-    /// has none, every segment that was free is a candidate. Rescue must expect damage that wipes out whole segments, so it
-    /// always checks those that the heads were likely to take next.
+    /// any headers that it finds, and the start of segments that the missing batches may have named.
     async fn look_beyond(&mut self, segments: &SegmentTable) -> Result<(), RecoveryError> {
         let position = self.position();
         let mut named: Vec<SegmentUse> =
             position.heads.iter().flat_map(|head| [head.current, head.next]).flatten().collect();
-        let is_open_ended = position.heads.iter().any(|head| head.next.is_none());
-        if is_open_ended || self.array.is_read_only() {
-            // A checkpoint with SSTables is captured after the start of replay. It may therefore list segments as in
-            // use that the chain has not reached.
-            let may_be = |info: &Segment| match info.state {
-                SegmentState::Free => true,
-                SegmentState::Sealed => info.last_batch == 0 || info.last_batch > position.last_number,
-                SegmentState::Open | SegmentState::Checkpoint | SegmentState::Table => false,
-            };
-            // Data from a segment's earlier use is all before the end, and is not read. In a large pool it is hundreds
-            // of gigabytes.
-            let is_beyond = |header: &BatchHeader| {
-                let is_later =
-                    header.number > position.last_number || header.incarnation > position.incarnation;
-                header.kind == BatchKind::Log && is_later
-            };
-            let mut tops: Vec<_> =
-                segments.iter().filter(|(_, info)| may_be(info)).map(|(segment, _)| segment).collect();
-            if !is_open_ended {
-                tops = following(&tops, &position);
-            }
-            let tops = tops.into_iter().map(|segment| first_header(self.array, segment));
-            let mut tops = stream::iter(tops).buffered(CONCURRENT_HEADER_READS);
-            while let Some(first) = tops.next().await {
-                named.extend(first.map_err(offline)?.filter(is_beyond).map(|header| header.place));
-            }
+        // Data from a segment's earlier use is all before the end, and is not read. In a large pool it is hundreds of
+        // gigabytes.
+        let is_beyond = |header: &BatchHeader| {
+            let is_later = header.number > position.last_number || header.incarnation > position.incarnation;
+            header.kind == BatchKind::Log && is_later
+        };
+        let per_head =
+            if self.array.is_read_only() { SEGMENTS_SEARCHED_BY_RESCUE } else { SEGMENTS_SEARCHED };
+        let tops = likely_next(segments, &position, per_head);
+        let tops = tops.into_iter().map(|segment| first_header(self.array, segment));
+        let mut tops = stream::iter(tops).buffered(CONCURRENT_HEADER_READS);
+        while let Some(first) = tops.next().await {
+            named.extend(first.map_err(offline)?.filter(is_beyond).map(|header| header.place));
         }
         let mut looked_at = 0;
         while let Some(segment_use) = named.get(looked_at).copied() {
@@ -462,11 +447,25 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Those of the sorted `candidates` that closely follow a head's next segment. Segments are mostly taken in that order.
-fn following(candidates: &[SegmentIndex], position: &LogPosition) -> Vec<SegmentIndex> {
+/// The segments in which the log probably continues if the headers that named them are destroyed: `per_head` after each
+/// head's next segment, or all free ones if a head has none. Segments that were free when the pool opened are taken in
+/// ascending order. Those freed later are not, so this search can miss them.
+fn likely_next(segments: &SegmentTable, position: &LogPosition, per_head: usize) -> Vec<SegmentIndex> {
+    // A checkpoint with SSTables is captured after the start of replay. It may therefore list segments as in use that
+    // the chain has not reached.
+    let may_be = |info: &Segment| match info.state {
+        SegmentState::Free => true,
+        SegmentState::Sealed => info.last_batch == 0 || info.last_batch > position.last_number,
+        SegmentState::Open | SegmentState::Checkpoint | SegmentState::Table => false,
+    };
+    let candidates: Vec<_> =
+        segments.iter().filter(|(_, info)| may_be(info)).map(|(segment, _)| segment).collect();
+    if position.heads.iter().any(|head| head.next.is_none()) {
+        return candidates;
+    }
     let after = |next: SegmentUse| {
         let (before, after) = candidates.split_at(candidates.partition_point(|other| *other < next.segment));
-        after.iter().chain(before).take(SEGMENTS_SEARCHED_BY_RESCUE).copied()
+        after.iter().chain(before).take(per_head).copied()
     };
     BTreeSet::from_iter(position.heads.iter().filter_map(|head| head.next).flat_map(after))
         .into_iter()
@@ -664,4 +663,6 @@ const MAX_REREADS: u32 = 3;
 /// The number of segments whose first headers are read concurrently.
 const CONCURRENT_HEADER_READS: usize = 32;
 /// For each head. Every segment costs a seek on each disk, so searching a large pool would take hours.
+const SEGMENTS_SEARCHED: usize = 32;
+/// Rescue must expect more damage, and has more time.
 const SEGMENTS_SEARCHED_BY_RESCUE: usize = 512;

@@ -1,11 +1,11 @@
-//! Recovery of a log whose last batch is incomplete.
+//! Recovery of a log that is incomplete or damaged.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::space::Pool;
-use crate::StoreOptions;
+use crate::{PoolError, RecoveryError, StoreOptions};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_disk::Disk;
@@ -48,4 +48,25 @@ pub(super) fn a_discarded_batch_stays_discarded_when_its_data_is_readable_again(
     pool.block_on(disk.flush()).unwrap();
     pool.restart();
     assert!(read(&pool) == old, "a block changed without a write (I15)");
+}
+
+/// A header names only the next segment, so destroying several segments in a row leaves nothing that names the rest.
+#[test]
+fn a_log_with_whole_segments_destroyed_is_refused() {
+    for destroyed in 1..=6 {
+        let mut pool = Pool::new(3, 16, 400, StoreOptions::default());
+        pool.write(VOLUME, 0..300).unwrap();
+        assert_eq!(pool.store.statistics().checkpoints.get(), 0, "replay must need these segments");
+        let geometry = pool.store.array().geometry();
+        for segment in &pool.full_segments()[1..=destroyed] {
+            let start = geometry.offset(*segment, 0);
+            let end = start + u64::from(geometry.rows) * BLOCK_SIZE as u64;
+            pool.media.iter().for_each(|medium| medium.rot(start..end));
+        }
+        let opened = pool.reopen();
+        assert!(
+            matches!(opened, Err(PoolError::Recovery(RecoveryError::AcknowledgedBatchLost { .. }))),
+            "{destroyed} segments: {opened:?}"
+        );
+    }
 }
