@@ -199,7 +199,7 @@ fn replication(pair: &Pair, visit: &Visit) {
     pair.list("a", &["replication", "run", "records", "--wait"]);
     third.succeed(&["replication", "promote", "records", "--confirm", "records"]);
     third.succeed(&["replication", "reverse", "records", "--wait"]);
-    act("clone_volume", &[], "records-test");
+    act("clone_volume", &[("name", "records-test")], "records-test");
     act("promote_replica", &[("confirm", "records")], "was promoted");
     act("reverse_replication", &[("confirm", "records")], "has started");
     pair.list("a", &["replication", "run", "records", "--wait"]);

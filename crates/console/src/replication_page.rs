@@ -109,12 +109,10 @@ fn row(page: &Page, own: &Replication, remotes: &[Remote]) -> Vec<Markup> {
                 (dialog("set_replication", "console-replication-schedule-title", "console-save").fields(schedule(Some(own))))
                 (remove)
             }
-            "replica" => {
-                @if !own.snapshot.is_empty() {
-                    (dialog("clone_volume", "console-test-recovery-title", "console-create").help("console-test-recovery-help")
-                        .field(Field::text("name", "console-name").value(format!("{volume}-test"))))
-                    (dialog("promote_replica", "console-promote-title", "console-promote").danger(volume, "console-promote-warning"))
-                }
+            "replica" if !own.snapshot.is_empty() => {
+                (dialog("clone_volume", "console-test-recovery-title", "console-create").help("console-test-recovery-help")
+                    .field(Field::text("name", "console-name").value(format!("{volume}-test"))))
+                (dialog("promote_replica", "console-promote-title", "console-promote").danger(volume, "console-promote-warning"))
             }
             "promoted" => {
                 (dialog("reverse_replication", "console-reverse-title", "console-reverse")

@@ -400,6 +400,7 @@ mod tests {
             let ports = Ports { iscsi: 5000 };
             folder.create(nodes, 3, 4096).unwrap();
             let made = crate::cluster::init::run(&folder.init_arguments(nodes, ports).unwrap()).unwrap();
+            folder.configure_replication(&MEMBERS[0], ports, nodes).unwrap();
             let configuration = folder.configuration(&MEMBERS[0]);
             let first = fs::read_to_string(&configuration).unwrap();
             let uuid = made.uuid.map(|uuid| uuid.try_into().unwrap());

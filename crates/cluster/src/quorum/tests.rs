@@ -20,6 +20,9 @@ use crate::raft::log::{Identity, LogError, Recovered, recover};
 use crate::raft::member::Timing;
 use crate::state::ClusterUuid;
 use crate::state::format::NEWEST_FORMAT;
+use crate::state::remote::RemoteInvitation;
+use crate::state::replication::ReplicationCommand;
+use crate::state::user::KeyDigest;
 use crate::state::volume::{Redundancy, SectorSize, Transition};
 use gemel_base::units::VolumeId;
 use gemel_test_support::mutant_search::{self as search, Found};
@@ -95,10 +98,14 @@ fn founding_state(format: u32) -> ControlState {
     ControlState::in_format(format).beginning_with([create]).unwrap()
 }
 
-/// A command of the newest format, about volume `v`.
+/// A command of the newest format.
 fn newest_command(number: u8) -> Command {
-    let description = Some(number.to_string());
-    Command::DescribeVolume { volume: "v".parse().unwrap(), description, labels: Default::default() }
+    Command::Replicate(ReplicationCommand::Invite(RemoteInvitation {
+        secret: KeyDigest(vec![number; 32]),
+        until_unix_ms: 1,
+        name: None,
+        policy: Default::default(),
+    }))
 }
 
 fn create(volume: &str, primary: &str) -> Command {
