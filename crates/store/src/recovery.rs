@@ -448,8 +448,7 @@ impl<'a> Walk<'a> {
 }
 
 /// The segments in which the log probably continues if the headers that named them are destroyed: `per_head` after each
-/// head's next segment, or all free ones if a head has none. Segments that were free when the pool opened are taken in
-/// ascending order. Those freed later are not, so this search can miss them.
+/// head's next segment, or all free ones if a head has none. Free segments are allocated in ascending order.
 fn likely_next(segments: &SegmentTable, position: &LogPosition, per_head: usize) -> Vec<SegmentIndex> {
     // A checkpoint with SSTables is captured after the start of replay. It may therefore list segments as in use that
     // the chain has not reached.

@@ -3,7 +3,7 @@
 //! A segment goes free -> open -> sealed -> free. It is freed only by a checkpoint that references nothing in it and
 //! starts after its last batch, and only while no read has it pinned.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use gemel_array::layout::Layout;
@@ -88,7 +88,7 @@ pub struct SegmentTable {
     changed: Option<(SegmentIndex, bool)>,
     layout: Layout,
     /// By tier.
-    free: [VecDeque<SegmentIndex>; 2],
+    free: [FreeList; 2],
     next_generation: u64,
     /// Whether live blocks are counted. Off during replay, when the map may reference segments that replay has not
     /// reached yet.
@@ -98,6 +98,24 @@ pub struct SegmentTable {
     tables: [usize; 2],
     sharers: Sharers,
     pub(super) liveness: Liveness,
+}
+
+/// The free segments of a tier. They are allocated in ascending order, wrapping around, so that recovery knows where to
+/// search for the rest of a damaged log.
+#[derive(Default)]
+struct FreeList {
+    segments: BTreeSet<SegmentIndex>,
+    /// The index from which the next allocation searches.
+    cursor: u32,
+}
+
+impl FreeList {
+    fn take(&mut self) -> Option<SegmentIndex> {
+        let segment = *self.segments.range(SegmentIndex(self.cursor)..).next().or(self.segments.first())?;
+        self.segments.remove(&segment);
+        self.cursor = segment.0 + 1;
+        Some(segment)
+    }
 }
 
 /// Consecutive segments: [`CHUNK_SEGMENTS`], or fewer at the end.
@@ -144,7 +162,8 @@ impl SegmentTable {
     /// Adds free segments until there are `count`, and sets the tier of each segment.
     pub(super) fn grow(&mut self, count: usize, layout: Layout) {
         let added = (self.count..count).map(|index| SegmentIndex(index as u32));
-        let free: Vec<_> = std::mem::take(&mut self.free).into_iter().flatten().chain(added).collect();
+        let free = self.free.iter_mut().flat_map(|free| std::mem::take(&mut free.segments));
+        let free: Vec<_> = free.chain(added).collect();
         for _ in self.count..count {
             match self.chunks.last_mut().filter(|chunk| chunk.len() < CHUNK_SEGMENTS) {
                 Some(chunk) => Rc::make_mut(chunk).push(Segment::FREE),
@@ -178,7 +197,7 @@ impl SegmentTable {
 
     /// The number of segments of a tier that are available for allocation.
     pub(super) fn free_of(&self, tier: Tier) -> usize {
-        self.free[tier as usize].len()
+        self.free[tier as usize].segments.len()
     }
 
     /// The number of segments of a tier that hold SSTables.
@@ -244,8 +263,15 @@ impl SegmentTable {
     }
 
     fn find_free(&mut self) {
-        let free = |tier| self.of(tier).filter(|(_, segment)| segment.state == SegmentState::Free);
-        self.free = Tier::ALL.map(|tier| free(tier).map(|(index, _)| index).collect());
+        self.free = Tier::ALL.map(|tier| {
+            let is_free = |(_, segment): &(SegmentIndex, &Segment)| segment.state == SegmentState::Free;
+            let used = self.of(tier).filter(|entry| !is_free(entry));
+            let newest = used.max_by_key(|(_, segment)| segment.generation);
+            FreeList {
+                segments: self.of(tier).filter(is_free).map(|(index, _)| index).collect(),
+                cursor: newest.map_or(0, |(index, _)| index.0 + 1),
+            }
+        });
     }
 
     /// The number of segments of the capacity tier that are available for allocation.
@@ -326,7 +352,7 @@ impl SegmentTable {
         state: SegmentState,
         members: MemberSet,
     ) -> Option<SegmentUse> {
-        let segment = self.free[tier as usize].pop_front()?;
+        let segment = self.free[tier as usize].take()?;
         let generation = self.next_generation;
         self.next_generation += 1;
         let info = self.get_mut(segment);
@@ -390,7 +416,7 @@ impl SegmentTable {
 
     /// Puts a freed segment on the free list, once no operation on it is pending.
     pub fn may_be_taken(&mut self, segment: SegmentIndex) {
-        self.free[self.layout.tier_of(segment) as usize].push_back(segment);
+        self.free[self.layout.tier_of(segment) as usize].segments.insert(segment);
     }
 }
 

@@ -5,11 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::space::Pool;
+use crate::segments::SegmentState;
 use crate::{PoolError, RecoveryError, StoreOptions};
+use gemel_array::SegmentIndex;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_disk::Disk;
-use gemel_store_api::BlockStore;
+use gemel_store_api::{BlockStore, BlockWrite};
 use gemel_testkit::disk::SimulatedDisk;
 
 const VOLUME: VolumeId = VolumeId(1);
@@ -57,16 +59,49 @@ fn a_log_with_whole_segments_destroyed_is_refused() {
         let mut pool = Pool::new(3, 16, 400, StoreOptions::default());
         pool.write(VOLUME, 0..300).unwrap();
         assert_eq!(pool.store.statistics().checkpoints.get(), 0, "replay must need these segments");
-        let geometry = pool.store.array().geometry();
-        for segment in &pool.full_segments()[1..=destroyed] {
-            let start = geometry.offset(*segment, 0);
-            let end = start + u64::from(geometry.rows) * BLOCK_SIZE as u64;
-            pool.media.iter().for_each(|medium| medium.rot(start..end));
-        }
-        let opened = pool.reopen();
-        assert!(
-            matches!(opened, Err(PoolError::Recovery(RecoveryError::AcknowledgedBatchLost { .. }))),
-            "{destroyed} segments: {opened:?}"
-        );
+        let segments = pool.full_segments();
+        assert_refused_without(&mut pool, &segments[1..=destroyed]);
     }
+}
+
+/// Segments are freed in no particular order.
+#[test]
+fn an_aged_log_with_whole_segments_destroyed_is_refused() {
+    const PARTS: u64 = 500;
+    for destroyed in 1..=4 {
+        let mut pool = Pool::new(3, 16, 2000, StoreOptions::default());
+        pool.write(VOLUME, 0..PARTS * 64).unwrap();
+        for part in (0..PARTS).map(|turn| turn * 137 % PARTS) {
+            let hole = BlockWrite::Hole { address: BlockAddress(part * 64), count: 64 };
+            pool.append(VOLUME, vec![hole]).unwrap();
+            pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        }
+        pool.write(VOLUME, 0..destroyed as u64 * 500).unwrap();
+        pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        let checkpoints = pool.store.statistics().checkpoints.get();
+        let last_batch = pool.store.segments().iter().map(|(_, segment)| segment.last_batch).max().unwrap();
+        // Each write records that those before it were acknowledged.
+        (0..20).for_each(|turn| pool.write(VOLUME, turn * 10..turn * 10 + 10).unwrap());
+        assert_eq!(pool.store.statistics().checkpoints.get(), checkpoints, "replay must need these segments");
+        let mut newer = pool.store.segments();
+        newer.retain(|(_, segment)| segment.state == SegmentState::Sealed && segment.last_batch > last_batch);
+        newer.sort_by_key(|(_, segment)| segment.last_batch);
+        let newer: Vec<_> = newer.into_iter().map(|(index, _)| index).collect();
+        assert_refused_without(&mut pool, &newer[1..=destroyed]);
+    }
+}
+
+/// Destroys the segments on all disks, and reopens the pool.
+fn assert_refused_without(pool: &mut Pool, segments: &[SegmentIndex]) {
+    let geometry = pool.store.array().geometry();
+    for segment in segments {
+        let start = geometry.offset(*segment, 0);
+        let end = start + u64::from(geometry.rows) * BLOCK_SIZE as u64;
+        pool.media.iter().for_each(|medium| medium.rot(start..end));
+    }
+    let opened = pool.reopen();
+    assert!(
+        matches!(opened, Err(PoolError::Recovery(RecoveryError::AcknowledgedBatchLost { .. }))),
+        "{segments:?}: {opened:?}"
+    );
 }
