@@ -14,7 +14,7 @@ use crate::suite::{Group, Suite};
 use crate::target::Portal;
 use crate::{GIB, LOAD_CPU, Result, report};
 
-pub const GROUP: Group = Group { name: NAME, cases: &[], space_gib: || Ok(16), run };
+pub const GROUP: Group = Group { name: NAME, cases: &[], space_gib: || Ok(24), run };
 const NAME: &str = "replication";
 const LINE: Line = Line {
     bits_per_second: 100_000_000,
@@ -32,11 +32,11 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
         rooms.namespace_switch("b")();
         let third = Site::start(
             &folder.join("third"),
-            &Shape { disk_gib: 2, cpu: Some(LOAD_CPU), ..Shape::default() },
+            &Shape { disk_gib: 3, cpu: Some(LOAD_CPU), ..Shape::default() },
         )?;
         let token = json(&third, &["remote", "token", "--address", &Rooms::addresses("a", "b")[0]])?;
         rooms.namespace_switch("a")();
-        let source = Site::start(&folder.join("source"), &Shape { disk_gib: 2, ..Shape::default() })?;
+        let source = Site::start(&folder.join("source"), &Shape { disk_gib: 3, ..Shape::default() })?;
         source.node.administer(&["remote", "add", "dr", token[0]["token"].as_str().ok_or("no token")?]);
         let mut portals = Vec::new();
         for (volume, bytes) in VOLUMES {
@@ -56,21 +56,25 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
     Ok(outcome.map_err(|_| "see the message above")??)
 }
 
-/// The same few scattered changes in a small and a large volume, over a fast link.
+/// The same amount of changes, over a fast link: in the small volume, in as small a part of the large one, and all over
+/// the large one, where each changed block needs another block of the map.
 fn finding_changes(source: &Site, portals: &[Portal], rounds: usize) -> Result<()> {
-    let mut per_mib = [Vec::new(), Vec::new()];
+    let part = Portal { bytes: portals[0].bytes, ..portals[1].clone() };
+    let places = [("small", &portals[0]), ("large", &part), ("large", &portals[1])];
+    let mut per_mib = places.map(|_| Vec::new());
     for _ in 0..rounds {
-        for (index, (volume, _)) in VOLUMES.into_iter().enumerate() {
-            let changed = change(source, volume, &portals[index], 8 << 20)?;
+        for (times, (volume, portal)) in per_mib.iter_mut().zip(places) {
+            let changed = change(source, volume, portal, 8 << 20)?;
             let elapsed_ms = send(source, volume)?["elapsed_ms"].as_f64().ok_or("no transfer")?;
-            per_mib[index].push(elapsed_ms / (changed / f64::from(1 << 20)));
+            times.push(elapsed_ms / (changed / f64::from(1 << 20)));
         }
     }
-    let [small, large] = per_mib.map(|times| report::median(times.into_iter()));
-    let sizes = VOLUMES[1].1 / VOLUMES[0].1;
+    let [small, part, all] = per_mib.map(|times| report::median(times.into_iter()));
     println!(
-        "{NAME}: a changed MiB takes {small:.1} ms, and {:.2}x as long in a volume of {sizes} times the size",
-        large / small
+        "{NAME}: a changed MiB takes {small:.1} ms; in a volume of {} times the size {:.2}x, and {:.2}x if spread all over it",
+        VOLUMES[1].1 / VOLUMES[0].1,
+        part / small,
+        all / small,
     );
     Ok(())
 }
