@@ -258,7 +258,8 @@ struct CheckpointWriter {
 
 impl CheckpointWriter {
     fn new(shared: Rc<Shared>) -> Self {
-        let identity = shared.contents.borrow().segments.next_generation();
+        // Every counter repeats after a crash, and a header of the interrupted checkpoint may remain on a failed disk.
+        let identity = shared.runtime.random() >> 1;
         Self {
             shared,
             identity,

@@ -230,9 +230,7 @@ impl SegmentImage {
             return rows;
         }
         let accept = |header: &BatchHeader| {
-            header.kind == BatchKind::Log
-                && header.place.generation == info.generation
-                && header.number <= info.last_batch
+            header.kind == BatchKind::Log && info.has_header(header) && header.number <= info.last_batch
         };
         let mut batches = self.batches(&[info.members], accept);
         if batches.last().is_none_or(|last| last.number < info.last_batch) {

@@ -96,11 +96,16 @@ pub(super) async fn plan(
     address: BlockAddress,
     count: u64,
 ) -> Result<Vec<Run>, StoreError> {
-    let lookup = {
-        let contents = shared.contents.borrow();
-        contents.map.runs(&contents.lineage(volume, at)?, address, count)
+    let mut runs = loop {
+        let lineage = shared.contents.borrow().lineage(volume, at)?;
+        let lookup = shared.contents.borrow().map.runs(&lineage, address, count);
+        let found = lookup.await?.all;
+        // If a snapshot was deleted while the lookup waited for the disks, it has found another snapshot's entries.
+        if shared.contents.borrow().lineage(volume, at)? == lineage {
+            break found;
+        }
     };
-    let (mut runs, geometry) = (lookup.await?.all, shared.array.geometry());
+    let geometry = shared.array.geometry();
     // The locations in a table are not checked when it is loaded.
     for run in &mut runs {
         let is_outside =

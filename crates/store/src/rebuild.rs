@@ -460,8 +460,7 @@ fn keep_what_was_there(image: &SegmentImage, info: &Segment, slot: Slot, column:
     let rows = (column.len() / BLOCK_SIZE) as u32;
     let is_given = |row: u32| others.iter().all(|other| image.raw(other, row, 1).is_some());
     let mut suspect: BTreeSet<u32> = (0..rows).filter(|row| !is_given(*row)).collect();
-    let accept =
-        |header: &BatchHeader| header.place.generation == info.generation && header.number <= info.last_batch;
+    let accept = |header: &BatchHeader| info.has_header(header) && header.number <= info.last_batch;
     let batches = image.batches(&[info.members], accept);
     for (entry, place) in batches.iter().flat_map(BatchHeader::entries_with_places) {
         let (Some(place), Some(checksum)) = (place, entry.payload_checksum()) else { continue };
@@ -491,8 +490,7 @@ async fn report_damage(
     info: &Segment,
     (slot, column): (Slot, &AlignedBuf),
 ) {
-    let accept =
-        |header: &BatchHeader| header.place.generation == info.generation && header.number <= info.last_batch;
+    let accept = |header: &BatchHeader| info.has_header(header) && header.number <= info.last_batch;
     let (mut damaged, mut lost) = (Vec::new(), Vec::new());
     for header in image.batches(&[info.members], accept) {
         for (entry, place) in header.entries_with_places() {

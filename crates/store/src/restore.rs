@@ -71,6 +71,8 @@ impl Store {
             contents.map.look_up(&lineage, address, 1, |_, found| shown = found)
         };
         lookup.await?;
+        // The snapshot may have been deleted while the lookup waited for the disks.
+        self.shared().contents.borrow().view(volume, Some(at))?;
         Ok(shown)
     }
 }

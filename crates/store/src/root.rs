@@ -21,7 +21,7 @@ pub struct Root {
 /// Where a checkpoint begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointReference {
-    /// Its identity, in the incarnation field of its batches.
+    /// Its random identity, in the incarnation field of its batches.
     pub identity: u64,
     /// First segment; each names the next.
     pub first: SegmentUse,

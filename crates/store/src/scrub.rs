@@ -110,7 +110,7 @@ pub(super) async fn scrub_segment(
     }
     let is_checkpoint = info.state == SegmentState::Checkpoint;
     let accept = |header: &BatchHeader| {
-        header.place.generation == info.generation
+        info.has_header(header)
             && match header.kind {
                 BatchKind::Checkpoint => is_checkpoint,
                 BatchKind::Log => !is_checkpoint && header.number <= through,

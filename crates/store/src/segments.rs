@@ -9,7 +9,7 @@ use std::rc::Rc;
 use gemel_array::layout::Layout;
 use gemel_array::{Geometry, Location, MemberSet, SegmentIndex, Tier};
 
-use super::batch::SegmentUse;
+use super::batch::{BatchHeader, SegmentUse};
 use super::liveness::Liveness;
 use super::map::{References, SegmentGenerations};
 use super::sharing::{SharedRange, Sharers};
@@ -69,6 +69,12 @@ impl Segment {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.state == SegmentState::Sealed && (self.live_blocks == 0 || self.is_emptied)
+    }
+
+    /// Whether a header belongs to this use of the segment. The generation alone does not tell: it is used again if a
+    /// crash discards the first batch, whose header may remain on a disk that is no member the second time.
+    pub(super) fn has_header(&self, header: &BatchHeader) -> bool {
+        header.place.generation == self.generation && self.members.contains(header.layout().data_slot(0))
     }
 
     /// Whether the next checkpoint may free it: it is empty, or holds a checkpoint.

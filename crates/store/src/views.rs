@@ -166,7 +166,10 @@ impl Store {
             let at = contents.view(volume, at)?;
             contents.map.changed_since(volume, since, at, from, limit)
         };
-        changes.await
+        let changes = changes.await?;
+        // The snapshot may have been deleted while the query waited for the disks.
+        self.shared().contents.borrow().view(volume, at)?;
+        Ok(changes)
     }
 
     /// Runs of mapped and unmapped blocks in a view.
@@ -208,6 +211,9 @@ impl Store {
                 _ => runs.push(BlockRun { address: block, count: length, mapped }),
             }
             offset += length;
+        }
+        if at.is_some() {
+            self.shared().contents.borrow().view(volume, at)?;
         }
         Ok(runs)
     }

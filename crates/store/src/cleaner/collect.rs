@@ -86,9 +86,7 @@ pub(super) async fn collect(
 fn list(image: &SegmentImage, segment: &Segment, live: MemberSet) -> (Vec<Block>, bool) {
     // A batch that recovery discarded may follow the last one.
     let accept = |header: &BatchHeader| {
-        header.kind == BatchKind::Log
-            && header.place.generation == segment.generation
-            && header.number <= segment.last_batch
+        header.kind == BatchKind::Log && segment.has_header(header) && header.number <= segment.last_batch
     };
     let batches = image.batches(&[segment.members, live], accept);
     let blocks = batches.iter().flat_map(BatchHeader::entries_with_places).filter_map(|(entry, place)| {

@@ -8,4 +8,6 @@ mod mutants;
 mod peer_space;
 mod recovery;
 pub(crate) mod space;
+mod stale_headers;
 pub(crate) mod versions;
+mod views;
