@@ -108,6 +108,8 @@ struct Replica {
     coverage: Coverage,
     /// Whether the saved coverage claims no more than `coverage`.
     is_recorded: bool,
+    /// No chain or save has used `coverage` yet. It may have been read before this node created the volume.
+    is_provisional: bool,
     /// Serializes saves, so that the last one wins.
     saving: Rc<Mutex<()>>,
     chain: Option<Rc<Chain>>,
@@ -476,7 +478,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         let newest = StreamId { epoch: 0, number: 0 };
         let (coverage, is_recorded) = self.recorded(volume);
         let (saving, taken) = (Rc::default(), Version::default());
-        Replica { newest, taken, coverage, is_recorded, saving, chain: None }
+        Replica { newest, taken, coverage, is_recorded, is_provisional: true, saving, chain: None }
     }
 
     /// Ends the current chain, so that no more of its messages are accepted. Its progress is added to the coverage.
@@ -493,6 +495,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     fn install_chain(&self, chain: Rc<Chain>) -> Option<Coverage> {
         let mut volumes = self.volumes.borrow_mut();
         let replica = volumes.get_mut(&chain.volume).filter(|replica| replica.newest == chain.stream)?;
+        if std::mem::take(&mut replica.is_provisional) {
+            (replica.coverage, replica.is_recorded) = self.recorded(chain.volume);
+        }
         replica.chain = Some(chain);
         Some(replica.coverage.clone())
     }
@@ -541,7 +546,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         let Some(coverage) = next(&self.coverage(volume)) else { return true };
         let is_saved = self.records.save_coverage(volume, coverage.clone()).await;
         if let Some(replica) = self.volumes.borrow_mut().get_mut(&volume) {
-            replica.is_recorded = is_saved;
+            (replica.is_recorded, replica.is_provisional) = (is_saved, false);
             if is_saved {
                 replica.coverage = coverage;
             }

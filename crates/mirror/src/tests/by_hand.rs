@@ -5,13 +5,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{Either, poll_immediate, select};
+use futures::future::{Either, LocalBoxFuture, poll_immediate, select};
 
 use super::super::*;
-use super::pair::{EPOCH, Pair, VOLUME, block};
+use super::pair::{EPOCH, Pair, Promises, VOLUME, block};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::runtime::Runtime;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockStore, Changes, StoreError, WriteScope};
 use gemel_testkit::memory_store::MemoryStore;
 use gemel_volume::device::BlockDevice;
@@ -97,6 +97,35 @@ pub(super) fn writes_of_an_older_stream_are_not_taken() {
     });
     assert_eq!(pair.blocks(&pair.there, 1), [3]);
     assert_eq!(pair.there.append_count(), 2);
+}
+
+/// A node that creates the volume while a stream waits for its promise.
+struct CreatedLate(Rc<Promises>);
+
+impl Fence for CreatedLate {
+    fn promised(&self, volume: VolumeId) -> u32 {
+        self.0.promised(volume)
+    }
+
+    fn promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool> {
+        self.0.coverage.replace(Coverage::Whole);
+        self.0.promise(volume, epoch)
+    }
+
+    fn held(&self, volume: VolumeId) -> StoredVersions {
+        self.0.held(volume)
+    }
+}
+
+#[test]
+fn a_new_volume_needs_no_resync_if_its_stream_arrives_first() {
+    let mut pair = Pair::new(19, Requirement::Both);
+    pair.fence.coverage.replace(Coverage::through(Version::default()));
+    let fence = Rc::new(CreatedLate(pair.fence.clone()));
+    pair.replicas = Replicas::new(pair.there.clone(), fence, pair.fence.clone(), pair.world.clone());
+    pair.connect();
+    pair.run(pair.world.sleep(Duration::from_millis(5)));
+    assert_eq!(*pair.events.borrow(), [MirrorEvent::Streaming]);
 }
 
 #[test]
