@@ -320,11 +320,7 @@ pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
         cluster.set_paused(member, false);
         if member != WITNESS {
             bring_disks_back(cluster, member);
-            // A daemon that has refused its pool exits, and the service manager starts it again.
-            let has_refused = |incarnation: Rc<Incarnation>| {
-                incarnation.data().is_none() && incarnation.member.store.get() == StoreHealth::Gone
-            };
-            if cluster.incarnation(member).is_some_and(has_refused) {
+            if has_refused_pool(cluster, member) {
                 cluster.kill(member);
             }
         }
@@ -339,12 +335,22 @@ pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
         }
     }
     let is_well = |volume: &VolumeId| cluster.in_sync(*volume) == 2 && cluster.server(*volume).is_some();
-    cluster
-        .until("the cluster recovers", 3000, || {
-            VOLUMES.iter().all(is_well) && network::are_mirrors_connected(cluster)
-        })
-        .await?;
+    let has_recovered = || VOLUMES.iter().all(is_well) && network::are_mirrors_connected(cluster);
+    if let Err(problem) = cluster.until("the cluster recovers", 3000, has_recovered).await {
+        // A node refuses a stale pool until it has learned from the others that the pool holds no only copy.
+        let node = (0..2).find(|node| has_refused_pool(cluster, *node)).ok_or(problem)?;
+        cluster.kill(node);
+        cluster.start(node)?;
+        cluster.until("the cluster recovers", 3000, has_recovered).await?;
+    }
     upgrade::until_upgraded(cluster).await
+}
+
+/// Whether a node has refused its pool. The daemon then exits, and the service manager starts it again.
+fn has_refused_pool(cluster: &Cluster, node: usize) -> bool {
+    let has_refused =
+        |life: Rc<Incarnation>| life.data().is_none() && life.member.store.get() == StoreHealth::Gone;
+    cluster.incarnation(node).is_some_and(has_refused)
 }
 
 /// Reads all used blocks through the serving node, as a new host.

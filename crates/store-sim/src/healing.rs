@@ -153,9 +153,9 @@ impl PoolUnderTest {
                 Ok(())
             }
             None if random.coin() => {
-                // A cable is pulled. The commit makes the pool notice.
+                // A cable is pulled. The flush makes the pool notice.
                 medium.disappear(random.coin());
-                let _ = array.commit(array.root()).await;
+                let _ = array.flush().await;
                 Ok(())
             }
             None => {

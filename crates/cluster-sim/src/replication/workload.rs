@@ -24,6 +24,8 @@ pub(super) struct Workload {
     pub current: RefCell<[Contents; 2]>,
     /// Every state that they have had, with the number of the last write that led to it.
     states: RefCell<BTreeMap<[Contents; 2], u64>>,
+    /// The writes that a crash has interrupted, by number, with the states before and after. They may be torn.
+    interrupted: RefCell<BTreeMap<u64, [[Contents; 2]; 2]>>,
     writes: Cell<u64>,
     pub is_wanted: Cell<bool>,
     pub is_running: Cell<bool>,
@@ -32,13 +34,20 @@ pub(super) struct Workload {
 impl Workload {
     pub(super) fn reset(&self, contents: [Contents; 2]) {
         self.states.replace([(contents.clone(), self.writes.get())].into());
+        self.interrupted.take();
         self.current.replace(contents);
     }
 
     /// The position of a state in the history.
     pub(super) fn position(&self, contents: &[Contents; 2]) -> Result<u64, String> {
         let states = self.states.borrow();
-        states.get(contents).copied().ok_or_else(|| {
+        let is_between = |[before, after]: &[[Contents; 2]; 2]| {
+            let limits = before.iter().flatten().zip(after.iter().flatten());
+            contents.iter().flatten().zip(limits).all(|(block, (old, new))| block == old || block == new)
+        };
+        // A torn write is newer than the state before it, and older than the whole write.
+        let torn = || Some(self.interrupted.borrow().iter().rfind(|(_, write)| is_between(write))?.0 - 1);
+        states.get(contents).copied().or_else(torn).ok_or_else(|| {
             match (0..2).all(|index| states.keys().any(|state| state[index] == contents[index])) {
                 true => "the volumes show different cuts".to_owned(),
                 false => "a volume shows a state that its source never had".to_owned(),
@@ -62,6 +71,7 @@ impl Sites {
                 let count =
                     (1 + random.below(if random.below(3) == 0 { 150 } else { 4 })).min(BLOCKS - first);
                 let value = if random.below(5) == 0 { 0 } else { number };
+                let before = workload.current.borrow().clone();
                 workload.current.borrow_mut()[index][first as usize..][..count as usize].fill(value);
                 workload.states.borrow_mut().insert(workload.current.borrow().clone(), number);
                 let write = async move |volume: SimVolume| {
@@ -72,6 +82,8 @@ impl Sites {
                     }
                 };
                 while sites.on_volume(is_third, index, write).await.is_none() {
+                    let states = || [before.clone(), workload.current.borrow().clone()];
+                    workload.interrupted.borrow_mut().entry(number).or_insert_with(states);
                     sites.cluster.clock.sleep(micros(1000)).await;
                 }
                 sites.cluster.clock.sleep(micros(random.below(12_000))).await;
