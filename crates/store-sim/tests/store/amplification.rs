@@ -27,7 +27,6 @@ use gemel_testkit::random::Random;
 #[test]
 fn random_overwrites_cost_no_more_than_they_should() {
     println!("{:>6} {:>8} {:>8} {:>8} {:>8}", "full", "load", "written", "moved", "maps");
-    let mut uniform = 0.0;
     for (percent, is_skewed, most) in [(50, false, 1.6), (70, false, 2.5), (70, true, 2.5), (80, false, 3.0)]
     {
         let cost = measure(Full::OfUsable(percent), is_skewed, SEGMENTS, StoreOptions::default());
@@ -40,11 +39,17 @@ fn random_overwrites_cost_no_more_than_they_should() {
         // Relative to host writes; in a pool above the recommended fill level, relative to all writes.
         let written = if percent <= 70 { 1.0 } else { cost.written };
         assert!(cost.checkpoints <= MAX_MAP_SHARE * written, "{percent} % full, {load}: {cost:?}");
-        if is_skewed {
-            assert!(cost.written < uniform, "the cleaner lets hot blocks be overwritten first");
-        }
-        uniform = cost.written;
     }
+}
+
+/// In the pool of the other tests, so many segments are kept free that the two loads cost about the same.
+#[test]
+fn the_cleaner_lets_hot_blocks_be_overwritten_first() {
+    let cost =
+        |is_skewed| measure(Full::OfUsable(70), is_skewed, 2 * SEGMENTS, StoreOptions::default()).written;
+    let (uniform, skewed) = (cost(false), cost(true));
+    println!("{} segments: uniform {uniform:.2}, skewed {skewed:.2}", 2 * SEGMENTS);
+    assert!(skewed < uniform);
 }
 
 /// 70 % of the *raw* segment space is live. That is 84 % of the usable capacity, and over 90 % with the map on disk.
