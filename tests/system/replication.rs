@@ -128,9 +128,13 @@ fn a_replica_shows_whole_recovery_points_and_a_transfer_resumes() {
     wait_until("the destination notices", || replication(&third)["transfer"].is_null());
     third.end("-KILL");
     let disks = third.disks.iter().map(|disk| disk.to_str().unwrap());
-    let rescued =
-        third.gemeld(&Vec::from_iter(["rescue", "inspect", "--quick", "--disk"].into_iter().chain(disks)));
-    assert!(String::from_utf8_lossy(&rescued.stdout).contains(&format!("unfinished transfer: use {shown}")));
+    let inspect = Vec::from_iter(["rescue", "inspect", "--quick", "--disk"].into_iter().chain(disks));
+    // The kernel releases the disks of a killed process a moment later.
+    wait_until("the disks can be inspected", || {
+        String::from_utf8_lossy(&third.gemeld(&inspect).stdout).contains("db")
+    });
+    let rescued = String::from_utf8(third.gemeld(&inspect).stdout).unwrap();
+    assert!(rescued.contains(&format!("unfinished transfer: use {shown}")), "{rescued}");
     third.start();
     third.succeed(&["volume", "clone", "db", "test"]);
     assert!(third.contents("db") == before && third.contents("test") == before);

@@ -132,8 +132,10 @@ fn an_independent_clone_outlives_its_origin_on_both_nodes() {
     };
     check(&mut host);
     pair.kill("b");
+    let state = || pair.ask("a", &["volume", "show", "copy"])["state"].clone();
+    wait_until("it runs solo", || state() == "solo");
     pair.restart("b");
-    wait_until("it is in sync", || pair.ask("b", &["volume", "show", "copy"])["state"] == "in-sync");
+    wait_until("it is in sync", || state() == "in-sync");
     pair.kill("a");
     check(&mut Guest::open(&pair, HOST, "copy", "b"));
     pair.demo.interrupt();
