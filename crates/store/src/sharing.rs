@@ -26,6 +26,7 @@ use futures::future::join_all;
 use super::batch::{Content, Entry};
 use super::map::{Map, MapEntry, MapExtent, MapValue};
 use super::pool::{Store, record_block};
+use super::read;
 use super::runs::{Run, Runs, Source};
 use super::shared::Shared;
 use gemel_array::geometry::MAX_ROWS;
@@ -184,17 +185,15 @@ async fn look(
     from: BlockAddress,
     count: u64,
 ) -> Result<Option<SourceLookup>, StoreError> {
-    let lookup = {
+    {
         let contents = shared.contents.borrow();
         let state = contents.volumes.get(&source).filter(|state| !state.is_dropping);
         // During a rollback, a volume's visible contents differ from its map entries.
         if state.ok_or(StoreError::NoSuchVolume(source))?.snapshots.rollback().is_some() {
             return Ok(None);
         }
-        let lineage = contents.lineage(source, None)?;
-        contents.map.runs(&lineage, from, count)
-    };
-    let Runs { all: runs, newest, .. } = lookup.await?;
+    }
+    let Runs { all: runs, newest, .. } = read::look_up(shared, source, None, from, count).await?;
     let is_damaged = runs.iter().any(|run| matches!(run.source, Source::Lost));
     let segment = |run: &Run| match run.source {
         Source::Rows { place, .. } => Some(place.segment()),
