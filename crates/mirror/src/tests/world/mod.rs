@@ -189,7 +189,7 @@ impl Cluster {
                 3..5 => self.crash(executor, self.random.index(2)).await,
                 5 => self.take_over().await,
                 6 => self.take_over_from_a_new_epoch(&clock).await,
-                7 => self.hand_over().await,
+                7 => self.hand_over(&clock).await,
                 8 => self.both_crash(executor).await?,
                 9 => self.take_over_from_a_new_epoch(&clock).await,
                 _ => self.fill_replica(&clock).await,
@@ -496,8 +496,12 @@ impl Cluster {
         self.is_cut.set(false);
     }
 
-    /// A planned move.
-    async fn hand_over(self: &Rc<Self>) {
+    /// A planned move. It needs both nodes in sync, which is rare amid the faults, so it waits a little for that.
+    async fn hand_over(self: &Rc<Self>, clock: &World) {
+        for _ in (0..10).take_while(|_| self.record().in_sync.len() < 2) {
+            clock.sleep(micros(3000)).await;
+            self.tend().await;
+        }
         let record = self.record();
         let from = usize::from(record.primary == name(1));
         let (Some(old), Some(life)) = (self.primary(from), self.life(1 - from)) else { return };
