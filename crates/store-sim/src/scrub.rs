@@ -42,11 +42,12 @@ impl PoolUnderTest {
                     // A batch that recovery discarded may follow the last batch.
                     && header.number <= segment.last_batch
             };
-            let found = segment
-                .members
-                .iter()
-                .find_map(|slot| read_header(&self.media()[slot.index()], offset(row)).filter(here));
-            let Some(header) = found else { break };
+            // The parity of a header and of two host blocks that imitate headers decodes as a header too.
+            let on_slot = |slot: Slot| {
+                read_header(&self.media()[slot.index()], offset(row))
+                    .filter(|header| here(header) && header.layout().data_slot(0) == slot)
+            };
+            let Some(header) = segment.members.iter().find_map(on_slot) else { break };
             for row in row..row + header.height {
                 check_row(header.members, |slot| block(slot, row))
                     .map_err(|problem| format!("scrub of {index:?} row {row}: {problem}"))?;
