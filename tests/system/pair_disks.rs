@@ -139,10 +139,14 @@ impl Site {
         let ask =
             |action: &str| self.cluster.try_ask(node, &["pool", "scrub", action, "--node", node]).unwrap();
         ask("start");
-        // Many repairs on a slow machine take longer than the usual timeout.
-        let has_ended = || ask("status")["running"] == false;
-        assert!(holds_within(Duration::from_secs(120), has_ended), "{}", ask("status"));
-        ask("status")
+        // Many repairs take minutes on a busy machine, so the timeout applies to each step of progress.
+        loop {
+            let status = ask("status");
+            if status["running"] == false {
+                return status;
+            }
+            assert!(holds_within(Duration::from_secs(60), || ask("status") != status), "{status}");
+        }
     }
 
     /// Scrubs a node until no block is unrecoverable, because the other node has supplied them. Returns the first
