@@ -129,7 +129,7 @@ fn a_replica_shows_whole_recovery_points_and_a_transfer_resumes() {
     third.end("-KILL");
     let disks = third.disks.iter().map(|disk| disk.to_str().unwrap());
     let inspect = Vec::from_iter(["rescue", "inspect", "--quick", "--disk"].into_iter().chain(disks));
-    // The kernel releases the disks of a killed process a moment later.
+    // The killed process may still hold its disks.
     wait_until("the disks can be inspected", || {
         String::from_utf8_lossy(&third.gemeld(&inspect).stdout).contains("db")
     });
