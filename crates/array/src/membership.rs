@@ -51,13 +51,16 @@ pub(super) struct OpenDisk {
     pub(super) disk: Rc<dyn Disk>,
     /// Which of the two copies is the newest valid one: 0 or 1.
     pub(super) newest_copy: Rc<Cell<u64>>,
+    /// Whether that copy is known to be durable. A killed process may have left it in the disk's cache.
+    is_flushed: Rc<Cell<bool>>,
     /// The handle that it was opened with. Others may hold it weakly, for example to change its key.
     _opened: Rc<dyn Disk>,
 }
 
 impl OpenDisk {
     pub(super) fn new(disk: Rc<dyn Disk>, newest_copy: u64) -> Self {
-        Self { _opened: disk.clone(), disk, newest_copy: Rc::new(Cell::new(newest_copy)) }
+        let newest_copy = Rc::new(Cell::new(newest_copy));
+        Self { _opened: disk.clone(), disk, newest_copy, is_flushed: Rc::default() }
     }
 }
 
@@ -518,6 +521,13 @@ impl Membership {
     /// complete. Returns false if the disk was failed in the meantime.
     async fn write_superblock(&self, slot: Slot, record: &PoolRecord) -> Result<bool, DiskError> {
         let Some(member) = self.open_disk(slot) else { return Ok(true) };
+        if !member.is_flushed.get() && !mutant::is(Mutant::SuperblockOverUnflushed) {
+            let Some(flushed) = self.watched(slot, Operation::Flush, member.disk.flush()).await else {
+                return Ok(false);
+            };
+            flushed?;
+            member.is_flushed.set(true);
+        }
         let bytes: Bytes = Superblock { slot, record: record.clone() }.encode().freeze();
         let copy = match member.newest_copy.get() {
             _ if mutant::is(Mutant::SuperblockByGeneration) => record.generation % 2,

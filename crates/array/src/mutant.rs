@@ -112,6 +112,11 @@ seeded_bugs! {
         NarrowStripeOverOldHeader,
         DemotedBeforePromoted,
         FastUnusedTooEarly,
+        SuperblockOverUnflushed,
+        HeaderOfFormerMember,
+        ViewNotCheckedAgain,
+        CheckpointsStarveCompaction,
+        CompactionStopsAtBudget,
     }
 }
 
@@ -130,6 +135,7 @@ pub const FOUND_BY_UNIT_TESTS: &[Mutant] = &[
     Mutant::WrittenOverOneDisk,
     Mutant::RestoredGivenUp,
     Mutant::RebuildSkipsOpenSegment,
+    Mutant::RebuildFromUnproven,
     Mutant::ScrubNotFlushed,
     Mutant::TableNotRebuilt,
     Mutant::SnapshotsBeforeMapInCheckpoint,
@@ -137,6 +143,11 @@ pub const FOUND_BY_UNIT_TESTS: &[Mutant] = &[
     Mutant::BitmapUsedBeforeIndexed,
     Mutant::BlindMoveOverLostBlock,
     Mutant::WriteOvertakesBarrier,
+    Mutant::SuperblockOverUnflushed,
+    Mutant::HeaderOfFormerMember,
+    Mutant::ViewNotCheckedAgain,
+    Mutant::CheckpointsStarveCompaction,
+    Mutant::CompactionStopsAtBudget,
 ];
 
 /// The mutants that the map's unit tests must find, because they need a map too large for a simulated pool.

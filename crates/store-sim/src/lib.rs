@@ -165,6 +165,7 @@ impl PoolUnderTest {
                 }
                 continue; // nothing to destroy: an ordinary power cut
             }
+            self.phase.set("scrubbing");
             self.scrub_until_clean(&store).await?;
             if incarnation == self.plan.incarnations {
                 self.phase.set("completing repairs");

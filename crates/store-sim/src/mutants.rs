@@ -34,7 +34,6 @@ fn theme_for(mutant: Mutant) -> Theme {
         Mutant::ReconstructUnverified => Theme::TwoFaults,
         Mutant::SealOmitted | Mutant::SealNeedsRoom => Theme::LostBatch,
         Mutant::RebuildCountedTooEarly
-        | Mutant::RebuildFromUnproven
         | Mutant::RebuildForgetsGeneration
         | Mutant::RebuildingCountsAsWhole
         | Mutant::NarrowStripeRebuiltAsFull

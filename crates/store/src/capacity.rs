@@ -10,8 +10,8 @@ use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use super::batch::HEADS;
 use super::checkpoint::SHARER_BYTES;
 use super::log::{CLEANING, FOREGROUND};
-use super::map::Map;
 use super::map::lsm::TreeOptions;
+use super::map::{Map, TreeMap};
 use super::shared::Shared;
 use super::tables::TABLE_LOCATION_BYTES;
 
@@ -40,11 +40,33 @@ impl Shared {
         }
     }
 
-    /// Whether there is space for the SSTable that a compaction step writes.
+    /// Whether there is space for the SSTable that a compaction step writes. It may exceed the budget if nothing else
+    /// would bring the SSTables back within it.
     pub(super) fn has_room_to_merge(&self) -> bool {
+        let segments = &self.contents.borrow().segments;
+        let (free, taken) = (segments.free_count(), segments.table_count() + SEGMENTS_PER_STEP);
+        let may_exceed = || {
+            self.needs_compaction()
+                && free >= SEGMENTS_PER_STEP + self.checkpoint_segments()
+                && !mutant::is(Mutant::CompactionStopsAtBudget)
+        };
+        free >= SEGMENTS_PER_STEP && (taken <= self.table_segments() || may_exceed())
+    }
+
+    /// Whether a checkpoint must wait, because its SSTable would take the last space in which compaction can work. The
+    /// cleaner's moves keep causing checkpoints while hosts are stalled.
+    pub(super) fn checkpoint_waits_for_compaction(&self) -> bool {
+        self.needs_compaction()
+            && self.contents.borrow().segments.table_count() + MIN_TABLE_RESERVE > self.table_segments()
+            && self.has_room_to_merge()
+            && !mutant::is(Mutant::CheckpointsStarveCompaction)
+    }
+
+    /// Whether writes are stalled for compaction, and it has replaced no SSTable that a checkpoint could free.
+    fn needs_compaction(&self) -> bool {
         let contents = self.contents.borrow();
-        let taken = contents.segments.table_count() + SEGMENTS_PER_STEP;
-        contents.segments.free_count() >= SEGMENTS_PER_STEP && taken <= self.table_segments()
+        let tree = contents.tree().map(TreeMap::tree);
+        tree.is_some_and(|tree| tree.merges_behind() >= MAX_BEHIND && tree.retired_tables() == 0)
     }
 
     /// Whether a hole of this version can be purged: replay from the newest durable checkpoint reaches no older version

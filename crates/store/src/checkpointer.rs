@@ -34,7 +34,7 @@ async fn run(shared: Rc<Shared>) {
 /// Writes a checkpoint if `is_wanted` holds, and still holds after any checkpoint in progress. Returns whether the
 /// caller should look for more work immediately.
 pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) -> bool) -> bool {
-    if !is_wanted(shared) {
+    if !is_wanted(shared) || shared.checkpoint_waits_for_compaction() {
         return false;
     }
     if shared.checkpointing.try_lock().is_none() {
@@ -62,7 +62,7 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
 
 /// Whether a checkpoint is being written or about to be.
 pub(super) fn is_pending(shared: &Shared) -> bool {
-    shared.checkpointing.try_lock().is_none() || is_due(shared)
+    shared.checkpointing.try_lock().is_none() || is_due(shared) || shared.checkpoint_waits_for_compaction()
 }
 
 fn is_due(shared: &Shared) -> bool {

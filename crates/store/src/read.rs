@@ -15,7 +15,7 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::message;
 
 use super::log::zero_block;
-use super::runs::{Run, Runs, Source};
+use super::runs::{Run, Source};
 use super::shared::{Shared, add};
 use super::{degraded, narrow, read_ahead, tiering};
 use gemel_store_api::StoreError;
@@ -88,25 +88,6 @@ pub(super) async fn checksums(
     Ok(all)
 }
 
-/// The runs that a view shows.
-pub(super) async fn look_up(
-    shared: &Shared,
-    volume: VolumeId,
-    at: Option<Version>,
-    address: BlockAddress,
-    count: u64,
-) -> Result<Runs, StoreError> {
-    loop {
-        let lineage = shared.contents.borrow().lineage(volume, at)?;
-        let lookup = shared.contents.borrow().map.runs(&lineage, address, count);
-        let runs = lookup.await?;
-        // If a snapshot was deleted while the lookup waited for the disks, it has found another snapshot's entries.
-        if shared.contents.borrow().lineage(volume, at)? == lineage {
-            return Ok(runs);
-        }
-    }
-}
-
 /// Looks up the blocks and coalesces adjacent ones.
 pub(super) async fn plan(
     shared: &Shared,
@@ -115,7 +96,7 @@ pub(super) async fn plan(
     address: BlockAddress,
     count: u64,
 ) -> Result<Vec<Run>, StoreError> {
-    let mut runs = look_up(shared, volume, at, address, count).await?.all;
+    let mut runs = shared.query(volume, at, |map, lineage| map.runs(lineage, address, count)).await?.all;
     let geometry = shared.array.geometry();
     // The locations in a table are not checked when it is loaded.
     for run in &mut runs {

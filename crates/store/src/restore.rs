@@ -7,13 +7,14 @@
 //! Invariant: the restored data is the original data. The map's checksum verifies that. If the map has none, because
 //! the block was marked as lost or was written as unreadable, the caller is responsible.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::batch::{Content, Entry};
 use super::log::Item;
-use super::map::{Map, MapEntry, MapValue};
+use super::map::{Lineage, Map, MapEntry, MapValue, StoreMap};
 use super::pool::{Store, aligned};
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
@@ -64,16 +65,11 @@ impl Store {
         at: Version,
         address: BlockAddress,
     ) -> Result<Option<(VolumeId, MapEntry)>, StoreError> {
-        let mut shown = None;
-        let lookup = {
-            let contents = self.shared().contents.borrow();
-            let lineage = contents.lineage(volume, Some(at))?;
-            contents.map.look_up(&lineage, address, 1, |_, found| shown = found)
-        };
-        lookup.await?;
-        // The snapshot may have been deleted while the lookup waited for the disks.
-        self.shared().contents.borrow().view(volume, Some(at))?;
-        Ok(shown)
+        let shown = Cell::new(None);
+        let look_up =
+            |map: &StoreMap, lineage: &Lineage| map.look_up(lineage, address, 1, |_, found| shown.set(found));
+        self.shared().query(volume, Some(at), look_up).await?;
+        Ok(shown.get())
     }
 }
 

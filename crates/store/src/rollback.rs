@@ -4,12 +4,13 @@
 //! block written between the two steps is newer than the rollback, but the read began earlier and so still returns the
 //! snapshot's data. If the rollback itself starts or ends in between, the read is repeated.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::map::Map;
+use super::map::{Lineage, Map, StoreMap};
 use super::shared::Shared;
 use super::snapshots::Rollback;
 use super::{Store, read};
@@ -30,25 +31,22 @@ impl Shared {
         address: BlockAddress,
         count: u64,
     ) -> Result<Vec<(u64, bool)>, StoreError> {
-        let looking = {
-            let contents = self.contents.borrow();
-            let lineage = contents.lineage(volume, None)?;
-            let runs: Rc<std::cell::RefCell<Vec<(u64, bool)>>> = Rc::default();
-            let found = runs.clone();
-            let looking = contents.map.look_up(&lineage, address, count, move |_, shown| {
+        let runs = &RefCell::new(Vec::new());
+        let look_up = |map: &StoreMap, lineage: &Lineage| {
+            runs.borrow_mut().clear();
+            map.look_up(lineage, address, count, move |_, shown| {
                 // A block that a clone inherits from its origin was never written in the clone.
                 let is_returned =
                     shown.is_some_and(|(owner, entry)| owner == volume && rollback.returns(entry.version));
-                let mut runs = found.borrow_mut();
+                let mut runs = runs.borrow_mut();
                 match runs.last_mut() {
                     Some((length, alike)) if *alike == is_returned => *length += 1,
                     _ => runs.push((1, is_returned)),
                 }
-            });
-            (looking, runs)
+            })
         };
-        looking.0.await?;
-        Ok(looking.1.take())
+        self.query(volume, None, look_up).await?;
+        Ok(runs.take())
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use gemel_array::layout::Layout;
+use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Geometry, Location, MemberSet, SegmentIndex, Tier};
 
 use super::batch::{BatchHeader, SegmentUse};
@@ -74,7 +75,9 @@ impl Segment {
     /// Whether a header belongs to this use of the segment. The generation alone does not tell: it is used again if a
     /// crash discards the first batch, whose header may remain on a disk that is no member the second time.
     pub(super) fn has_header(&self, header: &BatchHeader) -> bool {
-        header.place.generation == self.generation && self.members.contains(header.layout().data_slot(0))
+        header.place.generation == self.generation
+            && (self.members.contains(header.layout().data_slot(0))
+                || mutant::is(Mutant::HeaderOfFormerMember))
     }
 
     /// Whether the next checkpoint may free it: it is empty, or holds a checkpoint.

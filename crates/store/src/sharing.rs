@@ -185,15 +185,20 @@ async fn look(
     from: BlockAddress,
     count: u64,
 ) -> Result<Option<SourceLookup>, StoreError> {
-    {
+    // During a rollback, a volume's visible contents differ from its map entries.
+    let is_rolled_back = || {
         let contents = shared.contents.borrow();
         let state = contents.volumes.get(&source).filter(|state| !state.is_dropping);
-        // During a rollback, a volume's visible contents differ from its map entries.
-        if state.ok_or(StoreError::NoSuchVolume(source))?.snapshots.rollback().is_some() {
-            return Ok(None);
-        }
+        state.map(|state| state.snapshots.rollback().is_some()).ok_or(StoreError::NoSuchVolume(source))
+    };
+    if is_rolled_back()? {
+        return Ok(None);
     }
-    let Runs { all: runs, newest, .. } = read::look_up(shared, source, None, from, count).await?;
+    let Runs { all: runs, newest, .. } =
+        shared.query(source, None, |map, lineage| map.runs(lineage, from, count)).await?;
+    if is_rolled_back()? {
+        return Ok(None);
+    }
     let is_damaged = runs.iter().any(|run| matches!(run.source, Source::Lost));
     let segment = |run: &Run| match run.source {
         Source::Rows { place, .. } => Some(place.segment()),

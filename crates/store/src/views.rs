@@ -5,14 +5,15 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use gemel_array::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
 use super::Store;
 use super::batch::Content;
 use super::compaction;
-use super::map::{Lineage, Map, View};
-use super::shared::{Contents, VolumeState};
+use super::map::{Lineage, Map, StoreMap, View};
+use super::shared::{Contents, Shared, VolumeState};
 use gemel_store_api::{
     BlockRun, BlockWrite, Changes, MAX_ANCESTORS, SnapshotEntry, SnapshotStore, StoreError, set_aside_of,
 };
@@ -161,15 +162,8 @@ impl Store {
         if self.is_offline() {
             return Err(StoreError::Offline);
         }
-        let changes = {
-            let contents = self.shared().contents.borrow();
-            let at = contents.view(volume, at)?;
-            contents.map.changed_since(volume, since, at, from, limit)
-        };
-        let changes = changes.await?;
-        // The snapshot may have been deleted while the query waited for the disks.
-        self.shared().contents.borrow().view(volume, at)?;
-        Ok(changes)
+        let version = at.unwrap_or(Version::GREATEST);
+        self.shared().query(volume, at, |map, _| map.changed_since(volume, since, version, from, limit)).await
     }
 
     /// Runs of mapped and unmapped blocks in a view.
@@ -190,15 +184,7 @@ impl Store {
                 self.shared().runtime.give_way().await;
             }
             let block = address.offset(offset);
-            let run = {
-                let contents = self.shared().contents.borrow();
-                // Resolved again each time, because the snapshot may have been deleted.
-                let lineage = match at {
-                    None => Lineage::new(View { volume, at: Version::GREATEST }, contents.ancestors(volume)),
-                    Some(_) => contents.lineage(volume, at)?,
-                };
-                contents.map.run_from(&lineage, block)
-            };
+            let run = self.shared().query(volume, at, |map, lineage| map.run_from(lineage, block));
             let (length, mapped) = run.await?;
             if length == 0 {
                 return Err(StoreError::Medium { volume, address: block }); // a table's keys are out of order
@@ -212,10 +198,29 @@ impl Store {
             }
             offset += length;
         }
-        if at.is_some() {
-            self.shared().contents.borrow().view(volume, at)?;
-        }
         Ok(runs)
+    }
+}
+
+impl Shared {
+    /// Queries the map about a view. If a snapshot in its lineage is deleted while the query waits for the disks, the
+    /// query finds another snapshot's entries. It then fails, or is repeated if the view still exists.
+    pub(super) async fn query<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        volume: VolumeId,
+        at: Option<Version>,
+        query: impl Fn(&StoreMap, &Lineage) -> F,
+    ) -> Result<T, StoreError> {
+        loop {
+            let lineage = self.contents.borrow().lineage(volume, at)?;
+            let querying = query(&self.contents.borrow().map, &lineage);
+            let answer = querying.await?;
+            if mutant::is(Mutant::ViewNotCheckedAgain)
+                || self.contents.borrow().lineage(volume, at)? == lineage
+            {
+                return Ok(answer);
+            }
+        }
     }
 }
 

@@ -154,7 +154,8 @@ async fn rest(shared: &Shared) {
 /// the log head that lacks space: the cleaner's if its moves are waiting.
 pub(super) fn report_if_stuck(shared: &Shared, head: usize) {
     let is_in_need = shared.stalled[FOREGROUND].get() && !shared.log.borrow().is_idle();
-    if !is_in_need || shared.want_full_merge(&shared.contents.borrow()) {
+    let will_merge = || shared.want_full_merge(&shared.contents.borrow()) && shared.has_room_to_merge();
+    if !is_in_need || will_merge() {
         return;
     }
     let is_cleaning = head == FOREGROUND && !shared.healing.cleaned.borrow().is_empty();

@@ -2,11 +2,16 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::space::{Pool, options_with_tree};
-use crate::checkpointer;
+use crate::log::{CLEANING, Pending, Tracker};
+use crate::map::Lineage;
 use crate::shared::Shared;
-use gemel_base::units::VolumeId;
+use crate::{background, checkpoint, checkpointer};
+use gemel_base::units::{BlockAddress, VolumeId};
+use gemel_disk::{DiskErrorKind, Operation};
+use gemel_testkit::fault::{Effect, Fault};
 
 const VOLUME: VolumeId = VolumeId(1);
 
@@ -30,4 +35,49 @@ fn back_to_back_checkpoints_do_not_starve_compaction() {
     is_done.set(true);
     assert!(shared.statistics.checkpoints.get() < MAX_CHECKPOINTS, "writes waited until checkpoints ended");
     pool.read(0..1000);
+}
+
+#[test]
+pub(super) fn writes_resume_after_compaction_could_not_read() {
+    let pool =
+        pool_with_unreadable_map(200, async |shared| _ = checkpointer::write_if(shared, |_| true).await);
+    let shared = pool.store.shared();
+    assert!(shared.contents.borrow().segments.table_count() < shared.table_segments());
+    pool.write(VOLUME, 0..1000).unwrap();
+    pool.read(0..1000);
+}
+
+/// Some checkpoints cannot wait, for example the one after a disk has failed.
+#[test]
+pub(super) fn a_map_that_is_over_its_budget_is_compacted() {
+    let mut pool = pool_with_unreadable_map(60, async |shared| checkpoint::write(shared).await.unwrap());
+    let shared = pool.store.shared();
+    assert!(shared.contents.borrow().segments.table_count() > shared.table_segments());
+    pool.restart();
+    pool.write(VOLUME, 0..1000).unwrap();
+    pool.read(0..1000);
+}
+
+/// A pool whose disks were unreadable for some seconds, during which `moves` blocks were moved, each followed by
+/// `checkpoint`. The disks work again.
+fn pool_with_unreadable_map(moves: u64, checkpoint: impl AsyncFn(&Rc<Shared>)) -> Pool {
+    let mut options = options_with_tree();
+    options.tree.cache_bytes = 0;
+    let pool = Pool::new(4, 32, 200, options);
+    pool.write(VOLUME, 0..1000).unwrap();
+    let shared = pool.store.shared_handle();
+    let blocks = pool.block_on(background::find(shared, Lineage::newest(VOLUME), BlockAddress(0), moves));
+    let items = pool.block_on(background::read(shared, &blocks.unwrap()));
+    let unreadable = Fault::always(Operation::Read, Effect::Fail(DiskErrorKind::Io(5)));
+    pool.media.iter().for_each(|medium| medium.inject(unreadable.clone()));
+    for item in items {
+        let (tracker, moved) = Tracker::new();
+        shared.log.borrow_mut().enqueue(CLEANING, Pending { items: vec![item].into(), tracker });
+        shared.work.notify();
+        assert_eq!(pool.within(Duration::from_secs(1), moved), Some(Ok(Ok(()))));
+        pool.block_on(checkpoint(shared));
+    }
+    assert!(shared.is_map_behind());
+    pool.media.iter().for_each(|medium| medium.clear_faults());
+    pool
 }

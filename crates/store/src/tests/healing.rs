@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::future::{join, join_all};
 
 use super::space::{Pool, SCATTERED, options_with_tree};
+use crate::log::FOREGROUND;
 use crate::segments::{Segment, SegmentState};
 use crate::{PoolError, RecoveryError, StoreOptions, cleaner};
 use gemel_array::mutant::{Mutant, with};
@@ -45,6 +46,33 @@ pub(crate) fn what_the_log_is_writing_to_is_rebuilt_too() {
     replace(&mut pool, 0);
     fail(&pool, 1);
     pool.read(0..200);
+}
+
+/// A head that has no space for a next segment keeps writing to the one that the new disk lacks.
+#[test]
+pub(crate) fn a_rebuild_does_not_overwrite_a_later_batch() {
+    let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+    let shared = pool.store.shared();
+    let head = || shared.log.borrow().position().heads[FOREGROUND];
+    shared.move_reserve.set(60);
+    while head().next.is_some() {
+        pool.write(VOLUME, 0..1).unwrap();
+    }
+    fail(&pool, 0);
+    let column = first_row(head().current.unwrap().segment);
+    let stall = Fault::once(Operation::Write, Effect::Stall(Duration::from_secs(5)));
+    begin_to_replace(&pool, 0).inject(stall.within(column));
+    let (later, store) = (pool.world.sleep(Duration::from_secs(2)), pool.store.clone());
+    pool.world.spawn(Box::pin(async move {
+        later.await;
+        store.shared().move_reserve.set(0);
+        store.shared().work.notify();
+    }));
+    pool.wait(Duration::from_secs(1));
+    pool.write(VOLUME, 0..20).unwrap();
+    wait_until_rebuilt(&pool);
+    fail(&pool, 1);
+    pool.read(0..20);
 }
 
 #[test]

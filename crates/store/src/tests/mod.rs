@@ -9,5 +9,6 @@ mod peer_space;
 mod recovery;
 pub(crate) mod space;
 mod stale_headers;
+mod superblocks;
 pub(crate) mod versions;
 mod views;

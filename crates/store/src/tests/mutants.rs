@@ -1,6 +1,6 @@
 //! The seeded bugs that are found by a scenario, or by random histories of the store's state (`versions`).
 
-use super::{healing, liveness, recovery, space, versions};
+use super::{compaction, healing, liveness, recovery, space, stale_headers, superblocks, versions, views};
 use gemel_array::mutant::{FOUND_BY_UNIT_TESTS, Mutant, with};
 use gemel_test_support::mutant_search::{self as search, Found};
 
@@ -29,8 +29,16 @@ fn find(mutant: Mutant) -> Option<Found> {
         Mutant::WrittenOverOneDisk => healing::degraded_writes_to_one_of_two_disks_are_rebuilt,
         Mutant::RestoredGivenUp => healing::a_block_restored_during_cleaning_survives,
         Mutant::RebuildSkipsOpenSegment => healing::what_the_log_is_writing_to_is_rebuilt_too,
+        Mutant::RebuildFromUnproven => healing::a_rebuild_does_not_overwrite_a_later_batch,
         Mutant::ScrubNotFlushed => healing::what_a_scrub_has_repaired_stays_so_when_the_power_fails,
         Mutant::TableNotRebuilt => healing::tables_of_the_map_are_rebuilt_too,
+        Mutant::SuperblockOverUnflushed => {
+            superblocks::a_disk_is_flushed_before_its_older_superblock_is_overwritten
+        }
+        Mutant::HeaderOfFormerMember => stale_headers::the_cleaner_does_not_go_by_a_discarded_batch,
+        Mutant::ViewNotCheckedAgain => views::a_query_fails_if_its_snapshot_is_deleted_meanwhile,
+        Mutant::CheckpointsStarveCompaction => compaction::writes_resume_after_compaction_could_not_read,
+        Mutant::CompactionStopsAtBudget => compaction::a_map_that_is_over_its_budget_is_compacted,
         _ => return find_by_seed(mutant),
     };
     with(mutant, || Found::by_test(scenario))

@@ -59,7 +59,7 @@ pub(crate) fn hosts_that_outrun_the_cleaner_cost_no_checkpoint_for_each_segment(
     let (cleaned, checkpoints) =
         (counts.cleaned_segments.get() - before.0, counts.checkpoints.get() - before.1);
     println!("{cleaned} segments, {checkpoints} checkpoints");
-    assert!(checkpoints > 0 && cleaned >= 8 * checkpoints, "{cleaned} segments, {checkpoints} checkpoints");
+    assert!(checkpoints > 0 && cleaned >= 9 * checkpoints, "{cleaned} segments, {checkpoints} checkpoints");
     pool.assert_no_alarm();
 }
 

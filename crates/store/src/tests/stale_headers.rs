@@ -4,6 +4,7 @@
 //! segment, so the old header remains.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::space::{Pool, options_with_tree};
 use crate::cleaner;
@@ -29,7 +30,7 @@ fn an_unfinished_checkpoint_is_not_mistaken_for_the_next() {
 }
 
 #[test]
-fn the_cleaner_does_not_go_by_a_discarded_batch() {
+pub(super) fn the_cleaner_does_not_go_by_a_discarded_batch() {
     for (slot, padding) in (0..DISKS).flat_map(|slot| (0..10).map(move |padding| (slot, padding))) {
         // Batches have the same height with and without the disk, so that the old header leads to the next new one.
         let write = |first: u64| {
@@ -77,5 +78,8 @@ fn after_rejoining((slot, padding): (u8, u8), lost: impl Fn(&Pool), kept: impl F
     }
     pool.block_on(disk.flush()).unwrap();
     pool.block_on(pool.store.array().replace(Slot(slot), disk, Uuid([8; 16]), false)).unwrap();
+    while !pool.store.array().is_whole() {
+        pool.wait(Duration::from_millis(10));
+    }
     pool
 }
