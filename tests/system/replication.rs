@@ -130,9 +130,7 @@ fn a_replica_shows_whole_recovery_points_and_a_transfer_resumes() {
     let disks = third.disks.iter().map(|disk| disk.to_str().unwrap());
     let inspect = Vec::from_iter(["rescue", "inspect", "--quick", "--disk"].into_iter().chain(disks));
     // The killed process may still hold its disks.
-    wait_until("the disks can be inspected", || {
-        String::from_utf8_lossy(&third.gemeld(&inspect).stdout).contains("db")
-    });
+    wait_until("the disks can be inspected", || third.gemeld(&inspect).status.code() != Some(1));
     let rescued = String::from_utf8(third.gemeld(&inspect).stdout).unwrap();
     assert!(rescued.contains(&format!("unfinished transfer: use {shown}")), "{rescued}");
     third.start();
