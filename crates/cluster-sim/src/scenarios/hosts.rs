@@ -39,22 +39,27 @@ fn scenario_26_a_preemption_outlives_its_primary() {
 /// The primary has proposed to run solo. The proposal is committed, but its data plane has not seen that yet.
 #[test]
 fn a_reservation_is_taken_while_the_replica_is_left_behind() {
-    scenario(|cluster| async move {
-        let one = host(&cluster, 0);
-        one.register(P).await;
-        pass(&cluster, 30).await;
-        cluster.crash(S);
-        until(&cluster, "the change is committed", || {
-            cluster.hold_next_state[P].set(Some(Duration::from_millis(10)));
-            cluster.in_sync(VOLUME) == 1
-        })
-        .await;
-        let known = || cluster.incarnation(P).unwrap().data().unwrap().node.report(VOLUME).unwrap().epoch;
-        let epoch = cluster.record(VOLUME).unwrap().epoch;
-        assert!(known() < epoch, "the data plane has already seen the new epoch");
-        assert!(one.take_reservation(P).await);
-        heals(&cluster).await;
-    });
+    // In some seeds the data plane sees the commit at once.
+    let was_behind = &Cell::new(false);
+    for seed in 1..=8 {
+        let outcome = try_scenario(seed, |cluster| async move {
+            let one = host(&cluster, 0);
+            one.register(P).await;
+            pass(&cluster, 30).await;
+            cluster.crash(S);
+            until(&cluster, "the change is committed", || {
+                cluster.hold_next_state[P].set(Some(Duration::from_millis(10)));
+                cluster.in_sync(VOLUME) == 1
+            })
+            .await;
+            let known = cluster.incarnation(P).unwrap().data().unwrap().node.report(VOLUME).unwrap().epoch;
+            was_behind.set(was_behind.get() || known < cluster.record(VOLUME).unwrap().epoch);
+            assert!(one.take_reservation(P).await);
+            heals(&cluster).await;
+        });
+        assert_eq!(outcome, Ok(()));
+    }
+    assert!(was_behind.get(), "the data plane had always seen the new epoch");
 }
 
 /// Between a preemption and the next RESERVE there is no reservation, so the preempted host may write. Its writes in
