@@ -21,6 +21,7 @@ pub mod mutant;
 mod plan;
 mod points;
 mod promotion;
+mod read_depth;
 mod receiver;
 mod records;
 mod roles;

@@ -11,8 +11,9 @@ use super::frame::{self, Control, Frame, Intent, Offer, Point};
 use super::link::{Incoming, Outgoing, within};
 use super::plan::{Batch, Piece, Plan, Survey};
 use super::points::{cut_name, is_base};
+use super::read_depth::ReadDepth;
 use super::records::{group_of, record_in, superseded};
-use super::runs::{self, Changes, QUERIES_AT_A_TIME};
+use super::runs::{self, Changes};
 use super::{BLOCK_BYTES, Failure, FailureKind, Link, Replicator, Site, SiteVolume, Transfer};
 use gemel_base::runtime::Instant;
 use gemel_base::units::Version;
@@ -152,12 +153,14 @@ impl<S: Site> Replicator<S> {
         let plan = Plan::new(volume, (at, base), sending.blocks.clone(), surveys);
         let batches =
             stream::try_unfold(plan, async |mut plan| Ok(plan.next().await?.map(|batch| (batch, plan))));
-        let mut frames = std::pin::pin!(batches.map_ok(|batch| read(volume, at, batch)).try_buffered(2));
-        let turn_ends = self.after(TURN_SECONDS);
+        let depth = ReadDepth::new();
+        let frames = batches.map_ok(|batch| read(volume, at, batch, depth.get())).try_buffered(2);
+        let mut frames = std::pin::pin!(frames);
+        let (turn_ends, mut began) = (self.after(TURN_SECONDS), self.runtime.now());
         while let Some((through, runs)) = frames.try_next().await? {
             let data_bytes = runs.iter().flat_map(|(_, data)| data).map(|data| data.len() as u64).sum();
             let frame = Frame::Data { through, runs }.encode();
-            let wire_bytes = frame.len() as u64;
+            let (wire_bytes, encoded) = (frame.len() as u64, self.runtime.now());
             self.throttle(sending.remote, wire_bytes).await;
             self.site.state(|state| {
                 self.check_served(state, record)?;
@@ -168,6 +171,8 @@ impl<S: Site> Replicator<S> {
                 if is_wanted && !is_turn_over { Ok(()) } else { Err(superseded()) }
             })?;
             outgoing.send(frame).await?;
+            depth.record(encoded.since(began), self.runtime.now().since(encoded));
+            began = self.runtime.now();
             self.activities.advance(
                 record.id,
                 through * BLOCK_BYTES,
@@ -235,6 +240,7 @@ async fn read(
     volume: &impl SiteVolume,
     at: Version,
     (through, pieces): Batch,
+    depth: usize,
 ) -> Result<(u64, Vec<(Range<u64>, Option<Bytes>)>), Failure> {
     let read_one = async |(blocks, piece): (Range<u64>, Piece)| {
         if piece == Piece::Hole {
@@ -244,7 +250,7 @@ async fn read(
         let is_there = matches!(piece, Piece::DataUnless(hash) if hash == runs::hash(&data));
         Ok::<_, Failure>((!is_there).then(|| (blocks, Some(data.concat().into()))))
     };
-    let runs: Vec<_> = stream::iter(pieces).map(read_one).buffered(QUERIES_AT_A_TIME).try_collect().await?;
+    let runs: Vec<_> = stream::iter(pieces).map(read_one).buffered(depth).try_collect().await?;
     Ok((through, runs.into_iter().flatten().collect()))
 }
 
