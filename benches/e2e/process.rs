@@ -188,6 +188,20 @@ pub fn pin_to(cpu: usize) -> io::Result<()> {
     set_affinity(cpu..cpu + 1)
 }
 
+/// Runs `start`. The threads and processes that it starts run only while their CPU is otherwise idle.
+pub fn at_idle_priority<T>(start: impl FnOnce() -> T) -> io::Result<T> {
+    let set_policy = |policy| {
+        // SAFETY: the parameters live through the call.
+        match unsafe { libc::sched_setscheduler(0, policy, &libc::sched_param { sched_priority: 0 }) } {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
+    };
+    set_policy(libc::SCHED_IDLE)?;
+    let started = start();
+    set_policy(libc::SCHED_OTHER).map(|()| started)
+}
+
 fn set_affinity(cpus: std::ops::Range<usize>) -> io::Result<()> {
     // SAFETY: a zeroed cpu_set_t is an empty set.
     let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };

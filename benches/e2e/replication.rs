@@ -12,7 +12,7 @@ use crate::cluster::slow_link::{Line, SlowLink};
 use crate::gemeld::{Shape, Site};
 use crate::suite::{Group, Suite};
 use crate::target::Portal;
-use crate::{GIB, LOAD_CPU, Result, report};
+use crate::{GIB, LOAD_CPU, Result, process, report};
 
 pub const GROUP: Group = Group { name: NAME, cases: &[], space_gib: || Ok(24), run };
 const NAME: &str = "replication";
@@ -30,10 +30,10 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
     // A thread never leaves its namespace, and the nodes end with the thread that started them.
     let measure = || {
         rooms.namespace_switch("b")();
-        let third = Site::start(
-            &folder.join("third"),
-            &Shape { disk_gib: 3, cpu: Some(LOAD_CPU), ..Shape::default() },
-        )?;
+        // A real destination and a real line take neither the source's disk nor the hosts' processor.
+        let memory = tempfile::tempdir_in("/dev/shm")?;
+        let shape = Shape { disk_gib: 3, cpu: Some(LOAD_CPU), ..Shape::default() };
+        let third = process::at_idle_priority(|| Site::start(memory.path(), &shape))??;
         let token = json(&third, &["remote", "token", "--address", &Rooms::addresses("a", "b")[0]])?;
         rooms.namespace_switch("a")();
         let source = Site::start(&folder.join("source"), &Shape { disk_gib: 3, ..Shape::default() })?;
@@ -45,7 +45,7 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
             send(&source, volume)?;
         }
         finding_changes(&source, &portals, rounds)?;
-        let _line = SlowLink::new(&rooms, LINE)?;
+        let _line = process::at_idle_priority(|| SlowLink::new(&rooms, LINE))??;
         slow_line(&source, &portals[1], rounds)?;
         [RANDOM_WRITE_1, MIXED_8K]
             .iter()
@@ -110,12 +110,16 @@ fn host_latency(
         )
     };
     change(source, "large", portal, LINE.bits_per_second / 8 * 2 * (window.as_secs() + 2) * rounds as u64)?;
-    let mut ratios = Vec::new();
+    let (mut ratios, mut shares) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
         source.node.administer(&["replication", "run", "large"]);
         while !is_sending()? {}
         std::thread::sleep(Duration::from_secs(1));
+        let (before, began) = (line_bytes()?, Instant::now());
         let beside = p99()?;
+        shares.push(
+            (line_bytes()? - before) * 8.0 / began.elapsed().as_secs_f64() / LINE.bits_per_second as f64,
+        );
         if !is_sending()? {
             return Err("the transfer ended during a round".into());
         }
@@ -125,9 +129,10 @@ fn host_latency(
         ratios.push(beside / p99()?);
     }
     println!(
-        "{NAME}: the p99 of {} is {:.2}x during a transfer",
+        "{NAME}: the p99 of {} is {:.2}x during a transfer that uses {:.2} of the line",
         case.name,
-        report::median(ratios.into_iter())
+        report::median(ratios.into_iter()),
+        report::median(shares.into_iter()),
     );
     send(source, "large").map(drop)
 }
