@@ -7,6 +7,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
@@ -57,6 +58,9 @@ struct Shared {
     is_welcome: Cell<bool>,
     is_closed: Cell<bool>,
     channels: RefCell<BTreeMap<VolumeId, Rc<Channel>>>,
+    /// The volumes that the other node serves, each with its term and the current reservations. This node may add a
+    /// volume only after its announcement.
+    announced: RefCell<BTreeMap<VolumeId, (u64, PersistedReservations)>>,
     managements: RefCell<BTreeMap<u64, oneshot::Sender<bool>>>,
     next_management: Cell<u64>,
     /// Commands in flight at the other node or in limbo.
@@ -71,8 +75,6 @@ struct Shared {
 /// The forwarding state of one volume.
 struct Channel {
     unit: Weak<dyn ForwardingUnit>,
-    /// The other node's announcement that it serves the volume: its term, and the current reservations.
-    announced: RefCell<Option<(u64, PersistedReservations)>>,
     /// The current term, while commands are being forwarded.
     term: Cell<Option<u64>>,
     in_flight: RefCell<BTreeMap<ForwardedNexus, BTreeMap<u64, InFlight>>>,
@@ -100,6 +102,7 @@ impl Forwarder {
                 is_welcome: Cell::new(false),
                 is_closed: Cell::new(false),
                 channels: RefCell::default(),
+                announced: RefCell::default(),
                 managements: RefCell::default(),
                 next_management: Cell::new(0),
                 commands: Cell::new(0),
@@ -114,7 +117,6 @@ impl Forwarder {
     pub fn add(&self, volume: VolumeId, unit: Weak<dyn ForwardingUnit>) {
         let channel = Channel {
             unit,
-            announced: RefCell::default(),
             term: Cell::new(None),
             in_flight: RefCell::default(),
             limbo: RefCell::default(),
@@ -122,6 +124,7 @@ impl Forwarder {
             reserved_by: Cell::new(None),
         };
         self.shared.channels.borrow_mut().insert(volume, Rc::new(channel));
+        self.begin(volume);
     }
 
     /// Removes a volume. Its pending commands get no response.
@@ -186,8 +189,8 @@ impl Forwarder {
     pub fn disconnected(&self) {
         self.shared.link.take();
         self.shared.is_welcome.set(false);
+        self.shared.announced.take();
         self.shared.each(|volume, channel| {
-            channel.announced.take();
             let was_forwarding = channel.end_term();
             channel.enter_limbo();
             if was_forwarding {
@@ -207,14 +210,14 @@ impl Forwarder {
                 self.shared.each(|_, channel| channel.end_limbo(&Forwarded::Lost));
             }
             FromServing::Serving { volume, term, reservations } => {
-                if let Some(channel) = self.shared.channel(volume) {
-                    *channel.announced.borrow_mut() = Some((term, reservations));
-                }
+                self.shared.announced.borrow_mut().insert(volume, (term, reservations));
                 self.begin(volume);
             }
             FromServing::Stopped { volume, term } => {
-                if let Some(channel) = self.shared.channel(volume) {
-                    channel.announced.borrow_mut().take_if(|(announced, _)| *announced == term);
+                if let Entry::Occupied(known) = self.shared.announced.borrow_mut().entry(volume)
+                    && known.get().0 == term
+                {
+                    known.remove();
                 }
                 let ended = self.of_term(volume, term).is_some_and(|channel| channel.end_term());
                 if ended {
@@ -235,11 +238,9 @@ impl Forwarder {
                 if let Some(unit) = unit {
                     unit.follow_reservations(&reservations);
                 }
-                if let Some(channel) = self.shared.channel(volume) {
-                    let mut announced = channel.announced.borrow_mut();
-                    if let Some(known) = announced.as_mut().filter(|(announced, _)| *announced == term) {
-                        known.1 = reservations;
-                    }
+                let mut announced = self.shared.announced.borrow_mut();
+                if let Some(known) = announced.get_mut(&volume).filter(|(announced, _)| *announced == term) {
+                    known.1 = reservations;
                 }
             }
             FromServing::Answer(place, answer) => {
@@ -264,7 +265,7 @@ impl Forwarder {
     fn begin(&self, volume: VolumeId) {
         let channel = self.shared.channel(volume).filter(|_| self.shared.is_welcome.get());
         let Some(channel) = channel else { return };
-        let announced = channel.announced.borrow().clone();
+        let announced = self.shared.announced.borrow().get(&volume).cloned();
         let Some((term, reservations)) = announced else { return };
         let Some(unit) = channel.unit.upgrade().filter(|unit| !unit.is_served_here()) else { return };
         channel.end_term();
@@ -473,5 +474,42 @@ impl ForwardPath for Path {
             self.shared.managements.borrow_mut().remove(&number);
         }
         Box::pin(async move { waiting.await.unwrap_or(false) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Unit;
+
+    impl ForwardingUnit for Unit {
+        fn is_served_here(&self) -> bool {
+            false
+        }
+        fn begin_forwarding(&self, _: Rc<dyn ForwardPath>, _: &PersistedReservations) {}
+        fn end_forwarding(&self) {}
+        fn adopt_attentions(&self, _: NexusId, _: &[AdditionalSense]) {}
+        fn follow_reservations(&self, _: &PersistedReservations) {}
+    }
+
+    #[test]
+    fn a_volume_that_is_added_after_its_announcement_is_forwarded() {
+        let (forwarder, unit): (_, Rc<dyn ForwardingUnit>) = (Forwarder::new(|_| {}), Rc::new(Unit));
+        let volumes @ [served, stopped, disconnected] = [1, 2, 3].map(VolumeId);
+        forwarder.received(FromServing::Welcome);
+        for volume in volumes {
+            let reservations = PersistedReservations::default();
+            forwarder.received(FromServing::Serving { volume, term: 7, reservations });
+        }
+        forwarder.received(FromServing::Stopped { volume: stopped, term: 7 });
+        let is_forwarded = |volume| {
+            forwarder.add(volume, Rc::downgrade(&unit));
+            forwarder.is_forwarding(volume)
+        };
+        assert!(is_forwarded(served) && !is_forwarded(stopped));
+        forwarder.disconnected();
+        forwarder.received(FromServing::Welcome);
+        assert!(!is_forwarded(disconnected));
     }
 }
