@@ -54,7 +54,7 @@ fail() {
     for log in "$place"/*.log; do
         cat "$log" >&2
         machine=$(basename "$log" .log)
-        on "$machine" journalctl --no-pager -n 40 -u 'gemel*' >&2 || true
+        on "$machine" journalctl --no-pager -u 'gemel*' | grep -Ev 'session (begins|ends)' | tail -n 40 >&2
     done
     exit 1
 }
