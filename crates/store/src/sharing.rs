@@ -26,7 +26,6 @@ use futures::future::join_all;
 use super::batch::{Content, Entry};
 use super::map::{Map, MapEntry, MapExtent, MapValue};
 use super::pool::{Store, record_block};
-use super::read;
 use super::runs::{Run, Runs, Source};
 use super::shared::Shared;
 use gemel_array::geometry::MAX_ROWS;
