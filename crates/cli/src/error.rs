@@ -51,9 +51,16 @@ impl CliError {
 impl From<tonic::Status> for CliError {
     fn from(status: tonic::Status) -> Self {
         let message = String::from(gemel_rpc::error::message(&status));
+        let unreachable = |cause| {
+            Self::Unreachable(format!("the node stopped responding: {cause}; is gemeld still running?"))
+        };
+        // A status that the node sent has no source. One with a source comes from the connection.
+        if let Some(source) = std::error::Error::source(&status) {
+            return unreachable(gemel_peer::link::root_cause(source));
+        }
         match status.code() {
             tonic::Code::Unavailable | tonic::Code::Cancelled | tonic::Code::DeadlineExceeded => {
-                Self::Unreachable(format!("the node stopped responding: {message}; is gemeld still running?"))
+                unreachable(message)
             }
             tonic::Code::Unimplemented => Self::Refused(
                 "the node does not support this command because it runs an older release; upgrade it"
