@@ -1,5 +1,7 @@
 //! `gemel demo` as a user runs it: started, killed, restarted, stopped and resumed.
 
+use std::io::Read;
+use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::Command;
 
@@ -66,6 +68,60 @@ fn a_killed_node_needs_a_restart_and_a_killed_demo_is_resumed() {
     let third = node_pid(&dir);
     demo.interrupt();
     assert!(!is_running(third) && dir.join("a/disk-1.img").exists());
+}
+
+/// Waits for a request and closes the connection without a response, as a node does when it is killed.
+fn drop_a_request(listener: &UnixListener) {
+    // The HTTP/2 preface is followed by frames. Type 1, HEADERS, starts a request.
+    let (mut connection, _) = listener.accept().unwrap();
+    connection.read_exact(&mut [0; 24]).unwrap();
+    let mut header = [0; 9];
+    while header[3] != 1 {
+        connection.read_exact(&mut header).unwrap();
+        let length = u32::from_be_bytes([0, header[0], header[1], header[2]]);
+        connection.read_exact(&mut vec![0; length as usize]).unwrap();
+    }
+}
+
+#[test]
+fn a_node_that_dies_during_a_command_is_unreachable() {
+    let place = tempfile::tempdir().unwrap();
+    let socket = place.path().join("gemeld.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    std::thread::spawn(move || drop_a_request(&listener));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_gemel"));
+    command.args(["--cluster", &format!("unix:{}", socket.display()), "volume", "list"]);
+    let output = finish(command);
+    assert_eq!(output.status.code(), Some(69), "{}", errors(&output));
+    assert!(errors(&output).contains("the node stopped responding"), "{}", errors(&output));
+}
+
+#[test]
+fn a_restart_does_not_mistake_the_killed_process_for_the_new_one() {
+    let demo = Demo::start(&[]);
+    let dir = Path::new(&demo.fact("folder")).to_owned();
+    let killed = node_pid(&dir);
+    signal("-KILL", killed);
+    wait_until("the node is gone", || !is_running(killed));
+
+    // The new process listens elsewhere, so that the first request always reaches the stand-in for the old one.
+    let (path, moved) = (dir.join("a/gemeld.toml"), dir.join("moved.sock"));
+    let socket = gemel::daemon::config::Config::load(&path).unwrap().management.socket;
+    let text = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, text.replace(socket.to_str().unwrap(), moved.to_str().unwrap())).unwrap();
+    std::fs::remove_file(&socket).unwrap();
+    let (listener, link) = (UnixListener::bind(&socket).unwrap(), socket.clone());
+    let old_process = std::thread::spawn(move || {
+        drop_a_request(&listener);
+        std::fs::remove_file(&link).unwrap();
+        std::os::unix::fs::symlink(moved, link).unwrap();
+        drop(listener);
+    });
+    let restarted = restart(&dir);
+    assert!(restarted.status.success(), "{}", errors(&restarted));
+    old_process.join().unwrap();
+    std::fs::remove_file(socket).unwrap();
+    demo.interrupt();
 }
 
 #[test]

@@ -21,8 +21,8 @@ use super::{client, cluster};
 use folder::{DemoDirectory, DemoMember, Ports, Settings};
 use gemel_cluster::state::ClusterUuid;
 use gemel_rpc::management::{
-    AddUserRequest, AllowAccessRequest, CreateVolumeRequest, GetVolumeRequest, ListUsersRequest, Volume,
-    VolumeState,
+    AddUserRequest, AllowAccessRequest, CreateVolumeRequest, GetClusterRequest, GetVolumeRequest,
+    ListUsersRequest, Volume, VolumeState,
 };
 use gemel_rpc::size::show as show_size;
 use node::Node;
@@ -279,10 +279,17 @@ async fn watch(members: &[Node<'_>]) -> Result<(), CliError> {
 
 type Client = gemel_rpc::management::management_client::ManagementClient<tonic::transport::Channel>;
 
+/// Waits for a response, because a killed process still accepts connections while the kernel closes its files.
 async fn wait_for_management(ports: Ports, node: &Node<'_>) -> Result<Client, CliError> {
+    let endpoints = [format!("{}:{}", node.seat.address, ports.members())];
+    let connect = async || {
+        let mut client = client::connect(&endpoints, None).await?;
+        client.get_cluster(GetClusterRequest {}).await?;
+        Ok::<_, CliError>(client)
+    };
     let started = Instant::now();
     loop {
-        match client::connect(&[format!("{}:{}", node.seat.address, ports.members())], None).await {
+        match connect().await {
             Ok(client) => return Ok(client),
             Err(error) => wait_before_retry(started, node, &error.to_string()).await?,
         }
