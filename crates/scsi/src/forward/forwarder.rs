@@ -58,8 +58,8 @@ struct Shared {
     is_welcome: Cell<bool>,
     is_closed: Cell<bool>,
     channels: RefCell<BTreeMap<VolumeId, Rc<Channel>>>,
-    /// The volumes that the other node serves, each with its term and the current reservations. This node may add a
-    /// volume only after its announcement.
+    /// The volumes that the other node serves, each with its term and the current reservations. An announcement
+    /// can arrive before this node has added the volume.
     announced: RefCell<BTreeMap<VolumeId, (u64, PersistedReservations)>>,
     managements: RefCell<BTreeMap<u64, oneshot::Sender<bool>>>,
     next_management: Cell<u64>,
