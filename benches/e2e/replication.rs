@@ -14,8 +14,11 @@ use crate::suite::{Group, Suite};
 use crate::target::Portal;
 use crate::{GIB, LOAD_CPU, Result, process, report};
 
-pub const GROUP: Group = Group { name: NAME, cases: &[], space_gib: || Ok(24), run };
+pub const GROUP: Group = Group { name: NAME, cases: &[], space_gib: || Ok(SITE_GIB), run };
 const NAME: &str = "replication";
+const DISK_GIB: u64 = 3;
+/// Each site has four disks.
+const SITE_GIB: u64 = 4 * DISK_GIB;
 const LINE: Line = Line {
     bits_per_second: 100_000_000,
     round_trip: Duration::from_millis(50),
@@ -26,17 +29,24 @@ const VOLUMES: [(&str, u64); 2] = [("small", GIB / 8), ("large", 2 * GIB)];
 
 /// Prints its results.
 fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
+    let free_gib = gemel::disk::file::available_bytes(Path::new("/dev/shm"))? / GIB;
+    if free_gib < SITE_GIB {
+        return Err(format!(
+            "the destination needs {SITE_GIB} GiB in /dev/shm, where {free_gib} GiB are free"
+        )
+        .into());
+    }
     let (rooms, rounds, window) = (Rooms::build()?, suite.rounds, suite.window);
     // A thread never leaves its namespace, and the nodes end with the thread that started them.
     let measure = || {
         rooms.namespace_switch("b")();
         // A real destination and a real line take neither the source's disk nor the hosts' processor.
         let memory = tempfile::tempdir_in("/dev/shm")?;
-        let shape = Shape { disk_gib: 3, cpu: Some(LOAD_CPU), ..Shape::default() };
+        let shape = Shape { disk_gib: DISK_GIB, cpu: Some(LOAD_CPU), ..Shape::default() };
         let third = process::at_idle_priority(|| Site::start(memory.path(), &shape))??;
         let token = json(&third, &["remote", "token", "--address", &Rooms::addresses("a", "b")[0]])?;
         rooms.namespace_switch("a")();
-        let source = Site::start(&folder.join("source"), &Shape { disk_gib: 3, ..Shape::default() })?;
+        let source = Site::start(&folder.join("source"), &Shape { disk_gib: DISK_GIB, ..Shape::default() })?;
         source.node.administer(&["remote", "add", "dr", token[0]["token"].as_str().ok_or("no token")?]);
         let mut portals = Vec::new();
         for (volume, bytes) in VOLUMES {
