@@ -191,6 +191,28 @@ fn snapshots_become_images_and_volumes_again() {
     assert!([beginning, rest.stdout].concat() == std::fs::read(&base).unwrap());
 }
 
+#[test]
+fn an_export_continues_when_either_node_is_killed() {
+    let cluster = Cluster::start(ClusterSettings::default());
+    let folder = tempfile::tempdir().unwrap();
+    let original = image(folder.path(), "data.raw", 96 * MIB, &[(0, 96 << 20, 1)]);
+    good(&cluster.gemel("a", &["volume", "import", text(&original), VOLUME, "--primary", "a"]), "import");
+    cluster.wait_in_sync("a", VOLUME);
+
+    // First the node that serves the volume, then the one that the command is connected to.
+    let mut export = export_to_pipe(&cluster, "b", VOLUME);
+    let mut received = Vec::new();
+    for (node, mib) in [("a", 1), ("b", 47)] {
+        export.stdout.as_mut().unwrap().take(mib * MIB).read_to_end(&mut received).unwrap();
+        cluster.kill(node);
+        cluster.spawn(node);
+        cluster.wait_in_sync(node, VOLUME);
+    }
+    let rest = export.wait_with_output().unwrap();
+    assert!(rest.status.success(), "{}", String::from_utf8_lossy(&rest.stderr));
+    assert!([received, rest.stdout].concat() == std::fs::read(&original).unwrap());
+}
+
 /// Ranges as `gemel snapshot diff` prints them.
 fn ranges(cluster: &Cluster, node: &str, arguments: &[&str]) -> Vec<(u64, u64, bool)> {
     let output = cluster.gemel(node, &[&["snapshot", "diff"], arguments].concat());

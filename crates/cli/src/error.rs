@@ -48,15 +48,19 @@ impl CliError {
     }
 }
 
+/// The cause, if the connection failed. A status that the node sent has no source.
+pub(crate) fn connection_error(status: &tonic::Status) -> Option<String> {
+    std::error::Error::source(status).map(gemel_peer::link::root_cause)
+}
+
 impl From<tonic::Status> for CliError {
     fn from(status: tonic::Status) -> Self {
         let message = String::from(gemel_rpc::error::message(&status));
         let unreachable = |cause| {
             Self::Unreachable(format!("the node stopped responding: {cause}; is gemeld still running?"))
         };
-        // A status that the node sent has no source. One with a source comes from the connection.
-        if let Some(source) = std::error::Error::source(&status) {
-            return unreachable(gemel_peer::link::root_cause(source));
+        if let Some(cause) = connection_error(&status) {
+            return unreachable(cause);
         }
         match status.code() {
             tonic::Code::Unavailable | tonic::Code::Cancelled | tonic::Code::DeadlineExceeded => {

@@ -1,11 +1,11 @@
-//! Reads a volume's ranges from a node, and resumes after a volume move or a failover.
+//! Reads a volume's ranges from a node, and resumes after a volume move, a failover or a broken connection.
 
 use std::time::Duration;
 
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
-use super::super::error::CliError;
+use super::super::error::{CliError, connection_error};
 use super::progress::Progress;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{ReadVolumeRequest, VolumePiece};
@@ -36,9 +36,7 @@ impl Pieces {
                 Err(status) => {
                     self.stream = None;
                     self.failures += 1;
-                    let may_pass =
-                        matches!(status.code(), Code::Aborted | Code::Unavailable | Code::FailedPrecondition);
-                    if !may_pass || self.failures > MAX_FAILURES {
+                    if RETRY_DELAY * self.failures > retry_timeout(&status) {
                         return Err(status.into());
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -80,6 +78,17 @@ pub async fn digest(
     Ok(Some(sum))
 }
 
-/// Enough retries to outlast a failover.
-const MAX_FAILURES: u32 = 20;
+/// How long to retry after this error.
+fn retry_timeout(status: &tonic::Status) -> Duration {
+    match status.code() {
+        // Long enough for the node to restart.
+        _ if connection_error(status).is_some() => Duration::from_secs(60),
+        // Long enough for a failover. A node relays a broken connection to the other node as `Unknown`.
+        Code::Aborted | Code::Unavailable | Code::FailedPrecondition | Code::Unknown => {
+            Duration::from_secs(10)
+        }
+        _ => Duration::ZERO,
+    }
+}
+
 const RETRY_DELAY: Duration = Duration::from_millis(500);
