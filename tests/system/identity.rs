@@ -177,9 +177,9 @@ fn a_node_of_a_pair_with_an_older_state_directory_serves_nothing_old() {
     let (state, backup) = (cluster.state_directory("a"), cluster.state_directory("a").with_extension("old"));
     cluster.stop("a");
     copy(&state, &backup);
-    // Only a leader that has seen the newer log can tell that it was replaced.
+    // Only a leader that has seen the newer log can tell that it was replaced. The witness would not stay leader.
     let leader = || cluster.try_ask("b", &["cluster", "show"]).map(|shown| shown["leader"].clone());
-    cluster.wait_until("another member leads", || leader().is_some_and(|name| name == "b" || name == "w"));
+    cluster.wait_until("node b leads", || leader().is_some_and(|name| name == "b"));
     cluster.spawn("a");
     cluster.wait_in_sync("a", "data");
     cluster.create_volume("later", "16M", &["--primary", "a"]);

@@ -17,7 +17,9 @@ use crate::support::service::{Service, create_disk, wait_until};
 #[test]
 fn a_full_pool_grows_under_load_and_then_loses_a_disk() {
     let (folder, disk_bytes) = (tempfile::tempdir().unwrap(), 48 << 20);
-    let settings = NodeSettings { disk_bytes, allocation: Allocation::Sparse, ..NodeSettings::default() };
+    let pool = "wait_for_disks_s = 0".to_owned();
+    let settings =
+        NodeSettings { disk_bytes, allocation: Allocation::Sparse, pool, ..NodeSettings::default() };
     let mut node = Node::start(folder.path(), settings);
     let pool = |node: &Node| -> Value {
         serde_json::from_str(&node.administer(&["--json", "pool", "show"])).unwrap()
@@ -46,7 +48,9 @@ fn a_full_pool_grows_under_load_and_then_loses_a_disk() {
     wait_until("restriping has ended", || pool(&node)["restripe"].is_null());
     assert!(pool(&node)["state"] == "ok" && pool(&node)["disks"].as_array().unwrap().len() == 7);
 
-    File::create(node.disk_path(1)).unwrap();
+    node.kill();
+    std::fs::remove_file(node.disk_path(1)).unwrap();
+    node.restart();
     load.wait_for_more();
     load.finish().iter_mut().chain([&mut idle, &mut late]).for_each(Host::check_all);
     assert!(String::from_utf8_lossy(&node.gemel(&["pool", "show"]).stdout).contains("degraded"));
