@@ -42,6 +42,7 @@ write-stream-empty = the request does not specify a volume to write to
 identities-need-pair = a single node has no administrator identities for remote management: manage it locally, as root
 identity-name-revoked = the identities of { $name } were permanently revoked: choose another name for the new identity
 backup-needs-pair = a single node has no certificate authority or members to back up: copy its configuration and state directory instead
+forward-connection-failed = the connection to the other node failed during this request ({ $reason }): check whether the request took effect before you repeat it
 node-name-unknown = node { $node } does not exist: `gemel node list` shows the nodes
 disk-owner-unknown = node { $node } may have a disk { $disk } but did not report its disks: specify the node with --node
 

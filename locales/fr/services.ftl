@@ -42,6 +42,7 @@ write-stream-empty = la requête n’indique pas dans quel volume écrire
 identities-need-pair = un nœud unique n’a pas d’identités d’administrateur pour l’administration à distance : l’administrer localement, en tant que root
 identity-name-revoked = les identités de { $name } ont été révoquées définitivement : choisir un autre nom pour la nouvelle identité
 backup-needs-pair = un nœud unique n’a ni autorité de certification ni membres à sauvegarder : copier plutôt sa configuration et son répertoire d’état
+forward-connection-failed = la connexion à l’autre nœud a échoué pendant cette requête ({ $reason }) : vérifier si la requête a pris effet avant de la répéter
 node-name-unknown = le nœud { $node } n’existe pas : `gemel node list` affiche les nœuds
 disk-owner-unknown = le nœud { $node } a peut-être un disque { $disk }, mais n’a pas fourni la liste de ses disques : préciser le nœud avec --node
 

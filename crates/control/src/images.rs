@@ -2,13 +2,13 @@
 
 use std::pin::Pin;
 
-use futures::Stream;
+use futures::{Stream, TryStreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::control::{Refusal, images};
-use super::management::{ManagementService, status};
+use super::management::{ManagementService, explain_connection_error, status};
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_message::message;
 use gemel_node::peer_clients::{forwarded, is_forwarded};
@@ -20,6 +20,15 @@ use gemel_rpc::management::{
 /// The response stream of a call.
 pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
+/// Passes on the other node's response.
+#[allow(clippy::result_large_err)] // the type that tonic requires
+fn relay<T: 'static>(
+    response: Result<Response<Streaming<T>>, Status>,
+) -> Result<Response<Answers<T>>, Status> {
+    let answers = response.map_err(explain_connection_error)?.into_inner();
+    Ok(Response::new(Box::pin(answers.map_err(explain_connection_error))))
+}
+
 impl ManagementService {
     /// Reads a volume's contents.
     pub(super) async fn read_pieces(
@@ -30,8 +39,7 @@ impl ManagementService {
         let message = request.into_inner();
         let primary = self.control.primary_of(&message.volume);
         if let Some(mut other) = self.forwarding_client(primary, was_forwarded).await? {
-            let pieces = other.read_volume(forwarded(message)).await?.into_inner();
-            return Ok(Response::new(Box::pin(pieces)));
+            return relay(other.read_volume(forwarded(message)).await);
         }
         let pieces = self.control.read_volume(message).await.map_err(status)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(pieces))))
@@ -62,8 +70,7 @@ impl ManagementService {
                     }
                 }
             });
-            let answers = other.write_volume(forwarded(ReceiverStream::new(receiver))).await?.into_inner();
-            return Ok(Response::new(Box::pin(answers)));
+            return relay(other.write_volume(forwarded(ReceiverStream::new(receiver))).await);
         }
         let answers = self.control.write_volume(first, Box::pin(pieces)).await.map_err(status)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))

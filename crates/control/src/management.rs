@@ -25,6 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 pub use self::forwarding::PEER_QUERY_TIMEOUT;
+pub(crate) use self::forwarding::explain_connection_error;
 use self::forwarding::{MAX_TRIES, RETRY_DELAY, merge};
 use super::alerts::Alerts;
 use super::calls::role_of;
@@ -94,7 +95,7 @@ macro_rules! service {
             type JoinSnapshotGroupStream = Answers<messages::JoinSnapshotGroupResponse>;
 
             $($(async fn $method(&self, request: Request<messages::$Request>) -> Answer<messages::$Answer> {
-                $module::$method(self, request).await
+                $module::$method(self, request).await.map_err(explain_connection_error)
             })*)*
 
             async fn read_volume(&self, request: Request<messages::ReadVolumeRequest>) -> Answer<Self::ReadVolumeStream> {

@@ -13,6 +13,7 @@ use crate::history::Activity;
 use gemel_cluster::name::NodeName;
 use gemel_message::{ToMessage, message};
 use gemel_node::peer_clients::{PeerClients, forwarded, is_forwarded};
+use gemel_peer::link::root_cause;
 use gemel_rpc::error;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_client::ManagementClient;
@@ -224,6 +225,12 @@ macro_rules! route_call {
     }};
 }
 
+/// Names the cause if the connection of a forwarded call failed. Only such a status has a source.
+pub(crate) fn explain_connection_error(status: Status) -> Status {
+    let Some(reason) = std::error::Error::source(&status).map(root_cause) else { return status };
+    error::status(status.code(), message!("forward-connection-failed", reason))
+}
+
 /// Merges another node's status into this node's.
 pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, node: &str) {
     for volume in theirs.volumes.into_iter().filter(|volume| volume.primary == node) {
@@ -295,6 +302,16 @@ mod tests {
         merge(&mut asked, status(Health::Down, VolumeState::Offline, vec![item]), "b");
         assert_eq!((asked.health(), asked.attention.len()), (Health::Down, 1));
         assert_eq!(asked.summary, NextLoss::LostInPart.to_string());
+    }
+
+    #[test]
+    fn a_failed_connection_is_explained_and_a_refusal_is_unchanged() {
+        let broken = Status::from_error(Box::new(std::io::Error::other("the cable was pulled")));
+        let explained = explain_connection_error(broken);
+        assert_eq!((explained.code(), error::code(&explained)), (Code::Unknown, "forward-connection-failed"));
+        assert!(explained.message().contains("the cable was pulled"), "{explained}");
+        let refusal = explain_connection_error(Status::not_found("there is no volume x"));
+        assert_eq!((refusal.code(), refusal.message()), (Code::NotFound, "there is no volume x"));
     }
 
     #[test]
