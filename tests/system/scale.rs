@@ -43,6 +43,9 @@ const LIMIT: Duration = Duration::from_secs(60);
 #[test]
 fn a_thousand_sessions_with_full_queues_are_served_in_bounded_memory() {
     raise_descriptor_limit();
+    // The node inherits this. With huge pages its memory grows in steps of 2 MiB, which is 2 KiB for each session.
+    // SAFETY: the call takes no pointers.
+    assert_eq!(unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1u64, 0u64, 0u64, 0u64) }, 0);
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let settings = NodeSettings {
         disk_bytes: 512 << 20,
