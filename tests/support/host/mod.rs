@@ -30,6 +30,7 @@ const LOGIN_LIMIT: Duration = Duration::from_millis(1000);
 const CHECKED_AT_ONCE: usize = 16;
 /// The sense key. No failure in these tests may show a host lost data.
 const MEDIUM_ERROR: u8 = 3;
+const UNIT_ATTENTION: u8 = 6;
 /// The test fails if no path responds for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -82,7 +83,7 @@ impl Host {
 
     /// Executes a command on whichever path accepts it. `command` builds it again for each attempt.
     fn execute(&mut self, mut command: impl FnMut(&mut Self) -> Command) -> Outcome {
-        let began = Instant::now();
+        let (began, mut has_a_path_failed) = (Instant::now(), false);
         loop {
             let outcome = if self.path().is_some() {
                 let command = command(self);
@@ -91,7 +92,7 @@ impl Host {
                 None
             };
             let stall = began.elapsed();
-            match outcome {
+            let is_unit_attention = match outcome {
                 Some(Ok(outcome)) if outcome.is_good() => {
                     self.longest_stall = self.longest_stall.max(stall);
                     return outcome;
@@ -100,11 +101,19 @@ impl Host {
                 Some(Ok(outcome)) => {
                     let key = outcome.sense_codes().map(|(key, _, _)| key);
                     assert_ne!(key, Some(MEDIUM_ERROR), "{}: a host met a medium error", self.name);
+                    key == Some(UNIT_ATTENTION)
                 }
-                Some(Err(_)) | None => self.paths[self.active] = None,
-            }
+                Some(Err(_)) | None => {
+                    self.paths[self.active] = None;
+                    false
+                }
+            };
             assert!(stall < STALL_TIMEOUT, "no path has served for {stall:?}");
-            self.active = 1 - self.active;
+            // Real hosts stay after a unit attention. This one moves so that both paths are used, unless one just failed.
+            has_a_path_failed |= !is_unit_attention;
+            if !(is_unit_attention && has_a_path_failed) {
+                self.active = 1 - self.active;
+            }
             std::thread::sleep(Duration::from_millis(20));
         }
     }
