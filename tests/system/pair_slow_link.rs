@@ -80,8 +80,12 @@ fn resync_rate_over_slow_lines() {
 fn a_burst_of_writes_is_slowed_down_and_keeps_its_replica() {
     let Some((cluster, target)) = start() else { return };
     let epoch = || cluster.try_ask("a", &["volume", "show", VOLUME]).unwrap()["epoch"].clone();
-    let before = epoch();
+    // New connections, because TCP would flood the line at the rate that it has measured on the fast links.
+    cluster.stop("b");
     let Some(_link) = slow_down(&cluster, line(5)) else { return };
+    cluster.spawn("b");
+    NODES.iter().for_each(|node| cluster.wait_in_sync(node, VOLUME));
+    let before = epoch();
     let mut session =
         Session::open(cluster.portal("a"), LoginSettings::normal("iqn.2026-11.io.gemel:host", &target))
             .unwrap();
