@@ -23,7 +23,7 @@ start() {
     mkdir -p "$root/DEBIAN" "$root/usr/share/doc/$package/examples"
     install -m 644 LICENSE "$root/usr/share/doc/$package/copyright"
     # The console and the setup pages are built from one crate, which contains uPlot.
-    install -m 644 crates/console/assets/uplot/LICENSE "$root/usr/share/doc/$package/copyright.uplot"
+    install -m 644 crates/management/console/assets/uplot/LICENSE "$root/usr/share/doc/$package/copyright.uplot"
     install -m 644 CHANGELOG.md "$root/usr/share/doc/$package/CHANGELOG.md"
 }
 

@@ -1,4 +1,4 @@
-# Asynchronous replication (crates/replication).
+# Asynchronous replication (crates/cluster/replication).
 
 remote-refused = remote { $remote } reports: { $reason }
 remote-unreachable = remote { $remote } is unreachable: { $reason }

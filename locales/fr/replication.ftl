@@ -1,4 +1,4 @@
-# Réplication asynchrone (crates/replication).
+# Réplication asynchrone (crates/cluster/replication).
 
 remote-refused = le site distant { $remote } signale : { $reason }
 remote-unreachable = le site distant { $remote } est injoignable : { $reason }

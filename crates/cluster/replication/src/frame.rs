@@ -1,0 +1,369 @@
+//! The frames of a replication session. Decoding trusts nothing: the other end may be compromised.
+//!
+//! The source sends an [`Offer`]. The destination answers `Done` or `Refused`, or `Start` and then surveys what it has
+//! that differs from the common base. The source sends `Data` in address order, `Sent` and `Commit`, and the destination
+//! answers `Done` once the recovery point is durable. A check with a [`Question`] is answered with `Holds`. Unknown
+//! fields are ignored, so a release that does not know the question answers `Done`.
+//!
+//! A frame begins with the protocol version and a tag, one byte each. Tag 0 is followed by a [`Control`] as JSON. Tags 1
+//! (survey) and 2 (data) are followed by the block that they reach (u64), a count (u32), and that many runs of first
+//! block (u64), length (u64) and whether they hold data (u8). A survey has a SHA-256 after each run with data. A data
+//! frame ends with the data of all runs, after a byte that is 1 if it is an LZ4 block. Numbers are little-endian.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{BLOCK_BYTES, Failure, FailureKind};
+use gemel_base::codec::{Reader, Writer};
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::ClusterUuid;
+use gemel_cluster::state::volume::SectorSize;
+use gemel_message::message;
+
+/// The version of the protocol.
+pub const PROTOCOL: u8 = 1;
+/// Maximum blocks of data in a frame.
+pub const MAX_DATA_BLOCKS: u64 = 64;
+/// Maximum runs in a frame.
+pub const MAX_RUNS: usize = 256;
+/// Maximum size of an encoded frame.
+pub const MAX_FRAME_BYTES: usize = 320 << 10;
+
+/// One message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Frame {
+    /// A step of the session.
+    Control(Control),
+    /// What the destination has below block `through` that differs from the base.
+    Survey {
+        /// Later frames describe only blocks from here on.
+        through: u64,
+        /// Ascending runs, each with the hash of its data unless it is a hole.
+        runs: Vec<(Range<u64>, Option<Hash>)>,
+    },
+    /// What the destination must change below block `through`.
+    Data {
+        /// Later frames change only blocks from here on.
+        through: u64,
+        /// Ascending runs, each with its data unless it is a hole.
+        runs: Vec<(Range<u64>, Option<Bytes>)>,
+    },
+}
+
+/// SHA-256.
+pub type Hash = [u8; 32];
+
+/// A step of a session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Control {
+    /// Opens the session.
+    Offer(Offer),
+    /// The destination wants the data.
+    Start {
+        /// The id of the newest snapshot that both have.
+        base: Option<u64>,
+        /// The block at which the transfer resumes.
+        from: u64,
+    },
+    /// All data has been sent.
+    Sent,
+    /// The digest of the source's snapshot, minus that of the base.
+    Commit(u64),
+    /// The destination has done what was offered.
+    Done,
+    /// The answer to a [`Question`].
+    Holds(Holding),
+    /// The destination ends the session.
+    Refused(Failure),
+}
+
+/// A volume, and what its source wants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offer {
+    /// The volume's identity in both clusters.
+    pub id: ClusterUuid,
+    /// Its name at the destination, if it has to be created.
+    pub name: VolumeName,
+    /// Its name at the source.
+    pub source_name: VolumeName,
+    /// Its sector size.
+    pub sector: SectorSize,
+    /// Its group.
+    pub group: u64,
+    /// The time between recovery points.
+    pub every_seconds: u64,
+    /// The maximum age of the last one.
+    pub objective_seconds: u64,
+    /// The request.
+    pub intent: Intent,
+    /// What a check wants to know besides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub question: Option<Question>,
+}
+
+/// Asks what the destination has of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Question {
+    /// The id of the last cut that it has confirmed.
+    pub cut: Option<u32>,
+}
+
+/// What the destination has of a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holding {
+    /// The replica's name, if it exists.
+    pub name: Option<VolumeName>,
+    /// Whether its hosts can read that cut, or a later one.
+    pub has_cut: bool,
+}
+
+/// What a source wants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Intent {
+    /// To know whether a transfer would be accepted.
+    Check,
+    /// To know whether [`Self::Reverse`] would be accepted.
+    CheckReverse,
+    /// That the destination accepts transfers from now on, although its volume is a source.
+    Reverse,
+    /// To add a recovery point.
+    Transfer(Point),
+}
+
+/// One volume's snapshot in a cut.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Point {
+    /// The snapshot's id, which its copy gets too.
+    pub snapshot: u64,
+    /// The cut's id.
+    pub cut: u32,
+    /// The number of volumes in the cut.
+    pub volumes: usize,
+    /// Their identities. Empty if the source's release does not send them.
+    #[serde(default)]
+    pub members: Vec<ClusterUuid>,
+    /// When it was taken, by the source's clock.
+    pub unix_ms: u64,
+    /// The volume's size.
+    pub size_bytes: u64,
+    /// The ids of the older snapshots that could be the base.
+    pub bases: Vec<u64>,
+}
+
+impl Frame {
+    /// Encodes the frame.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let header = |tag: u8, through: u64, count: usize| {
+            let mut bytes = vec![PROTOCOL, tag];
+            bytes.put_u64(through);
+            bytes.put_u32(count as u32);
+            bytes
+        };
+        let put_run = |bytes: &mut Vec<u8>, blocks: &Range<u64>, has_data: bool| {
+            bytes.put_u64(blocks.start);
+            bytes.put_u64(blocks.end - blocks.start);
+            bytes.push(has_data.into());
+        };
+        Bytes::from(match self {
+            Self::Control(control) => {
+                [&[PROTOCOL, CONTROL][..], &serde_json::to_vec(control).expect("plain values encode")]
+                    .concat()
+            }
+            Self::Survey { through, runs } => {
+                let mut bytes = header(SURVEY, *through, runs.len());
+                for (blocks, hash) in runs {
+                    put_run(&mut bytes, blocks, hash.is_some());
+                    bytes.extend(hash.iter().flatten());
+                }
+                bytes
+            }
+            Self::Data { through, runs } => {
+                let mut bytes = header(DATA, *through, runs.len());
+                runs.iter().for_each(|(blocks, data)| put_run(&mut bytes, blocks, data.is_some()));
+                let data = runs.iter().filter_map(|(_, data)| data.as_deref()).collect::<Vec<_>>().concat();
+                let compressed = lz4_flex::block::compress(&data);
+                let is_compressed = compressed.len() < data.len();
+                bytes.push(is_compressed.into());
+                bytes.put(if is_compressed { &compressed } else { &data });
+                bytes
+            }
+        })
+    }
+
+    /// Decodes a frame. Its runs ascend, do not overlap, and end at or below `through`.
+    ///
+    /// # Errors
+    /// If it is invalid, or of another protocol version.
+    pub fn decode(bytes: &Bytes) -> Result<Self, Failure> {
+        match **bytes {
+            [version, ..] if version != PROTOCOL => Err(FailureKind::Refused.because(message!(
+                "replication-protocol-unsupported",
+                version,
+                supported = PROTOCOL
+            ))),
+            [_, CONTROL, ..] if bytes.len() <= MAX_CONTROL_BYTES => {
+                serde_json::from_slice(&bytes[2..]).map(Self::Control).map_err(|_| invalid())
+            }
+            [_, tag @ (SURVEY | DATA), ..] => decode_runs(tag, bytes.slice(2..)).ok_or_else(invalid),
+            _ => Err(invalid()),
+        }
+    }
+}
+
+/// Decodes arbitrary bytes, for the fuzz target.
+///
+/// # Panics
+/// If they decode to a frame that breaks the promises of [`Frame::decode`], or does not survive encoding.
+pub fn fuzz(bytes: &[u8]) {
+    let Ok(frame) = Frame::decode(&Bytes::copy_from_slice(bytes)) else { return };
+    let (through, runs): (u64, Vec<_>) = match &frame {
+        Frame::Survey { through, runs } => (*through, runs.iter().map(|(blocks, _)| blocks).collect()),
+        Frame::Data { through, runs } => {
+            let length = |blocks: &Range<u64>| (blocks.end - blocks.start) * BLOCK_BYTES;
+            assert!(
+                runs.iter().all(|(blocks, data)| data.iter().all(|data| data.len() as u64 == length(blocks)))
+            );
+            (*through, runs.iter().map(|(blocks, _)| blocks).collect())
+        }
+        // Encoding adds omitted fields and escapes, so a long message may no longer fit.
+        Frame::Control(_) if frame.encode().len() > MAX_CONTROL_BYTES => return,
+        Frame::Control(_) => (0, Vec::new()),
+    };
+    assert!(runs.iter().flat_map(|blocks| [blocks.start, blocks.end]).chain([through]).is_sorted());
+    assert!(frame.encode().len() <= MAX_FRAME_BYTES);
+    assert_eq!(Frame::decode(&frame.encode()).as_ref(), Ok(&frame));
+}
+
+/// The failure for a frame that is malformed or out of turn.
+pub(super) fn invalid() -> Failure {
+    FailureKind::Refused.because(message!("replication-frame-invalid"))
+}
+
+fn decode_runs(tag: u8, bytes: Bytes) -> Option<Frame> {
+    let mut reader = Reader::new(&bytes);
+    let (through, count) = (reader.u64().ok()?, reader.u32().ok()? as usize);
+    if count > MAX_RUNS {
+        return None;
+    }
+    let (mut runs, mut position, mut data_blocks) = (Vec::new(), 0, 0);
+    for _ in 0..count {
+        let (first, length, has_data) = (reader.u64().ok()?, reader.u64().ok()?, reader.u8().ok()? != 0);
+        let end =
+            first.checked_add(length).filter(|end| position <= first && first < *end && *end <= through)?;
+        if has_data && length > MAX_DATA_BLOCKS {
+            return None;
+        }
+        let hash = if has_data && tag == SURVEY { reader.bytes(32).ok()?.try_into().ok()? } else { [0; 32] };
+        (position, data_blocks) = (end, data_blocks + if has_data { length } else { 0 });
+        runs.push((first..end, has_data.then_some(hash)));
+    }
+    if tag == SURVEY {
+        return (reader.remaining() == 0).then_some(Frame::Survey { through, runs });
+    }
+    if data_blocks > MAX_DATA_BLOCKS {
+        return None;
+    }
+    let (is_compressed, length) = (reader.u8().ok()? != 0, (data_blocks * BLOCK_BYTES) as usize);
+    let mut data = bytes.slice(bytes.len() - reader.remaining()..);
+    if is_compressed {
+        data = lz4_flex::block::decompress(&data, length).ok()?.into();
+    }
+    if data.len() != length {
+        return None;
+    }
+    let with_data = |(blocks, hash): (Range<u64>, Option<Hash>)| {
+        let data = hash.map(|_| data.split_to(((blocks.end - blocks.start) * BLOCK_BYTES) as usize));
+        (blocks, data)
+    };
+    Some(Frame::Data { through, runs: runs.into_iter().map(with_data).collect() })
+}
+
+const CONTROL: u8 = 0;
+const SURVEY: u8 = 1;
+const DATA: u8 = 2;
+const MAX_CONTROL_BYTES: usize = 8 << 10;
+const _: () =
+    assert!(MAX_DATA_BLOCKS as usize * BLOCK_BYTES as usize + MAX_RUNS * 17 + 15 <= MAX_FRAME_BYTES);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn data(through: u64, runs: &[(Range<u64>, bool)]) -> Frame {
+        let run = |(blocks, has_data): &(Range<u64>, bool)| {
+            let length = (blocks.end - blocks.start).min(100) as usize * BLOCK_BYTES as usize;
+            (blocks.clone(), has_data.then(|| Bytes::from(vec![blocks.start as u8; length])))
+        };
+        Frame::Data { through, runs: runs.iter().map(run).collect() }
+    }
+
+    #[test]
+    fn frames_survive_encoding_and_damaged_ones_never_panic() {
+        let survey = Frame::Survey { through: 9, runs: vec![(1..3, Some([7; 32])), (3..9, None)] };
+        let start = Frame::Control(Control::Start { base: Some(u64::MAX), from: 3 });
+        for frame in [
+            data(1 << 40, &[(1..3, true), (3..1 << 39, false), (1 << 39..(1 << 39) + 1, true)]),
+            survey,
+            start,
+        ] {
+            let bytes = frame.encode();
+            assert!(bytes.len() < 300, "compressed");
+            assert_eq!(Frame::decode(&bytes), Ok(frame));
+            for at in 0..bytes.len() {
+                assert!(Frame::decode(&bytes.slice(..at)).is_err(), "{at}");
+                for value in [0, 1, 0x80, 0xff] {
+                    let mut damaged = bytes.to_vec();
+                    damaged[at] = value;
+                    fuzz(&damaged);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_fuzz_corpus_decodes_and_its_mutations_never_panic() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../fuzz/corpus/replication_frame");
+        for file in std::fs::read_dir(folder).unwrap().map(|file| file.unwrap()) {
+            let bytes = std::fs::read(file.path()).unwrap();
+            let is_valid = file.file_name().to_string_lossy().starts_with("valid");
+            assert!(!is_valid || Frame::decode(&bytes.clone().into()).is_ok(), "{file:?}");
+            fuzz(&bytes);
+            for (at, bit) in (0..bytes.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+                let mut damaged = bytes.clone();
+                damaged[at] ^= 1 << bit;
+                fuzz(&damaged);
+            }
+        }
+    }
+
+    #[test]
+    fn runs_must_ascend_and_stay_within_bounds() {
+        for runs in [&[(4..6, true), (5..7, true)][..], &[(4..101, false)], &[(0..40, true), (40..80, true)]]
+        {
+            assert_eq!(Frame::decode(&data(100, runs).encode()), Err(invalid()), "{runs:?}");
+        }
+    }
+
+    #[test]
+    fn version_1_stays_as_it_is_and_others_are_named() {
+        let hole = [
+            &[1, 2, 9, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0][..],
+            &2u64.to_le_bytes(),
+            &3u64.to_le_bytes(),
+            &[0, 0],
+        ];
+        assert_eq!(data(9, &[(2..5, false)]).encode(), hole.concat());
+        let offer = br#"{"offer":{"id":"07070707070707070707070707070707","name":"db","source_name":"db","sector":512,
+            "group":5,"every_seconds":60,"objective_seconds":120,"intent":{"transfer":{"snapshot":4,"cut":3,"volumes":1,
+            "unix_ms":1000,"size_bytes":1048576,"bases":[2]}}}}"#;
+        let decoded = Frame::decode(&[&[1, 0][..], offer].concat().into());
+        assert!(matches!(decoded, Ok(Frame::Control(Control::Offer(_)))), "{decoded:?}");
+        let newer = Frame::decode(&Bytes::from_static(&[2, 0])).unwrap_err().message;
+        assert_eq!(newer.id(), "replication-protocol-unsupported");
+    }
+}

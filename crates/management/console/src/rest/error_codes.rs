@@ -1,0 +1,57 @@
+//! The codes that an API error can have: a category, or the identifier of a message in a node's catalogues.
+
+use std::collections::BTreeMap;
+
+/// The codes of errors without a message identifier.
+const CATEGORIES: [(&str, &str); 12] = [
+    ("invalid-argument", "the request is invalid"),
+    ("unauthenticated", "the token is missing, invalid or expired"),
+    ("permission-denied", "the role does not allow this"),
+    ("not-found", "the resource does not exist"),
+    ("method-not-allowed", "the resource does not support the method"),
+    ("already-exists", "the resource exists already"),
+    ("failed-precondition", "the current state does not allow this"),
+    ("aborted", "another change came first"),
+    ("request-too-large", "the body is too large"),
+    ("unavailable", "a node or the quorum does not respond"),
+    ("unimplemented", "a node runs a release without this operation"),
+    ("internal", "the node failed"),
+];
+
+macro_rules! catalogs {
+    ($($name:literal),*) => { [$(include_str!(concat!("../../../../../locales/en/", $name, ".ftl"))),*] };
+}
+
+/// Any of these messages can be the cause of an error, although many occur only in events.
+const CATALOGS: [&str; 17] = catalogs![
+    "array",
+    "base",
+    "cluster",
+    "control",
+    "data-plane",
+    "disk",
+    "mirror",
+    "mirror-stream",
+    "node",
+    "pair",
+    "peer",
+    "replication",
+    "rpc",
+    "services",
+    "store",
+    "store-api",
+    "volume"
+];
+
+/// Each code with the first line of its English text.
+pub fn all() -> BTreeMap<&'static str, &'static str> {
+    let own = include_str!("../../../../../locales/en/console.ftl").lines();
+    let own = own.filter(|line| line.starts_with("rest-") || line.starts_with("console-node-timed-out "));
+    let lines = CATALOGS.into_iter().flat_map(str::lines).chain(own);
+    let entries = lines.filter(|line| line.starts_with(|first: char| first.is_ascii_lowercase()));
+    entries
+        .filter_map(|line| line.split_once(" ="))
+        .map(|(code, text)| (code, text.trim()))
+        .chain(CATEGORIES)
+        .collect()
+}

@@ -1,0 +1,710 @@
+//! The configuration of `gemeld`: `/etc/gemel/gemeld.toml`.
+//!
+//! Values are validated during parsing, so errors name the line and the daemon can start from any [`Config`].
+//! `deploy/gemeld.toml` documents each key, and a test parses it.
+
+mod fast_disks;
+pub mod floating;
+pub mod replication;
+pub mod snapshots;
+pub mod timeouts;
+pub mod ups;
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use crate::config::floating::FloatingConfig;
+use crate::config::replication::ReplicationConfig;
+use crate::config::snapshots::SnapshotsConfig;
+use crate::config::timeouts::TimeoutsConfig;
+use crate::config::ups::UpsConfig;
+use crate::ldap::LdapConfig;
+use crate::syslog::Receiver;
+use gemel_cluster::name::{ClusterName, NodeName};
+use gemel_cluster::quorum::SeatKind;
+use gemel_peer::settings::PeerSettings;
+use gemel_service::config::{ConfigFile, LoadError};
+
+/// Default path of the configuration file.
+pub const DEFAULT_PATH: &str = "/etc/gemel/gemeld.toml";
+
+/// The whole configuration.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    /// Name of this node.
+    pub node: NodeName,
+    /// Name of the cluster. It is part of every target's iSCSI name.
+    pub cluster: ClusterName,
+    /// Directory for the node's own state: volumes, access lists, reservations and events. Must not be in the pool.
+    #[serde(default = "default_state_dir")]
+    pub state_dir: PathBuf,
+    /// Threads that move data. With 1, one thread does everything. With more, one further thread orders their work.
+    #[serde(default = "default_io_threads")]
+    pub io_threads: Bounded<1, 64>,
+    /// Disks and memory of the pool.
+    pub pool: PoolConfig,
+    /// The other node and the witness. Absent on a single node.
+    #[serde(default)]
+    pub pair: Option<PeerSettings>,
+    /// Mirroring and failover timeouts.
+    #[serde(default)]
+    pub timeouts: TimeoutsConfig,
+    /// The iSCSI target.
+    #[serde(default)]
+    pub iscsi: IscsiConfig,
+    /// The management service.
+    #[serde(default)]
+    pub management: ManagementConfig,
+    /// Console and metrics.
+    #[serde(default)]
+    pub console: ConsoleConfig,
+    /// The event log.
+    #[serde(default)]
+    pub events: EventsConfig,
+    /// Shutdown behaviour.
+    #[serde(default)]
+    pub shutdown: ShutdownConfig,
+    /// Floating addresses, for hosts without multipath.
+    #[serde(default)]
+    pub floating: Option<FloatingConfig>,
+    /// Commands before and after snapshots.
+    #[serde(default)]
+    pub snapshots: SnapshotsConfig,
+    /// Replication from remote clusters.
+    #[serde(default)]
+    pub replication: ReplicationConfig,
+    /// The UPS of this node's room.
+    #[serde(default)]
+    pub ups: Option<UpsConfig>,
+    /// The LDAP directory whose users may sign in to the console.
+    #[serde(default)]
+    pub ldap: Option<LdapConfig>,
+}
+
+/// `[pool]`
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PoolConfig {
+    /// Block devices or files.
+    pub disks: Vec<PathBuf>,
+    /// SSDs that become the fast tier when the pool is formatted: none, or 2 to 8.
+    #[serde(default)]
+    pub fast_disks: Vec<PathBuf>,
+    /// The key file for disk encryption. Without it, new disks are unencrypted.
+    #[serde(default)]
+    pub key_file: Option<PathBuf>,
+    /// The disk I/O engine.
+    #[serde(default)]
+    pub engine: EngineChoice,
+    /// How long the data plane polls for completions before it sleeps while I/O is in flight, in microseconds. 0
+    /// disables polling.
+    #[serde(default = "default_spin_us")]
+    pub spin_us: Bounded<0, 1000>,
+    /// Usage at which hosts are warned, in percent. Applies to this pool, the other node's pool and the volume's quota.
+    #[serde(default = "default_soft_threshold_percent")]
+    pub soft_threshold_percent: Bounded<1, 99>,
+    /// Discards free segments on the disks.
+    #[serde(default)]
+    pub discard: bool,
+    /// Days between automatic scrubs. 0 disables them.
+    #[serde(default = "default_scrub_interval_days")]
+    pub scrub_interval_days: Bounded<0, 365>,
+    /// Replaces a failing disk with a spare, provided that all other disks are healthy.
+    #[serde(default = "default_retire_failing_disks")]
+    pub retire_failing_disks: bool,
+    /// Defragments the pool while the write load is low.
+    #[serde(default = "default_defragment")]
+    pub defragment: bool,
+    /// Memory for the block map. See also [`PoolConfig::is_map_memory_automatic`].
+    #[serde(default = "default_map_memory")]
+    pub map_memory: ByteSize,
+    /// Whether the file lacks the key `map_memory`.
+    #[serde(skip)]
+    lacks_map_memory: bool,
+    /// How long startup waits for missing pool disks.
+    #[serde(default = "default_wait_for_disks_s")]
+    pub wait_for_disks_s: Bounded<0, 3600>,
+    /// How long writes wait for an unresponsive disk before it is marked failed.
+    #[serde(default = "default_disk_timeout_s")]
+    pub disk_timeout_s: Bounded<5, 600>,
+}
+
+impl PoolConfig {
+    /// The configured disks of both tiers.
+    #[must_use]
+    pub fn all_disks(&self) -> Vec<PathBuf> {
+        [&self.disks[..], &self.fast_disks].concat()
+    }
+
+    /// Whether `map_memory` was left at its default, so that the map's cache follows the machine's memory.
+    #[must_use]
+    pub fn is_map_memory_automatic(&self) -> bool {
+        self.lacks_map_memory && self.map_memory == default_map_memory()
+    }
+}
+
+/// The disk I/O engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EngineChoice {
+    /// io_uring if the kernel permits it, otherwise threads.
+    #[default]
+    Auto,
+    /// io_uring, or refuse to start.
+    IoUring,
+    /// A small pool of threads.
+    Threads,
+}
+
+/// `[iscsi]`
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct IscsiConfig {
+    /// Addresses and ports to listen on.
+    pub portals: Vec<SocketAddr>,
+    /// Maximum number of outstanding commands per session.
+    pub queue_depth: Bounded<1, 1024>,
+    /// Header digests.
+    pub header_digest: Digest,
+    /// Data digests.
+    pub data_digest: Digest,
+    /// Refuses initiators for which no CHAP secret is set.
+    pub require_chap: bool,
+    /// Maximum number of sessions, excluding discovery sessions.
+    pub max_sessions: Bounded<1, 65536>,
+    /// Maximum number of connections that are still logging in.
+    pub max_logins_in_progress: Bounded<1, 65536>,
+    /// Login timeout.
+    pub login_timeout_s: Bounded<1, 600>,
+    /// Idle time after which an initiator is pinged.
+    pub keepalive_interval_s: Bounded<1, 3600>,
+    /// How long the initiator has to answer the ping.
+    pub keepalive_timeout_s: Bounded<1, 3600>,
+    /// Memory for commands and their data, shared by all sessions.
+    pub memory: ByteSize,
+    /// Whether a host may move a volume to the other node with SET TARGET PORT GROUPS.
+    pub explicit_alua: bool,
+    /// Portals that redirect a login to the other node if that node serves the volume. For hosts without multipath.
+    pub redirecting_portals: Vec<SocketAddr>,
+    /// The other node's portal, to which logins are redirected.
+    pub redirect_to: Option<SocketAddr>,
+    /// Whether discovery on this node also returns the other node's portals.
+    pub discover_both_nodes: bool,
+    /// TCP congestion control of the connections; the system's default when absent.
+    pub congestion_control: Option<String>,
+}
+
+/// How CRC-32C digests (RFC 7143 section 13.1) are negotiated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Digest {
+    /// Follow the initiator's preference.
+    Allow,
+    /// Use digests whenever the initiator supports them.
+    Prefer,
+    /// Never use digests.
+    Refuse,
+}
+
+/// `[management]`
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ManagementConfig {
+    /// Unix socket of the gRPC service, for the local administrator.
+    pub socket: PathBuf,
+}
+
+/// `[console]`
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ConsoleConfig {
+    /// Addresses and ports of the console, the REST API and `/metrics`. An empty list disables them.
+    pub listen: Vec<SocketAddr>,
+    /// Whether to use TLS.
+    pub tls: bool,
+    /// The site's certificate chain, as PEM. If absent, the node generates its own certificate.
+    pub certificate: Option<PathBuf>,
+    /// The certificate's private key.
+    pub key: Option<PathBuf>,
+    /// Who may read `/metrics` and `/health` without signing in.
+    pub open_metrics: OpenMetrics,
+}
+
+/// Who may read `/metrics` and `/health` without signing in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OpenMetrics {
+    /// Clients on this machine.
+    Local,
+    /// Any client that can reach the port.
+    Everyone,
+    /// Nobody.
+    Nobody,
+}
+
+/// `[events]`
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct EventsConfig {
+    /// Number of events to keep.
+    pub keep: Bounded<100, 1_000_000>,
+    /// Syslog servers that also receive the events.
+    pub syslog: Vec<Receiver>,
+}
+
+/// `[shutdown]`
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ShutdownConfig {
+    /// How long initiators get to log out, and commands to complete, before connections are closed.
+    pub drain_timeout_ms: Bounded<0, 60_000>,
+}
+
+impl Default for IscsiConfig {
+    fn default() -> Self {
+        Self {
+            portals: vec![SocketAddr::from(([0u16; 8], 3260))],
+            queue_depth: Bounded(128),
+            header_digest: Digest::Allow,
+            data_digest: Digest::Allow,
+            require_chap: false,
+            max_sessions: Bounded(1024),
+            max_logins_in_progress: Bounded(64),
+            login_timeout_s: Bounded(15),
+            keepalive_interval_s: Bounded(15),
+            keepalive_timeout_s: Bounded(15),
+            memory: ByteSize(128 << 20),
+            explicit_alua: false,
+            redirecting_portals: Vec::new(),
+            redirect_to: None,
+            discover_both_nodes: true,
+            congestion_control: None,
+        }
+    }
+}
+
+impl IscsiConfig {
+    /// Where to redirect a login that arrived at `reached` if the other node serves the volume. `None` for portals that
+    /// do not redirect, as used by hosts with multipath.
+    #[must_use]
+    pub fn redirection_at(&self, reached: SocketAddr) -> Option<SocketAddr> {
+        let is_named = |named: &SocketAddr| {
+            named.port() == reached.port() && (named.ip().is_unspecified() || named.ip() == reached.ip())
+        };
+        self.redirect_to.filter(|_| self.redirecting_portals.iter().any(is_named))
+    }
+}
+
+impl Default for ManagementConfig {
+    fn default() -> Self {
+        Self { socket: PathBuf::from(gemel_rpc::MANAGEMENT_SOCKET) }
+    }
+}
+
+impl Default for ConsoleConfig {
+    fn default() -> Self {
+        Self {
+            listen: vec![SocketAddr::from(([127, 0, 0, 1], 3262))],
+            tls: true,
+            certificate: None,
+            key: None,
+            open_metrics: OpenMetrics::Local,
+        }
+    }
+}
+
+impl Default for EventsConfig {
+    fn default() -> Self {
+        Self { keep: Bounded(10_000), syslog: Vec::new() }
+    }
+}
+
+impl Default for ShutdownConfig {
+    fn default() -> Self {
+        Self { drain_timeout_ms: Bounded(700) }
+    }
+}
+
+fn default_state_dir() -> PathBuf {
+    PathBuf::from("/var/lib/gemel")
+}
+
+fn default_scrub_interval_days() -> Bounded<0, 365> {
+    Bounded(7)
+}
+
+fn default_wait_for_disks_s() -> Bounded<0, 3600> {
+    Bounded(60)
+}
+
+fn default_disk_timeout_s() -> Bounded<5, 600> {
+    Bounded(20)
+}
+
+fn default_retire_failing_disks() -> bool {
+    true
+}
+
+fn default_defragment() -> bool {
+    true
+}
+
+/// Leaves one core for the ordering thread, and from four cores on one for everything else.
+fn default_io_threads() -> Bounded<1, 64> {
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    Bounded(if cores <= 3 { cores.saturating_sub(1).max(1) } else { (cores - 2).min(16) })
+}
+
+fn default_map_memory() -> ByteSize {
+    ByteSize(gemel_store_api::pool::DEFAULT_MAP_MEMORY_BYTES)
+}
+
+fn default_soft_threshold_percent() -> Bounded<1, 99> {
+    Bounded(80)
+}
+
+fn default_spin_us() -> Bounded<0, 1000> {
+    Bounded(100)
+}
+
+/// Failure to load the configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The file cannot be read.
+    #[error("cannot read the configuration {path}: {source}; use --config to specify another file")]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// Cause.
+        source: std::io::Error,
+    },
+    /// The file has a syntax error, an unknown key or an invalid value. The source names the line and key.
+    #[error("invalid configuration {path}: {source}")]
+    Parse {
+        /// The file.
+        path: PathBuf,
+        /// Line, key and cause.
+        source: Box<toml::de::Error>,
+    },
+    /// The values are valid individually but conflict with each other.
+    #[error("invalid configuration {path}: {reason}")]
+    Conflict {
+        /// The file.
+        path: PathBuf,
+        /// A description of the conflict.
+        reason: String,
+    },
+}
+
+impl ConfigError {
+    fn new(path: &Path, error: LoadError) -> Self {
+        let path = path.to_owned();
+        match error {
+            LoadError::Read(source) => Self::Read { path, source },
+            LoadError::Parse(source) => Self::Parse { path, source },
+            LoadError::Conflict(reason) => Self::Conflict { path, reason },
+        }
+    }
+}
+
+impl Config {
+    /// Reads and validates the file at `path`.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        let text = gemel_service::small_file::read_text(path);
+        Self::parse(path, &text.map_err(|error| ConfigError::new(path, LoadError::Read(error)))?)
+    }
+
+    /// Parses and validates `text`. `path` is used in error messages.
+    pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        let mut config: Self =
+            gemel_service::config::parse(text).map_err(|error| ConfigError::new(path, error))?;
+        if let Some(reason) = fast_disks::conflict(text) {
+            return Err(ConfigError::new(path, LoadError::Conflict(reason)));
+        }
+        let keys = text.parse::<toml::Table>().unwrap_or_default();
+        config.pool.lacks_map_memory = keys.get("pool").is_some_and(|pool| pool.get("map_memory").is_none());
+        Ok(config)
+    }
+
+    /// The floating addresses, for hosts without multipath.
+    #[must_use]
+    pub fn floating_addresses(&self) -> Vec<IpAddr> {
+        let addresses = self.floating.iter().flat_map(|floating| &floating.addresses);
+        addresses.map(|address| address.ip).collect()
+    }
+
+    /// The iSCSI login timeout.
+    #[must_use]
+    pub fn login_timeout(&self) -> Duration {
+        Duration::from_secs(self.iscsi.login_timeout_s.get())
+    }
+
+    /// How long a shutdown waits for initiators and commands.
+    #[must_use]
+    pub fn drain_timeout(&self) -> Duration {
+        Duration::from_millis(self.shutdown.drain_timeout_ms.get())
+    }
+}
+
+impl ConfigFile for Config {
+    fn conflict(&self) -> Option<String> {
+        if self.pool.disks.is_empty() {
+            return Some("pool.disks is empty: list the disks of the pool".to_owned());
+        }
+        if self.iscsi.portals.is_empty() {
+            return Some("iscsi.portals is empty: specify at least one ADDRESS:PORT".to_owned());
+        }
+        if self.iscsi.redirecting_portals.is_empty() != self.iscsi.redirect_to.is_none() {
+            return Some(
+                "iscsi.redirecting_portals and iscsi.redirect_to must be set together: the portals that redirect \
+                 logins, and the portal that they redirect to"
+                    .to_owned(),
+            );
+        }
+        if let Some(reason) = self.timeouts.conflict() {
+            return Some(reason);
+        }
+        let console = &self.console;
+        if console.certificate.is_some() != console.key.is_some() {
+            return Some("console.certificate and console.key must be set together".to_owned());
+        }
+        if console.certificate.is_some() && !console.tls {
+            return Some("console.certificate cannot be used with console.tls = false".to_owned());
+        }
+        if self.floating.is_some() && self.pair.is_none() {
+            return Some("floating: floating addresses require a pair; this is a single node".to_owned());
+        }
+        if !self.management.socket.is_absolute() {
+            return Some("management.socket is not an absolute path".to_owned());
+        }
+        if self.pool.key_file.as_ref().is_some_and(|path| !path.is_absolute()) {
+            return Some("pool.key_file is not an absolute path".to_owned());
+        }
+        let disks = &self.pool.disks;
+        if let Some(twice) = first_repeated(disks.iter()) {
+            return Some(format!("pool.disks lists {} twice", twice.display()));
+        }
+        let conflict = self.pair.as_ref().and_then(|pair| pair.conflict(&self.node, SeatKind::Node));
+        if let Some(reason) = conflict {
+            return Some(format!("pair: {reason}"));
+        }
+        let portals = self.iscsi.portals.iter();
+        let mirror = self.pair.as_ref().map_or_else(Vec::new, PeerSettings::mirror_listen);
+        let members = self.pair.iter().flat_map(|pair| &pair.listen);
+        let others = self.console.listen.iter().chain(members).chain(&mirror);
+        first_repeated(portals.chain(others).filter(|address| address.port() != 0))
+            .map(|address| format!("listen address {address} is configured twice"))
+    }
+}
+
+fn first_repeated<'a, T: Ord>(items: impl Iterator<Item = &'a T>) -> Option<&'a T> {
+    let mut seen = std::collections::BTreeSet::new();
+    items.into_iter().find(|item| !seen.insert(*item))
+}
+
+/// A number of bytes, written like `512M`, `10G` or `2T` (powers of two), or as a plain number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(try_from = "SizeText")]
+pub struct ByteSize(pub u64);
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "a size like \"512M\" or a number of bytes")]
+enum SizeText {
+    Number(u64),
+    Text(String),
+}
+
+impl TryFrom<SizeText> for ByteSize {
+    type Error = String;
+
+    fn try_from(text: SizeText) -> Result<Self, String> {
+        match text {
+            SizeText::Number(bytes) => Ok(Self(bytes)),
+            SizeText::Text(text) => {
+                gemel_rpc::size::parse(&text).map(Self).map_err(|error| error.to_string())
+            }
+        }
+    }
+}
+
+/// An integer from `MIN` to `MAX`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "i64")]
+pub struct Bounded<const MIN: u64, const MAX: u64>(u64);
+
+impl<const MIN: u64, const MAX: u64> Bounded<MIN, MAX> {
+    /// A number that is known to be within the bounds, such as a default. Panics otherwise.
+    #[must_use]
+    pub const fn new(number: u64) -> Self {
+        assert!(MIN <= number && number <= MAX);
+        Self(number)
+    }
+
+    /// The number.
+    #[must_use]
+    pub fn get(self) -> u64 {
+        self.0
+    }
+}
+
+impl<const MIN: u64, const MAX: u64> TryFrom<i64> for Bounded<MIN, MAX> {
+    type Error = String;
+
+    fn try_from(number: i64) -> Result<Self, String> {
+        match u64::try_from(number) {
+            Ok(number) if (MIN..=MAX).contains(&number) => Ok(Self(number)),
+            _ => Err(format!("{number} is not between {MIN} and {MAX}")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SMALLEST: &str = "node = \"a\"\ncluster = \"demo\"\n[pool]\ndisks = [\"/dev/x\", \"/dev/y\"]\n";
+
+    fn parse(text: &str) -> Result<Config, String> {
+        Config::parse(Path::new("gemeld.toml"), text).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_takeover_has_to_wait_longer_than_the_primary_does() {
+        let with = |keys: &str| parse(&format!("{SMALLEST}[timeouts]\n{keys}"));
+        let patience = with("replica_ms = 3000\ntakeover_ms = 4000").unwrap().timeouts.patience();
+        assert_eq!((patience.replica.as_secs(), patience.primary.as_secs()), (3, 4));
+        assert!(with("replica_ms = 3000").unwrap_err().contains("at least 3500"));
+        assert!(with("replica_ms = 10").unwrap_err().contains("not between 500 and"));
+    }
+
+    #[test]
+    fn the_documented_example_is_a_configuration_and_shows_the_defaults() {
+        let shown = parse(include_str!("../../../../../deploy/gemeld.toml")).unwrap();
+        let smallest = parse(SMALLEST).unwrap();
+        assert_eq!(shown.state_dir, smallest.state_dir);
+        assert_eq!(shown.io_threads, smallest.io_threads);
+        assert!(shown.pool.is_map_memory_automatic());
+        assert_eq!(shown.pool.spin_us, smallest.pool.spin_us);
+        assert_eq!(shown.pool.soft_threshold_percent, smallest.pool.soft_threshold_percent);
+        assert_eq!(shown.pool.scrub_interval_days, smallest.pool.scrub_interval_days);
+        assert_eq!(shown.pool.engine, smallest.pool.engine);
+        assert_eq!(shown.pool.discard, smallest.pool.discard);
+        assert_eq!(shown.pool.fast_disks, smallest.pool.fast_disks);
+        let text = |config: &Config| {
+            let Config { iscsi, management, console, events, snapshots, .. } = config;
+            format!("{iscsi:?}{management:?}{console:?}{events:?}{snapshots:?}")
+        };
+        assert_eq!(text(&shown), text(&smallest));
+        assert_eq!(shown.shutdown.drain_timeout_ms, smallest.shutdown.drain_timeout_ms);
+    }
+
+    #[test]
+    fn map_memory_is_automatic_only_if_it_is_not_set() {
+        let mut pool = parse(SMALLEST).unwrap().pool;
+        assert!(pool.is_map_memory_automatic());
+        pool.map_memory = ByteSize(1 << 20);
+        assert!(!pool.is_map_memory_automatic());
+        assert!(
+            !parse(&format!("{SMALLEST}map_memory = \"512M\"\n")).unwrap().pool.is_map_memory_automatic()
+        );
+    }
+
+    #[test]
+    fn the_documented_keys_without_a_fixed_default_are_valid() {
+        let example = include_str!("../../../../../deploy/gemeld.toml");
+        let set =
+            example.replace("# io_threads = ", "io_threads = ").replace("# map_memory = ", "map_memory = ");
+        let config = parse(&set).unwrap();
+        assert_eq!((config.io_threads.get(), config.pool.map_memory.0), (4, 4 << 30));
+    }
+
+    #[test]
+    fn the_documented_ldap_section_is_valid() {
+        let example = include_str!("../../../../../deploy/gemeld.toml");
+        let (single, rest) = example.split_once("# [ldap]\n").unwrap();
+        let section = rest.lines().map_while(|line| line.strip_prefix('#')).map(str::trim_start);
+        let lines = section.filter(|line| line.contains(" = ")).collect::<Vec<_>>();
+        assert!(lines.len() >= 7, "{lines:?}");
+        assert!(parse(&format!("{single}[ldap]\n{}\n", lines.join("\n"))).unwrap().ldap.is_some());
+    }
+
+    #[test]
+    fn the_documented_pair_section_is_valid() {
+        let example = include_str!("../../../../../deploy/gemeld.toml");
+        let (single, pair) = example.split_once("# [pair]\n").unwrap();
+        let pair = pair.lines().map(|line| line.strip_prefix("# ").unwrap_or(line.trim_start_matches('#')));
+        let text = format!("{single}[pair]\n{}\n", pair.collect::<Vec<_>>().join("\n"));
+        let config = parse(&text).unwrap().pair.unwrap();
+        assert_eq!((config.peers.len(), config.listen.len()), (2, 1));
+        let unsaid = PeerSettings { mirror_listen: Vec::new(), ..config.clone() };
+        assert_eq!(config.mirror_listen, unsaid.mirror_listen(), "the default is shown");
+        let unsaid = gemel_peer::settings::PeerAddress { mirror: Vec::new(), ..config.peers[0].clone() };
+        assert_eq!(config.peers[0].mirror_addresses(), unsaid.mirror_addresses(), "the default is shown");
+        let error = parse(&text.replace("192.0.2.1:3263", "192.0.2.1:3261")).unwrap_err();
+        assert!(error.contains("192.0.2.1:3261 is configured twice"), "{error}");
+        let error = parse(&text.replace("name = \"b\"", "name = \"a\"")).unwrap_err();
+        assert!(error.contains("pair: two members have the same name"), "{error}");
+    }
+
+    #[test]
+    fn the_documented_ups_section_is_valid_and_shows_the_defaults() {
+        let example = include_str!("../../../../../deploy/gemeld.toml");
+        let (_, ups) = example.split_once("# [ups]\n").unwrap();
+        let lines = ups.lines().map_while(|line| line.strip_prefix('#')).map(str::trim_start);
+        let ups = format!("[ups]\n{}\n", lines.collect::<Vec<_>>().join("\n"));
+        let shown = parse(&format!("{SMALLEST}{ups}")).unwrap().ups.unwrap();
+        let unsaid = format!("{SMALLEST}[ups]\nname = \"ups@localhost\"\n");
+        let mut unsaid = parse(&unsaid).unwrap().ups.unwrap();
+        unsaid.warn_hosts.clone_from(&shown.warn_hosts);
+        assert_eq!(format!("{shown:?}"), format!("{unsaid:?}"));
+        let error = parse(&format!("{SMALLEST}[ups]\nname = \"ups\"\n")).unwrap_err();
+        assert!(error.contains("NAME@HOST"), "{error}");
+    }
+
+    #[test]
+    fn an_error_names_the_line_and_what_is_wrong() {
+        let cases = [
+            (format!("{SMALLEST}colour = 1\n"), "line 5", "unknown field `colour`"),
+            (SMALLEST.replace("\"a\"", "\"A b\""), "line 1", "node"),
+            (SMALLEST.replace("cluster", "#"), "", "missing field `cluster`"),
+            (format!("{SMALLEST}[iscsi]\nmemory = \"12Q\"\n"), "line 6", "12Q"),
+            (format!("{SMALLEST}spin_us = 5000\n"), "line 5", "between 0 and 1000"),
+            (format!("{SMALLEST}engine = \"fast\"\n"), "line 5", "`auto`, `io_uring`, `threads`"),
+            (format!("{SMALLEST}[iscsi]\nportals = [\"here\"]\n"), "line 6", "socket address"),
+            (
+                format!("{SMALLEST}[management]\nlisten = [\"0.0.0.0:1\"]\n"),
+                "line 6",
+                "unknown field `listen`",
+            ),
+            (SMALLEST.replace("= \"a\"", "= "), "line 1", "line 1"),
+        ];
+        for (text, line, what) in cases {
+            let error = parse(&text).unwrap_err();
+            assert!(error.contains(line) && error.contains(what), "{text}\n-> {error}");
+        }
+    }
+
+    #[test]
+    fn contradictions_are_refused() {
+        let cases = [
+            (SMALLEST.replace("/dev/y", "/dev/x"), "twice"),
+            (SMALLEST.replace("\"/dev/x\", \"/dev/y\"", ""), "empty"),
+            (format!("{SMALLEST}[console]\nlisten = [\"[::]:3260\"]\n"), "configured twice"),
+            (format!("{SMALLEST}[management]\nsocket = \"gemeld.sock\"\n"), "absolute"),
+            (format!("{SMALLEST}[console]\ncertificate = \"/x\"\n"), "must be set together"),
+            (
+                format!("{SMALLEST}[console]\ntls = false\ncertificate = \"/x\"\nkey = \"/y\"\n"),
+                "cannot be used with",
+            ),
+            (format!("{SMALLEST}[iscsi]\nportals = []\n"), "iscsi.portals"),
+        ];
+        for (text, what) in cases {
+            let error = parse(&text).unwrap_err();
+            assert!(error.contains(what), "{text}\n-> {error}");
+        }
+    }
+}
