@@ -11,6 +11,9 @@ const PACKAGE: &str = ".gemel.management.v1";
 /// Write-only fields.
 const WRITE_ONLY: [&str; 2] = ["MailAlert.password", "WebhookAlert.token"];
 
+/// The response with the cluster's keys.
+const NOT_SERIALIZED: &str = "Backup";
+
 /// Messages that are deserialized from JSON although they are not requests.
 const NESTED_IN_REQUESTS: [&str; 5] =
     ["ChapCredential", "Alert", "MailAlert", "WebhookAlert", "SnapshotSchedule"];
@@ -31,7 +34,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let path = format!("{PACKAGE}.{}", message.name());
         let is_request = message.name().ends_with("Request");
         // Requests may carry secrets, so they are not serialized.
-        if !is_request && message.name() != "Backup" {
+        if !is_request && message.name() != NOT_SERIALIZED {
             builder = builder.message_attribute(&path, "#[derive(serde::Serialize)]");
         }
         if is_request || NESTED_IN_REQUESTS.contains(&message.name()) {
@@ -47,7 +50,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             builder = builder.field_attribute(format!("{path}.{}", field.name()), attribute);
         }
         for field in message.field.iter().filter(|field| field.r#type() == Type::Enum) {
-            let kind = field.type_name().rsplit('.').next().unwrap_or_default();
+            let kind = unqualified(field.type_name());
             let mut attribute = format!("serialize_with = \"crate::json::name_of::<_, {kind}>\"");
             if NESTED_IN_REQUESTS.contains(&message.name()) {
                 let _ = write!(attribute, ", deserialize_with = \"crate::json::number_of::<_, {kind}>\"");
@@ -62,7 +65,28 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     builder.compile_fds(descriptors)?;
     let directory = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(directory.join("schema.rs"), schema(&management)?)?;
+    std::fs::write(directory.join("calls.rs"), unary_calls(&management)?)?;
     Ok(())
+}
+
+/// The macro from which the node derives its service.
+fn unary_calls(file: &FileDescriptorProto) -> Result<String, std::fmt::Error> {
+    let mut text = String::from(
+        "/// Invokes a macro with every call that is no stream, as `name(Request) -> Response [json];`. `[json]` is left out\n\
+         /// if the response cannot be serialized.\n\
+         #[macro_export]\nmacro_rules! with_unary_calls { ($macro:ident) => { $macro! {\n",
+    );
+    let calls = file.service.iter().flat_map(|service| &service.method);
+    for call in calls.filter(|call| !call.client_streaming() && !call.server_streaming()) {
+        let (request, response) = (unqualified(call.input_type()), unqualified(call.output_type()));
+        let json = if response == NOT_SERIALIZED { "" } else { "[json]" };
+        writeln!(text, "{}({request}) -> {response} {json};", snake_case(call.name()))?;
+    }
+    Ok(text + "} }; }\n")
+}
+
+fn unqualified(name: &str) -> &str {
+    name.rsplit('.').next().unwrap_or_default()
 }
 
 /// JSON has no volume data, and has message identifiers only for events and active alerts.
@@ -105,8 +129,7 @@ fn schema(file: &FileDescriptorProto) -> Result<String, std::fmt::Error> {
     text.push_str("];\n/// All calls.\npub static CALLS: &[Call] = &[\n");
     for (number, service) in (0..).zip(&file.service) {
         for (place, call) in (0..).zip(&service.method) {
-            let last = |name: &str| name.rsplit('.').next().unwrap_or_default().to_owned();
-            let (request, response) = (last(call.input_type()), last(call.output_type()));
+            let (request, response) = (unqualified(call.input_type()), unqualified(call.output_type()));
             let (name, about) = (snake_case(call.name()), comments.at(&[6, number, 2, place]));
             writeln!(
                 text,
@@ -119,7 +142,7 @@ fn schema(file: &FileDescriptorProto) -> Result<String, std::fmt::Error> {
 }
 
 fn kind(file: &FileDescriptorProto, message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
-    let name = field.type_name().rsplit('.').next().unwrap_or_default();
+    let name = unqualified(field.type_name());
     match field.r#type() {
         Type::String => "Kind::Text".to_owned(),
         Type::Bool => "Kind::YesNo".to_owned(),

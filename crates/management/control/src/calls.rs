@@ -1,7 +1,8 @@
 //! Authorization and auditing for the management service. The command line, the console and the REST API all enter
 //! here.
 //!
-//! The table in `table` gives each call's required role and its text in the audit log.
+//! Each call declares its role, audit entry, REST routes and handler in one place: its [`Call`], in [`crate::management`].
+//! The rest is derived from the list of calls in the protocol file.
 //!
 //! Guarantees:
 //! - No call runs for a caller who lacks the required role.
@@ -10,17 +11,24 @@
 //!
 //! A call that the other node forwards has already been authorized and audited there.
 
+pub(crate) mod audit;
+pub mod routes;
+
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::Stream;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::Instant;
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use self::audit::audited;
+use self::routes::Route;
 use super::management::ManagementService;
 use gemel_cluster::state::user::Role;
 use gemel_message::{Message, message};
@@ -28,6 +36,31 @@ use gemel_node::event_log::EventReporter;
 use gemel_rpc::error;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::*;
+
+/// The declaration of a call, implemented by its request message.
+pub(crate) trait Call: Rpc + Sized {
+    /// Its routes in the REST API. A call without one cannot be made with JSON.
+    const ROUTES: &[Route];
+
+    /// The minimum role that this caller needs.
+    fn role(&self, actor: &Actor) -> Role;
+
+    /// The text in the audit log, written as the equivalent command line. Only a call that changes nothing has none.
+    fn audit(&self) -> Option<String> {
+        None
+    }
+
+    /// Carries it out, on this node or by forwarding it.
+    fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> impl Future<Output = Answer<Self::Response>> + Send;
+}
+
+/// A request message, with the response that the protocol file gives it.
+pub(crate) trait Rpc {
+    type Response;
+}
 
 /// The caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -228,13 +261,23 @@ fn actor_of<T>(request: &mut Request<T>) -> Result<Actor, Status> {
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// Declares each call: request type, response type, the minimum role for this caller, and the audit log text, written
-/// as the equivalent command line. Read-only calls are not audited.
+/// Derives authorization, auditing, routes and calls by name from the declarations.
 macro_rules! calls {
-    (
-        json { $($method:ident($Request:ty) -> $Answer:ty, $least:expr, $act:expr;)* }
-        other { $($other_method:ident($OtherRequest:ty) -> $OtherAnswer:ty, $other_least:expr, $other_act:expr;)* }
-    ) => {
+    ($($method:ident($Request:ident) -> $Answer:ident $([$json:ident])?;)*) => {
+        $(impl Rpc for $Request {
+            type Response = gemel_rpc::management::$Answer;
+        })*
+
+        fn declared_routes() -> Vec<(&'static str, &'static [Route])> {
+            vec![$((stringify!($method), $Request::ROUTES)),*]
+        }
+
+        #[cfg(test)]
+        fn calls_without_audit() -> Vec<&'static str> {
+            let calls = [$((stringify!($method), $Request::default().audit())),*];
+            calls.into_iter().filter(|(_, act)| act.is_none()).map(|(name, _)| name).collect()
+        }
+
         #[tonic::async_trait]
         impl Management for Calls {
             type StreamEventsStream = Pin<Box<dyn Stream<Item = Result<Event, Status>> + Send>>;
@@ -242,24 +285,11 @@ macro_rules! calls {
             type WriteVolumeStream = <ManagementService as Management>::WriteVolumeStream;
             type JoinSnapshotGroupStream = <ManagementService as Management>::JoinSnapshotGroupStream;
 
-            $(async fn $method(&self, mut request: Request<$Request>) -> Answer<$Answer> {
+            $(async fn $method(&self, mut request: Request<$Request>) -> Answer<gemel_rpc::management::$Answer> {
                 let actor = actor_of(&mut request)?;
-                let (least, act): (fn(&$Request, &Actor) -> Role, fn(&$Request) -> Option<String>) =
-                    ($least, $act);
-                let (least, act) = (least(request.get_ref(), &actor), act(request.get_ref()));
+                let (least, act) = (Call::role(request.get_ref(), &actor), request.get_ref().audit());
                 self.admit(&actor, least, act.as_deref(), stringify!($method))?;
                 let answered = self.service.$method(request).await;
-                self.audit_result(&actor, act, answered.as_ref().err());
-                answered
-            })*
-
-            $(async fn $other_method(&self, mut request: Request<$OtherRequest>) -> Answer<$OtherAnswer> {
-                let actor = actor_of(&mut request)?;
-                let (least, act): (fn(&$OtherRequest, &Actor) -> Role, fn(&$OtherRequest) -> Option<String>) =
-                    ($other_least, $other_act);
-                let (least, act) = (least(request.get_ref(), &actor), act(request.get_ref()));
-                self.admit(&actor, least, act.as_deref(), stringify!($other_method))?;
-                let answered = self.service.$other_method(request).await;
                 self.audit_result(&actor, act, answered.as_ref().err());
                 answered
             })*
@@ -320,15 +350,10 @@ macro_rules! calls {
             /// Those of the service. A malformed request is an invalid argument.
             pub async fn call(&self, actor: Actor, name: &str, request: Value) -> Result<Value, Status> {
                 match name {
-                    $(stringify!($method) => {
-                        let message: $Request = serde_path_to_error::deserialize(request)
-                            .map_err(|cause| error::status(Code::InvalidArgument, Message::plain(cause)))?;
-                        let mut request = Request::new(message);
-                        request.extensions_mut().insert(actor);
-                        let answer = Management::$method(self, request).await?.into_inner();
-                        serde_json::to_value(&answer)
-                            .map_err(|cause| error::status(Code::Internal, Message::plain(cause)))
-                    })*
+                    $($(stringify!($method) if !$Request::ROUTES.is_empty() => {
+                        let request = parsed::<$Request>(request, actor)?;
+                        $json(Management::$method(self, request).await?.into_inner())
+                    })?)*
                     _ => Err(error::status(Code::Unimplemented, message!("call-unknown", name))),
                 }
             }
@@ -336,17 +361,38 @@ macro_rules! calls {
             /// Whether a call can be made by name.
             #[must_use]
             pub fn has(name: &str) -> bool {
-                [$(stringify!($method)),*].contains(&name)
+                declared_routes().into_iter().any(|(call, routes)| call == name && !routes.is_empty())
             }
         }
     };
 }
 
-mod table;
+gemel_rpc::with_unary_calls!(calls);
+
+#[allow(clippy::result_large_err)] // the type that tonic requires
+fn parsed<T: DeserializeOwned>(message: Value, actor: Actor) -> Result<Request<T>, Status> {
+    let message = serde_path_to_error::deserialize(message)
+        .map_err(|cause| error::status(Code::InvalidArgument, Message::plain(cause)))?;
+    let mut request = Request::new(message);
+    request.extensions_mut().insert(actor);
+    Ok(request)
+}
+
+#[allow(clippy::result_large_err)] // the type that tonic requires
+fn json(response: impl Serialize) -> Result<Value, Status> {
+    serde_json::to_value(response).map_err(|cause| error::status(Code::Internal, Message::plain(cause)))
+}
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_queries_are_left_out_of_the_audit_log() {
+        let calls = calls_without_audit();
+        assert!(calls.contains(&"list_volumes") && !calls.contains(&"get_backup"), "{calls:?}");
+        assert!(calls.iter().all(|name| name.starts_with("get_") || name.starts_with("list_")), "{calls:?}");
+    }
 
     #[test]
     fn repeated_refusals_do_not_flood_the_log() {

@@ -60,8 +60,8 @@ pub async fn run(
     force: bool,
     power: bool,
 ) -> Result<ShutdownClusterResponse, Status> {
-    control.check_cluster_stop(force).map_err(refused)?;
-    let mut other = match (control.reachable_others().into_iter().next(), others) {
+    control.operation.check_cluster_stop(force).map_err(refused)?;
+    let mut other = match (control.members.reachable_others().into_iter().next(), others) {
         (Some(name), Some(others)) => Some(Other { client: others.client(&name).await?, name }),
         _ => None,
     };
@@ -73,16 +73,16 @@ pub async fn run(
         undo(control, other.as_mut()).await;
         return Err(status);
     }
-    let progress = control.stop_progress();
+    let progress = control.operation.stop_progress();
     let alone = |(volume, node): (String, NodeName)| AloneVolume { volume, node: node.to_string() };
     let own = ShutdownNodeRequest { node: String::new(), force: true, cluster: true, power };
-    control.shutdown(&own).map_err(refused)?;
+    control.operation.shutdown(&own).map_err(refused)?;
     let nodes = other.iter().map(|other| &other.name).chain([control.node()]);
     Ok(ShutdownClusterResponse {
         on_both: progress.on_both,
         alone: progress.alone.into_iter().map(alone).collect(),
         nodes: nodes.map(ToString::to_string).collect(),
-        witness_reachable: control.is_witness_reachable(),
+        witness_reachable: control.members.is_witness_reachable(),
     })
 }
 
@@ -90,12 +90,12 @@ pub async fn run(
 async fn stop_volumes(control: &Control, mut other: Option<&mut Other>, force: bool) -> Result<(), Status> {
     let since = Instant::now();
     loop {
-        control.stop_volumes(STOP_LEASE).await.map_err(refused)?;
+        control.operation.stop_volumes(STOP_LEASE).await.map_err(refused)?;
         if let Some(other) = &mut other {
             let told = other.stop_volumes(STOP_LEASE).await;
             told.map_err(|status| node_lost(&other.name, &status))?;
         }
-        let progress = control.stop_progress();
+        let progress = control.operation.stop_progress();
         if !force && !progress.alone.is_empty() {
             let reason = message!("cluster-stop-redundancy-lost", reason = progress.alone_in_words());
             return Err(error::status(Code::FailedPrecondition, reason));
@@ -113,14 +113,14 @@ async fn stop_volumes(control: &Control, mut other: Option<&mut Other>, force: b
 
 /// Shuts down the other node. From here on, no volume is restarted.
 async fn stop_other(control: &Control, other: Option<&mut Other>, power: bool) -> Result<(), Status> {
-    control.stop_volumes(FINAL_STOP_LEASE).await.map_err(refused)?;
+    control.operation.stop_volumes(FINAL_STOP_LEASE).await.map_err(refused)?;
     let Some(other) = other else { return Ok(()) };
     let failed = |name: &NodeName, status: Status| node_lost(name, &status);
     other.stop_volumes(FINAL_STOP_LEASE).await.map_err(|status| failed(&other.name, status))?;
     other.shut_down(power).await.map_err(|status| failed(&other.name, status))?;
     let since = Instant::now();
     // Give the other node time to log out its hosts. If it takes longer, both nodes shut down concurrently.
-    while control.is_reachable(&other.name) && since.elapsed() < EXIT_TIMEOUT {
+    while control.core.is_reachable(&other.name) && since.elapsed() < EXIT_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
@@ -128,7 +128,7 @@ async fn stop_other(control: &Control, other: Option<&mut Other>, power: bool) -
 
 /// Restarts all volumes. A node that cannot be reached does so itself when its stop expires.
 async fn undo(control: &Control, other: Option<&mut Other>) {
-    let _ = control.stop_volumes(Duration::ZERO).await;
+    let _ = control.operation.stop_volumes(Duration::ZERO).await;
     if let Some(other) = other {
         let _ = other.stop_volumes(Duration::ZERO).await;
     }

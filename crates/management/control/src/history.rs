@@ -111,7 +111,7 @@ impl History {
     /// Samples the node forever.
     pub async fn run(self: Arc<Self>, control: Arc<Control>) {
         loop {
-            if let Ok(report) = control.report().await
+            if let Ok(report) = control.data_plane.report().await
                 && let Some(keep) = self.add(now_ms(), &report)
             {
                 let file = self.file.clone();

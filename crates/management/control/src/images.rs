@@ -37,11 +37,11 @@ impl ManagementService {
     ) -> Result<Response<Answers<VolumePiece>>, Status> {
         let was_forwarded = is_forwarded(&request);
         let message = request.into_inner();
-        let primary = self.control.primary_of(&message.volume);
+        let primary = self.control.core.primary_of(&message.volume);
         if let Some(mut other) = self.forwarding_client(primary, was_forwarded).await? {
             return relay(other.read_volume(forwarded(message)).await);
         }
-        let pieces = self.control.read_volume(message).await.map_err(status)?;
+        let pieces = self.control.imports.read_volume(message).await.map_err(status)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(pieces))))
     }
 
@@ -55,7 +55,7 @@ impl ManagementService {
         let first = pieces.message().await?;
         let first =
             first.ok_or_else(|| error::status(Code::InvalidArgument, message!("write-stream-empty")))?;
-        let primary = self.control.primary_of(&first.volume);
+        let primary = self.control.core.primary_of(&first.volume);
         if !was_forwarded {
             self.check_unused(&first.volume).await?;
         }
@@ -72,7 +72,7 @@ impl ManagementService {
             });
             return relay(other.write_volume(forwarded(ReceiverStream::new(receiver))).await);
         }
-        let answers = self.control.write_volume(first, Box::pin(pieces)).await.map_err(status)?;
+        let answers = self.control.imports.write_volume(first, Box::pin(pieces)).await.map_err(status)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 
@@ -85,10 +85,10 @@ impl ManagementService {
 
     /// The number of host sessions to a volume, on all reachable nodes.
     pub(super) async fn sessions_of(&self, volume: &str) -> Result<u64, Status> {
-        let own = self.control.volume(volume).await.map_err(status)?;
+        let own = self.control.volumes.volume(volume).await.map_err(status)?;
         let mut sessions = u64::from(own.sessions);
         let others: Vec<NodeName> = self.names_of_others().collect();
-        for node in others.into_iter().filter(|node| self.control.is_reachable(node)) {
+        for node in others.into_iter().filter(|node| self.control.core.is_reachable(node)) {
             let request = GetVolumeRequest { name: volume.to_owned() };
             if let Some(mut other) = self.forwarding_client(Some(node), false).await? {
                 match other.get_volume(forwarded(request)).await {

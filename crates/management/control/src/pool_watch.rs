@@ -51,10 +51,10 @@ pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporte
     let mut growth = Growth::load(&path);
     let (mut level, mut quotas) = (Level::default(), QuotaWatch::default());
     loop {
-        if let Ok(report) = control.report().await
+        if let Ok(report) = control.data_plane.report().await
             && report.pool.capacity_bytes > 0
         {
-            quotas.look(&control.quotas(&report), &events);
+            quotas.look(&control.volumes.quotas(&report), &events);
             let (now_ms, pool) = (now_ms(), &report.pool);
             let (used, capacity) = (pool.used_bytes, pool.capacity_bytes);
             if growth.look(now_ms, used)
@@ -62,7 +62,7 @@ pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporte
             {
                 tracing::warn!(error, "cannot save the pool usage samples");
             }
-            control.set_forecast(growth.forecast(now_ms, used, capacity));
+            control.disks.set_forecast(growth.forecast(now_ms, used, capacity));
             let thresholds = control.look(|state| state.settings().space_thresholds_percent());
             let next = level.after(used, capacity, thresholds);
             report_level(&events, control.node().as_str(), (level, next), (used, capacity));

@@ -37,7 +37,7 @@ pub async fn wait_until_needed(
     let (mut told, mut proof) = (String::new(), None);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Ok(report) = control.report().await else { continue };
+        let Ok(report) = control.data_plane.report().await else { continue };
         if report.pool.map_damage != Some(MapDamage::StopsMerges) {
             continue;
         }
@@ -71,7 +71,7 @@ async fn is_dispensable(
     proof: &mut Option<(u64, Instant)>,
 ) -> Result<(), String> {
     check_disks(pool, configured)?;
-    let aside = control.set_aside("").await.map_err(|refusal| refusal.to_message())?;
+    let aside = control.snapshots.set_aside("").await.map_err(|refusal| refusal.to_message())?;
     if let Some(snapshot) = aside.first() {
         return Err(message!(
             "recreation-snapshot-only-here",

@@ -19,6 +19,8 @@ use self::management::management_client::ManagementClient;
 
 gemel_message::catalog!("rpc");
 
+include!(concat!(env!("OUT_DIR"), "/calls.rs"));
+
 /// The management service, version 1.
 #[allow(missing_docs)] // documented in proto/management.proto
 #[allow(clippy::all, clippy::unwrap_used)] // generated

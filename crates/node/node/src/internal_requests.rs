@@ -1,18 +1,19 @@
 //! Requests to the data plane that are no part of the `gemel` library's interface, and may change with any release.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use crate::engine::{Reply, VolumeSpec};
+use crate::engine::{EngineError, Reply};
 use gemel_base::units::VolumeId;
+use gemel_cluster::state::ControlState;
 use gemel_message::Message;
 use gemel_store_api::outlook::SpaceOutlook;
 
 /// A request within [`crate::engine::Request::Internal`].
 pub enum InternalRequest {
-    /// Replace the list of the cluster's deleted volumes: those that are kept, and those that some node has yet to free.
-    SetDeleted(BTreeSet<VolumeId>, Reply<()>),
-    /// Give an open volume the name, target name and label of this description.
-    Relabel(Box<VolumeSpec>, Reply<()>),
+    /// Follow the control state up to this one at least. The reply comes when the pool has stored the volumes' labels, and has
+    /// the errors of those that it could not store.
+    Follow(Arc<ControlState>, Reply<BTreeMap<VolumeId, EngineError>>),
     /// Report the pool's outlook.
     Outlook(Reply<PoolOutlook>),
     /// Make the pool's space counts exact. This reads and writes a map that is on disk.

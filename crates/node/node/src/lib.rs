@@ -21,5 +21,6 @@ pub mod syslog;
 pub mod unused_disks;
 pub mod upsd;
 pub mod volume_names;
+pub mod volume_spec;
 
 gemel_message::catalog!("node");

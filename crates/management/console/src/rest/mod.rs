@@ -6,7 +6,6 @@
 
 mod error_codes;
 mod openapi;
-mod routes;
 mod selection;
 
 use axum::Json;
@@ -18,13 +17,13 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 use tonic::{Code, Status};
 
-use self::routes::{EVENTS, ROUTES, Route, Shape};
 use self::selection::Selection;
 use super::event_page::EventQuery;
 use super::visitor::Visitor;
 use super::{Console, Language};
 use gemel_admission::Slot;
 use gemel_control::calls::Actor;
+use gemel_control::calls::routes::{EVENTS, ROUTES, Route, Shape};
 use gemel_message::{Message, ToMessage, message};
 use gemel_rpc::schema;
 
@@ -223,8 +222,9 @@ mod tests {
             let request = route.request().unwrap();
             assert!(route.response().is_some() && names.insert(route.name), "{route:?}");
             for name in route.parameters() {
-                let selects =
-                    |(_, fields): &routes::Step| fields.iter().any(|(parameter, _)| *parameter == name);
+                let selects = |(_, fields): &gemel_control::calls::routes::Step| {
+                    fields.iter().any(|(parameter, _)| *parameter == name)
+                };
                 let is_selector = matches!(route.shape, Shape::Item(steps) if steps.iter().any(selects));
                 assert!(is_selector || request.fields.iter().any(|field| field.name == name), "{route:?}");
             }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use super::error_codes;
-use super::routes::{self, ROUTES, Route, Shape};
 use super::selection::MAX_LIMIT;
+use gemel_control::calls::routes::{self, ROUTES, Route, Shape};
 use gemel_rpc::schema::{self, Field, Kind, Message};
 
 /// The statuses of failed requests, each with the name and the description of its response.
@@ -29,7 +29,7 @@ const FAILURES: [(u16, &str, &str); 9] = [
 /// The document.
 pub fn document() -> Value {
     let (mut paths, mut named) = (Map::new(), BTreeSet::new());
-    for route in ROUTES {
+    for route in ROUTES.iter() {
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
         path[route.method.to_ascii_lowercase()] = operation(route, &mut named);
     }

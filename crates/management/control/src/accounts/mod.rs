@@ -247,7 +247,7 @@ impl Accounts {
         // A link's key cannot be guessed, so wrong attempts from other addresses are not counted against the user.
         let keys = [ThrottleKey::Address(network(from))];
         self.admit(&keys)?;
-        let set = self.control.set_password_by_link(name, key, password).await;
+        let set = self.control.users.set_password_by_link(name, key, password).await;
         let (name, hash) = set?;
         self.lock().throttle.refund(&keys);
         let message = message!("password-set-by-link", name, from);
@@ -274,7 +274,7 @@ impl Accounts {
             return Err(SignInError::Wrong);
         }
         self.lock().throttle.refund(&keys);
-        let set = self.control.set_own_password(&name, new).await;
+        let set = self.control.users.set_own_password(&name, new).await;
         let hash = set?;
         if let Some(kept) = self.lock().sessions.get_mut(&session.key) {
             kept.proof = Credential::Password(name.clone(), hash);

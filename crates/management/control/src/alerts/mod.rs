@@ -92,12 +92,12 @@ impl Alerts {
         let mut looked_through = self.log.newest_before_start();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            self.sync_recipients(&recipients, self.control.alert_targets().into_iter().collect());
+            self.sync_recipients(&recipients, self.control.recipients.alert_targets().into_iter().collect());
             let now = now_ms();
             // Skip the status query if there are no recipients.
             if recipients.borrow().is_empty() {
                 looked_through = *self.log.newest().borrow();
-            } else if let Ok(status) = self.control.status().await {
+            } else if let Ok(status) = self.control.monitor.status().await {
                 let events = self.log.after(looked_through, usize::MAX);
                 looked_through = events.last().map_or(looked_through, |event| event.sequence);
                 self.look(&recipients, started.elapsed(), (looked_ms, now), &status, &events);
@@ -110,7 +110,7 @@ impl Alerts {
     /// Sends a test message to the named recipient, or to all if `name` is empty.
     pub async fn test(&self, name: &str) -> Result<Vec<AlertTest>, Refusal> {
         let only: Option<AlertName> = if name.is_empty() { None } else { Some(name.parse()?) };
-        let mut targets = self.control.alert_targets();
+        let mut targets = self.control.recipients.alert_targets();
         targets.retain(|(name, _)| only.as_ref().is_none_or(|only| only == name));
         if targets.is_empty() {
             let reason = match only {
@@ -164,7 +164,7 @@ impl Alerts {
         status: &Status,
         events: &[Event],
     ) {
-        let speaks_for_all = self.control.is_first_of_the_reachable();
+        let speaks_for_all = self.control.members.is_first_of_the_reachable();
         let own = self.control.node().as_str();
         let is_mine = |item: &gemel_rpc::management::Attention| {
             item.node == own || (item.node.is_empty() && speaks_for_all)

@@ -3,15 +3,13 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::{Refusal, random_failed};
+use super::Refusal;
+use super::refusal::random_failed;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::ProposalError;
 use gemel_cluster::state::format::NEWEST_FORMAT;
-use gemel_cluster::state::recovery::IDENTITY_FORMAT;
-use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_message::ToMessage;
-use gemel_node::engine::VolumeSpec;
 use gemel_node::state_directory::{StateDirectory, StateError};
 use gemel_peer::quorum::QuorumHandle;
 
@@ -32,6 +30,14 @@ impl Machine {
         }
     }
 
+    /// This node's copy of the state, as it is now.
+    pub fn state(&self) -> Arc<ControlState> {
+        match self {
+            Self::Local(local) => local.lock().clone(),
+            Self::Pair(quorum) => quorum.state(),
+        }
+    }
+
     /// Applies `commands` and makes them durable. A single node applies all or none; a pair applies them in order and
     /// stops at the first refusal.
     pub async fn apply(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, Refusal> {
@@ -44,16 +50,6 @@ impl Machine {
             outcomes.push(quorum.apply(command).await?);
         }
         Ok(outcomes)
-    }
-
-    /// Checks whether `command` would be accepted, without applying it.
-    pub fn check(&self, command: Command) -> Result<(), Refusal> {
-        self.check_all(vec![command])
-    }
-
-    /// Like [`Self::check`], for a sequence of commands.
-    pub fn check_all(&self, commands: Vec<Command>) -> Result<(), Refusal> {
-        self.read(|state| applied(state, commands).map(drop))
     }
 
     /// The quorum of a pair.
@@ -79,7 +75,7 @@ impl From<ProposalError> for Refusal {
 pub struct LocalMachine {
     // A lock because calls may run on several threads. It is held for one command and its save, never while waiting for
     // the data plane.
-    state: Mutex<ControlState>,
+    state: Mutex<Arc<ControlState>>,
     records: Arc<StateDirectory>,
 }
 
@@ -98,7 +94,7 @@ impl LocalMachine {
             }
             None => ControlState::new(),
         };
-        let machine = Self { state: Mutex::new(state), records };
+        let machine = Self { state: Mutex::new(Arc::new(state)), records };
         if saved.is_some() {
             // There is no other member that might not support the newest format.
             machine.apply(vec![Command::RaiseFormat { format: NEWEST_FORMAT }])?;
@@ -126,7 +122,7 @@ impl LocalMachine {
             return Ok(outcomes);
         }
         self.records.save_control(&next.encode())?;
-        *state = next;
+        *state = Arc::new(next);
         Ok(outcomes)
     }
 
@@ -144,7 +140,7 @@ impl LocalMachine {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, ControlState> {
+    fn lock(&self) -> MutexGuard<'_, Arc<ControlState>> {
         // The state is replaced as a whole, so a panic elsewhere leaves a consistent one.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -163,31 +159,10 @@ pub fn check_cluster(state: &ControlState, cluster: &ClusterName) -> Result<(), 
     )))
 }
 
-/// A volume's description for the data plane.
-pub fn spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
-    let mut portal_groups: Vec<_> = state.nodes().map(|(_, node)| node.portal_group_tag).collect();
-    portal_groups.sort_unstable();
-    let encoded = &record.reservations.encoded;
-    VolumeSpec {
-        id: record.id,
-        name: record.name.to_string(),
-        target: state.target_of(record),
-        uuid: state.volume_uuid(record).0,
-        portal_groups,
-        size_bytes: record.size_bytes,
-        sector_bytes: record.sector.bytes(),
-        physical_sector_bytes: record.sector.physical_bytes(),
-        is_new: record.epoch == 0,
-        limits: super::volumes::rate_limits(record.limits),
-        space: super::volumes::space_rule(record.limits),
-        tier: record.tier.into(),
-        origin: record.inherited_origin().map(|origin| (origin.volume, origin.version())),
-        reservations: if encoded.is_empty() { None } else { Some(encoded.clone()) },
-        label: (state.format() >= IDENTITY_FORMAT).then(|| state.label(record)),
-    }
-}
-
-fn applied(state: &ControlState, commands: Vec<Command>) -> Result<(ControlState, Vec<Outcome>), Refusal> {
+pub(super) fn applied(
+    state: &ControlState,
+    commands: Vec<Command>,
+) -> Result<(ControlState, Vec<Outcome>), Refusal> {
     let mut next = state.clone();
     let outcomes = commands.into_iter().map(|command| next.apply(next.applied_index() + 1, command));
     let outcomes = outcomes.collect::<Result<Vec<_>, _>>()?;

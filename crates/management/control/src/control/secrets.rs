@@ -7,15 +7,14 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use super::volumes::changed;
-use super::{Control, Refusal, random_failed};
-use gemel_cluster::name::AlertName;
+use super::Refusal;
+use super::core::{Core, changed};
+use super::refusal::random_failed;
 use gemel_cluster::name::InitiatorName;
 use gemel_cluster::sealing::{SealingKey, UnsealError};
 use gemel_cluster::state::access::{ChapCredentials, InitiatorChap};
-use gemel_cluster::state::alert::AlertTarget;
 use gemel_cluster::state::secret::{SEALING_FORMAT, SecretWithContext};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_message::{Message, message};
@@ -26,7 +25,8 @@ use gemel_peer::settings::PeerSettings;
 use gemel_peer::tls::CA_KEY_NAME;
 
 /// This node's sealing key, and the initiators whose secrets it could not open.
-pub(super) struct Secrets {
+pub(crate) struct Secrets {
+    core: Arc<Core>,
     /// The directory of the certificate authority, and its cluster. `None` on a single node.
     authority: Option<(PathBuf, ClusterUuid)>,
     /// Cached after the first successful load.
@@ -36,9 +36,9 @@ pub(super) struct Secrets {
 }
 
 impl Secrets {
-    pub(super) fn new(pair: Option<&PeerSettings>) -> Self {
+    pub(super) fn new(core: &Arc<Core>, pair: Option<&PeerSettings>) -> Self {
         let authority = pair.map(|settings| (settings.tls_dir.clone(), settings.cluster_uuid));
-        Self { authority, key: OnceLock::new(), not_opened: Mutex::default() }
+        Self { core: core.clone(), authority, key: OnceLock::new(), not_opened: Mutex::default() }
     }
 
     /// The sealing key. `None` if there is no certificate authority, or its key is missing.
@@ -74,39 +74,37 @@ impl Secrets {
             self.authority.as_ref().map(|(directory, _)| directory.join(CA_KEY_NAME)).unwrap_or_default();
         message!("secrets-ca-key-missing", path = path.display())
     }
-}
 
-impl Control {
     /// Applies a command that sets secrets, and seals them if the cluster supports it. The command is not checked
     /// against one that the other node receives at the same time.
     pub(super) async fn apply_secret(&self, mut command: Command) -> Result<Vec<Outcome>, Refusal> {
-        let format = self.look(ControlState::format);
-        if self.machine.quorum().is_some() && format >= SEALING_FORMAT {
+        let format = self.core.look(ControlState::format);
+        if self.core.quorum().is_some() && format >= SEALING_FORMAT {
             // Sealed secrets cannot be compared, so validate the command here, on a copy of the state with all secrets
             // opened.
             let open = |placed: SecretWithContext<'_>| {
                 // A secret that cannot be opened differs from every other one.
-                let _ = self.secrets.open(placed);
+                let _ = self.open(placed);
             };
-            let mut opened = self.look(|state| state.with_secrets(open));
+            let mut opened = self.core.look(|state| state.with_secrets(open));
             if opened.apply(opened.applied_index() + 1, command.clone())? == Outcome::Unchanged {
                 return Ok(vec![Outcome::Unchanged]);
             }
-            command.seal_secrets(format, |placed| self.secrets.seal(placed))?;
+            command.seal_secrets(format, |placed| self.seal(placed))?;
         }
-        self.machine.apply(vec![command]).await
+        self.core.apply(vec![command]).await
     }
 
     /// Seals the secrets that an older release left in clear text. If the other node does so at the same time, the
     /// second command has no effect.
     pub(super) async fn seal_secrets(&self) {
-        let command = self.look(|state| {
-            state.has_secrets_to_seal().then(|| state.seal_secrets(|placed| self.secrets.seal(placed)))
+        let command = self.core.look(|state| {
+            state.has_secrets_to_seal().then(|| state.seal_secrets(|placed| self.seal(placed)))
         });
         let has_chap = matches!(&command, Some(Ok(Command::SealSecrets { chap, .. })) if !chap.is_empty());
         let sealed = match command {
             None => return,
-            Some(Ok(command)) => self.machine.apply(vec![command]).await,
+            Some(Ok(command)) => self.core.apply(vec![command]).await,
             Some(Err(refusal)) => Err(refusal),
         };
         match sealed {
@@ -115,7 +113,7 @@ impl Control {
                     true => message!("secrets-encrypted-with-chap"),
                     false => message!("secrets-encrypted"),
                 };
-                self.events.log_info("secrets-sealed", message, &[]);
+                self.core.events.log_info("secrets-sealed", message, &[]);
             }
             Ok(_) => {}
             // Retried until all secrets are sealed.
@@ -127,8 +125,7 @@ impl Control {
     pub(super) fn chap_rules(&self, state: &ControlState) -> Vec<ChapRule> {
         let rules = state.chap_initiators().map(|(initiator, chap)| {
             let mut chap = chap.clone();
-            let opened =
-                chap.secrets_mut(initiator).into_iter().try_for_each(|placed| self.secrets.open(placed));
+            let opened = chap.secrets_mut(initiator).into_iter().try_for_each(|placed| self.open(placed));
             ChapRule { initiator: initiator.to_string(), secrets: opened.ok().and_then(|()| secrets(&chap)) }
         });
         rules.collect()
@@ -136,9 +133,9 @@ impl Control {
 
     /// Warns at startup if this node cannot open secrets, so that the problem is known before a failover needs them.
     pub(super) fn report_missing_key(&self) {
-        if self.secrets.key().is_none() {
-            let message = message!("secrets-cannot-decrypt", reason = self.secrets.missing_key());
-            self.events.log_warning("authority-key-missing", message, &[]);
+        if self.key().is_none() {
+            let message = message!("secrets-cannot-decrypt", reason = self.missing_key());
+            self.core.events.log_warning("authority-key-missing", message, &[]);
         }
     }
 
@@ -146,29 +143,16 @@ impl Control {
     pub(super) fn report_unreadable_secrets(&self, rules: &[ChapRule]) {
         let closed = rules.iter().filter(|rule| rule.secrets.is_none());
         let closed: BTreeSet<InitiatorName> = closed.filter_map(|rule| rule.initiator.parse().ok()).collect();
-        let mut known = self.secrets.not_opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.not_opened.lock().unwrap_or_else(PoisonError::into_inner);
         for initiator in closed.difference(&known) {
-            let message = if self.secrets.key().is_some() {
+            let message = if self.key().is_some() {
                 message!("chap-encrypted-with-other-key", initiator)
             } else {
-                message!("chap-cannot-decrypt", initiator, reason = self.secrets.missing_key())
+                message!("chap-cannot-decrypt", initiator, reason = self.missing_key())
             };
-            self.events.log_error("chap-unreadable", message, &[("initiator", initiator.to_string())]);
+            self.core.events.log_error("chap-unreadable", message, &[("initiator", initiator.to_string())]);
         }
         *known = closed;
-    }
-
-    /// The alert recipients with their secrets opened. A secret that cannot be opened stays sealed.
-    pub fn alert_targets(&self) -> Vec<(AlertName, AlertTarget)> {
-        self.look(|state| {
-            let targets = state.alerts().map(|(name, target)| {
-                let mut target = target.clone();
-                // The delivery reports a secret that is still sealed.
-                let _ = target.change_secrets(name, state.format(), |placed| self.secrets.open(placed));
-                (name.clone(), target)
-            });
-            targets.collect()
-        })
     }
 }
 

@@ -1,17 +1,25 @@
 //! Commands for console users and API tokens.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use super::volumes::changed;
-use super::{Control, Refusal, now_ms, random_failed};
+use super::core::{Core, changed};
+use super::refusal::random_failed;
+use super::{Refusal, now_ms};
 use crate::accounts::key::{self, Key};
 use crate::accounts::password::{self, PasswordError};
-use gemel_cluster::name::{TokenName, UserName};
+use gemel_cluster::name::{NodeName, TokenName, UserName};
 use gemel_cluster::state::user::{ApiToken, Invitation, PasswordHash, Role, UnknownRole, User};
 use gemel_cluster::state::{Command, Rejection};
 use gemel_message::{Message, argument, message};
 use gemel_rpc::management as messages;
+
+/// Users, API tokens and administrator identities.
+pub(crate) struct Users {
+    core: Arc<Core>,
+    token_changes: Mutex<TokenChanges>,
+}
 
 /// Maximum token changes per [`TOKEN_CHANGE_PERIOD`] for a user who is not an administrator. Each change logs events, and the
 /// log is bounded.
@@ -20,87 +28,102 @@ const TOKEN_CHANGE_PERIOD: Duration = Duration::from_secs(3600);
 /// How long a password link is valid.
 const LINK_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
-impl Control {
+impl Users {
+    pub(super) fn new(core: &Arc<Core>) -> Self {
+        Self { core: core.clone(), token_changes: Mutex::default() }
+    }
+
     /// The users.
-    #[must_use]
-    pub fn users(&self) -> Vec<messages::User> {
-        self.machine.read(|state| state.users().map(|(name, user)| message(name, user)).collect())
+    pub(crate) fn users(&self) -> Vec<messages::User> {
+        self.core.look(|state| state.users().map(|(name, user)| message(name, user)).collect())
     }
 
     /// Adds a user, with a password or a link to set one.
-    pub async fn add_user(&self, request: messages::AddUserRequest) -> Result<messages::UserAccess, Refusal> {
+    pub(crate) async fn add_user(
+        &self,
+        request: messages::AddUserRequest,
+    ) -> Result<messages::UserAccess, Refusal> {
         let (name, role): (UserName, Role) = (request.name.parse()?, request.role.parse()?);
         let (password, link) = match request.password.as_str() {
             "" => (None, Some(Link::new(&name)?)),
             password => (Some(password::hash(password).await?), None),
         };
         let invitation = link.as_ref().map(|link| link.invitation.clone());
-        let _change_lock = self.change_lock().await;
-        if request.if_not_exists && self.look(|state| state.user(&name).is_some_and(|user| user.role == role))
+        let _change_lock = self.core.change_lock().await;
+        if request.if_not_exists
+            && self.core.look(|state| state.user(&name).is_some_and(|user| user.role == role))
         {
             return Ok(access(&name, None));
         }
         let command = Command::AddUser { name: name.clone(), role, password, invitation };
-        self.machine.apply(vec![command]).await?;
-        self.events.log_info("user-added", message!("user-added", user = name, role = role_name(role)), &[]);
+        self.core.apply(vec![command]).await?;
+        self.core.events.log_info(
+            "user-added",
+            message!("user-added", user = name, role = role_name(role)),
+            &[],
+        );
         Ok(access(&name, link))
     }
 
     /// Removes a user.
-    pub async fn remove_user(&self, name: &str) -> Result<(), Refusal> {
+    pub(crate) async fn remove_user(&self, name: &str) -> Result<(), Refusal> {
         let name: UserName = name.parse()?;
-        let _change_lock = self.change_lock().await;
-        if !changed(&self.machine.apply(vec![Command::RemoveUser { name: name.clone() }]).await?) {
+        let _change_lock = self.core.change_lock().await;
+        if !changed(&self.core.apply(vec![Command::RemoveUser { name: name.clone() }]).await?) {
             return Err(Rejection::NoSuchUser(name).into());
         }
-        self.events.log_info("user-removed", message!("user-removed", user = name), &[]);
+        self.core.events.log_info("user-removed", message!("user-removed", user = name), &[]);
         Ok(())
     }
 
     /// Changes a user's role, with immediate effect.
-    pub async fn set_user_role(
+    pub(crate) async fn set_user_role(
         &self,
         request: messages::SetUserRoleRequest,
     ) -> Result<messages::User, Refusal> {
         let (name, role): (UserName, Role) = (request.name.parse()?, request.role.parse()?);
-        let _change_lock = self.change_lock().await;
-        if changed(&self.machine.apply(vec![Command::SetUserRole { name: name.clone(), role }]).await?) {
-            self.events.log_info(
+        let _change_lock = self.core.change_lock().await;
+        if changed(&self.core.apply(vec![Command::SetUserRole { name: name.clone(), role }]).await?) {
+            self.core.events.log_info(
                 "user-role",
                 message!("user-role-changed", user = name, role = role_name(role)),
                 &[],
             );
         }
-        let shown = self.machine.read(|state| state.user(&name).map(|user| message(&name, user)));
+        let shown = self.core.look(|state| state.user(&name).map(|user| message(&name, user)));
         shown.ok_or_else(|| Rejection::NoSuchUser(name).into())
     }
 
     /// Sets a user's password, or creates a link with which the user can set it.
-    pub async fn set_password(
+    pub(crate) async fn set_password(
         &self,
         request: messages::SetPasswordRequest,
     ) -> Result<messages::UserAccess, Refusal> {
         let name: UserName = request.name.parse()?;
         if !request.password.is_empty() {
             self.set_own_password(&name, &request.password).await?;
-            self.events.log_info("password-set", message!("user-password-set", user = name), &[]);
+            self.core.events.log_info("password-set", message!("user-password-set", user = name), &[]);
             return Ok(access(&name, None));
         }
         let link = Link::new(&name)?;
-        let _change_lock = self.change_lock().await;
+        let _change_lock = self.core.change_lock().await;
         let command = Command::InviteUser { name: name.clone(), invitation: link.invitation.clone() };
-        self.machine.apply(vec![command]).await?;
-        self.events.log_info("user-invited", message!("user-password-link-created", user = name), &[]);
+        self.core.apply(vec![command]).await?;
+        self.core.events.log_info("user-invited", message!("user-password-link-created", user = name), &[]);
         Ok(access(&name, Some(link)))
     }
 
     /// Sets a password.
-    pub async fn set_own_password(&self, name: &UserName, password: &str) -> Result<PasswordHash, Refusal> {
+    pub(crate) async fn set_own_password(
+        &self,
+        name: &UserName,
+        password: &str,
+    ) -> Result<PasswordHash, Refusal> {
         self.keep_password(name, password, None).await
     }
 
     /// Sets a user's password, given the key of a valid password link.
-    pub async fn set_password_by_link(
+    pub(crate) async fn set_password_by_link(
         &self,
         name: &str,
         key: &str,
@@ -108,7 +131,7 @@ impl Control {
     ) -> Result<(UserName, PasswordHash), Refusal> {
         let bad = || Refusal::from(Rejection::BadInvitation);
         let (name, key) = (name.parse::<UserName>().map_err(|_| bad())?, Key::parse(key).ok_or_else(bad)?);
-        let is_good = self.machine.read(|state| {
+        let is_good = self.core.look(|state| {
             let link = state.user(&name).and_then(|user| user.invitation.as_ref());
             link.is_some_and(|link| key::is_same(&link.key, &key.digest()) && now_ms() <= link.until_unix_ms)
         });
@@ -126,25 +149,25 @@ impl Control {
         by: Option<&Key>,
     ) -> Result<PasswordHash, Refusal> {
         let hash = password::hash(password).await?;
-        let _change_lock = self.change_lock().await;
+        let _change_lock = self.core.change_lock().await;
         let command = Command::SetPassword {
             name: name.clone(),
             password: hash.clone(),
             by: by.map(Key::digest),
             set_unix_ms: now_ms(),
         };
-        self.machine.apply(vec![command]).await?;
+        self.core.apply(vec![command]).await?;
         Ok(hash)
     }
 
     /// Creates an API token for a user. Its role cannot exceed the user's or the caller's (`asking`).
-    pub async fn create_api_token(
+    pub(crate) async fn create_api_token(
         &self,
         request: messages::CreateApiTokenRequest,
         asking: Role,
     ) -> Result<messages::ApiToken, Refusal> {
         let (user, name): (UserName, TokenName) = (request.user.parse()?, request.name.parse()?);
-        let users = self.machine.read(|state| state.user(&user).map(|user| user.role));
+        let users = self.core.look(|state| state.user(&user).map(|user| user.role));
         let most = users.ok_or_else(|| Rejection::NoSuchUser(user.clone()))?.min(asking);
         let role = if request.role.is_empty() { most } else { request.role.parse()? };
         if role > most {
@@ -157,10 +180,10 @@ impl Control {
         let valid_ms = request.valid_seconds.saturating_mul(1000);
         let until_unix_ms = (valid_ms > 0).then(|| now_ms.saturating_add(valid_ms));
         let token = ApiToken { key: key.digest(), role, created_unix_ms: now_ms, until_unix_ms };
-        let _change_lock = self.change_lock().await;
+        let _change_lock = self.core.change_lock().await;
         let command = Command::AddToken { user: user.clone(), name: name.clone(), token };
-        self.machine.apply(vec![command]).await?;
-        self.events.log_info(
+        self.core.apply(vec![command]).await?;
+        self.core.events.log_info(
             "token-created",
             message!("api-token-created", name, user, role = role_name(role)),
             &[],
@@ -175,19 +198,19 @@ impl Control {
     }
 
     /// Removes an API token.
-    pub async fn remove_api_token(
+    pub(crate) async fn remove_api_token(
         &self,
         request: messages::RemoveApiTokenRequest,
         asking: Role,
     ) -> Result<(), Refusal> {
         let (user, name): (UserName, TokenName) = (request.user.parse()?, request.name.parse()?);
         self.count_token_change(&user, asking)?;
-        let _change_lock = self.change_lock().await;
+        let _change_lock = self.core.change_lock().await;
         let command = Command::RemoveToken { user: user.clone(), name: name.clone() };
-        if !changed(&self.machine.apply(vec![command]).await?) {
+        if !changed(&self.core.apply(vec![command]).await?) {
             return Err(Refusal::NotFound(message!("api-token-not-found", user, name).into()));
         }
-        self.events.log_info("token-removed", message!("api-token-removed", name, user), &[]);
+        self.core.events.log_info("token-removed", message!("api-token-removed", name, user), &[]);
         Ok(())
     }
 
@@ -197,6 +220,21 @@ impl Control {
             return Ok(());
         }
         Err(Refusal::Impossible(message!("api-token-changes-exceeded", user, max = MAX_TOKEN_CHANGES).into()))
+    }
+
+    /// Revokes all identities of an administrator.
+    pub(crate) async fn revoke_administrator(&self, name: NodeName) -> Result<(), Refusal> {
+        let _change_lock = self.core.change_lock().await;
+        let command = Command::RevokeAdministrator { name: name.clone() };
+        self.core.check(command.clone())?;
+        if changed(&self.core.apply(vec![command]).await?) {
+            self.core.events.log_warning(
+                "administrator-revoked",
+                message!("administrator-identities-revoked", name),
+                &[],
+            );
+        }
+        Ok(())
     }
 }
 

@@ -65,7 +65,7 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
     let (mut asked, mut refused) = (None::<Instant>, BTreeSet::new());
     let mut suspicions = BTreeMap::new();
     loop {
-        if let Ok(report) = control.report().await {
+        if let Ok(report) = control.data_plane.report().await {
             let disks: Vec<&DiskReport> = report.pool.disks.iter().filter(is_there).collect();
             if asked.is_none_or(|asked| asked.elapsed() >= SMART_INTERVAL) {
                 asked = Some(Instant::now());
@@ -84,11 +84,11 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
                 }
             }
             known.clone_from(&now);
-            control.set_disk_health(now);
+            control.disks.set_disk_health(now);
             let wanted = to_be_retired(&report.pool, &known).filter(|_| retires);
             // If retiring a disk is refused, that is reported once and left to the administrator.
             if let Some((disk, reason)) = wanted.filter(|(disk, _)| !refused.contains(&disk.id))
-                && !control.retire_disk(disk, reason, !conduct.is_slow(disk)).await
+                && !control.disks.retire_disk(disk, reason, !conduct.is_slow(disk)).await
             {
                 refused.insert(disk.id.clone());
             }

@@ -15,11 +15,11 @@ use gemel_rpc::management as messages;
 
 impl ManagementService {
     pub(super) fn backup(&self) -> Result<messages::Backup, Status> {
-        let Some(desk) = &self.desk else {
+        let Some(join_service) = &self.join_service else {
             return Err(failed_precondition(message!("backup-needs-pair")));
         };
-        let authority = desk.authority().map_err(|error| internal(argument!(error)))?;
-        let backup = self.control.look(|state| Backup::new(state, desk.members(), &authority));
+        let authority = join_service.authority().map_err(|error| internal(argument!(error)))?;
+        let backup = self.control.look(|state| Backup::new(state, join_service.members(), &authority));
         let contents =
             backup.and_then(|backup| backup.encode()).map_err(|error| internal(argument!(error)))?;
         Ok(messages::Backup { contents })
@@ -27,23 +27,23 @@ impl ManagementService {
 
     pub(super) fn new_administrator(&self, name: &str) -> Result<messages::Administrator, Status> {
         let name: NodeName = name.parse().map_err(invalid_name)?;
-        let Some(desk) = &self.desk else {
+        let Some(join_service) = &self.join_service else {
             return Err(failed_precondition(message!("identities-need-pair")));
         };
         if self.control.look(|state| state.is_revoked(name.as_str())) {
             return Err(failed_precondition(message!("identity-name-revoked", name)));
         }
-        let authority = desk.authority().map_err(|error| internal(argument!(error)))?;
+        let authority = join_service.authority().map_err(|error| internal(argument!(error)))?;
         let identity = authority.administrator_pem(&name).map_err(|error| internal(argument!(error)))?;
         Ok(messages::Administrator { name: name.to_string(), identity })
     }
 
     pub(super) async fn revoke(&self, name: &str) -> Result<(), Status> {
         let name: NodeName = name.parse().map_err(invalid_name)?;
-        if self.desk.is_none() {
+        if self.join_service.is_none() {
             return Err(failed_precondition(message!("identities-need-pair")));
         }
-        self.control.revoke_administrator(name).await.map_err(status)
+        self.control.users.revoke_administrator(name).await.map_err(status)
     }
 
     pub(super) fn new_join_token(
@@ -52,15 +52,15 @@ impl ManagementService {
     ) -> Result<messages::JoinToken, Status> {
         let messages::CreateJoinTokenRequest { name, valid_seconds } = request;
         let name: NodeName = name.parse().map_err(invalid_name)?;
-        let Some(desk) = &self.desk else {
+        let Some(join_service) = &self.join_service else {
             return Err(failed_precondition(message!("single-node-has-no-members")));
         };
         let validity = match valid_seconds {
             0 => DEFAULT_VALIDITY,
             seconds => Duration::from_secs(seconds),
         };
-        self.control.may_be_joined(&name).map_err(status)?;
-        let token = desk.issue(&name, validity).map_err(|cause| {
+        self.control.members.may_be_joined(&name).map_err(status)?;
+        let token = join_service.issue(&name, validity).map_err(|cause| {
             let category = match &cause {
                 JoinServiceError::NoSuchSeat { .. } => Code::NotFound,
                 JoinServiceError::NoAddress(_) | JoinServiceError::Authority(_) => Code::FailedPrecondition,
@@ -68,7 +68,7 @@ impl ManagementService {
             };
             error::status(category, cause.to_message())
         })?;
-        self.control.note_token(&name);
+        self.control.members.note_token(&name);
         Ok(messages::JoinToken {
             name: name.to_string(),
             kind: token.kind.to_string(),

@@ -2,83 +2,156 @@
 
 use super::*;
 
-pub(super) async fn list_disks(
-    service: &ManagementService,
-    request: Request<messages::ListDisksRequest>,
-) -> Answer<messages::ListDisksResponse> {
-    // Skip the disks of an unreachable node; `status` reports that it is down.
-    let (listed, _) = service.collect_disks(service.other_nodes(&request)).await?;
-    Ok(Response::new(listed))
-}
+impl Call for messages::ListDisksRequest {
+    const ROUTES: &[Route] = &[get("/disks").list("disks", &["node", "id", "path"])];
 
-pub(super) async fn fail_disk(
-    service: &ManagementService,
-    request: Request<messages::FailDiskRequest>,
-) -> Answer<messages::Disk> {
-    let messages::FailDiskRequest { node, disk, .. } = request.get_ref();
-    match service.with_disk(&request, node, disk).await? {
-        Some(mut other) => other.fail_disk(forwarded(request.into_inner())).await,
-        None => answer(service.control.fail_disk(request.into_inner()).await),
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::ListDisksResponse> {
+        // Skip the disks of an unreachable node; `status` reports that it is down.
+        let (listed, _) = service.collect_disks(service.other_nodes(&request)).await?;
+        Ok(Response::new(listed))
     }
 }
 
-pub(super) async fn replace_disk(
-    service: &ManagementService,
-    request: Request<messages::ReplaceDiskRequest>,
-) -> Answer<messages::Disk> {
-    let messages::ReplaceDiskRequest { node, disk, .. } = request.get_ref();
-    match service.with_disk(&request, node, disk).await? {
-        Some(mut other) => other.replace_disk(forwarded(request.into_inner())).await,
-        None => answer(service.control.replace_disk(request.into_inner()).await),
+impl Call for messages::FailDiskRequest {
+    const ROUTES: &[Route] = &[post("/disks/fail")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("disk fail {}{}{}", self.disk, on(&self.node), forced(self.force)))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Disk> {
+        let messages::FailDiskRequest { node, disk, .. } = request.get_ref();
+        match service.with_disk(&request, node, disk).await? {
+            Some(mut other) => other.fail_disk(forwarded(request.into_inner())).await,
+            None => answer(service.control.disks.fail_disk(request.into_inner()).await),
+        }
     }
 }
 
-pub(super) async fn change_spare(
-    service: &ManagementService,
-    request: Request<messages::ChangeSpareRequest>,
-) -> Answer<messages::Pool> {
-    match service.named(&request, &request.get_ref().node).await? {
-        Some(mut other) => other.change_spare(forwarded(request.into_inner())).await,
-        None => answer(service.control.change_spare(request.into_inner()).await),
+impl Call for messages::ReplaceDiskRequest {
+    const ROUTES: &[Route] = &[post("/disks/replace")];
+
+    fn role(&self, _: &Actor) -> Role {
+        if self.force { Role::Administrator } else { Role::Operator }
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("disk replace {} {}{}{}", self.disk, self.path, on(&self.node), forced(self.force)))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Disk> {
+        let messages::ReplaceDiskRequest { node, disk, .. } = request.get_ref();
+        match service.with_disk(&request, node, disk).await? {
+            Some(mut other) => other.replace_disk(forwarded(request.into_inner())).await,
+            None => answer(service.control.disks.replace_disk(request.into_inner()).await),
+        }
     }
 }
 
-pub(super) async fn set_rebuild_priority(
-    service: &ManagementService,
-    request: Request<messages::SetRebuildPriorityRequest>,
-) -> Answer<messages::Pool> {
-    match service.named(&request, &request.get_ref().node).await? {
-        Some(mut other) => other.set_rebuild_priority(forwarded(request.into_inner())).await,
-        None => answer(service.control.set_rebuild_priority(request.into_inner()).await),
+impl Call for messages::ChangeSpareRequest {
+    const ROUTES: &[Route] = &[post("/disks/spare")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        let verb = if self.keep { "add" } else { "remove" };
+        audited(format!("disk spare {verb} {}{}", self.path, on(&self.node)))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Pool> {
+        match service.named(&request, &request.get_ref().node).await? {
+            Some(mut other) => other.change_spare(forwarded(request.into_inner())).await,
+            None => answer(service.control.disks.change_spare(request.into_inner()).await),
+        }
     }
 }
 
-pub(super) async fn control_scrub(
-    service: &ManagementService,
-    request: Request<messages::ControlScrubRequest>,
-) -> Answer<messages::Scrub> {
-    match service.named(&request, &request.get_ref().node).await? {
-        Some(mut other) => other.control_scrub(forwarded(request.into_inner())).await,
-        None => answer(service.control.control_scrub(request.into_inner()).await),
+impl Call for messages::SetRebuildPriorityRequest {
+    const ROUTES: &[Route] = &[put("/pool/rebuild-priority")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("pool rebuild-priority {}{}", self.priority, on(&self.node)))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Pool> {
+        match service.named(&request, &request.get_ref().node).await? {
+            Some(mut other) => other.set_rebuild_priority(forwarded(request.into_inner())).await,
+            None => answer(service.control.disks.set_rebuild_priority(request.into_inner()).await),
+        }
     }
 }
 
-pub(super) async fn expand_pool(
-    service: &ManagementService,
-    request: Request<messages::ExpandPoolRequest>,
-) -> Answer<messages::PoolExpansion> {
-    match service.named(&request, &request.get_ref().node).await? {
-        Some(mut other) => other.expand_pool(forwarded(request.into_inner())).await,
-        None => answer(service.control.expand_pool(request.into_inner(), service.other_pool().await).await),
+impl Call for messages::ControlScrubRequest {
+    const ROUTES: &[Route] = &[post("/pool/scrub")];
+
+    fn role(&self, _: &Actor) -> Role {
+        if self.action == "status" { Role::Viewer } else { Role::Operator }
+    }
+
+    fn audit(&self) -> Option<String> {
+        (self.action != "status").then(|| format!("pool scrub {}{}", self.action, on(&self.node)))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Scrub> {
+        match service.named(&request, &request.get_ref().node).await? {
+            Some(mut other) => other.control_scrub(forwarded(request.into_inner())).await,
+            None => answer(service.control.disks.control_scrub(request.into_inner()).await),
+        }
     }
 }
 
-pub(super) async fn get_pool(
-    service: &ManagementService,
-    request: Request<messages::GetPoolRequest>,
-) -> Answer<messages::Pool> {
-    match service.named(&request, &request.get_ref().node).await? {
-        Some(mut other) => other.get_pool(forwarded(request.into_inner())).await,
-        None => answer(service.control.look_at_pool().await),
+impl Call for messages::ExpandPoolRequest {
+    const ROUTES: &[Route] = &[post("/pool/expand")];
+
+    fn role(&self, _: &Actor) -> Role {
+        if self.force { Role::Administrator } else { Role::Operator }
     }
+
+    fn audit(&self) -> Option<String> {
+        let paths: String = self.paths.iter().map(|path| format!(" {path}")).collect();
+        let fast = if self.fast { " --fast" } else { "" };
+        (!self.dry_run).then(|| format!("pool expand{paths}{}{fast}{}", on(&self.node), forced(self.force)))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::PoolExpansion> {
+        match service.named(&request, &request.get_ref().node).await? {
+            Some(mut other) => other.expand_pool(forwarded(request.into_inner())).await,
+            None => answer(
+                service.control.disks.expand_pool(request.into_inner(), service.other_pool().await).await,
+            ),
+        }
+    }
+}
+
+impl Call for messages::GetPoolRequest {
+    const ROUTES: &[Route] = &[get("/pool")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Pool> {
+        match service.named(&request, &request.get_ref().node).await? {
+            Some(mut other) => other.get_pool(forwarded(request.into_inner())).await,
+            None => answer(service.control.disks.look_at_pool().await),
+        }
+    }
+}
+
+fn on(node: &str) -> String {
+    option("node", node)
 }

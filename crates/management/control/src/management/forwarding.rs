@@ -35,7 +35,7 @@ impl ManagementService {
 
     /// The cluster, with the addresses at which this node reaches the other node.
     pub(super) fn cluster(&self) -> messages::Cluster {
-        let mut cluster = self.control.cluster();
+        let mut cluster = self.control.members.cluster();
         for member in &mut cluster.members {
             let addresses = self.others.iter().flat_map(|others| others.addresses(&member.name));
             member.addresses = addresses.cloned().collect();
@@ -60,7 +60,7 @@ impl ManagementService {
         &self,
         ask: impl FnOnce(ManagementClient<Channel>) -> F,
     ) -> Option<T> {
-        let other = self.names_of_others().find(|node| self.control.is_reachable(node))?;
+        let other = self.names_of_others().find(|node| self.control.core.is_reachable(node))?;
         let asked = async { ask(self.forwarding_client(Some(other), false).await.ok()??).await.ok() };
         Some(tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok()??.into_inner())
     }
@@ -68,14 +68,14 @@ impl ManagementService {
     /// The set-aside snapshots, which exist on one node only, of one volume or of all. Also returns a node that could
     /// not be queried, if any.
     pub(super) async fn set_aside(&self, volume: &str) -> (Vec<messages::Snapshot>, Option<NodeName>) {
-        if self.control.forced_volumes(volume).is_empty() {
+        if self.control.snapshots.forced_volumes(volume).is_empty() {
             return (Vec::new(), None);
         }
-        let (mut snapshots, mut silent) = match self.control.set_aside(volume).await {
+        let (mut snapshots, mut silent) = match self.control.snapshots.set_aside(volume).await {
             Ok(own) => (own, None),
             Err(_) => (Vec::new(), Some(self.control.node().clone())),
         };
-        for node in self.names_of_others().filter(|node| self.control.is_member(node)) {
+        for node in self.names_of_others().filter(|node| self.control.core.is_member(node)) {
             let asked = async {
                 let mut other = self.forwarding_client(Some(node.clone()), false).await.ok()??;
                 let message = messages::ListSnapshotsRequest { volume: volume.to_owned(), only_here: true };
@@ -108,7 +108,7 @@ impl ManagementService {
     pub async fn activities(&self) -> Vec<Activity> {
         let mut activities = vec![self.own_activity()];
         let others: Vec<NodeName> = self.names_of_others().collect();
-        for node in others.into_iter().filter(|node| self.control.is_reachable(node)) {
+        for node in others.into_iter().filter(|node| self.control.core.is_reachable(node)) {
             let asked = async {
                 let mut other = self.forwarding_client(Some(node), false).await.ok()??;
                 let told = other.get_activity(forwarded(messages::GetActivityRequest {})).await.ok()?;
@@ -173,7 +173,7 @@ impl ManagementService {
         &self,
         others: Vec<NodeName>,
     ) -> Result<(messages::ListDisksResponse, Option<NodeName>), Status> {
-        let (mut disks, mut silent) = (self.control.look_at_disks().await.map_err(status)?, None);
+        let (mut disks, mut silent) = (self.control.disks.look_at_disks().await.map_err(status)?, None);
         for node in others {
             let asked = async {
                 let mut other = self.forwarding_client(Some(node.clone()), false).await.ok()??;

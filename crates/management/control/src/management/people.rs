@@ -2,94 +2,212 @@
 
 use super::*;
 
-pub(super) async fn set_alert(
-    service: &ManagementService,
-    request: Request<messages::SetAlertRequest>,
-) -> Answer<messages::Alert> {
-    answer(service.control.set_alert(request.into_inner()).await)
+impl Call for messages::SetAlertRequest {
+    const ROUTES: &[Route] =
+        &[put("/alerts"), put("/alerts/{name}").shaped(Shape::Within("alert")).named("put_alert")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("alert add {}", self.alert.as_ref().map_or("", |alert| alert.name.as_str())))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Alert> {
+        answer(service.control.recipients.set_alert(request.into_inner()).await)
+    }
 }
 
-pub(super) async fn remove_alert(
-    service: &ManagementService,
-    request: Request<messages::RemoveAlertRequest>,
-) -> Answer<messages::RemoveAlertResponse> {
-    let removed = service.control.remove_alert(&request.into_inner().name).await;
-    answer(removed.map(|()| messages::RemoveAlertResponse {}))
+impl Call for messages::RemoveAlertRequest {
+    const ROUTES: &[Route] = &[delete("/alerts/{name}")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("alert remove {}", self.name))
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::RemoveAlertResponse> {
+        let removed = service.control.recipients.remove_alert(&request.into_inner().name).await;
+        answer(removed.map(|()| messages::RemoveAlertResponse {}))
+    }
 }
 
-pub(super) async fn list_alerts(
-    service: &ManagementService,
-    _: Request<messages::ListAlertsRequest>,
-) -> Answer<messages::ListAlertsResponse> {
-    let with_delivery = |mut alert: messages::Alert| {
-        let delivery = alert.name.parse().map(|name| service.alerts.delivery(&name)).unwrap_or_default();
-        alert.delivered_ms = delivery.delivered_ms;
-        (alert.trouble, alert.trouble_text) = gemel_rpc::text::encode(&delivery.trouble.to_message());
-        alert
-    };
-    let alerts = service.control.alerts().into_iter().map(with_delivery).collect();
-    answer(Ok(messages::ListAlertsResponse { alerts }))
+impl Call for messages::ListAlertsRequest {
+    const ROUTES: &[Route] = &[
+        get("/alerts").list("alerts", &["name"]),
+        get("/alerts/{name}").item("get_alert", &[("alerts", BY_NAME)]),
+    ];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::ListAlertsResponse> {
+        let with_delivery = |mut alert: messages::Alert| {
+            let delivery = alert.name.parse().map(|name| service.alerts.delivery(&name)).unwrap_or_default();
+            alert.delivered_ms = delivery.delivered_ms;
+            (alert.trouble, alert.trouble_text) = gemel_rpc::text::encode(&delivery.trouble.to_message());
+            alert
+        };
+        let alerts = service.control.recipients.alerts().into_iter().map(with_delivery).collect();
+        answer(Ok(messages::ListAlertsResponse { alerts }))
+    }
 }
 
-pub(super) async fn test_alerts(
-    service: &ManagementService,
-    request: Request<messages::TestAlertsRequest>,
-) -> Answer<messages::TestAlertsResponse> {
-    let tests = service.alerts.test(&request.into_inner().name).await;
-    answer(tests.map(|tests| messages::TestAlertsResponse { tests }))
+impl Call for messages::TestAlertsRequest {
+    const ROUTES: &[Route] = &[post("/alerts/test")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("alert test {}", self.name))
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::TestAlertsResponse> {
+        let tests = service.alerts.test(&request.into_inner().name).await;
+        answer(tests.map(|tests| messages::TestAlertsResponse { tests }))
+    }
 }
 
-pub(super) async fn list_users(
-    service: &ManagementService,
-    _: Request<messages::ListUsersRequest>,
-) -> Answer<messages::ListUsersResponse> {
-    answer(Ok(messages::ListUsersResponse { users: service.control.users() }))
+impl Call for messages::ListUsersRequest {
+    const ROUTES: &[Route] = &[
+        get("/users").list("users", &["name"]),
+        get("/users/{name}").item("get_user", &[("users", BY_NAME)]),
+        get("/users/{user}/tokens/{name}")
+            .item("get_api_token", &[("users", &[("user", "name")]), ("tokens", BY_NAME)]),
+    ];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::ListUsersResponse> {
+        answer(Ok(messages::ListUsersResponse { users: service.control.users.users() }))
+    }
 }
 
-pub(super) async fn add_user(
-    service: &ManagementService,
-    request: Request<messages::AddUserRequest>,
-) -> Answer<messages::UserAccess> {
-    let added = service.control.add_user(request.into_inner()).await;
-    answer(added.map(|access| messages::UserAccess { consoles: service.consoles.clone(), ..access }))
+impl Call for messages::AddUserRequest {
+    const ROUTES: &[Route] = &[post("/users")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("user add {} --role {}", self.name, self.role))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::UserAccess> {
+        let added = service.control.users.add_user(request.into_inner()).await;
+        answer(added.map(|access| messages::UserAccess { consoles: service.consoles.clone(), ..access }))
+    }
 }
 
-pub(super) async fn remove_user(
-    service: &ManagementService,
-    request: Request<messages::RemoveUserRequest>,
-) -> Answer<messages::RemoveUserResponse> {
-    let removed = service.control.remove_user(&request.into_inner().name).await;
-    answer(removed.map(|()| messages::RemoveUserResponse {}))
+impl Call for messages::RemoveUserRequest {
+    const ROUTES: &[Route] = &[delete("/users/{name}")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("user remove {}", self.name))
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::RemoveUserResponse> {
+        let removed = service.control.users.remove_user(&request.into_inner().name).await;
+        answer(removed.map(|()| messages::RemoveUserResponse {}))
+    }
 }
 
-pub(super) async fn set_user_role(
-    service: &ManagementService,
-    request: Request<messages::SetUserRoleRequest>,
-) -> Answer<messages::User> {
-    answer(service.control.set_user_role(request.into_inner()).await)
+impl Call for messages::SetUserRoleRequest {
+    const ROUTES: &[Route] = &[put("/users/{name}/role")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("user role {} {}", self.name, self.role))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::User> {
+        answer(service.control.users.set_user_role(request.into_inner()).await)
+    }
 }
 
-pub(super) async fn set_password(
-    service: &ManagementService,
-    request: Request<messages::SetPasswordRequest>,
-) -> Answer<messages::UserAccess> {
-    let set = service.control.set_password(request.into_inner()).await;
-    answer(set.map(|access| messages::UserAccess { consoles: service.consoles.clone(), ..access }))
+impl Call for messages::SetPasswordRequest {
+    const ROUTES: &[Route] = &[put("/users/{name}/password")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        let link = if self.password.is_empty() { " --link" } else { "" };
+        audited(format!("user password {}{link}", self.name))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::UserAccess> {
+        let set = service.control.users.set_password(request.into_inner()).await;
+        answer(set.map(|access| messages::UserAccess { consoles: service.consoles.clone(), ..access }))
+    }
 }
 
-pub(super) async fn create_api_token(
-    service: &ManagementService,
-    request: Request<messages::CreateApiTokenRequest>,
-) -> Answer<messages::ApiToken> {
-    let asking = role_of(&request);
-    answer(service.control.create_api_token(request.into_inner(), asking).await)
+impl Call for messages::CreateApiTokenRequest {
+    const ROUTES: &[Route] = &[post("/users/{user}/tokens")];
+
+    fn role(&self, actor: &Actor) -> Role {
+        own(&self.user, actor)
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("user token create {} {}", self.user, self.name))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::ApiToken> {
+        let asking = role_of(&request);
+        answer(service.control.users.create_api_token(request.into_inner(), asking).await)
+    }
 }
 
-pub(super) async fn remove_api_token(
-    service: &ManagementService,
-    request: Request<messages::RemoveApiTokenRequest>,
-) -> Answer<messages::RemoveApiTokenResponse> {
-    let asking = role_of(&request);
-    let removed = service.control.remove_api_token(request.into_inner(), asking).await;
-    answer(removed.map(|()| messages::RemoveApiTokenResponse {}))
+impl Call for messages::RemoveApiTokenRequest {
+    const ROUTES: &[Route] = &[delete("/users/{user}/tokens/{name}")];
+
+    fn role(&self, actor: &Actor) -> Role {
+        own(&self.user, actor)
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("user token remove {} {}", self.user, self.name))
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::RemoveApiTokenResponse> {
+        let asking = role_of(&request);
+        let removed = service.control.users.remove_api_token(request.into_inner(), asking).await;
+        answer(removed.map(|()| messages::RemoveApiTokenResponse {}))
+    }
+}
+
+/// Any console user may create and remove their own API tokens. A token does not grant that right.
+fn own(user: &str, actor: &Actor) -> Role {
+    if user == actor.name && actor.way == CallSource::Console { Role::Viewer } else { Role::Administrator }
 }

@@ -12,217 +12,366 @@ use gemel_replication::{NewReplication, Settings};
 
 type Replications = Answer<messages::ListReplicationsResponse>;
 
-pub(super) async fn create_remote_token(
-    service: &ManagementService,
-    request: Request<messages::CreateRemoteTokenRequest>,
-) -> Answer<messages::RemoteToken> {
-    let create = async {
-        let (needed, present) = (REPLICATION_FORMAT, service.control.look(ControlState::format));
-        if present < needed {
-            return Err(Rejection::NewerFormat { needed, present }.into());
+impl Call for messages::CreateRemoteTokenRequest {
+    const ROUTES: &[Route] = &[post("/remote-tokens")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!(
+            "remote token{}{}",
+            option("name", &self.name),
+            limits(self.quota_bytes, self.keep_seconds)
+        ))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::RemoteToken> {
+        let create = async {
+            let (needed, present) = (REPLICATION_FORMAT, service.control.look(ControlState::format));
+            if present < needed {
+                return Err(Rejection::NewerFormat { needed, present }.into());
+            }
+            let listening = service.replication.listen().await?;
+            let port = listening
+                .first()
+                .ok_or_else(|| Refusal::Impossible(message!("replication-port-disabled").into()))?
+                .port();
+            let mut addresses = request.get_ref().addresses.clone();
+            if addresses.is_empty() {
+                let own = expand_portals(&listening).into_iter().map(|(address, _)| address.to_string());
+                let peers = service
+                    .others
+                    .iter()
+                    .flat_map(|others| others.names().flat_map(|name| others.addresses(name.as_str())));
+                let with_own_port =
+                    |address| Some(format!("{}:{port}", with_port(address, port).rsplit_once(':')?.0));
+                addresses =
+                    own.take(4).chain(peers.map(String::as_str).filter_map(with_own_port).take(4)).collect();
+            }
+            if addresses.is_empty() {
+                addresses.push("localhost".to_owned());
+            }
+            service
+                .control
+                .remotes
+                .create_remote_token(request.get_ref(), checked_addresses(&addresses, port)?)
+                .await
+        };
+        answer(create.await)
+    }
+}
+
+impl Call for messages::AddRemoteRequest {
+    const ROUTES: &[Route] = &[post("/remotes")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("remote add {}{}", self.name, flag(self.replace, "replace")))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Remote> {
+        let cluster = service.control.look(|state| state.cluster().map(|cluster| cluster.name.to_string()));
+        let pair = |identity, token| links::pair(identity, token, cluster.unwrap_or_default());
+        service.control.remotes.add_remote(request.get_ref(), pair).await.map_err(status)?;
+        // It has just responded.
+        answer(
+            remote(service, &request.get_ref().name)
+                .await
+                .map(|remote| messages::Remote { connected: true, ..remote }),
+        )
+    }
+}
+
+impl Call for messages::ListRemotesRequest {
+    const ROUTES: &[Route] = &[
+        get("/remotes").list("remotes", &["name"]),
+        get("/remotes/{name}").item("get_remote", &[("remotes", BY_NAME)]),
+    ];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::ListRemotesResponse> {
+        answer(remotes(service).await.map(|remotes| messages::ListRemotesResponse { remotes }))
+    }
+}
+
+impl Call for messages::SetRemoteRequest {
+    const ROUTES: &[Route] = &[patch("/remotes/{name}")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        let others = option("bandwidth", self.bandwidth()) + &option("address", &self.addresses.join(","));
+        audited(format!("remote set {}{}{others}", self.name, limits(self.quota_bytes, self.keep_seconds)))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Remote> {
+        service.control.remotes.set_remote(request.get_ref()).await.map_err(status)?;
+        answer(remote(service, &request.get_ref().name).await)
+    }
+}
+
+impl Call for messages::RemoveRemoteRequest {
+    const ROUTES: &[Route] = &[delete("/remotes/{name}")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("remote remove {}", self.name))
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::RemoveRemoteResponse> {
+        answer(
+            service
+                .control
+                .remotes
+                .remove_remote(&request.get_ref().name)
+                .await
+                .map(|()| messages::RemoveRemoteResponse {}),
+        )
+    }
+}
+
+impl Call for messages::AddReplicationRequest {
+    const ROUTES: &[Route] = &[post("/replications")];
+
+    // This copies data to another site.
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        let options = seconds("every", self.every_seconds) + &seconds("objective", self.objective_seconds);
+        audited(format!("replication add {} --to {}{options}", self.volumes.join(" "), self.remote))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+        let messages::AddReplicationRequest {
+            volumes,
+            remote,
+            every_seconds,
+            objective_seconds,
+            remote_volume,
+        } = request.into_inner();
+        if !remote_volume.is_empty() && volumes.len() > 1 {
+            return Err(error::status(Code::InvalidArgument, message!("replication-one-name-only")));
         }
-        let listening = service.replication.listen().await?;
-        let port = listening
-            .first()
-            .ok_or_else(|| Refusal::Impossible(message!("replication-port-disabled").into()))?
-            .port();
-        let mut addresses = request.get_ref().addresses.clone();
-        if addresses.is_empty() {
-            let own = expand_portals(&listening).into_iter().map(|(address, _)| address.to_string());
-            let peers = service
-                .others
-                .iter()
-                .flat_map(|others| others.names().flat_map(|name| others.addresses(name.as_str())));
-            let with_own_port =
-                |address| Some(format!("{}:{port}", with_port(address, port).rsplit_once(':')?.0));
-            addresses =
-                own.take(4).chain(peers.map(String::as_str).filter_map(with_own_port).take(4)).collect();
+        let named = |volume: &String| {
+            Ok((volume.parse()?, (!remote_volume.is_empty()).then(|| remote_volume.parse()).transpose()?))
+        };
+        let new = NewReplication {
+            volumes: volumes.iter().map(named).collect::<Result<_, _>>().map_err(invalid_name)?,
+            remote: remote.parse().map_err(invalid_name)?,
+            settings: Settings { every_seconds, objective_seconds, is_paused: None },
+        };
+        service.replication.call(async move |replicator| replicator.add(new).await).await.map_err(status)?;
+        log_change(service, message!("replication-added", volumes = volumes.join(", "), remote), &remote);
+        list(service, &volumes[0]).await
+    }
+}
+
+impl Call for messages::ListReplicationsRequest {
+    const ROUTES: &[Route] = &[
+        get("/replications").list("replications", &["volume"]),
+        get("/replications/{volume}").item("get_replication", &[("replications", &[("volume", "volume")])]),
+    ];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+        list(service, &request.get_ref().volume).await
+    }
+}
+
+impl Call for messages::SetReplicationRequest {
+    const ROUTES: &[Route] = &[patch("/replications/{volume}")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        let verb = self.paused.map_or("set", |paused| if paused { "pause" } else { "resume" });
+        let options = seconds("every", self.every_seconds) + &seconds("objective", self.objective_seconds);
+        audited(format!("replication {verb} {}{options}", self.volume))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+        let messages::SetReplicationRequest { volume, every_seconds, objective_seconds, paused } =
+            request.into_inner();
+        let settings = Settings { every_seconds, objective_seconds, is_paused: paused };
+        let listed =
+            act(service, &volume, async move |replicator, volume| replicator.set(&volume, settings).await)
+                .await?;
+        if let Some(first) = listed.get_ref().replications.first() {
+            log_change(
+                service,
+                message!("replication-changed", volume, remote = first.remote),
+                &first.remote,
+            );
         }
-        if addresses.is_empty() {
-            addresses.push("localhost".to_owned());
+        Ok(listed)
+    }
+}
+
+impl Call for messages::RunReplicationRequest {
+    const ROUTES: &[Route] = &[post("/replications/{volume}/run")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("replication run {}{}", self.volume, flag(self.verify, "verify")))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+        let messages::RunReplicationRequest { volume, verify } = request.into_inner();
+        let name: VolumeName = volume.parse().map_err(invalid_name)?;
+        let requested =
+            service.replication.call(async move |replicator| replicator.request(&name, verify).await);
+        let requests = requested.await.map_err(status)?;
+        let mut listed = list(service, &volume).await?;
+        // The other node's status may not have the request yet.
+        let own = listed.get_mut().replications.iter_mut().filter(|own| own.volume == volume);
+        own.for_each(|own| own.requests = requests);
+        Ok(listed)
+    }
+}
+
+impl Call for messages::RemoveReplicationRequest {
+    const ROUTES: &[Route] = &[delete("/replications/{volume}")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("replication remove {}", self.volume))
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::RemoveReplicationResponse> {
+        let remove = async |message: messages::RemoveReplicationRequest| {
+            let volume: VolumeName = message.volume.parse()?;
+            service.replication.call(async move |replicator| replicator.remove(&volume).await).await?;
+            let removed = message!("replication-removed", volume = message.volume);
+            service.control.core.events.log_info(
+                "replication-removed",
+                removed,
+                &[("volume", message.volume)],
+            );
+            Ok(messages::RemoveReplicationResponse {})
+        };
+        route_call!(
+            service,
+            request,
+            remove_replication,
+            |message| service.control.core.primary_of(&message.volume),
+            remove
+        )
+    }
+}
+
+impl Call for messages::PromoteReplicaRequest {
+    const ROUTES: &[Route] = &[post("/replications/{volume}/promote")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("replication promote {}", self.volume))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+        let volume = &request.get_ref().volume;
+        let name: VolumeName = volume.parse().map_err(invalid_name)?;
+        let promoted = service.replication.call(async move |replicator| replicator.promote(&name).await);
+        let promoted = promoted.await.map_err(status)?;
+        let deadline = tokio::time::Instant::now() + PROMOTION_WAIT;
+        while service.control.look(|state| promoted.iter().any(|id| state.is_replica(*id)))
+            && tokio::time::Instant::now() < deadline
+        {
+            tokio::time::sleep(PROMOTION_WAIT / 500).await;
         }
-        service.control.create_remote_token(request.get_ref(), checked_addresses(&addresses, port)?).await
-    };
-    answer(create.await)
-}
-
-pub(super) async fn add_remote(
-    service: &ManagementService,
-    request: Request<messages::AddRemoteRequest>,
-) -> Answer<messages::Remote> {
-    let cluster = service.control.look(|state| state.cluster().map(|cluster| cluster.name.to_string()));
-    let pair = |identity, token| links::pair(identity, token, cluster.unwrap_or_default());
-    service.control.add_remote(request.get_ref(), pair).await.map_err(status)?;
-    // It has just responded.
-    answer(
-        remote(service, &request.get_ref().name)
-            .await
-            .map(|remote| messages::Remote { connected: true, ..remote }),
-    )
-}
-
-pub(super) async fn list_remotes(
-    service: &ManagementService,
-    _: Request<messages::ListRemotesRequest>,
-) -> Answer<messages::ListRemotesResponse> {
-    answer(remotes(service).await.map(|remotes| messages::ListRemotesResponse { remotes }))
-}
-
-pub(super) async fn set_remote(
-    service: &ManagementService,
-    request: Request<messages::SetRemoteRequest>,
-) -> Answer<messages::Remote> {
-    service.control.set_remote(request.get_ref()).await.map_err(status)?;
-    answer(remote(service, &request.get_ref().name).await)
-}
-
-pub(super) async fn remove_remote(
-    service: &ManagementService,
-    request: Request<messages::RemoveRemoteRequest>,
-) -> Answer<messages::RemoveRemoteResponse> {
-    answer(
-        service
-            .control
-            .remove_remote(&request.get_ref().name)
-            .await
-            .map(|()| messages::RemoveRemoteResponse {}),
-    )
-}
-
-pub(super) async fn add_replication(
-    service: &ManagementService,
-    request: Request<messages::AddReplicationRequest>,
-) -> Replications {
-    let messages::AddReplicationRequest { volumes, remote, every_seconds, objective_seconds, remote_volume } =
-        request.into_inner();
-    if !remote_volume.is_empty() && volumes.len() > 1 {
-        return Err(error::status(Code::InvalidArgument, message!("replication-one-name-only")));
+        let listed = list(service, volume).await?;
+        for messages::Replication { volume, remote, .. } in &listed.get_ref().replications {
+            let evidence = [("volume", volume.clone()), ("remote", remote.clone())];
+            service.control.core.events.log_warning(
+                "replica-promoted",
+                message!("replica-promotion", volume, remote),
+                &evidence,
+            );
+        }
+        Ok(listed)
     }
-    let named = |volume: &String| {
-        Ok((volume.parse()?, (!remote_volume.is_empty()).then(|| remote_volume.parse()).transpose()?))
-    };
-    let new = NewReplication {
-        volumes: volumes.iter().map(named).collect::<Result<_, _>>().map_err(invalid_name)?,
-        remote: remote.parse().map_err(invalid_name)?,
-        settings: Settings { every_seconds, objective_seconds, is_paused: None },
-    };
-    service.replication.call(async move |replicator| replicator.add(new).await).await.map_err(status)?;
-    log_change(service, message!("replication-added", volumes = volumes.join(", "), remote), &remote);
-    list(service, &volumes[0]).await
 }
 
-pub(super) async fn list_replications(
-    service: &ManagementService,
-    request: Request<messages::ListReplicationsRequest>,
-) -> Replications {
-    list(service, &request.get_ref().volume).await
-}
+impl Call for messages::ReverseReplicationRequest {
+    const ROUTES: &[Route] = &[post("/replications/{volume}/reverse")];
 
-pub(super) async fn set_replication(
-    service: &ManagementService,
-    request: Request<messages::SetReplicationRequest>,
-) -> Replications {
-    let messages::SetReplicationRequest { volume, every_seconds, objective_seconds, paused } =
-        request.into_inner();
-    let settings = Settings { every_seconds, objective_seconds, is_paused: paused };
-    let listed =
-        act(service, &volume, async move |replicator, volume| replicator.set(&volume, settings).await)
-            .await?;
-    if let Some(first) = listed.get_ref().replications.first() {
-        log_change(service, message!("replication-changed", volume, remote = first.remote), &first.remote);
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
     }
-    Ok(listed)
-}
 
-pub(super) async fn run_replication(
-    service: &ManagementService,
-    request: Request<messages::RunReplicationRequest>,
-) -> Replications {
-    let messages::RunReplicationRequest { volume, verify } = request.into_inner();
-    let name: VolumeName = volume.parse().map_err(invalid_name)?;
-    let requested = service.replication.call(async move |replicator| replicator.request(&name, verify).await);
-    let requests = requested.await.map_err(status)?;
-    let mut listed = list(service, &volume).await?;
-    // The other node's status may not have the request yet.
-    let own = listed.get_mut().replications.iter_mut().filter(|own| own.volume == volume);
-    own.for_each(|own| own.requests = requests);
-    Ok(listed)
-}
-
-pub(super) async fn remove_replication(
-    service: &ManagementService,
-    request: Request<messages::RemoveReplicationRequest>,
-) -> Answer<messages::RemoveReplicationResponse> {
-    let remove = async |message: messages::RemoveReplicationRequest| {
-        let volume: VolumeName = message.volume.parse()?;
-        service.replication.call(async move |replicator| replicator.remove(&volume).await).await?;
-        let removed = message!("replication-removed", volume = message.volume);
-        service.control.events().log_info("replication-removed", removed, &[("volume", message.volume)]);
-        Ok(messages::RemoveReplicationResponse {})
-    };
-    route_call!(
-        service,
-        request,
-        remove_replication,
-        |message| service.control.primary_of(&message.volume),
-        remove
-    )
-}
-
-pub(super) async fn promote_replica(
-    service: &ManagementService,
-    request: Request<messages::PromoteReplicaRequest>,
-) -> Replications {
-    let volume = &request.get_ref().volume;
-    let name: VolumeName = volume.parse().map_err(invalid_name)?;
-    let promoted = service.replication.call(async move |replicator| replicator.promote(&name).await);
-    let promoted = promoted.await.map_err(status)?;
-    let deadline = tokio::time::Instant::now() + PROMOTION_WAIT;
-    while service.control.look(|state| promoted.iter().any(|id| state.is_replica(*id)))
-        && tokio::time::Instant::now() < deadline
-    {
-        tokio::time::sleep(PROMOTION_WAIT / 500).await;
+    fn audit(&self) -> Option<String> {
+        audited(format!("replication reverse {}{}", self.volume, option("to", &self.remote)))
     }
-    let listed = list(service, volume).await?;
-    for messages::Replication { volume, remote, .. } in &listed.get_ref().replications {
-        let evidence = [("volume", volume.clone()), ("remote", remote.clone())];
-        service.control.events().log_warning(
-            "replica-promoted",
-            message!("replica-promotion", volume, remote),
-            &evidence,
-        );
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+        let messages::ReverseReplicationRequest { volume, remote } = request.into_inner();
+        let to: Option<RemoteName> =
+            (!remote.is_empty()).then(|| remote.parse()).transpose().map_err(invalid_name)?;
+        let listed =
+            act(service, &volume, async |replicator, volume| replicator.reverse(&volume, to).await.map(drop))
+                .await?;
+        if let Some(first) = listed.get_ref().replications.first() {
+            let (volumes, remote) = (first.group.join(", "), &first.remote);
+            log_change(service, message!("replication-added", volumes, remote), remote);
+        }
+        Ok(listed)
     }
-    Ok(listed)
 }
 
-pub(super) async fn reverse_replication(
-    service: &ManagementService,
-    request: Request<messages::ReverseReplicationRequest>,
-) -> Replications {
-    let messages::ReverseReplicationRequest { volume, remote } = request.into_inner();
-    let to: Option<RemoteName> =
-        (!remote.is_empty()).then(|| remote.parse()).transpose().map_err(invalid_name)?;
-    let listed =
-        act(service, &volume, async |replicator, volume| replicator.reverse(&volume, to).await.map(drop))
-            .await?;
-    if let Some(first) = listed.get_ref().replications.first() {
-        let (volumes, remote) = (first.group.join(", "), &first.remote);
-        log_change(service, message!("replication-added", volumes, remote), remote);
-    }
-    Ok(listed)
-}
+impl Call for messages::AcceptReplicationRequest {
+    const ROUTES: &[Route] = &[post("/replications/{volume}/accept")];
 
-pub(super) async fn accept_replication(
-    service: &ManagementService,
-    request: Request<messages::AcceptReplicationRequest>,
-) -> Replications {
-    let messages::AcceptReplicationRequest { volume, remote } = request.into_inner();
-    let from: RemoteName = remote.parse().map_err(invalid_name)?;
-    let listed =
-        act(service, &volume, async move |replicator, volume| replicator.accept(&volume, &from).await)
-            .await?;
-    log_change(service, message!("replication-accepted", volume, remote), &remote);
-    Ok(listed)
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("replication accept {} --from {}", self.volume, self.remote))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+        let messages::AcceptReplicationRequest { volume, remote } = request.into_inner();
+        let from: RemoteName = remote.parse().map_err(invalid_name)?;
+        let listed =
+            act(service, &volume, async move |replicator, volume| replicator.accept(&volume, &from).await)
+                .await?;
+        log_change(service, message!("replication-accepted", volume, remote), &remote);
+        Ok(listed)
+    }
 }
 
 /// Performs an act on the replication thread, and returns the volume's group.
@@ -238,8 +387,9 @@ async fn act<F: Future<Output = Result<(), gemel_replication::Failure>> + 'stati
 
 /// The replications of a volume's group or, without a volume, all. Each is reported by its primary.
 async fn list(service: &ManagementService, volume: &str) -> Replications {
-    let status =
-        cluster::get_status(service, Request::new(messages::GetStatusRequest {})).await?.into_inner();
+    let status = messages::GetStatusRequest::run(service, Request::new(messages::GetStatusRequest {}))
+        .await?
+        .into_inner();
     let all = status.volumes.into_iter().filter_map(|volume| volume.replication);
     let is_wanted =
         |own: &messages::Replication| volume.is_empty() || own.group.iter().any(|member| member == volume);
@@ -255,7 +405,7 @@ async fn list(service: &ManagementService, volume: &str) -> Replications {
 }
 
 async fn remotes(service: &ManagementService) -> Result<Vec<messages::Remote>, Refusal> {
-    service.control.remotes(&service.replication.connected().await?).await
+    service.control.remotes.remotes(&service.replication.connected().await?).await
 }
 
 async fn remote(service: &ManagementService, name: &str) -> Result<messages::Remote, Refusal> {
@@ -264,7 +414,16 @@ async fn remote(service: &ManagementService, name: &str) -> Result<messages::Rem
 }
 
 fn log_change(service: &ManagementService, message: Message, remote: &str) {
-    service.control.events().log_info("replication-changed", message, &[("remote", remote.to_owned())]);
+    service.control.core.events.log_info("replication-changed", message, &[("remote", remote.to_owned())]);
+}
+
+/// The command-line form of a remote's limits.
+fn limits(quota_bytes: Option<u64>, keep_seconds: Option<u64>) -> String {
+    option("quota", &quota_bytes.map(size).unwrap_or_default()) + &seconds("keep", keep_seconds)
+}
+
+fn seconds(name: &str, seconds: Option<u64>) -> String {
+    option(name, &seconds.map(|seconds| format!("{seconds}s")).unwrap_or_default())
 }
 
 /// After this time, the call returns volumes that are still `promoting`.

@@ -2,139 +2,229 @@
 
 use super::*;
 
-pub(super) async fn create_snapshot(
-    service: &ManagementService,
-    request: Request<messages::CreateSnapshotRequest>,
-) -> Answer<messages::Snapshot> {
-    let wanted = request.get_ref().clone();
-    let created = route_call!(
-        service,
-        request,
-        create_snapshot,
-        |message| service.control.primary_of(&message.volume),
-        |message| service.control.create_snapshot(message)
-    );
-    match created {
-        Err(refusal) if wanted.if_not_exists && refusal.code() == Code::AlreadyExists => {
-            existing(service, &wanted.volume, &wanted.name).await?.map(Response::new).ok_or(refusal)
-        }
-        created => created,
-    }
-}
+impl Call for messages::CreateSnapshotRequest {
+    const ROUTES: &[Route] = &[post("/volumes/{volume}/snapshots")];
 
-pub(super) async fn create_snapshot_group(
-    service: &ManagementService,
-    request: Request<messages::CreateSnapshotGroupRequest>,
-) -> Answer<messages::ListSnapshotsResponse> {
-    let wanted = request.get_ref();
-    if wanted.if_not_exists && !wanted.volumes.is_empty() {
-        let mut snapshots = Vec::new();
-        for volume in &wanted.volumes {
-            snapshots.extend(existing(service, volume, &wanted.name).await?);
-        }
-        if snapshots.len() == wanted.volumes.len() {
-            return answer(Ok(messages::ListSnapshotsResponse { snapshots }));
-        }
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
     }
-    let create = async |message: messages::CreateSnapshotGroupRequest| {
-        let reach = async |node| service.forwarding_client(Some(node), false).await;
-        let snapshots = service.control.create_snapshot_group(message, reach).await;
-        snapshots.map(|snapshots| messages::ListSnapshotsResponse { snapshots })
-    };
-    route_call!(
-        service,
-        request,
-        create_snapshot_group,
-        |message| service.control.leader_of(&message.volumes),
-        create
-    )
-}
 
-pub(super) async fn list_snapshots(
-    service: &ManagementService,
-    request: Request<messages::ListSnapshotsRequest>,
-) -> Answer<messages::ListSnapshotsResponse> {
-    let volume = request.get_ref().volume.clone();
-    if request.get_ref().only_here {
-        let snapshots = service.control.set_aside(&volume).await.map_err(status)?;
-        return Ok(Response::new(messages::ListSnapshotsResponse { snapshots }));
+    fn audit(&self) -> Option<String> {
+        let name = if self.name.is_empty() { String::new() } else { format!("@{}", self.name) };
+        let until = self.protected_until_ms.map(gemel_rpc::time::show_seconds);
+        let until = until.map_or_else(String::new, |until| format!(" --protect-until {until}"));
+        audited(format!("snapshot create {}{name}{until}", self.volume))
     }
-    let is_forwarded = is_forwarded(&request);
-    let mut snapshots = if volume.is_empty() {
-        let mut snapshots = service.control.snapshots("").await.map_err(status)?;
-        for node in service.other_nodes(&request) {
-            // Skip the volumes of an unreachable node; `status` reports that it is down.
-            if let Ok(Some(mut other)) = service.forwarding_client(Some(node), false).await {
-                let message = messages::ListSnapshotsRequest::default();
-                snapshots.extend(other.list_snapshots(forwarded(message)).await?.into_inner().snapshots);
-            }
-        }
-        snapshots
-    } else {
-        let list = async |message: messages::ListSnapshotsRequest| {
-            let snapshots = service.control.snapshots(&message.volume).await;
-            snapshots.map(|snapshots| messages::ListSnapshotsResponse { snapshots })
-        };
-        let listed = route_call!(
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Snapshot> {
+        let wanted = request.get_ref().clone();
+        let created = route_call!(
             service,
             request,
-            list_snapshots,
-            |message| service.control.primary_of(&message.volume),
-            list
+            create_snapshot,
+            |message| service.control.core.primary_of(&message.volume),
+            |message| service.control.snapshots.create_snapshot(message)
         );
-        listed?.into_inner().snapshots
-    };
-    if !is_forwarded {
-        // An unreachable node is skipped here and reported by `status`.
-        snapshots.extend(service.set_aside(&volume).await.0);
-        snapshots.sort_by(|one, other| (&one.volume, one.taken_ms).cmp(&(&other.volume, other.taken_ms)));
+        match created {
+            Err(refusal) if wanted.if_not_exists && refusal.code() == Code::AlreadyExists => {
+                existing(service, &wanted.volume, &wanted.name).await?.map(Response::new).ok_or(refusal)
+            }
+            created => created,
+        }
     }
-    Ok(Response::new(messages::ListSnapshotsResponse { snapshots }))
 }
 
-pub(super) async fn delete_snapshot(
-    service: &ManagementService,
-    request: Request<messages::DeleteSnapshotRequest>,
-) -> Answer<messages::DeleteSnapshotResponse> {
-    let delete = async |message| {
-        let deleted = service.control.delete_snapshot(message).await;
-        deleted.map(|()| messages::DeleteSnapshotResponse {})
-    };
-    route_call!(
-        service,
-        request,
-        delete_snapshot,
-        |message| service.control.primary_of(&message.volume),
-        delete
-    )
+impl Call for messages::CreateSnapshotGroupRequest {
+    const ROUTES: &[Route] = &[post("/snapshot-groups")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("snapshot create {}@{}", self.volumes.join(" "), self.name))
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::ListSnapshotsResponse> {
+        let wanted = request.get_ref();
+        if wanted.if_not_exists && !wanted.volumes.is_empty() {
+            let mut snapshots = Vec::new();
+            for volume in &wanted.volumes {
+                snapshots.extend(existing(service, volume, &wanted.name).await?);
+            }
+            if snapshots.len() == wanted.volumes.len() {
+                return answer(Ok(messages::ListSnapshotsResponse { snapshots }));
+            }
+        }
+        let create = async |message: messages::CreateSnapshotGroupRequest| {
+            let reach = async |node| service.forwarding_client(Some(node), false).await;
+            let snapshots = service.control.snapshots.create_snapshot_group(message, reach).await;
+            snapshots.map(|snapshots| messages::ListSnapshotsResponse { snapshots })
+        };
+        route_call!(
+            service,
+            request,
+            create_snapshot_group,
+            |message| service.control.snapshots.leader_of(&message.volumes),
+            create
+        )
+    }
 }
 
-pub(super) async fn roll_back_snapshot(
-    service: &ManagementService,
-    request: Request<messages::RollBackSnapshotRequest>,
-) -> Answer<messages::Snapshot> {
-    let sessions = service.sessions_of(&request.get_ref().volume).await?;
-    route_call!(
-        service,
-        request,
-        roll_back_snapshot,
-        |message| service.control.primary_of(&message.volume),
-        |message| service.control.roll_back(message, sessions)
-    )
+impl Call for messages::ListSnapshotsRequest {
+    const ROUTES: &[Route] = &[
+        get("/volumes/{volume}/snapshots").list("snapshots", &["name"]).named("list_volume_snapshots"),
+        get("/volumes/{volume}/snapshots/{name}").item("get_snapshot", &[("snapshots", BY_NAME)]),
+        get("/snapshots").list("snapshots", &["volume", "name"]),
+    ];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::ListSnapshotsResponse> {
+        let volume = request.get_ref().volume.clone();
+        if request.get_ref().only_here {
+            let snapshots = service.control.snapshots.set_aside(&volume).await.map_err(status)?;
+            return Ok(Response::new(messages::ListSnapshotsResponse { snapshots }));
+        }
+        let is_forwarded = is_forwarded(&request);
+        let mut snapshots = if volume.is_empty() {
+            let mut snapshots = service.control.snapshots.snapshots("").await.map_err(status)?;
+            for node in service.other_nodes(&request) {
+                // Skip the volumes of an unreachable node; `status` reports that it is down.
+                if let Ok(Some(mut other)) = service.forwarding_client(Some(node), false).await {
+                    let message = messages::ListSnapshotsRequest::default();
+                    snapshots.extend(other.list_snapshots(forwarded(message)).await?.into_inner().snapshots);
+                }
+            }
+            snapshots
+        } else {
+            let list = async |message: messages::ListSnapshotsRequest| {
+                let snapshots = service.control.snapshots.snapshots(&message.volume).await;
+                snapshots.map(|snapshots| messages::ListSnapshotsResponse { snapshots })
+            };
+            let listed = route_call!(
+                service,
+                request,
+                list_snapshots,
+                |message| service.control.core.primary_of(&message.volume),
+                list
+            );
+            listed?.into_inner().snapshots
+        };
+        if !is_forwarded {
+            // An unreachable node is skipped here and reported by `status`.
+            snapshots.extend(service.set_aside(&volume).await.0);
+            snapshots.sort_by(|one, other| (&one.volume, one.taken_ms).cmp(&(&other.volume, other.taken_ms)));
+        }
+        Ok(Response::new(messages::ListSnapshotsResponse { snapshots }))
+    }
 }
 
-pub(super) async fn set_snapshot_schedule(
-    service: &ManagementService,
-    request: Request<messages::SetSnapshotScheduleRequest>,
-) -> Answer<messages::Volume> {
-    answer(service.control.set_snapshot_schedule(request.into_inner()).await)
+impl Call for messages::DeleteSnapshotRequest {
+    const ROUTES: &[Route] = &[delete("/volumes/{volume}/snapshots/{name}")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("snapshot delete {}@{}", self.volume, self.name))
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::DeleteSnapshotResponse> {
+        let delete = async |message| {
+            let deleted = service.control.retention.delete_snapshot(message).await;
+            deleted.map(|()| messages::DeleteSnapshotResponse {})
+        };
+        route_call!(
+            service,
+            request,
+            delete_snapshot,
+            |message| service.control.core.primary_of(&message.volume),
+            delete
+        )
+    }
 }
 
-pub(super) async fn set_retention_window(
-    service: &ManagementService,
-    request: Request<messages::SetRetentionWindowRequest>,
-) -> Answer<messages::Volume> {
-    answer(service.control.set_retention_window(request.into_inner()).await)
+impl Call for messages::RollBackSnapshotRequest {
+    const ROUTES: &[Route] = &[post("/volumes/{volume}/snapshots/{name}/rollback")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!(
+            "snapshot rollback {}{}{}",
+            self.volume,
+            source_argument(&self.name, self.at_ms),
+            forced(self.force)
+        ))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Snapshot> {
+        let sessions = service.sessions_of(&request.get_ref().volume).await?;
+        route_call!(
+            service,
+            request,
+            roll_back_snapshot,
+            |message| service.control.core.primary_of(&message.volume),
+            |message| service.control.snapshots.roll_back(message, sessions)
+        )
+    }
+}
+
+impl Call for messages::SetSnapshotScheduleRequest {
+    const ROUTES: &[Route] = &[put("/volumes/{volume}/snapshot-schedule")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        let when = match (&self.schedule, self.every_seconds) {
+            (Some(when), _) if when.protect_seconds > 0 => {
+                let (every, keep, protect) = (when.every_seconds, when.keep, when.protect_seconds);
+                format!("--every {every}s --keep {keep} --protect-for {protect}s")
+            }
+            (Some(when), _) => format!("--every {}s --keep {}", when.every_seconds, when.keep),
+            (None, 0) => "--off".to_owned(),
+            (None, every) => format!("--every {every}s --off"),
+        };
+        audited(format!("snapshot schedule {} {when}", self.volume))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        answer(service.control.retention.set_snapshot_schedule(request.into_inner()).await)
+    }
+}
+
+impl Call for messages::SetRetentionWindowRequest {
+    const ROUTES: &[Route] = &[put("/volumes/{volume}/retention-window")];
+
+    // Keeping fewer snapshots, or shortening the window, deletes data.
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("snapshot window {} {}s", self.volume, self.seconds.unwrap_or_default()))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        answer(service.control.retention.set_retention_window(request.into_inner()).await)
+    }
 }
 
 pub(super) async fn join_group(
@@ -143,7 +233,7 @@ pub(super) async fn join_group(
 ) -> Answer<Answers<messages::JoinSnapshotGroupResponse>> {
     let mut steps = request.into_inner();
     let first = steps.message().await?.unwrap_or_default();
-    let answers = service.control.join_snapshot_group(first, steps).await.map_err(status)?;
+    let answers = service.control.snapshots.join_snapshot_group(first, steps).await.map_err(status)?;
     Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
 }
 
@@ -154,6 +244,6 @@ async fn existing(
     name: &str,
 ) -> Result<Option<messages::Snapshot>, Status> {
     let wanted = messages::ListSnapshotsRequest { volume: volume.to_owned(), only_here: false };
-    let listed = list_snapshots(service, Request::new(wanted)).await?.into_inner();
+    let listed = messages::ListSnapshotsRequest::run(service, Request::new(wanted)).await?.into_inner();
     Ok(listed.snapshots.into_iter().find(|snapshot| snapshot.name == name && snapshot.volume == volume))
 }

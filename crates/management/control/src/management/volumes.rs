@@ -1,83 +1,129 @@
 //! The calls for volumes and clones.
 
 use super::*;
-use gemel_cluster::state::user::Role;
 
-pub(super) async fn create_volume(
-    service: &ManagementService,
-    request: Request<messages::CreateVolumeRequest>,
-) -> Answer<messages::Volume> {
-    let wanted = request.get_ref();
-    check_supported(
-        service,
-        &properties_of(wanted),
-        wanted.if_not_exists
-            || wanted.mirrored.is_some()
-            || wanted.quota_bytes > 0
-            || wanted.reserved_bytes > 0,
-    )?;
-    check_may_limit(service, role_of(&request), &properties_of(wanted))?;
-    let create = async |message: messages::CreateVolumeRequest| {
-        let peer = if message.reserved_bytes > 0 { service.other_pool().await } else { None };
-        service.control.create_volume_beside(message, peer).await
-    };
-    let node = |message: &messages::CreateVolumeRequest| match service.control.primary_of(&message.name) {
-        Some(primary) if message.if_not_exists && (message.local || message.mirrored == Some(false)) => {
-            Some(primary)
-        }
-        _ if message.local || message.mirrored == Some(false) => message.primary.parse().ok(),
-        _ => None,
-    };
-    route_call!(service, request, create_volume, |message| node(&message), create)
-}
+impl Call for messages::CreateVolumeRequest {
+    const ROUTES: &[Route] = &[post("/volumes")];
 
-pub(super) async fn list_volumes(
-    service: &ManagementService,
-    request: Request<messages::ListVolumesRequest>,
-) -> Answer<messages::ListVolumesResponse> {
-    let wanted = request.into_inner();
-    let volumes = if wanted.deleted {
-        service.control.deleted_volumes().await
-    } else {
-        service.control.volumes().await
-    };
-    let volumes = volumes.map_err(status)?.into_iter().filter(|volume| wanted.matches(volume)).collect();
-    answer(Ok(messages::ListVolumesResponse { volumes }))
-}
+    // Shortening a retention window deletes data.
+    fn role(&self, _: &Actor) -> Role {
+        if self.retention_seconds > 0 { Role::Administrator } else { Role::Operator }
+    }
 
-pub(super) async fn get_volume(
-    service: &ManagementService,
-    mut request: Request<messages::GetVolumeRequest>,
-) -> Answer<messages::Volume> {
-    request.get_mut().name = service.control.volume_name_of(&request.get_ref().name);
-    // The primary has more detail. If it is unreachable, return what this node knows.
-    let primary = service.control.primary_of(&request.get_ref().name);
-    let was_forwarded = is_forwarded(&request);
-    let primary = primary.filter(|node| !was_forwarded && service.control.is_reachable(node));
-    let message = request.into_inner();
-    let asked = async {
-        let mut other = service.forwarding_client(primary, false).await.ok()??;
-        other.get_volume(forwarded(message.clone())).await.ok()
-    };
-    match tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await {
-        Ok(Some(theirs)) => Ok(theirs),
-        // The other node relies on this session count before it deletes a volume, so stale data is not acceptable.
-        _ if was_forwarded => answer(service.control.volume(&message.name).await),
-        _ => answer(service.control.look_at_volume(&message.name).await),
+    fn audit(&self) -> Option<String> {
+        let local = if self.local || self.mirrored == Some(false) { " --local" } else { "" };
+        audited(format!(
+            "volume create {} --size {}{local}{}",
+            self.name,
+            size(self.size_bytes),
+            settings(&properties_of(self))
+        ))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        let wanted = request.get_ref();
+        check_supported(
+            service,
+            &properties_of(wanted),
+            wanted.if_not_exists
+                || wanted.mirrored.is_some()
+                || wanted.quota_bytes > 0
+                || wanted.reserved_bytes > 0,
+        )?;
+        check_may_limit(service, role_of(&request), &properties_of(wanted))?;
+        let create = async |message: messages::CreateVolumeRequest| {
+            let peer = if message.reserved_bytes > 0 { service.other_pool().await } else { None };
+            service.control.volumes.create_volume_beside(message, peer).await
+        };
+        let node =
+            |message: &messages::CreateVolumeRequest| match service.control.core.primary_of(&message.name) {
+                Some(primary)
+                    if message.if_not_exists && (message.local || message.mirrored == Some(false)) =>
+                {
+                    Some(primary)
+                }
+                _ if message.local || message.mirrored == Some(false) => message.primary.parse().ok(),
+                _ => None,
+            };
+        route_call!(service, request, create_volume, |message| node(&message), create)
     }
 }
 
-pub(super) async fn set_volume(
-    service: &ManagementService,
-    request: Request<messages::SetVolumeRequest>,
-) -> Answer<messages::Volume> {
-    check_supported(service, request.get_ref(), false)?;
-    check_may_limit(service, role_of(&request), request.get_ref())?;
-    let set = async |message: messages::SetVolumeRequest| {
-        let peer = if message.reserved_bytes.is_some() { service.other_pool().await } else { None };
-        service.control.set_volume(message, peer).await
-    };
-    route_call!(service, request, set_volume, |message| service.control.primary_of(&message.name), set)
+impl Call for messages::ListVolumesRequest {
+    const ROUTES: &[Route] = &[get("/volumes").list("volumes", &["name"])];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::ListVolumesResponse> {
+        let wanted = request.into_inner();
+        let volumes = if wanted.deleted {
+            service.control.volumes.deleted_volumes().await
+        } else {
+            service.control.volumes.volumes().await
+        };
+        let volumes = volumes.map_err(status)?.into_iter().filter(|volume| wanted.matches(volume)).collect();
+        answer(Ok(messages::ListVolumesResponse { volumes }))
+    }
+}
+
+impl Call for messages::GetVolumeRequest {
+    const ROUTES: &[Route] = &[get("/volumes/{name}")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<messages::Volume> {
+        request.get_mut().name = service.control.volumes.volume_name_of(&request.get_ref().name);
+        // The primary has more detail. If it is unreachable, return what this node knows.
+        let primary = service.control.core.primary_of(&request.get_ref().name);
+        let was_forwarded = is_forwarded(&request);
+        let primary = primary.filter(|node| !was_forwarded && service.control.core.is_reachable(node));
+        let message = request.into_inner();
+        let asked = async {
+            let mut other = service.forwarding_client(primary, false).await.ok()??;
+            other.get_volume(forwarded(message.clone())).await.ok()
+        };
+        match tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await {
+            Ok(Some(theirs)) => Ok(theirs),
+            // The other node relies on this session count before it deletes a volume, so stale data is not acceptable.
+            _ if was_forwarded => answer(service.control.volumes.volume(&message.name).await),
+            _ => answer(service.control.volumes.look_at_volume(&message.name).await),
+        }
+    }
+}
+
+impl Call for messages::SetVolumeRequest {
+    const ROUTES: &[Route] = &[patch("/volumes/{name}")];
+
+    fn role(&self, _: &Actor) -> Role {
+        if self.retention_seconds.is_some() { Role::Administrator } else { Role::Operator }
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("volume set {}{}", self.name, settings(self)))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        check_supported(service, request.get_ref(), false)?;
+        check_may_limit(service, role_of(&request), request.get_ref())?;
+        let set = async |message: messages::SetVolumeRequest| {
+            let peer = if message.reserved_bytes.is_some() { service.other_pool().await } else { None };
+            service.control.volumes.set_volume(message, peer).await
+        };
+        route_call!(
+            service,
+            request,
+            set_volume,
+            |message| service.control.core.primary_of(&message.name),
+            set
+        )
+    }
 }
 
 /// Recovery points and deleted volumes give way to a quota or a reservation, and only administrators may destroy them.
@@ -107,131 +153,259 @@ fn check_may_limit(
     reason.map_or(Ok(()), |reason| Err(error::status(Code::PermissionDenied, reason)))
 }
 
-pub(super) async fn resize_volume(
-    service: &ManagementService,
-    request: Request<messages::ResizeVolumeRequest>,
-) -> Answer<messages::Volume> {
-    if request.get_ref().add_bytes > 0 {
-        service.control.check_lifecycle_format().map_err(status)?;
+impl Call for messages::ResizeVolumeRequest {
+    const ROUTES: &[Route] = &[post("/volumes/{name}/resize")];
+
+    fn role(&self, _: &Actor) -> Role {
+        if self.shrink { Role::Administrator } else { Role::Operator }
     }
-    route_call!(
-        service,
-        request,
-        resize_volume,
-        |message| service.control.primary_of(&message.name),
-        |message| service.control.resize_volume(message)
-    )
-}
 
-pub(super) async fn rename_volume(
-    service: &ManagementService,
-    request: Request<messages::RenameVolumeRequest>,
-) -> Answer<messages::Volume> {
-    service.control.check_lifecycle_format().map_err(status)?;
-    route_call!(
-        service,
-        request,
-        rename_volume,
-        |message| service.control.primary_of(&message.name),
-        |message| service.control.rename_volume(message)
-    )
-}
+    fn audit(&self) -> Option<String> {
+        let shrink = if self.shrink { " --shrink" } else { "" };
+        let to =
+            if self.add_bytes > 0 { format!("+{}", size(self.add_bytes)) } else { size(self.size_bytes) };
+        audited(format!("volume resize {} --size {to}{shrink}", self.name))
+    }
 
-pub(super) async fn move_volume(
-    service: &ManagementService,
-    request: Request<messages::MoveVolumeRequest>,
-) -> Answer<messages::Volume> {
-    route_call!(
-        service,
-        request,
-        move_volume,
-        |message| service.control.primary_of(&message.name),
-        |message| { service.control.move_volume(message) }
-    )
-}
-
-pub(super) async fn set_volume_home(
-    service: &ManagementService,
-    request: Request<messages::SetVolumeHomeRequest>,
-) -> Answer<messages::Volume> {
-    answer(service.control.set_volume_home(request.into_inner()).await)
-}
-
-pub(super) async fn force_primary(
-    service: &ManagementService,
-    request: Request<messages::ForcePrimaryRequest>,
-) -> Answer<messages::Volume> {
-    let node = service.known(&request.get_ref().node)?;
-    route_call!(service, request, force_primary, |message| node.clone(), |message| service
-        .control
-        .force_primary(message))
-}
-
-pub(super) async fn adopt_volumes(
-    service: &ManagementService,
-    request: Request<messages::AdoptVolumesRequest>,
-) -> Answer<messages::ListVolumesResponse> {
-    match service.named(&request, &request.get_ref().node).await? {
-        Some(mut other) => other.adopt_volumes(forwarded(request.into_inner())).await,
-        None => answer(service.control.adopt_volumes(request.into_inner()).await),
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        if request.get_ref().add_bytes > 0 {
+            service.control.core.check_lifecycle_format().map_err(status)?;
+        }
+        route_call!(
+            service,
+            request,
+            resize_volume,
+            |message| service.control.core.primary_of(&message.name),
+            |message| service.control.volumes.resize_volume(message)
+        )
     }
 }
 
-pub(super) async fn delete_volume(
-    service: &ManagementService,
-    request: Request<messages::DeleteVolumeRequest>,
-) -> Answer<messages::DeleteVolumeResponse> {
-    // Count sessions here, because a primary of an older release would count only its own.
-    let messages::DeleteVolumeRequest { name, force, .. } = request.get_ref();
-    let sessions = if *force { 0 } else { service.sessions_of(name).await? };
-    if sessions > 0 {
-        return Err(failed_precondition(message!("volume-delete-has-sessions", volume = name, sessions)));
+impl Call for messages::RenameVolumeRequest {
+    const ROUTES: &[Route] = &[post("/volumes/{name}/rename")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
     }
-    let delete = async |message: messages::DeleteVolumeRequest| {
-        service.check_no_set_aside_snapshots(&message.name).await?;
-        service.control.delete_or_purge_volume(message).await
-    };
-    route_call!(service, request, delete_volume, |message| service.control.primary_of(&message.name), delete)
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("volume rename {} {}", self.name, self.new_name))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        service.control.core.check_lifecycle_format().map_err(status)?;
+        route_call!(
+            service,
+            request,
+            rename_volume,
+            |message| service.control.core.primary_of(&message.name),
+            |message| service.control.volumes.rename_volume(message)
+        )
+    }
 }
 
-pub(super) async fn undelete_volume(
-    service: &ManagementService,
-    request: Request<messages::UndeleteVolumeRequest>,
-) -> Answer<messages::Volume> {
-    answer(service.control.undelete_volume(&request.into_inner().name).await)
+impl Call for messages::MoveVolumeRequest {
+    const ROUTES: &[Route] = &[post("/volumes/{name}/move")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("volume move {} --to {}", self.name, self.to))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        route_call!(
+            service,
+            request,
+            move_volume,
+            |message| service.control.core.primary_of(&message.name),
+            |message| { service.control.volumes.move_volume(message) }
+        )
+    }
 }
 
-pub(super) async fn purge_volume(
-    service: &ManagementService,
-    request: Request<messages::PurgeVolumeRequest>,
-) -> Answer<messages::PurgeVolumeResponse> {
-    answer(
-        service
+impl Call for messages::SetVolumeHomeRequest {
+    const ROUTES: &[Route] = &[put("/volumes/{name}/home")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!(
+            "volume home {} {}",
+            self.name,
+            if self.home.is_empty() { "none" } else { &self.home }
+        ))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        answer(service.control.volumes.set_volume_home(request.into_inner()).await)
+    }
+}
+
+impl Call for messages::ForcePrimaryRequest {
+    const ROUTES: &[Route] = &[post("/volumes/{name}/force-primary")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("force primary {} --on {}", self.name, self.node))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        let node = service.known(&request.get_ref().node)?;
+        route_call!(service, request, force_primary, |message| node.clone(), |message| service
             .control
-            .purge_volume(&request.into_inner().name)
-            .await
-            .map(|()| messages::PurgeVolumeResponse {}),
-    )
+            .volumes
+            .force_primary(message))
+    }
 }
 
-pub(super) async fn clone_volume(
-    service: &ManagementService,
-    request: Request<messages::CloneVolumeRequest>,
-) -> Answer<messages::Volume> {
-    route_call!(
-        service,
-        request,
-        clone_volume,
-        |message| service.control.primary_of(&message.volume),
-        |message| service.control.clone_volume(message)
-    )
+impl Call for messages::AdoptVolumesRequest {
+    const ROUTES: &[Route] = &[post("/pool/adopt-volumes")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("volume adopt {}", self.name).trim_end().to_owned())
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::ListVolumesResponse> {
+        match service.named(&request, &request.get_ref().node).await? {
+            Some(mut other) => other.adopt_volumes(forwarded(request.into_inner())).await,
+            None => answer(service.control.volumes.adopt_volumes(request.into_inner()).await),
+        }
+    }
 }
 
-pub(super) async fn detach_clone(
-    service: &ManagementService,
-    request: Request<messages::DetachCloneRequest>,
-) -> Answer<messages::Volume> {
-    answer(service.control.detach_clone(request.into_inner()).await)
+impl Call for messages::DeleteVolumeRequest {
+    const ROUTES: &[Route] = &[delete("/volumes/{name}")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("volume delete {}{}{}", self.name, forced(self.force), flag(self.purge, "purge")))
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::DeleteVolumeResponse> {
+        // Count sessions here, because a primary of an older release would count only its own.
+        let messages::DeleteVolumeRequest { name, force, .. } = request.get_ref();
+        let sessions = if *force { 0 } else { service.sessions_of(name).await? };
+        if sessions > 0 {
+            return Err(failed_precondition(message!("volume-delete-has-sessions", volume = name, sessions)));
+        }
+        let delete = async |message: messages::DeleteVolumeRequest| {
+            service.check_no_set_aside_snapshots(&message.name).await?;
+            service.control.volumes.delete_or_purge_volume(message).await
+        };
+        route_call!(
+            service,
+            request,
+            delete_volume,
+            |message| service.control.core.primary_of(&message.name),
+            delete
+        )
+    }
+}
+
+impl Call for messages::UndeleteVolumeRequest {
+    const ROUTES: &[Route] = &[post("/volumes/{name}/undelete")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("volume undelete {}", self.name))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        answer(service.control.volumes.undelete_volume(&request.into_inner().name).await)
+    }
+}
+
+impl Call for messages::PurgeVolumeRequest {
+    const ROUTES: &[Route] = &[post("/volumes/{name}/purge")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("volume purge {}", self.name))
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::PurgeVolumeResponse> {
+        answer(
+            service
+                .control
+                .volumes
+                .purge_volume(&request.into_inner().name)
+                .await
+                .map(|()| messages::PurgeVolumeResponse {}),
+        )
+    }
+}
+
+impl Call for messages::CloneVolumeRequest {
+    const ROUTES: &[Route] = &[post("/volumes/{volume}/clone")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!(
+            "volume clone {}{} {}",
+            self.volume,
+            source_argument(&self.snapshot, self.at_ms),
+            self.name
+        ))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        route_call!(
+            service,
+            request,
+            clone_volume,
+            |message| service.control.core.primary_of(&message.volume),
+            |message| service.control.volumes.clone_volume(message)
+        )
+    }
+}
+
+impl Call for messages::DetachCloneRequest {
+    const ROUTES: &[Route] = &[post("/volumes/{name}/detach")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("volume detach {}{}", self.name, flag(self.cancel, "cancel")))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+        answer(service.control.volumes.detach_clone(request.into_inner()).await)
+    }
 }
 
 /// Refuses, before a request is forwarded, the settings that a node of an older release would ignore.
@@ -241,7 +415,7 @@ fn check_supported(
     settings: &messages::SetVolumeRequest,
     has_other_new_fields: bool,
 ) -> Result<(), Status> {
-    service.control.requested_tier(&settings.tier).map_err(status)?;
+    service.control.volumes.requested_tier(&settings.tier).map_err(status)?;
     let numbers = [
         settings.iops_limit,
         settings.bytes_per_second_limit,
@@ -250,7 +424,28 @@ fn check_supported(
     ];
     let has_texts = settings.description.is_some() || settings.home.is_some() || !settings.labels.is_empty();
     if has_other_new_fields || has_texts || numbers.iter().any(Option::is_some) {
-        service.control.check_lifecycle_format().map_err(status)?;
+        service.control.core.check_lifecycle_format().map_err(status)?;
     }
     Ok(())
+}
+
+/// The command-line form of a volume's settings.
+fn settings(m: &messages::SetVolumeRequest) -> String {
+    let options = [
+        ("iops", m.iops.or(m.iops_limit).map(|limit| limit.to_string())),
+        ("bandwidth", m.bandwidth_bytes_per_second.or(m.bytes_per_second_limit).map(size)),
+        ("quota", m.quota_bytes.map(size)),
+        ("reserve", m.reserved_bytes.map(size)),
+        ("tier", Some(m.tier.clone()).filter(|tier| !tier.is_empty())),
+        ("size", m.size_bytes.map(size)),
+        ("home", m.home.clone()),
+        ("window", m.retention_seconds.map(|seconds| format!("{seconds}s"))),
+        ("description", m.description.as_ref().map(|text| format!("'{text}'"))),
+    ];
+    let labels = m.labels.iter().map(|(key, value)| ("label", Some(format!("{key}={value}"))));
+    options
+        .into_iter()
+        .chain(labels)
+        .filter_map(|(name, value)| Some(format!(" --{name} {}", value?)))
+        .collect()
 }

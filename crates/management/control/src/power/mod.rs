@@ -170,7 +170,7 @@ impl Power {
             }
             let since = known.map_or(Duration::ZERO, |(_, since)| now - since);
             let supply = report.supply;
-            self.control.set_power(report);
+            self.control.monitor.set_power(report);
             self.is_warned &= supply == Supply::Low;
             if supply == Supply::Low && self.act(since).await {
                 return;
@@ -260,7 +260,7 @@ impl Power {
 
     fn stop_alone(&mut self, force: bool, message: Message) -> bool {
         let request = ShutdownNodeRequest { force, power: true, ..ShutdownNodeRequest::default() };
-        let stopped = self.control.shutdown(&request);
+        let stopped = self.control.operation.shutdown(&request);
         match &stopped {
             Ok(()) => self.report_stop(message),
             Err(refusal) => self.report_stop(message!("power-stop-delayed", refusal)),
@@ -285,7 +285,7 @@ impl Power {
             let status = client.get_status(forwarded(GetStatusRequest {})).await.ok()?.into_inner();
             status.nodes.into_iter().find(|node| node.name == name.as_str())
         };
-        let answered = if self.control.is_reachable(&name) {
+        let answered = if self.control.core.is_reachable(&name) {
             tokio::time::timeout(PEER_TIMEOUT, asked).await.ok().flatten()
         } else {
             None
@@ -305,7 +305,7 @@ impl Power {
         let Some((program, arguments)) = self.config.warn_hosts.split_first() else { return false };
         let limit = Duration::from_secs(self.config.warn_hosts_s.get());
         self.events.log_warning("hosts-warned", message!("power-hosts-stopping", program), &[]);
-        let left = self.control.power().and_then(|power| power.reading.runtime_seconds).unwrap_or(0);
+        let left = self.control.monitor.power().and_then(|power| power.reading.runtime_seconds).unwrap_or(0);
         let command = tokio::process::Command::new(program)
             .args(arguments)
             .env("GEMEL_NODE", self.control.node().as_str())
@@ -322,7 +322,7 @@ impl Power {
             let taken = Reading::take(&self.config.name).await;
             let report = self.report(taken, Duration::ZERO);
             if report.supply != Supply::Unknown {
-                self.control.set_power(report);
+                self.control.monitor.set_power(report);
             }
         };
         let how = match ended {

@@ -93,7 +93,11 @@ impl Links {
             } else if let Err(refusal) = links.start_listening().await
                 && reported.replace(refusal.to_string()) != reported
             {
-                links.control.events().log_warning("replication-port-unavailable", refusal.to_message(), &[]);
+                links.control.core.events.log_warning(
+                    "replication-port-unavailable",
+                    refusal.to_message(),
+                    &[],
+                );
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -102,7 +106,7 @@ impl Links {
     /// Opens the replication port, unless it is open. Returns its addresses.
     pub(super) async fn start_listening(&self) -> Result<Vec<SocketAddr>, Refusal> {
         if self.listeners.borrow().is_empty() {
-            let identity = self.control.remote_identity().await?;
+            let identity = self.control.remotes.remote_identity().await?;
             let mut listeners = self.listeners.borrow_mut();
             let unavailable = |reason: Message| Refusal::Impossible(reason.into());
             let open = |address: &SocketAddr| {
@@ -167,7 +171,7 @@ impl Links {
         if let Some(client) = self.channels.borrow().get(target) {
             return Ok(client.clone());
         }
-        let channel = self.control.remote_identity().await?.channel(&target.1, &target.2);
+        let channel = self.control.remotes.remote_identity().await?.channel(&target.1, &target.2);
         let client = ReplicationClient::new(channel.map_err(|error| FailureKind::Refused.because(error))?);
         let client = client.max_decoding_message_size(MAX_FRAME_BYTES);
         Ok(self.channels.borrow_mut().entry(target.clone()).or_insert(client).clone())
@@ -180,7 +184,7 @@ impl Links {
             let started = async {
                 let (outgoing, frames) = channel();
                 let mut request = Request::new(frames);
-                request.metadata_mut().insert(ROUTE_KEY, (links.control.portal_group_tag() - 1).into());
+                request.metadata_mut().insert(ROUTE_KEY, (links.control.core.portal_group_tag() - 1).into());
                 let mut incoming =
                     links.client(&target).await.ok()?.standby(request).await.ok()?.into_inner();
                 links.reached.borrow_mut().insert(target.clone());
@@ -258,7 +262,7 @@ impl Replication for Service {
     async fn pair(&self, request: Request<PairRequest>) -> Result<Response<PairResponse>, Status> {
         let key = key_of(&request).ok_or_else(|| Status::unauthenticated(""))?;
         let PairRequest { secret, cluster } = request.get_ref();
-        self.control.admit_remote(secret, cluster, key).await.map_err(status)?;
+        self.control.remotes.admit_remote(secret, cluster, key).await.map_err(status)?;
         Ok(Response::new(PairResponse {}))
     }
 

@@ -53,7 +53,7 @@ async fn work(
     mut queue: mpsc::Receiver<Job>,
 ) {
     let control = service.control.clone();
-    let activities = control.replication_activities();
+    let activities = control.remotes.replication_activities();
     let site = NodeSite { links: Links::new(control.clone(), listen, jobs), control, service };
     let runtime = Rc::new(ThreadRuntime(std::time::Instant::now()));
     let replicator = Replicator::new(site, runtime, Duration::from_secs(1), activities);
@@ -124,7 +124,7 @@ impl Site for NodeSite {
     }
 
     fn clocks(&self) -> Clocks {
-        self.control.clocks()
+        self.control.snapshots.clocks()
     }
 
     fn minute_of_day(&self) -> u32 {
@@ -137,15 +137,16 @@ impl Site for NodeSite {
     }
 
     async fn apply(&self, command: ReplicationCommand) -> Result<(), Failure> {
-        Ok(self.control.apply_replication(command).await?)
+        Ok(self.control.remotes.apply_replication(command).await?)
     }
 
     fn volume(&self, id: VolumeId) -> Result<ServedVolume, Failure> {
-        Ok(ServedVolume { control: self.control.clone(), id })
+        Ok(ServedVolume { remotes: self.control.remotes.clone(), id })
     }
 
     async fn grow(&self, id: VolumeId, size_bytes: u64) -> Result<(), Failure> {
         self.control
+            .volumes
             .resize(ResizeVolumeRequest { name: self.name(id)?, size_bytes, ..Default::default() })
             .await?;
         Ok(())
@@ -159,6 +160,7 @@ impl Site for NodeSite {
     ) -> Result<(), Failure> {
         let (volume, snapshot, name) = (self.name(id)?, snapshot.name.clone(), name.to_string());
         self.control
+            .volumes
             .clone_volume(CloneVolumeRequest { volume, snapshot, name, ..Default::default() })
             .await?;
         Ok(())
@@ -202,17 +204,17 @@ impl Site for NodeSite {
     }
 
     async fn room(&self, remote: &RemoteName) -> Result<u64, Failure> {
-        let is_peer_up = self.service.names_of_others().any(|node| self.control.is_reachable(&node));
+        let is_peer_up = self.service.names_of_others().any(|node| self.control.core.is_reachable(&node));
         let peer = if is_peer_up { self.service.other_pool().await } else { None };
-        Ok(self.control.room_for(remote, peer).await?)
+        Ok(self.control.remotes.room_for(remote, peer).await?)
     }
 
     async fn recount(&self) {
-        self.control.recount_space().await;
+        self.control.data_plane.recount_space().await;
     }
 
     async fn pressure(&self, id: VolumeId) -> Pressure {
-        self.control.space_pressure(id).await
+        self.control.remotes.space_pressure(id).await
     }
 
     fn routes(&self, remote: &RemoteName) -> usize {
@@ -224,7 +226,7 @@ impl Site for NodeSite {
     }
 
     fn log(&self, id: VolumeId, event: Event) {
-        self.control.log_replication(id, event);
+        self.control.remotes.log_replication(id, event);
     }
 }
 

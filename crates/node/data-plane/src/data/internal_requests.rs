@@ -8,17 +8,10 @@ use gemel_node::internal_requests::InternalRequest;
 impl<P: Pool> DataThread<P> {
     pub(super) fn handle_internal(&self, request: InternalRequest) {
         match request {
-            InternalRequest::SetDeleted(volumes, reply) => {
-                self.pool.set_deleted(volumes);
-                answer(reply, Ok(()));
-            }
-            InternalRequest::Relabel(spec, reply) => {
-                self.volumes.set_names(&spec);
-                let pool = self.pool.clone();
-                self.spawn_request(reply, async move {
-                    let Some(label) = spec.label else { return Ok(()) };
-                    Ok(pool.set_label(spec.id, label).await?)
-                });
+            InternalRequest::Follow(state, reply) => {
+                let follower = self.follower.clone();
+                follower.follow(&state);
+                self.spawn_request(reply, async move { Ok(follower.store_labels().await) });
             }
             InternalRequest::Outlook(reply) => answer(reply, Ok(self.pool.outlook())),
             InternalRequest::Recount(reply) => {

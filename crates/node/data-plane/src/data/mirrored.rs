@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use futures::future::LocalBoxFuture;
 
 use super::cluster_context::NodeContext;
+use super::follower::Follower;
 use super::luns::{ExportedLun, ExportedLuns, HostAccess, reservations};
 use super::peer_space;
 use super::pool::{Pool, PoolError};
@@ -77,6 +78,7 @@ pub struct Mirrored<P: Pool> {
     own_group: u16,
     node: Node<P>,
     volumes: Rc<Volumes<P>>,
+    pub(super) follower: Rc<Follower<P>>,
     pool: Rc<P>,
     buffers: BufferPool,
     records: Arc<StateDirectory>,
@@ -168,6 +170,7 @@ impl<P: Pool> Mirrored<P> {
         });
         let is_leaving = Cell::new(false);
         Rc::new(Self {
+            follower: Follower::new(own.clone(), volumes.clone()),
             own,
             peer: other,
             events,
@@ -260,6 +263,7 @@ impl<P: Pool> Mirrored<P> {
     /// Follows the control state, the lease and the reachability of the peer until the quorum has ended.
     pub async fn follow(self: Rc<Self>) {
         tokio::task::spawn_local(heartbeat(self.quorum.lease()));
+        tokio::task::spawn_local(self.follower.clone().run(self.quorum.watch()));
         let exchange = peer_space::exchange(
             self.pool.clone(),
             self.quorum.clone(),
@@ -381,8 +385,9 @@ impl<P: Pool> Mirrored<P> {
                 continue;
             }
             self.awaited.borrow_mut().remove(&record.id);
-            self.update(state, record, &groups);
+            self.update(record, &groups);
         }
+        self.follower.follow_again();
         let gone: Vec<VolumeId> = {
             let luns = self.luns.known.borrow();
             luns.keys().copied().filter(|id| state.volume_by_id(*id).is_none()).collect()
@@ -493,7 +498,7 @@ impl<P: Pool> Mirrored<P> {
     }
 
     /// Applies a changed volume record to its unit.
-    fn update(&self, state: &ControlState, record: &Arc<VolumeRecord>, groups: &[(NodeName, u16)]) {
+    fn update(&self, record: &Arc<VolumeRecord>, groups: &[(NodeName, u16)]) {
         {
             let mut luns = self.luns.known.borrow_mut();
             let Some(lun) = luns.get_mut(&record.id) else { return };
@@ -506,16 +511,6 @@ impl<P: Pool> Mirrored<P> {
                 lun.unreached = Instant::now();
             }
             lun.record = record.clone();
-            let spec = (self.spec)(state, record);
-            self.volumes.set_names(&spec);
-            if let Some(label) = spec.label {
-                let (pool, id) = (self.pool.clone(), record.id);
-                // This fails only if the pool fails or the volume is deleted.
-                tokio::task::spawn_local(async move { pool.set_label(id, label).await });
-            }
-            lun.unit.rate_limiter().set(spec.limits);
-            self.pool.set_space_rule(record.id, spec.space);
-            self.pool.set_tier_policy(record.id, spec.tier);
             self.pool.set_on_both(record.id, record.in_sync.len() == 2);
             if !lun.unit.has_device() {
                 lun.unit.set_geometry(DeviceGeometry::of_bytes(record.size_bytes, record.sector.bytes()));

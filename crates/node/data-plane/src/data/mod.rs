@@ -13,6 +13,7 @@ pub mod disk_registry;
 mod driven_disk;
 pub mod driver;
 mod encryption;
+mod follower;
 pub mod healing;
 mod images;
 mod internal_requests;
@@ -243,6 +244,7 @@ fn start_engine(config: &Config) -> Result<Engine, StartError> {
 struct DataThread<P: Pool> {
     pool: Rc<P>,
     volumes: Rc<Volumes<P>>,
+    follower: Rc<follower::Follower<P>>,
     access: Rc<Access>,
     server: Rc<IscsiServer<P>>,
     mirrored: Option<Rc<Mirrored<P>>>,
@@ -335,11 +337,16 @@ impl<P: Pool> DataThread<P> {
             });
             mirrored.hold_floating(floating, refuse_at);
         }
+        let follower = match &mirrored {
+            Some(mirrored) => mirrored.follower.clone(),
+            None => follower::Follower::new(config.node.clone(), volumes.clone()),
+        };
         let drain_timeout = config.drain_timeout();
         Ok((
             Rc::new(Self {
                 pool,
                 volumes,
+                follower,
                 access,
                 server,
                 mirrored,
@@ -492,11 +499,16 @@ impl<P: Pool> DataThread<P> {
     async fn change(self: Rc<Self>, mut queue: mpsc::Receiver<Request>) {
         while let Some(request) = queue.recv().await {
             match request {
-                Request::OpenVolume(spec, reply) => answer(reply, self.volumes.open(spec).await),
+                Request::OpenVolume(spec, reply) => {
+                    let opened = self.volumes.open(spec).await;
+                    self.follower.follow_again();
+                    answer(reply, opened);
+                }
                 Request::PrepareGrowth(id, size, reply) => {
                     answer(reply, self.volumes.prepare_growth(id, size).await);
                 }
                 Request::ResizeVolume(id, size, reply) => answer(reply, self.volumes.resize(id, size).await),
+                // These three are for users of the library. The control thread passes the control state instead.
                 Request::SetLimits(id, limits, space, reply) => {
                     answer(reply, self.volumes.limit(id, limits, space));
                 }

@@ -217,19 +217,17 @@ impl<P: Pool> Volumes<P> {
     }
 
     fn add(&self, spec: VolumeSpec, unit: Rc<Unit<P>>) {
-        unit.rate_limiter().set(spec.limits);
         self.apply_access(spec.id, &unit);
-        self.pool.set_space_rule(spec.id, spec.space);
-        self.pool.set_tier_policy(spec.id, spec.tier);
         let served = ServedVolume {
             id: spec.id,
-            name: spec.name,
+            name: spec.name.clone(),
             new_name: RefCell::default(),
-            current_target: RefCell::new(spec.target.clone()),
-            target: spec.target,
+            current_target: RefCell::default(),
+            target: spec.target.clone(),
             unit,
         };
         self.served.borrow_mut().insert(served.id, Rc::new(served));
+        self.configure(&spec);
     }
 
     /// The underlying pool.
@@ -252,13 +250,15 @@ impl<P: Pool> Volumes<P> {
         }
     }
 
-    /// Gives a volume the name and the target name in `spec`.
-    pub(super) fn set_names(&self, spec: &VolumeSpec) {
-        self.rename(spec.id, spec.name.clone());
-        if let Some(served) = self.get(spec.id) {
-            served.current_target.replace(spec.target.clone());
-            served.unit.set_target_name(spec.target.clone());
-        }
+    /// Gives a volume in service the settings in `spec`.
+    pub(super) fn configure(&self, spec: &VolumeSpec) {
+        let Some(served) = self.get(spec.id) else { return };
+        served.new_name.replace(Some(spec.name.clone()));
+        served.current_target.replace(spec.target.clone());
+        served.unit.set_target_name(spec.target.clone());
+        served.unit.rate_limiter().set(spec.limits);
+        self.pool.set_space_rule(spec.id, spec.space);
+        self.pool.set_tier_policy(spec.id, spec.tier);
     }
 
     /// Tells the logical units which initiators may write and what they read, after the access rules have changed.

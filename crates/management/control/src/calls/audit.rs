@@ -1,0 +1,28 @@
+//! Parts of a call's text in the audit log, which is the equivalent command line.
+
+pub(crate) use gemel_rpc::size::show as size;
+
+pub(crate) fn audited(act: String) -> Option<String> {
+    Some(act.trim_end().to_owned())
+}
+
+pub(crate) fn flag(is_set: bool, name: &str) -> String {
+    if is_set { format!(" --{name}") } else { String::new() }
+}
+
+pub(crate) fn option(name: &str, value: &str) -> String {
+    if value.is_empty() { String::new() } else { format!(" --{name} {value}") }
+}
+
+pub(crate) fn forced(force: bool) -> String {
+    flag(force, "force")
+}
+
+/// The command-line form of a source: a snapshot or a point in time.
+pub(crate) fn source_argument(snapshot: &str, at_ms: Option<u64>) -> String {
+    match at_ms {
+        Some(at_ms) => format!(" --at {}", gemel_rpc::time::show_seconds(at_ms)),
+        None if snapshot.is_empty() => String::new(),
+        None => format!("@{snapshot}"),
+    }
+}

@@ -1,0 +1,237 @@
+//! The replicated state, as every service uses it: reading it, changing it, and the checks that need nothing else.
+//!
+//! Guarantees: a command is durable when `apply` returns; a refused command changes nothing.
+
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, MutexGuard};
+
+use super::Refusal;
+use super::machine::{Machine, applied};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::{NodeName, VolumeName};
+use gemel_cluster::state::format::LIFECYCLE_FORMAT;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_cluster::state::{Command, ControlState, Outcome, Rejection};
+use gemel_message::{Message, message};
+use gemel_node::engine::{DiskReport, DiskState, EngineReport, VolumeSpec};
+use gemel_node::event_log::EventReporter;
+use gemel_node::state_directory::StateDirectory;
+use gemel_node::volume_spec::volume_spec;
+use gemel_peer::quorum::{PeerStatus, QuorumHandle};
+
+/// The control state, and what every change of it needs.
+pub(crate) struct Core {
+    /// The name of this node.
+    pub(super) node: NodeName,
+    pub(crate) events: EventReporter,
+    pub(super) records: Arc<StateDirectory>,
+    machine: Machine,
+    // Several calls issue commands concurrently, and each must be applied and take effect as a unit.
+    changing: Mutex<()>,
+}
+
+impl Core {
+    pub(super) fn new(
+        node: NodeName,
+        machine: Machine,
+        records: Arc<StateDirectory>,
+        events: EventReporter,
+    ) -> Self {
+        Self { node, events, records, machine, changing: Mutex::default() }
+    }
+
+    pub(super) fn record_of(&self, name: &VolumeName) -> Result<VolumeRecord, Rejection> {
+        let found = self.look(|state| state.volume(name).cloned());
+        found.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))
+    }
+
+    /// Whether the witness reports that the other node is up and able to serve, even if this node cannot reach it.
+    pub(super) fn is_told_of_other_node(&self) -> bool {
+        self.quorum().is_some_and(|quorum| quorum.status().view.is_told_of_other_node)
+    }
+
+    /// Whether a node is reachable. This node always is.
+    pub(crate) fn is_reachable(&self, node: &NodeName) -> bool {
+        *node == self.node || self.peer(node).is_some_and(|peer| peer.is_reachable)
+    }
+
+    pub(super) fn peer(&self, name: &NodeName) -> Option<PeerStatus> {
+        let status = self.quorum()?.status();
+        status.peers.iter().find(|peer| peer.name == *name).cloned()
+    }
+
+    /// Applies `commands` and makes them durable. A single node applies all or none; a pair applies them in order and stops at
+    /// the first refusal.
+    pub(super) async fn apply(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, Refusal> {
+        self.machine.apply(commands).await
+    }
+
+    /// Checks whether `command` would be accepted, without applying it.
+    pub(super) fn check(&self, command: Command) -> Result<(), Refusal> {
+        self.check_all(vec![command])
+    }
+
+    /// Like [`Self::check`], for a sequence of commands.
+    pub(super) fn check_all(&self, commands: Vec<Command>) -> Result<(), Refusal> {
+        self.look(|state| applied(state, commands).map(drop))
+    }
+
+    /// This node's copy of the state, as it is now.
+    pub(super) fn state(&self) -> Arc<ControlState> {
+        self.machine.state()
+    }
+
+    /// The name of this node.
+    pub(super) fn node(&self) -> &NodeName {
+        &self.node
+    }
+
+    /// The quorum of a pair.
+    pub(super) fn quorum(&self) -> Option<&QuorumHandle> {
+        self.machine.quorum()
+    }
+
+    /// Reads this node's copy of the control state.
+    pub(super) fn look<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
+        self.machine.read(look)
+    }
+
+    /// The local (unmirrored) volumes that this node serves.
+    pub(super) fn volume_specs(&self) -> Vec<VolumeSpec> {
+        self.look(|state| {
+            let is_own = |record: &&VolumeRecord| {
+                record.primary == self.node
+                    && record.redundancy == Redundancy::Local
+                    && record.recovery.is_none()
+            };
+            let own = state.volumes().filter(is_own);
+            own.map(|record| volume_spec(state, record)).collect()
+        })
+    }
+
+    /// Whether a node belongs to the cluster.
+    pub(crate) fn is_member(&self, node: &NodeName) -> bool {
+        self.look(|state| state.nodes().any(|(name, _)| name == node))
+    }
+
+    /// The portal group of this node.
+    pub(crate) fn portal_group_tag(&self) -> u16 {
+        self.look(|state| {
+            let own = state.nodes().find(|(name, _)| **name == self.node);
+            own.map_or(1, |(_, node)| node.portal_group_tag)
+        })
+    }
+
+    /// Deleted volumes whose space this node has not reclaimed yet, clones before their origins.
+    pub(super) fn volumes_to_purge(&self) -> Vec<VolumeId> {
+        self.look(|state| {
+            let awaits = state.tombstones().filter(|(_, tombstone)| tombstone.awaiting.contains(&self.node));
+            let mut volumes: Vec<VolumeId> = awaits.map(|(id, _)| id).collect();
+            // A clone has a higher ID than its origin.
+            volumes.reverse();
+            volumes
+        })
+    }
+
+    /// Takes the change lock, which serializes management commands.
+    pub(super) async fn change_lock(&self) -> MutexGuard<'_, ()> {
+        self.changing.lock().await
+    }
+
+    pub(super) fn node_or_own(&self, name: &str) -> Result<NodeName, Refusal> {
+        let node = if name.is_empty() { self.node.clone() } else { name.parse()? };
+        let is_known = self.look(|state| state.nodes().any(|(known, _)| *known == node));
+        if is_known { Ok(node) } else { Err(Rejection::NoSuchNode(node).into()) }
+    }
+
+    /// Refuses until all members have been upgraded. A node of an older release would ignore new fields of a request.
+    pub(crate) fn check_lifecycle_format(&self) -> Result<(), Refusal> {
+        match self.look(ControlState::format) {
+            LIFECYCLE_FORMAT.. => Ok(()),
+            present => Err(Rejection::NewerFormat { needed: LIFECYCLE_FORMAT, present }.into()),
+        }
+    }
+
+    /// Refuses if only replication may change the volume.
+    pub(super) fn check_not_replica(&self, volume: &VolumeName) -> Result<(), Refusal> {
+        match self.look(|state| state.volume(volume).is_some_and(|record| state.is_replica(record.id))) {
+            true => Err(Refusal::Impossible(message!("volume-is-replica", volume).into())),
+            false => Ok(()),
+        }
+    }
+
+    /// The given snapshot or, in place of a replica's current contents, the recovery point that it shows.
+    pub(super) fn or_shown(&self, volume: &VolumeName, snapshot: &str) -> Result<String, Refusal> {
+        self.look(|state| {
+            let own = state.volume(volume).and_then(|record| state.replication(record.id));
+            match own.filter(|own| snapshot.is_empty() && own.is_read_only()).map(|own| own.shown()) {
+                None => Ok(snapshot.to_owned()),
+                Some(Some(point)) => Ok(point.name.clone()),
+                Some(None) => Err(Refusal::Impossible(message!("volume-replica-incomplete", volume).into())),
+            }
+        })
+    }
+
+    /// The message that the data plane is not responding.
+    pub(super) fn not_responding_message(&self) -> Message {
+        message!("data-service-not-responding", node = self.node)
+    }
+
+    /// Waits, with a timeout, until a volume's record satisfies `is_wanted`. Always false on a single node.
+    pub(super) async fn wait_for_volume(
+        &self,
+        name: &VolumeName,
+        is_wanted: impl Fn(&VolumeRecord) -> bool,
+    ) -> bool {
+        let Some(quorum) = self.quorum() else { return false };
+        quorum.state_becomes(PRIMARY_CHANGE_TIMEOUT, |state| state.volume(name).is_some_and(&is_wanted)).await
+    }
+
+    /// The node that serves a volume.
+    pub(crate) fn primary_of(&self, name: &str) -> Option<NodeName> {
+        let name: VolumeName = name.parse().ok()?;
+        self.look(|state| state.volume(&name).map(|record| record.primary.clone()))
+    }
+
+    /// The ID and size of a volume that this node serves.
+    pub(super) fn find(&self, name: &VolumeName) -> Result<(VolumeId, u64), Refusal> {
+        self.look(|state| {
+            let record = state.volume(name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
+            if record.primary != self.node {
+                let message = message!("volume-served-by-other-node", volume = name, node = record.primary);
+                return Err(Refusal::Elsewhere(message.into()));
+            }
+            Ok((record.id, record.size_bytes))
+        })
+    }
+}
+
+pub(super) fn find<'a>(report: &'a EngineReport, disk: &str) -> Result<&'a DiskReport, Refusal> {
+    let is_it = |known: &&DiskReport| {
+        let is_place = known.slot.is_some_and(|slot| slot.to_string() == disk);
+        known.state != DiskState::Spare && (known.id == disk || known.path == disk || is_place)
+    };
+    let found = report.pool.disks.iter().find(is_it);
+    found.ok_or_else(|| Refusal::NotFound(message!("disk-not-in-pool", disk).into()))
+}
+
+/// The mirrored volumes that are not deleted.
+pub(super) fn mirrored(state: &ControlState) -> impl Iterator<Item = &VolumeRecord> {
+    state.live_volumes().filter(|record| record.redundancy == Redundancy::Mirrored)
+}
+
+/// Whether idempotent commands changed anything.
+pub(super) fn changed(outcomes: &[Outcome]) -> bool {
+    outcomes
+        .iter()
+        .any(|outcome| !matches!(outcome, Outcome::Unchanged | Outcome::OpenToEveryone { is_new: false }))
+}
+
+/// A count for a 32-bit field of a protocol message.
+pub(super) fn clamp(count: u64) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+/// Timeout for a change of a volume's primary.
+const PRIMARY_CHANGE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);

@@ -1,0 +1,188 @@
+//! The control thread's link to the data plane: requests, the last reports, and keeping it in step with the control state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::Refusal;
+use super::core::Core;
+use super::secrets::Secrets;
+use gemel_base::units::VolumeId;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_node::engine::{AccessRules, EngineError, EngineHandle, EngineReport, PoolReport, Reply, Request};
+use gemel_node::internal_requests::{InternalRequest, PoolOutlook};
+
+/// The link to the data plane.
+pub(crate) struct DataPlane {
+    core: Arc<Core>,
+    secrets: Arc<Secrets>,
+    engine: EngineHandle,
+    /// The access rules that the data plane has. Locked while new ones are sent, so that they arrive in order.
+    sent_rules: tokio::sync::Mutex<Option<AccessRules>>,
+    /// The last pool report, and the outlook that came with it.
+    pool: Mutex<PoolReport>,
+    outlook: Mutex<Arc<PoolOutlook>>,
+    is_stopping: AtomicBool,
+}
+
+impl DataPlane {
+    pub(super) fn new(core: &Arc<Core>, secrets: &Arc<Secrets>, engine: EngineHandle) -> Self {
+        Self {
+            core: core.clone(),
+            secrets: secrets.clone(),
+            engine,
+            sent_rules: tokio::sync::Mutex::default(),
+            pool: Mutex::default(),
+            outlook: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
+        }
+    }
+
+    /// Sends a request, and waits for the reply.
+    pub(super) async fn ask<T>(&self, make: impl FnOnce(Reply<T>) -> Request) -> Result<T, EngineError> {
+        self.engine.ask(make).await
+    }
+
+    /// The queue of requests, for a stream that outlives its call.
+    pub(super) fn handle(&self) -> EngineHandle {
+        self.engine.clone()
+    }
+
+    /// Counts the space of deleted volumes as free, and removes them from a report.
+    fn hide_deleted(&self, report: &mut EngineReport) {
+        let deleted: BTreeSet<VolumeId> =
+            self.core.look(|state| state.deleted_volumes().map(|record| record.id).collect());
+        let hidden = report.volumes.extract_if(.., |volume| deleted.contains(&volume.id));
+        report.pool.deleted_bytes = hidden.map(|volume| volume.used_bytes + volume.snapshot_bytes).sum();
+        report.pool.used_bytes = report.pool.used_bytes.saturating_sub(report.pool.deleted_bytes);
+    }
+
+    /// The access lists and CHAP credentials that the data plane enforces.
+    pub(super) fn access_rules(&self) -> AccessRules {
+        self.core.look(|state| {
+            let is_closed = |record: &VolumeRecord| {
+                let has_no_point = state
+                    .replication(record.id)
+                    .is_some_and(|own| own.is_read_only() && own.shown().is_none());
+                record.is_being_imported() || record.is_deleted() || has_no_point
+            };
+            let initiators = |record: &VolumeRecord| {
+                state.let_in(record).into_iter().filter(|_| !is_closed(record)).collect()
+            };
+            let allowed = state.volumes().map(|record| (record.id, initiators(record))).collect();
+            let write_access = state.volumes().filter_map(|record| match state.is_replica(record.id) {
+                true => Some((record.id, [("*".to_owned(), false)].into())),
+                false => (!record.read_only.is_empty()).then(|| (record.id, state.write_access(record))),
+            });
+            let pinned = state
+                .replications()
+                .filter_map(|(record, own)| Some((record.id, own.shown()?.version.into())));
+            AccessRules {
+                allowed,
+                chap: self.secrets.chap_rules(state),
+                write_access: write_access.collect(),
+                pinned: pinned.collect(),
+            }
+        })
+    }
+
+    /// Asks the data plane for its current report, in which deleted volumes do not count.
+    pub(crate) async fn report(&self) -> Result<Box<EngineReport>, Refusal> {
+        let mut report = self.ask(Request::Report).await?;
+        self.hide_deleted(&mut report);
+        *self.pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = report.pool.clone();
+        let outlook = Arc::new(self.ask_outlook().await?);
+        *self.outlook.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = outlook;
+        Ok(report)
+    }
+
+    /// Waits until the data plane has followed the control state as it is now. Returns the errors of the volumes whose label
+    /// the pool could not store.
+    pub(super) async fn catch_up(&self) -> Result<BTreeMap<VolumeId, EngineError>, Refusal> {
+        let follow = |reply| Request::Internal(InternalRequest::Follow(self.core.state(), reply));
+        // Started first: writes that wait for the space of a deleted volume must not wait for sessions to end.
+        let followed = self.engine.start(follow).await?;
+        self.follow_access().await?;
+        Ok(followed.await.map_err(|_| EngineError::Ended)??)
+    }
+
+    /// The part of [`Self::catch_up`] that never waits for the pool: the access rules. They are derived here, because only this
+    /// thread can open the CHAP secrets.
+    pub(super) async fn follow_access(&self) -> Result<(), Refusal> {
+        let mut sent = self.sent_rules.lock().await;
+        let rules = self.access_rules();
+        // Taken, because they are unknown if this call is cancelled.
+        if sent.take().as_ref() != Some(&rules) {
+            self.secrets.report_unreadable_secrets(&rules.chap);
+            self.ask(|reply| Request::SetAccess(rules.clone(), reply)).await?;
+        }
+        *sent = Some(rules);
+        Ok(())
+    }
+
+    pub(super) async fn ask_outlook(&self) -> Result<PoolOutlook, EngineError> {
+        self.ask(|reply| Request::Internal(InternalRequest::Outlook(reply))).await
+    }
+
+    /// The outlook that came with the last report.
+    pub(super) fn outlook(&self) -> Arc<PoolOutlook> {
+        self.outlook.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+    }
+
+    /// Records that the shutdown has begun. From then on the data plane does not respond.
+    pub(super) fn begin_stop(&self) {
+        self.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Whether the process is shutting down.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Whether the used space has reached the error threshold, or the pool is nearly full.
+    pub(super) async fn is_pool_short_of_space(&self) -> bool {
+        self.excess_bytes().await > 0
+    }
+
+    /// The space to free so that the pool is no longer short of space.
+    pub(super) async fn excess_bytes(&self) -> u64 {
+        let Ok(Some(room)) = self.ask(Request::FreeSpace).await else { return 0 };
+        let (_, percent) = self.core.look(|state| state.settings().space_thresholds_percent());
+        let least_free = (room.capacity_bytes / 100 * u64::from(100 - percent)).max(room.nearly_full_bytes());
+        (least_free + 1).saturating_sub(room.free_bytes)
+    }
+
+    pub(crate) async fn recount_space(&self) {
+        if let Err(error) = self.ask(|reply| Request::Internal(InternalRequest::Recount(reply))).await {
+            tracing::debug!(%error, "cannot recount the pool's space");
+        }
+    }
+
+    /// The data plane's report, for read-only callers. If the data plane hangs or the node is stopping, returns an
+    /// empty report with the pool's last known state, so that the pool's alerts stay active.
+    pub(super) async fn report_in_time(&self) -> Result<Box<EngineReport>, Refusal> {
+        match tokio::time::timeout(REPORT_TIMEOUT, self.report()).await {
+            Ok(Ok(report)) => Ok(report),
+            Ok(Err(refusal)) if !self.is_stopping() => Err(refusal),
+            _ => {
+                let pool = self.pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+                Ok(Box::new(EngineReport { is_silent: true, pool, ..EngineReport::default() }))
+            }
+        }
+    }
+
+    /// Like [`Self::report_in_time`], for callers that cannot use stale data: refuses if the data plane hangs.
+    pub(super) async fn current_report(&self) -> Result<Box<EngineReport>, Refusal> {
+        let report = self.report_in_time().await?;
+        if report.is_silent {
+            Err(Refusal::Silent(self.core.not_responding_message().into()))
+        } else {
+            Ok(report)
+        }
+    }
+}
+
+/// How long a read-only call waits for the data plane. Shorter than the timeout with which the other node asks for the
+/// status.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);

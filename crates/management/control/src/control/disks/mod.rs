@@ -1,0 +1,288 @@
+//! Commands for disks, spares and the pool scrub, and the alerts about failing or unencrypted disks.
+
+mod expansion;
+mod performance;
+pub(super) mod pool;
+pub(super) mod pool_alerts;
+mod resync_reserve;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use super::Refusal;
+use super::attention::Kind;
+use super::core::{Core, find};
+use super::data_plane::DataPlane;
+use super::disks::pool::scrub_message;
+use crate::disk_health::{Health, HealthByPath};
+use crate::pool_watch::Forecast;
+use gemel_message::{Message, message};
+use gemel_node::disks::Priority;
+use gemel_node::engine::{DiskChange, DiskReport, DiskState, PoolReport, RebuildReport, Request};
+use gemel_rpc::management as messages;
+use gemel_rpc::text::encode;
+
+/// This node's pool and its disks.
+pub(crate) struct Disks {
+    core: Arc<Core>,
+    data_plane: Arc<DataPlane>,
+    /// What the devices last reported.
+    disk_health: Mutex<HealthByPath>,
+    forecast: Mutex<Option<Forecast>>,
+}
+
+impl Disks {
+    pub(super) fn new(core: &Arc<Core>, data_plane: &Arc<DataPlane>) -> Self {
+        Self {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            disk_health: Mutex::default(),
+            forecast: Mutex::default(),
+        }
+    }
+
+    /// The node's disks. If the data plane hangs, returns their last known state: callers use this list to find the
+    /// node that owns a disk, and would attribute an omitted disk to the other node.
+    pub(crate) async fn look_at_disks(&self) -> Result<Vec<messages::Disk>, Refusal> {
+        let report = self.data_plane.report_in_time().await?;
+        if report.is_silent && report.pool.disks.is_empty() {
+            return Err(Refusal::Silent(self.core.not_responding_message().into()));
+        }
+        let mut disks: Vec<_> = report.pool.disks.iter().map(|disk| self.disk_message(disk)).collect();
+        for disk in disks.iter_mut().filter(|disk| report.is_silent && disk.reason.is_empty()) {
+            (disk.reason, disk.reason_text) = encode(&self.core.not_responding_message());
+        }
+        Ok(disks)
+    }
+
+    /// Takes a disk out of service.
+    pub(crate) async fn fail_disk(
+        &self,
+        request: messages::FailDiskRequest,
+    ) -> Result<messages::Disk, Refusal> {
+        let _change_lock = self.core.change_lock().await;
+        let before = self.data_plane.report().await?;
+        let disk = find(&before, &request.disk)?;
+        let id = &disk.id;
+        if matches!(disk.state, DiskState::Failed | DiskState::Missing) {
+            let already = message!("disk-already-out-of-service", disk = request.disk, reason = disk.reason);
+            return if request.force {
+                Ok(self.disk_message(disk))
+            } else {
+                Err(Refusal::Impossible(already.into()))
+            };
+        }
+        let change = DiskChange::Fail { disk: id.clone(), force: request.force };
+        self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
+        self.core.events.log_warning(
+            "disk-failed-by-administrator",
+            message!("disk-failed-on-request", disk = id),
+            &[],
+        );
+        // A spare may already have taken the slot, and the pool no longer lists the failed disk.
+        let failed = DiskReport { state: DiskState::Failed, rebuild: None, ..disk.clone() };
+        let after = self.data_plane.report().await?;
+        Ok(self.disk_message(find(&after, id).unwrap_or(&failed)))
+    }
+
+    /// Takes a failing disk out of service so that a spare replaces it. If `is_read`, data that the spare does not have
+    /// yet is still read from the disk. Returns whether the disk was retired.
+    pub(crate) async fn retire_disk(&self, disk: &DiskReport, reason: &str, is_read: bool) -> bool {
+        let _change_lock = self.core.change_lock().await;
+        let DiskReport { id, path, .. } = disk;
+        let why = String::from(message!("disk-retired-reason", reason));
+        let change = DiskChange::Retire { disk: id.clone(), reason: why, is_read };
+        let evidence = [("disk", id.clone()), ("path", path.clone()), ("detail", reason.to_owned())];
+        let retired = self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await;
+        match &retired {
+            Ok(()) => self.core.events.log_warning(
+                "disk-retired",
+                message!("failing-disk-retired", disk = id, path, node = self.core.node, reason),
+                &evidence,
+            ),
+            Err(error) => self.core.events.log_warning(
+                "disk-not-retired",
+                message!("failing-disk-not-retired", disk = id, path, node = self.core.node, reason, error),
+                &evidence,
+            ),
+        }
+        retired.is_ok()
+    }
+
+    /// Replaces a disk, either one that is out of service or a working one that is to be removed.
+    pub(crate) async fn replace_disk(
+        &self,
+        request: messages::ReplaceDiskRequest,
+    ) -> Result<messages::Disk, Refusal> {
+        let _change_lock = self.core.change_lock().await;
+        let path = absolute(&request.path)?;
+        let mut old = None;
+        if !request.disk.is_empty() {
+            let before = self.data_plane.report().await?;
+            old = Some(find(&before, &request.disk)?.id.clone());
+        }
+        let change = DiskChange::Replace { disk: old, path: path.clone(), force: request.force };
+        self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
+        let report = self.data_plane.report().await?;
+        Ok(self.disk_message(find(&report, &request.path)?))
+    }
+
+    /// Adds or removes a spare.
+    pub(crate) async fn change_spare(
+        &self,
+        request: messages::ChangeSpareRequest,
+    ) -> Result<messages::Pool, Refusal> {
+        let path = absolute(&request.path)?;
+        let change = if request.keep { DiskChange::AddSpare(path) } else { DiskChange::RemoveSpare(path) };
+        self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
+        self.pool().await
+    }
+
+    /// Sets the rebuild priority.
+    pub(crate) async fn set_rebuild_priority(
+        &self,
+        request: messages::SetRebuildPriorityRequest,
+    ) -> Result<messages::Pool, Refusal> {
+        let priority = match request.priority.as_str() {
+            "low" => Priority::Low,
+            "normal" => Priority::Normal,
+            "high" => Priority::High,
+            priority => return Err(Refusal::Invalid(message!("rebuild-priority-invalid", priority).into())),
+        };
+        self.data_plane.ask(|reply| Request::ChangeDisks(DiskChange::SetPriority(priority), reply)).await?;
+        self.pool().await
+    }
+
+    /// Starts or stops a scrub, and returns its status.
+    pub(crate) async fn control_scrub(
+        &self,
+        request: messages::ControlScrubRequest,
+    ) -> Result<messages::Scrub, Refusal> {
+        let change = match request.action.as_str() {
+            "start" => Some(DiskChange::StartScrub),
+            "stop" => Some(DiskChange::StopScrub),
+            "status" => None,
+            action => return Err(Refusal::Invalid(message!("scrub-action-invalid", action).into())),
+        };
+        let report = match change {
+            Some(change) => {
+                self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
+                self.data_plane.report().await?
+            }
+            None => self.data_plane.current_report().await?,
+        };
+        Ok(scrub_message(&self.core.node, &report.pool))
+    }
+
+    /// The protocol message for a disk.
+    fn disk_message(&self, disk: &DiskReport) -> messages::Disk {
+        let health = self.health_of(disk);
+        let is_failing = matches!(health, Some(Health::Failing(_)));
+        let state = match disk.state {
+            DiskState::Ok if is_failing => messages::DiskState::Failing,
+            DiskState::Ok => messages::DiskState::Ok,
+            DiskState::Failed => messages::DiskState::Failed,
+            DiskState::Missing => messages::DiskState::Missing,
+            DiskState::Rebuilding => messages::DiskState::Rebuilding,
+            DiskState::Spare => messages::DiskState::Spare,
+        };
+        let [read_errors, write_errors, checksum_errors] = disk.errors;
+        let (reason, reason_text) = encode(&Message::from(disk.reason.as_str()));
+        let (health_detail, health_detail_text) =
+            encode(&Message::from(health.as_ref().map_or("", Health::detail)));
+        messages::Disk {
+            id: disk.id.clone(),
+            path: disk.path.clone(),
+            state: state.into(),
+            size_bytes: disk.size_bytes,
+            encrypted: disk.is_encrypted,
+            node: self.core.node.to_string(),
+            reason,
+            reason_text,
+            read_errors,
+            write_errors,
+            checksum_errors,
+            slot: disk.slot.map(u32::from),
+            rebuild: disk.rebuild.map(rebuild_message),
+            health: health.as_ref().map_or_else(String::new, |health| health.name().to_owned()),
+            health_detail,
+            health_detail_text,
+            tier: match disk.state {
+                DiskState::Spare => "",
+                _ if disk.is_fast => "fast",
+                _ => "capacity",
+            }
+            .to_owned(),
+            needed: Some(self.data_plane.outlook().needed_disks.contains(&disk.id)),
+        }
+    }
+
+    /// Alerts for disks in use that report that they are failing.
+    pub(super) fn failing_disk_alerts(&self, pool: &PoolReport) -> Vec<messages::Attention> {
+        let outlook = self.data_plane.outlook();
+        let failing = pool.disks.iter().filter_map(|disk| match self.health_of(disk)? {
+            Health::Failing(detail) => Some((disk, detail)),
+            _ => None,
+        });
+        let matter = |(disk, detail): (&DiskReport, String)| {
+            let DiskReport { id, path, .. } = disk;
+            let message = message!("status-disk-failing", disk = id, path, node = self.core.node, detail);
+            let action = match disk.state {
+                DiskState::Spare => message!("action-replace-failing-spare", path),
+                _ if outlook.needed_disks.contains(id) => message!("action-keep-needed-disk"),
+                _ if outlook.disks_with_spare.contains(id) => {
+                    message!("action-fail-disk-to-spare", disk = id)
+                }
+                _ => message!("action-fail-and-replace-disk", disk = id),
+            };
+            let item = Kind::DiskFailing.item(messages::Severity::Warning, id, message, action);
+            messages::Attention { node: self.core.node.to_string(), ..item }
+        };
+        failing.map(matter).collect()
+    }
+
+    /// The alert for unencrypted disks in a pool that is configured for encryption.
+    pub(super) fn unencrypted_disks_alert(&self, pool: &PoolReport) -> Option<messages::Attention> {
+        let is_plain = |disk: &&DiskReport| {
+            !disk.is_encrypted && !matches!(disk.state, DiskState::Failed | DiskState::Missing)
+        };
+        let plain = pool.disks.iter().filter(is_plain).map(|disk| &*disk.path).collect::<Vec<_>>();
+        if !pool.is_to_be_encrypted || plain.is_empty() {
+            return None;
+        }
+        let message = message!("status-disks-unencrypted", node = self.core.node, disks = plain.join(", "));
+        let action = message!("action-encrypt-disks");
+        let item = Kind::DiskNotEncrypted.item(messages::Severity::Info, "", message, action);
+        Some(messages::Attention { node: self.core.node.to_string(), ..item })
+    }
+
+    /// The health that a disk last reported, unless it is failed or missing.
+    fn health_of(&self, disk: &DiskReport) -> Option<Health> {
+        let known = self.disk_health.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let is_out = matches!(disk.state, DiskState::Failed | DiskState::Missing);
+        known.get(&disk.path).filter(|_| !is_out).cloned()
+    }
+
+    /// Stores the health that the pool's devices report.
+    pub(crate) fn set_disk_health(&self, health: HealthByPath) {
+        *self.disk_health.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = health;
+    }
+}
+
+/// The protocol message for the progress of a rebuild or a restripe.
+fn rebuild_message(rebuild: RebuildReport) -> messages::Rebuild {
+    messages::Rebuild {
+        total_bytes: rebuild.total_bytes,
+        done_bytes: rebuild.done_bytes,
+        bytes_per_second: rebuild.bytes_per_second,
+        remaining_seconds: rebuild.remaining.map(|remaining| remaining.as_secs()),
+    }
+}
+
+fn absolute(path: &str) -> Result<PathBuf, Refusal> {
+    let path = PathBuf::from(path);
+    if path.is_absolute() {
+        return Ok(path);
+    }
+    Err(Refusal::Invalid(message!("disk-path-not-absolute", path = path.display()).into()))
+}

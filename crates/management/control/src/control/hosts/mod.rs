@@ -1,0 +1,345 @@
+//! The connected hosts: their paths to both nodes, and which of them depend on one node.
+//!
+//! Each node keeps a copy of both nodes' sessions, at most a few seconds old. A host that reaches a mirrored volume
+//! through one node only is first a notice, because hosts log in to their paths one after the other and need time to
+//! return to a restarted node. It becomes a warning if that lasts.
+
+mod access;
+mod load;
+mod reservations;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::Refusal;
+use super::attention::Kind;
+use super::core::{Core, changed};
+use super::data_plane::DataPlane;
+use super::secrets::Secrets;
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::access::AllowedInitiator;
+use gemel_cluster::state::volume::Redundancy;
+use gemel_cluster::state::{Command, ControlState};
+use gemel_message::{Message, message};
+use gemel_node::engine::Request;
+use gemel_node::sessions::SessionReport;
+use gemel_node::volume_names::list;
+use gemel_rpc::management::{self as messages, Attention, GetSessionsResponse, HostPath, Severity};
+
+/// The hosts: their access, sessions, load and reservations.
+pub(crate) struct Hosts {
+    core: Arc<Core>,
+    data_plane: Arc<DataPlane>,
+    secrets: Arc<Secrets>,
+    known_hosts: Mutex<KnownHosts>,
+    load_history: Mutex<load::LoadHistory>,
+}
+
+/// An initiator's name and a volume's name.
+type Attachment = (String, String);
+
+/// The sessions of both nodes.
+#[derive(Default)]
+pub(super) struct KnownHosts {
+    own: Vec<HostPath>,
+    /// `None` if there is no other node, or it did not say.
+    other: Option<Vec<HostPath>>,
+    /// Logins that a floating address redirected, and when each was last seen in use. Such a host returns to the
+    /// floating address when its session fails.
+    redirected: BTreeMap<Attachment, Instant>,
+    /// Since when each host has reached some mirrored volume through one node only.
+    single_path_since: BTreeMap<String, Instant>,
+}
+
+impl Hosts {
+    pub(super) fn new(core: &Arc<Core>, data_plane: &Arc<DataPlane>, secrets: &Arc<Secrets>) -> Self {
+        Self {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            secrets: secrets.clone(),
+            known_hosts: Mutex::default(),
+            load_history: Mutex::default(),
+        }
+    }
+
+    /// This node's sessions, fresh from the data plane.
+    pub(crate) async fn own_sessions(&self) -> Result<GetSessionsResponse, Refusal> {
+        let asked = tokio::time::timeout(REPORT_TIMEOUT, self.data_plane.ask(Request::Sessions)).await;
+        let report = asked.map_err(|_| Refusal::Silent(self.core.not_responding_message().into()))??;
+        let name = |id: VolumeId| self.core.look(|state| Some(state.volume_by_id(id)?.name.to_string()));
+        let path = |session: SessionReport| {
+            Some(HostPath {
+                initiator: session.initiator,
+                volume: name(session.volume)?,
+                node: self.core.node.to_string(),
+                address: session.peer.ip().to_string(),
+                portal: session.portal.to_string(),
+                floating: session.is_floating,
+                chap: session.uses_chap,
+                since_ms: session.since_unix_ms,
+            })
+        };
+        let paths: Vec<HostPath> = report.sessions.into_iter().filter_map(path).collect();
+        let redirected: Vec<Attachment> =
+            report.redirected.into_iter().filter_map(|(host, id)| Some((host, name(id)?))).collect();
+        let mut known = self.known_hosts();
+        known.own.clone_from(&paths);
+        known.redirected.extend(redirected.into_iter().map(|attachment| (attachment, Instant::now())));
+        let login = |(initiator, volume): Attachment| HostPath { initiator, volume, ..HostPath::default() };
+        Ok(GetSessionsResponse { paths, redirected: known.redirected.keys().cloned().map(login).collect() })
+    }
+
+    /// Records the other node's sessions, or that they are unknown.
+    pub(crate) fn set_other_sessions(&self, other: Option<GetSessionsResponse>) {
+        let mirrored = self.core.look(mirrored_names);
+        self.known_hosts().update(other, &mirrored, Instant::now());
+    }
+
+    /// The connected hosts, without their load. With `volume`, only its hosts and their paths to it.
+    pub(crate) fn hosts(&self, volume: &str) -> Result<messages::ListHostsResponse, Refusal> {
+        if !volume.is_empty() {
+            self.core.record_of(&volume.parse()?)?;
+        }
+        Ok(self.core.look(|state| {
+            let known = self.known_hosts();
+            let single = known.single_paths(&mirrored_names(state));
+            let mut by_host: BTreeMap<String, Vec<HostPath>> = BTreeMap::new();
+            for path in known.paths().filter(|path| volume.is_empty() || path.volume == volume) {
+                let floating = known.is_floating(path);
+                by_host
+                    .entry(path.initiator.clone())
+                    .or_default()
+                    .push(HostPath { floating, ..path.clone() });
+            }
+            let is_missing = |node: &&NodeName| **node != self.core.node && known.other.is_none();
+            messages::ListHostsResponse {
+                hosts: by_host
+                    .into_iter()
+                    .map(|(initiator, paths)| host(state, initiator, paths, &single))
+                    .collect(),
+                missing_nodes: state
+                    .nodes()
+                    .map(|(name, _)| name)
+                    .filter(is_missing)
+                    .map(ToString::to_string)
+                    .collect(),
+                acknowledged: state.accepted_single_paths().map(ToString::to_string).collect(),
+            }
+        }))
+    }
+
+    /// Turns the alert about a host that reaches only one node off or on.
+    pub(crate) async fn acknowledge_host(
+        &self,
+        request: messages::AcknowledgeHostRequest,
+    ) -> Result<(), Refusal> {
+        let host: AllowedInitiator = request.initiator.parse()?;
+        let _change_lock = self.core.change_lock().await;
+        let command = Command::AcceptSinglePath { host: host.clone(), is_accepted: !request.undo };
+        if changed(&self.core.apply(vec![command]).await?) {
+            let message = match request.undo {
+                true => message!("single-path-alert-on", host),
+                false => message!("single-path-alert-off", host),
+            };
+            self.core.events.log_info("host-acknowledged", message, &[("initiator", host.to_string())]);
+        }
+        Ok(())
+    }
+
+    /// The alerts about hosts that reach a mirrored volume through one node only.
+    pub(super) fn single_path_alerts(&self, state: &ControlState) -> Vec<Attention> {
+        let known = self.known_hosts();
+        let single = known.single_paths(&mirrored_names(state));
+        let alert = |(host, since): (&String, &Instant)| {
+            let severity = if since.elapsed() < WARNING_DELAY { Severity::Info } else { Severity::Warning };
+            let mut own = single.iter().filter(|((initiator, _), _)| initiator == host).peekable();
+            let node = *own.peek()?.1;
+            let volumes: Vec<String> =
+                own.filter(|(_, of)| **of == node).map(|((_, volume), _)| volume.clone()).collect();
+            let message = message!("status-single-path", host, node, volumes = list(&volumes));
+            Some(Kind::SinglePath.item(severity, host, message, message!("action-add-path", host)))
+        };
+        known.lasting().filter(|(host, _)| !state.is_single_path_accepted(host)).filter_map(alert).collect()
+    }
+
+    /// The hosts that have reached a mirrored volume through one node only for some seconds, acknowledged or not.
+    pub(super) fn single_path_hosts(&self) -> Vec<String> {
+        self.known_hosts().lasting().map(|(host, _)| host.clone()).collect()
+    }
+
+    /// The hosts that would lose their last path to some volume if `node` stopped.
+    pub(super) fn last_path_hosts(&self, state: &ControlState, node: &NodeName) -> Vec<String> {
+        let is_alone = !state.nodes().any(|(other, _)| other != node && self.core.is_reachable(other));
+        let (known, mirrored) = (self.known_hosts(), mirrored_names(state));
+        let single = known.single_paths(&mirrored);
+        let is_last = |path: &&HostPath| {
+            is_alone || !mirrored.contains(&path.volume) || single.contains_key(&attachment(path))
+        };
+        let last = known.paths().filter(|path| path.node == node.as_str()).filter(is_last);
+        last.map(|path| path.initiator.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// What would stop with `node`. Empty if it can be switched off safely.
+    pub(super) fn stop_warning(&self, state: &ControlState, node: &NodeName) -> Message {
+        let only_here = state.live_volumes().filter(|record| record.in_sync.iter().eq([node]));
+        let volumes: Vec<String> = only_here.map(|record| record.name.to_string()).collect();
+        let data = if !state.nodes().any(|(other, _)| other != node && self.core.is_reachable(other)) {
+            message!("stop-warning-only-node", node)
+        } else if !volumes.is_empty() {
+            message!("stop-warning-volumes", volumes = list(&volumes))
+        } else {
+            Message::default()
+        };
+        let hosts = match &self.last_path_hosts(state, node)[..] {
+            [] => Message::default(),
+            hosts => message!("stop-warning-hosts", count = hosts.len(), hosts = hosts.join(", ")),
+        };
+        Message::clauses([data, hosts])
+    }
+
+    fn known_hosts(&self) -> MutexGuard<'_, KnownHosts> {
+        self.known_hosts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl KnownHosts {
+    fn paths(&self) -> impl Iterator<Item = &HostPath> {
+        self.own.iter().chain(self.other.iter().flatten())
+    }
+
+    fn is_floating(&self, path: &HostPath) -> bool {
+        path.floating || self.redirected.contains_key(&attachment(path))
+    }
+
+    /// The mirrored volumes that hosts reach through one node only, each with that node. Empty while the other node's
+    /// sessions are unknown.
+    fn single_paths(&self, mirrored: &BTreeSet<String>) -> BTreeMap<Attachment, &str> {
+        let mut nodes: BTreeMap<Attachment, Option<&str>> = BTreeMap::new();
+        for path in self.paths().filter(|path| self.other.is_some() && mirrored.contains(&path.volume)) {
+            let only = nodes.entry(attachment(path)).or_insert(Some(&path.node));
+            *only = only.filter(|node| *node == path.node && !self.is_floating(path));
+        }
+        nodes.into_iter().filter_map(|(attachment, node)| Some((attachment, node?))).collect()
+    }
+
+    fn lasting(&self) -> impl Iterator<Item = (&String, &Instant)> {
+        self.single_path_since.iter().filter(|(_, since)| since.elapsed() >= NOTICE_DELAY)
+    }
+
+    fn update(&mut self, other: Option<GetSessionsResponse>, mirrored: &BTreeSet<String>, now: Instant) {
+        let (paths, redirected) = other.map(|other| (other.paths, other.redirected)).unzip();
+        self.other = paths;
+        let in_use: BTreeSet<Attachment> = self.paths().map(attachment).collect();
+        let known = self.redirected.keys().cloned().chain(redirected.iter().flatten().map(attachment));
+        let used: Vec<_> = known.filter(|attachment| in_use.contains(attachment)).collect();
+        self.redirected.extend(used.into_iter().map(|attachment| (attachment, now)));
+        self.redirected.retain(|_, seen| now.duration_since(*seen) < REDIRECTION_TIMEOUT);
+        let hosts: BTreeSet<String> = self.single_paths(mirrored).into_keys().map(|(host, _)| host).collect();
+        let since = |host: String| {
+            let since = self.single_path_since.get(&host).copied().unwrap_or(now);
+            (host, since)
+        };
+        self.single_path_since = hosts.into_iter().map(since).collect();
+    }
+}
+
+fn attachment(path: &HostPath) -> Attachment {
+    (path.initiator.clone(), path.volume.clone())
+}
+
+fn mirrored_names(state: &ControlState) -> BTreeSet<String> {
+    let mirrored = state.live_volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
+    mirrored.map(|record| record.name.to_string()).collect()
+}
+
+fn host(
+    state: &ControlState,
+    initiator: String,
+    mut paths: Vec<HostPath>,
+    single: &BTreeMap<Attachment, &str>,
+) -> messages::Host {
+    paths.sort_by(|one, other| (&one.volume, &one.node).cmp(&(&other.volume, &other.node)));
+    let distinct = |field: fn(&HostPath) -> &String| -> Vec<String> {
+        paths.iter().map(field).cloned().collect::<BTreeSet<_>>().into_iter().collect()
+    };
+    let node = |node: &NodeName| messages::HostNode {
+        node: node.to_string(),
+        paths: paths.iter().filter(|path| path.node == node.as_str()).count() as u32,
+    };
+    let volumes = distinct(|path| &path.volume);
+    let is_single = |volume: &&String| single.contains_key(&(initiator.clone(), (*volume).clone()));
+    messages::Host {
+        addresses: distinct(|path| &path.address),
+        nodes: state.nodes().map(|(name, _)| node(name)).collect(),
+        chap: paths.iter().all(|path| path.chap),
+        since_ms: paths.iter().map(|path| path.since_ms).min().unwrap_or_default(),
+        load: None,
+        single_path_volumes: volumes.iter().filter(is_single).cloned().collect(),
+        acknowledged: state.is_single_path_accepted(&initiator),
+        volumes,
+        initiator,
+        paths,
+    }
+}
+
+/// How long a host must depend on one node before the status says so, and before that is a warning.
+const NOTICE_DELAY: Duration = Duration::from_secs(3);
+const WARNING_DELAY: Duration = Duration::from_secs(300);
+/// How long a redirected login is remembered without a session.
+const REDIRECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Shorter than the timeout with which the other node asks.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn path(initiator: &str, volume: &str, node: &str) -> HostPath {
+        HostPath {
+            initiator: initiator.to_owned(),
+            volume: volume.to_owned(),
+            node: node.to_owned(),
+            ..HostPath::default()
+        }
+    }
+
+    #[test]
+    fn a_host_depends_on_one_node_unless_it_has_both_or_a_floating_address() {
+        let own = vec![
+            path("both", "data", "a"),
+            path("twice", "data", "a"),
+            path("twice", "data", "a"),
+            HostPath { floating: true, ..path("floating", "data", "a") },
+            path("redirected", "data", "a"),
+            path("both", "scratch", "a"),
+        ];
+        let mut known = KnownHosts { own, ..KnownHosts::default() };
+        let (mirrored, start) = (BTreeSet::from(["data".to_owned(), "logs".to_owned()]), Instant::now());
+        let other = |redirected| {
+            Some(GetSessionsResponse {
+                paths: vec![path("both", "data", "b"), path("both", "logs", "b")],
+                redirected,
+            })
+        };
+        let single = |known: &KnownHosts| -> Vec<String> {
+            known
+                .single_paths(&mirrored)
+                .into_iter()
+                .map(|((host, volume), node)| format!("{host} {volume} {node}"))
+                .collect()
+        };
+        known.update(other(vec![path("redirected", "data", "")]), &mirrored, start);
+        assert_eq!(single(&known), ["both logs b", "twice data a"]);
+        // The node that redirected the login has restarted.
+        known.update(other(Vec::new()), &mirrored, start + 2 * REDIRECTION_TIMEOUT);
+        assert_eq!(single(&known), ["both logs b", "twice data a"]);
+        assert_eq!(known.single_path_since["twice"], start);
+        known.update(None, &mirrored, start + 3 * REDIRECTION_TIMEOUT);
+        assert!(
+            single(&known).is_empty() && known.single_path_since.is_empty(),
+            "the node's own alert says more"
+        );
+    }
+}

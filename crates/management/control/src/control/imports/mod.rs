@@ -1,0 +1,322 @@
+//! Makes an import all or nothing. A snapshot is taken before the first write; an import that does not commit is rolled back to
+//! it, by this node or by the one that serves the volume next. A volume that was created for the import is deleted instead.
+
+pub mod streams;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::Refusal;
+use super::attention::Kind;
+use super::core::Core;
+use super::data_plane::DataPlane;
+use super::refusal::random_failed;
+use super::snapshots::{Snapshots, refusal as snapshot_refusal};
+use super::volumes::Volumes;
+use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::import::{Import, ImportPhase};
+use gemel_cluster::state::recovery::IDENTITY_FORMAT;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{Command, ControlState};
+use gemel_message::{Message, ToMessage, message};
+use gemel_node::engine::{FillData, RangeQuery, Request};
+use gemel_rpc::management::{Attention, DeleteVolumeRequest, Severity};
+use gemel_rpc::size::show as show_size;
+use gemel_volume::snapshot::SnapshotKind;
+
+/// Imports and exports of volume contents.
+pub(crate) struct Imports {
+    core: Arc<Core>,
+    data_plane: Arc<DataPlane>,
+    snapshots: Arc<Snapshots>,
+    volumes: Arc<Volumes>,
+    progress: Mutex<Progress>,
+}
+
+/// This process's view of imports.
+#[derive(Default)]
+struct Progress {
+    /// The imports that a call is working on.
+    running: BTreeSet<u32>,
+    /// Why an abandoned import could not be undone.
+    failures: BTreeMap<VolumeId, Message>,
+}
+
+/// An import of this process. When it is dropped unfinished, [`Imports::finish_abandoned_imports`] undoes it.
+struct Transaction {
+    imports: Arc<Imports>,
+    volume: VolumeId,
+    import: Import,
+}
+
+impl Transaction {
+    /// Blocks host access and saves the volume's contents. Returns `None` for a new volume in a partly upgraded pair,
+    /// where the client deletes the volume on failure.
+    pub(super) async fn begin(
+        imports: &Arc<Imports>,
+        (volume, name): (VolumeId, &VolumeName),
+        is_new_volume: bool,
+    ) -> Result<Option<Self>, Refusal> {
+        if imports.core.look(ControlState::format) < IDENTITY_FORMAT {
+            return if is_new_volume {
+                Ok(None)
+            } else {
+                Err(Refusal::Impossible(message!("import-undo-needs-upgrade").into()))
+            };
+        }
+        let id = getrandom::u32().map_err(random_failed)?;
+        imports.progress().running.insert(id);
+        let import = Import { id, is_new_volume, phase: ImportPhase::Writing };
+        let transaction = Self { imports: imports.clone(), volume, import };
+        // An import that was just interrupted may still be rolling back.
+        let _ = retry_briefly(|| async { imports.import_of(volume).map_or(Ok(()), |_| Err(())) }).await;
+        imports.set_import(volume, None, Some(import)).await?;
+        if !is_new_volume {
+            let saved =
+                imports.snapshots.take(volume, name, &saved_name(import), (SnapshotKind::Manual, None)).await;
+            if let Err(refusal) = saved {
+                transaction.abort().await;
+                return Err(refusal);
+            }
+        }
+        Ok(Some(transaction))
+    }
+
+    /// Refuses once another node has started to undo the import.
+    pub(super) fn check(&self) -> Result<(), Refusal> {
+        match self.imports.import_of(self.volume) == Some(self.import) {
+            true => Ok(()),
+            false => Err(Refusal::Impossible(message!("import-interrupted-by-failover").into())),
+        }
+    }
+
+    /// Makes the imported contents permanent.
+    pub(super) async fn commit(&self) -> Result<(), Refusal> {
+        self.check()?;
+        let complete = Import { phase: ImportPhase::CleaningUp, ..self.import };
+        self.imports.set_import(self.volume, Some(self.import), Some(complete)).await?;
+        // If the cleanup fails, it is retried in the background.
+        let _ = self.imports.finish_import(self.volume, self.import.id).await;
+        Ok(())
+    }
+
+    /// Restores the volume's previous contents. A long rollback continues in the background.
+    pub(super) async fn abort(&self) {
+        let _ = retry_briefly(|| self.imports.finish_import(self.volume, self.import.id)).await;
+    }
+}
+
+impl Drop for Transaction {
+    fn drop(&mut self) {
+        self.imports.progress().running.remove(&self.import.id);
+    }
+}
+
+impl Imports {
+    pub(super) fn new(
+        core: &Arc<Core>,
+        data_plane: &Arc<DataPlane>,
+        snapshots: &Arc<Snapshots>,
+        volumes: &Arc<Volumes>,
+    ) -> Self {
+        Self {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            snapshots: snapshots.clone(),
+            volumes: volumes.clone(),
+            progress: Mutex::default(),
+        }
+    }
+
+    /// Undoes and cleans up recorded imports that no call is working on, for the volumes that this node serves.
+    pub(super) async fn finish_abandoned_imports(&self) {
+        loop {
+            tokio::time::sleep(PERIOD).await;
+            let on_record: Vec<(VolumeId, u32)> = self.core.look(|state| {
+                let own = state.live_volumes().filter(|record| record.primary == self.core.node);
+                own.filter_map(|record| Some((record.id, record.import?.id))).collect()
+            });
+            let mut failures = BTreeMap::new();
+            for (volume, id) in on_record {
+                let is_running = self.progress().running.contains(&id);
+                if !is_running && let Err(refusal) = self.finish_import(volume, id).await {
+                    failures.insert(volume, refusal.to_message());
+                }
+            }
+            self.progress().failures = failures;
+        }
+    }
+
+    /// Takes an import that has stopped writing through its remaining phases.
+    async fn finish_import(&self, volume: VolumeId, id: u32) -> Result<(), Refusal> {
+        loop {
+            let found = self.core.look(|state| {
+                let record = state.volume_by_id(volume).filter(|record| record.primary == self.core.node)?;
+                Some((record.name.clone(), record.import.filter(|import| import.id == id)?))
+            });
+            let Some((name, import)) = found else { return Ok(()) };
+            let next = match import.phase {
+                ImportPhase::Writing => Some(ImportPhase::Aborted),
+                ImportPhase::Aborted if import.is_new_volume => {
+                    return self
+                        .volumes
+                        .delete_volume(DeleteVolumeRequest {
+                            name: name.to_string(),
+                            force: true,
+                            purge: true,
+                        })
+                        .await;
+                }
+                ImportPhase::Aborted => {
+                    self.undo_import(volume, &name, import).await?;
+                    Some(ImportPhase::CleaningUp)
+                }
+                ImportPhase::CleaningUp => {
+                    self.delete_snapshots_of_import(volume, &name, import).await?;
+                    None
+                }
+            };
+            self.set_import(volume, Some(import), next.map(|phase| Import { phase, ..import })).await?;
+        }
+    }
+
+    /// No host has had access since the snapshot, so this may be repeated.
+    async fn undo_import(&self, volume: VolumeId, name: &VolumeName, import: Import) -> Result<(), Refusal> {
+        let (listed, saved) = (self.snapshots.list(volume, name).await?, saved_name(import));
+        // Without the snapshot nothing was written.
+        let Some(snapshot) = listed.iter().find(|snapshot| snapshot.record.name == saved) else {
+            return Ok(());
+        };
+        let discarded =
+            Snapshots::record(&format!("{saved}-discarded-{}", listed.len()), (SnapshotKind::Manual, None))?;
+        let to = snapshot.version;
+        self.unmap_changes(volume, name, to).await?;
+        let undone = self.data_plane.ask(|reply| Request::RollBack(volume, to, discarded, reply)).await;
+        undone.map_err(|error| snapshot_refusal(name, &saved, error))?;
+        let message = message!("import-undone", volume = name);
+        self.core.events.log_info("volume-import-undone", message, &[("volume", name.to_string())]);
+        Ok(())
+    }
+
+    /// Unmaps the blocks that the import wrote. A rollback would keep them, and it needs their space if the import has
+    /// filled the pool.
+    async fn unmap_changes(
+        &self,
+        volume: VolumeId,
+        name: &VolumeName,
+        since: Version,
+    ) -> Result<(), Refusal> {
+        let refusal = |error| snapshot_refusal(name, "", error);
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let wanted = RangeQuery { volume, at: None, since: Some(since), blocks: from..u64::MAX };
+            let (runs, rest) =
+                self.data_plane.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)?;
+            let mut written: Vec<(u64, u64)> = Vec::new();
+            for run in runs.into_iter().filter(|run| run.mapped) {
+                match written.last_mut() {
+                    Some((first, count)) if *first + *count == run.address.0 && *count < UNMAP_BLOCKS => {
+                        *count += run.count
+                    }
+                    _ => written.push((run.address.0, run.count)),
+                }
+            }
+            for (first, count) in written {
+                let unmap = |reply| Request::Fill(volume, first, FillData::Zeros(count), reply);
+                self.data_plane.ask(unmap).await.map_err(refusal)?;
+            }
+            next = rest;
+        }
+        Ok(())
+    }
+
+    /// Refuses to replace a volume's contents if there is no space to restore them: a rollback writes them a second
+    /// time.
+    async fn check_space_to_undo(&self, volume: VolumeId, name: &VolumeName) -> Result<(), Refusal> {
+        let report = self.data_plane.report().await?;
+        let needed = report.volume(volume).map_or(0, |volume| volume.used_bytes);
+        let quota = self.volumes.quotas(&report).into_iter().find(|quota| quota.volume == volume);
+        let in_quota = quota.map_or(u64::MAX, |quota| quota.quota_bytes.saturating_sub(quota.used_bytes));
+        let free = report.pool.capacity_bytes.saturating_sub(report.pool.used_bytes).min(in_quota);
+        if needed <= free {
+            return Ok(());
+        }
+        let (needed, free) = (show_size(needed), show_size(free));
+        Err(Refusal::Impossible(message!("import-undo-needs-space", volume = name, needed, free).into()))
+    }
+
+    async fn delete_snapshots_of_import(
+        &self,
+        volume: VolumeId,
+        name: &VolumeName,
+        import: Import,
+    ) -> Result<(), Refusal> {
+        let saved = saved_name(import);
+        for snapshot in self.snapshots.list(volume, name).await?.iter().rev() {
+            if snapshot.record.name.starts_with(&saved) && self.snapshots.clones_of(snapshot).is_empty() {
+                self.snapshots.drop_snapshot(name, snapshot).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_not_needed_by_import(&self, volume: VolumeId, snapshot: &str) -> Result<(), Refusal> {
+        let import = self.import_of(volume).filter(|import| import.phase != ImportPhase::CleaningUp);
+        match import.is_some_and(|import| saved_name(import) == snapshot) {
+            true => Err(Refusal::Impossible(message!("snapshot-needed-by-import", snapshot).into())),
+            false => Ok(()),
+        }
+    }
+
+    /// Alerts for volumes that stay closed to hosts because an import can't be undone.
+    pub(super) fn import_alerts(&self, state: &ControlState) -> Vec<Attention> {
+        let alert = |(id, reason): (&VolumeId, &Message)| {
+            let VolumeRecord { name, .. } =
+                state.volume_by_id(*id).filter(|record| record.is_being_imported())?;
+            let message = message!("status-import-undo-failed", volume = name, reason);
+            let action = message!("action-unblock-import-undo");
+            Some(Kind::NotServed.item(Severity::Error, name.as_str(), message, action))
+        };
+        self.progress().failures.iter().filter_map(alert).collect()
+    }
+
+    async fn set_import(
+        &self,
+        volume: VolumeId,
+        expected: Option<Import>,
+        import: Option<Import>,
+    ) -> Result<(), Refusal> {
+        let _change_lock = self.core.change_lock().await;
+        self.core.apply(vec![Command::SetImport { volume, expected, import }]).await?;
+        self.data_plane.follow_access().await
+    }
+
+    fn import_of(&self, volume: VolumeId) -> Option<Import> {
+        self.core.look(|state| state.volume_by_id(volume)?.import)
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn saved_name(import: Import) -> String {
+    format!("before-import-{:08x}", import.id)
+}
+
+async fn retry_briefly<E, F: Future<Output = Result<(), E>>>(attempt: impl Fn() -> F) -> Result<(), E> {
+    let deadline = Instant::now() + BRIEF_WAIT;
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(PERIOD / 10).await,
+            result => return result,
+        }
+    }
+}
+
+const PERIOD: Duration = Duration::from_millis(500);
+const BRIEF_WAIT: Duration = Duration::from_secs(10);
+/// Blocks that are unmapped together: 256 MiB.
+const UNMAP_BLOCKS: u64 = 1 << 16;

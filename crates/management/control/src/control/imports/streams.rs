@@ -1,0 +1,434 @@
+//! Streams volume contents for export and import: a snapshot's data, the changes since a snapshot, and data to write.
+//!
+//! Guarantees: the data in flight is bounded (a few pieces of 1 MiB), whatever the volume's size; pieces arrive in
+//! ascending order and do not overlap. A stream ends with a refusal if the volume moves to the other node or the
+//! snapshot is deleted. The reader can then resume from that offset on the volume's new primary.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::Stream;
+use futures::stream::{self, FuturesOrdered, StreamExt};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::{Imports, Transaction};
+use crate::control::Refusal;
+use crate::management::status;
+use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
+use gemel_cluster::name::VolumeName;
+use gemel_message::{Message, message};
+use gemel_node::engine::{
+    EngineError, EngineHandle, FillData, RangeQuery, RangeQueryResult, Request, VolumeSnapshot,
+};
+use gemel_rpc::management as messages;
+use gemel_rpc::management::{ReadVolumeRequest, VolumePiece, WriteVolumeRequest, WriteVolumeResponse};
+use gemel_store_api::StoreError;
+use gemel_volume::SnapshotError;
+
+/// The stream of responses to a caller.
+pub type ResponseStream<T> = mpsc::Receiver<Result<T, Status>>;
+
+impl Imports {
+    /// Starts streaming the contents of a volume that this node serves.
+    pub(crate) async fn read_volume(
+        &self,
+        request: ReadVolumeRequest,
+    ) -> Result<ResponseStream<VolumePiece>, Refusal> {
+        let name: VolumeName = request.volume.parse()?;
+        let (id, size_bytes) = self.core.find(&name)?;
+        let snapshot =
+            self.snapshot_if_named(id, &name, &self.core.or_shown(&name, &request.snapshot)?).await?;
+        let since = self.snapshot_if_named(id, &name, &request.since).await?;
+        let (at, since) = (snapshot.as_ref().map(|at| at.version), since.map(|since| since.version));
+        let invalid = |message: Message| Err(Refusal::Invalid(message.into()));
+        if at.is_none() && !request.ranges_only {
+            return invalid(message!("read-snapshot-required"));
+        }
+        if at.zip(since).is_some_and(|(at, since)| since >= at) {
+            let (since, snapshot) = (&request.since, &request.snapshot);
+            return invalid(message!("read-base-snapshot-not-older", volume = name, since, snapshot));
+        }
+        if request.digests && (since.is_some() || !request.ranges_only) {
+            return invalid(message!("read-digests-options-invalid"));
+        }
+        let granularity = if request.granularity == 0 { BLOCK_BYTES } else { u64::from(request.granularity) };
+        if !granularity.is_power_of_two() || !(BLOCK_BYTES..=PIECE_BYTES).contains(&granularity) {
+            return invalid(message!("read-granularity-invalid"));
+        }
+        let end = if request.end == 0 { size_bytes } else { request.end.min(size_bytes) };
+        if !request.from.is_multiple_of(granularity)
+            || !(end.is_multiple_of(granularity) || end == size_bytes)
+        {
+            return invalid(message!("read-range-misaligned"));
+        }
+        if let Some(snapshot) = snapshot.filter(|_| request.end == 0 || request.end > size_bytes) {
+            self.snapshots.check_snapshot_fits(&name, size_bytes, &snapshot).await?;
+        }
+        let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
+        let reading = ReadStream {
+            engine: self.data_plane.handle(),
+            volume: id,
+            at,
+            since,
+            grain: granularity / BLOCK_BYTES,
+            end: end / BLOCK_BYTES,
+            ranges_only: request.ranges_only,
+            sender,
+        };
+        tokio::spawn(async move {
+            let from = request.from / BLOCK_BYTES;
+            let sent =
+                if request.digests { reading.send_digests(from).await } else { reading.run(from).await };
+            if let Err(StreamError::Refused(refusal)) = sent {
+                let _ = reading.sender.send(Err(status(refusal))).await;
+            }
+        });
+        Ok(receiver)
+    }
+
+    /// Starts writing `pieces` to a volume that this node serves, with the options in `first`. No host may be logged in
+    /// to the volume.
+    pub(crate) async fn write_volume(
+        self: &Arc<Self>,
+        first: WriteVolumeRequest,
+        pieces: impl Stream<Item = Result<WriteVolumeRequest, Status>> + Send + Unpin + 'static,
+    ) -> Result<ResponseStream<WriteVolumeResponse>, Refusal> {
+        let name: VolumeName = first.volume.parse()?;
+        let (id, size_bytes) = self.core.find(&name)?;
+        self.core.check_not_replica(&name)?;
+        let sessions = self.data_plane.report().await?.volume(id).map_or(0, |volume| volume.sessions);
+        refuse_in_use(&name, sessions)?;
+        let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
+        if first.atomic && first.clear {
+            self.check_space_to_undo(id, &name).await?;
+        }
+        let transaction = match first.atomic {
+            true => Transaction::begin(self, (id, &name), first.is_new_volume).await?,
+            false => None,
+        };
+        let writing = WriteStream { imports: self.clone(), volume: id, size_bytes, transaction, sender };
+        let message = match first.clear {
+            true => message!("import-replacing-volume", volume = name),
+            false => message!("import-updating-volume", volume = name),
+        };
+        self.core.events.log_info("volume-import", message, &[("volume", name.to_string())]);
+        tokio::spawn(async move {
+            let written = writing.run(first.clear, pieces).await;
+            if let Some(transaction) = writing.transaction.as_ref().filter(|_| written.is_err()) {
+                transaction.abort().await;
+            }
+            if let Err(StreamError::Refused(refusal)) = written {
+                let _ = writing.sender.send(Err(status(refusal))).await;
+            }
+        });
+        Ok(receiver)
+    }
+
+    /// The named snapshot, or `None` if the name is empty.
+    async fn snapshot_if_named(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        name: &str,
+    ) -> Result<Option<VolumeSnapshot>, Refusal> {
+        if name.is_empty() {
+            return Ok(None);
+        }
+        // Snapshots that are set aside on this node can be read too; no other operation accepts them.
+        let aside = self.data_plane.ask(|reply| Request::SetAside(id, reply)).await?;
+        match aside.into_iter().find(|snapshot| snapshot.record.name == name) {
+            Some(snapshot) => Ok(Some(snapshot)),
+            None => Ok(Some(self.snapshots.snapshot_named(id, volume, name).await?)),
+        }
+    }
+}
+
+/// Refuses if hosts are logged in to a volume whose contents are about to be replaced or deleted.
+pub fn refuse_in_use(name: &VolumeName, sessions: u64) -> Result<(), Refusal> {
+    match sessions {
+        0 => Ok(()),
+        _ => Err(Refusal::Impossible(message!("volume-has-sessions", volume = name, sessions).into())),
+    }
+}
+
+/// Tells the caller to retry if the volume is temporarily not served, but not if the snapshot is gone.
+fn refusal(error: EngineError) -> Refusal {
+    match error {
+        EngineError::NoSuchVolume(_) | EngineError::Snapshot(SnapshotError::Closed) => {
+            Refusal::Elsewhere(message!("stream-volume-not-served").into())
+        }
+        EngineError::Snapshot(SnapshotError::Store(StoreError::NoSuchSnapshot { .. })) => {
+            Refusal::NotFound(message!("stream-snapshot-deleted").into())
+        }
+        error => error.into(),
+    }
+}
+
+/// Why a stream ended early.
+enum StreamError {
+    /// The caller has disconnected.
+    Disconnected,
+    /// The stream cannot continue.
+    Refused(Refusal),
+}
+
+impl<T: Into<Refusal>> From<T> for StreamError {
+    fn from(refusal: T) -> Self {
+        Self::Refused(refusal.into())
+    }
+}
+
+/// The state of one read stream.
+struct ReadStream {
+    engine: EngineHandle,
+    volume: VolumeId,
+    at: Option<Version>,
+    since: Option<Version>,
+    /// The granularity, in blocks.
+    grain: u64,
+    end: u64,
+    ranges_only: bool,
+    sender: mpsc::Sender<Result<VolumePiece, Status>>,
+}
+
+impl ReadStream {
+    async fn run(&self, from: u64) -> Result<(), StreamError> {
+        let Some(since) = self.since else { return self.send_range(from..self.end).await };
+        let (mut next, mut changed) = (Some(from), None::<Range<u64>>);
+        while let Some(from) = next {
+            let (runs, rest) = self.query_ranges(Some(since), from..self.end).await?;
+            next = rest;
+            for run in runs {
+                let wide = self.widened(run.address.0..run.address.0 + run.count);
+                match &mut changed {
+                    Some(changed) if wide.start <= changed.end => changed.end = changed.end.max(wide.end),
+                    _ => {
+                        if let Some(changed) = changed.replace(wide) {
+                            self.send_range(changed).await?;
+                        }
+                    }
+                }
+            }
+        }
+        match changed {
+            Some(changed) => self.send_range(changed).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn send_digests(&self, from: u64) -> Result<(), StreamError> {
+        for first in (from..self.end).step_by(QUERY_BLOCKS as usize) {
+            let blocks = first..self.end.min(first + QUERY_BLOCKS);
+            let (offset, length) = (first * BLOCK_BYTES, (blocks.end - first) * BLOCK_BYTES);
+            let digest = self.engine.ask(|reply| Request::Digest(self.volume, self.at, blocks, reply)).await;
+            let digest = Some(digest.map_err(refusal)?);
+            self.send(VolumePiece { offset, length, digest, ..VolumePiece::default() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the allocated parts of a range and, for an incremental read, the unallocated parts too.
+    async fn send_range(&self, range: Range<u64>) -> Result<(), StreamError> {
+        let (mut sent_through, mut mapped) = (range.start, None::<Range<u64>>);
+        let mut from = range.start;
+        while from < range.end {
+            let window = range.end.min(from + QUERY_BLOCKS);
+            let (runs, next) = self.query_ranges(None, from..window).await?;
+            from = next.unwrap_or(window);
+            for run in runs.into_iter().filter(|run| run.mapped) {
+                let wide = self.widened(run.address.0..run.address.0 + run.count);
+                match &mut mapped {
+                    Some(mapped) if wide.start <= mapped.end => mapped.end = mapped.end.max(wide.end),
+                    _ => {
+                        if let Some(mapped) = mapped.replace(wide) {
+                            sent_through = self.send_mapped(sent_through, mapped).await?;
+                        }
+                    }
+                }
+            }
+            // Data is sent as soon as it is found; ranges without data are merged where possible.
+            if let Some(mapped) = mapped.take_if(|mapped| !self.ranges_only && mapped.end <= from) {
+                sent_through = self.send_mapped(sent_through, mapped).await?;
+            }
+        }
+        if let Some(mapped) = mapped {
+            sent_through = self.send_mapped(sent_through, mapped).await?;
+        }
+        self.send_unmapped(sent_through..range.end).await
+    }
+
+    /// Sends an allocated range that starts at or after block `sent_through`. Returns the block up to which everything has been
+    /// sent.
+    async fn send_mapped(&self, sent_through: u64, mapped: Range<u64>) -> Result<u64, StreamError> {
+        self.send_unmapped(sent_through..mapped.start).await?;
+        let (offset, length) = (mapped.start * BLOCK_BYTES, (mapped.end - mapped.start) * BLOCK_BYTES);
+        let Some(at) = self.at.filter(|_| !self.ranges_only) else {
+            self.send(VolumePiece { offset, length, mapped: true, ..VolumePiece::default() }).await?;
+            return Ok(mapped.end);
+        };
+        let pieces = mapped.clone().step_by(PIECE_BLOCKS as usize);
+        let end = mapped.end;
+        let reads = pieces.map(|first| {
+            let (engine, volume) = (self.engine.clone(), self.volume);
+            async move {
+                let blocks = first..end.min(first + PIECE_BLOCKS);
+                let read = engine.ask(|reply| Request::ReadSnapshot(volume, at, blocks, reply)).await;
+                read.map(|data: Vec<Bytes>| (first, data.concat())).map_err(refusal)
+            }
+        });
+        let mut reads = stream::iter(reads).buffered(READS_AHEAD);
+        while let Some(read) = reads.next().await {
+            let (first, data) = read?;
+            let (offset, length) = (first * BLOCK_BYTES, data.len() as u64);
+            self.send(VolumePiece { offset, length, mapped: true, data, digest: None }).await?;
+        }
+        Ok(mapped.end)
+    }
+
+    async fn send_unmapped(&self, range: Range<u64>) -> Result<(), StreamError> {
+        if range.is_empty() || self.since.is_none() {
+            return Ok(());
+        }
+        let (offset, length) = (range.start * BLOCK_BYTES, (range.end - range.start) * BLOCK_BYTES);
+        self.send(VolumePiece { offset, length, ..VolumePiece::default() }).await
+    }
+
+    async fn send(&self, piece: VolumePiece) -> Result<(), StreamError> {
+        self.sender.send(Ok(piece)).await.map_err(|_| StreamError::Disconnected)
+    }
+
+    async fn query_ranges(
+        &self,
+        since: Option<Version>,
+        blocks: Range<u64>,
+    ) -> Result<RangeQueryResult, Refusal> {
+        let wanted = RangeQuery { volume: self.volume, at: self.at, since, blocks };
+        self.engine.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)
+    }
+
+    /// Rounds a range outward to the granularity, but not past the end of the read.
+    fn widened(&self, run: Range<u64>) -> Range<u64> {
+        let start = run.start / self.grain * self.grain;
+        start..run.end.next_multiple_of(self.grain).min(self.end)
+    }
+}
+
+/// The state of one write stream.
+struct WriteStream {
+    imports: Arc<Imports>,
+    volume: VolumeId,
+    size_bytes: u64,
+    transaction: Option<Transaction>,
+    sender: mpsc::Sender<Result<WriteVolumeResponse, Status>>,
+}
+
+impl WriteStream {
+    async fn run(
+        &self,
+        clear: bool,
+        mut pieces: impl Stream<Item = Result<WriteVolumeRequest, Status>> + Unpin,
+    ) -> Result<(), StreamError> {
+        if clear {
+            let mut block = 0;
+            while block < self.size_bytes / BLOCK_BYTES {
+                let count = CLEAR_BLOCKS.min(self.size_bytes / BLOCK_BYTES - block);
+                self.fill(block, FillData::Zeros(count)).await?;
+                block += count;
+            }
+        }
+        let mut writing = FuturesOrdered::new();
+        let (mut through, mut is_committed) = (0, false);
+        let received = async {
+            while let Some(piece) = pieces.next().await {
+                let piece = piece.map_err(|_| StreamError::Disconnected)?;
+                is_committed = piece.commit;
+                let (block, filling, end) = self.checked(piece, through)?;
+                through = end;
+                writing.push_back(async move { self.fill(block, filling).await.map(|()| end) });
+                while writing.len() >= WRITES_AHEAD {
+                    self.wait_for_one(&mut writing).await?;
+                }
+            }
+            Ok(())
+        };
+        let mut result: Result<(), StreamError> = received.await;
+        // Also after a failure: no write may arrive after the import is undone.
+        while !writing.is_empty() {
+            result = result.and(self.wait_for_one(&mut writing).await);
+        }
+        result?;
+        match &self.transaction {
+            Some(transaction) if is_committed => transaction.commit().await?,
+            Some(_) => {
+                return Err(Refusal::Invalid(message!("import-incomplete").into()).into());
+            }
+            None => {}
+        }
+        let _ = self.sender.send(Ok(WriteVolumeResponse { through: self.size_bytes })).await;
+        Ok(())
+    }
+
+    async fn wait_for_one(
+        &self,
+        writing: &mut FuturesOrdered<impl Future<Output = Result<u64, Refusal>>>,
+    ) -> Result<(), StreamError> {
+        let Some(through) = writing.next().await else { return Ok(()) };
+        let through = through?;
+        self.sender.send(Ok(WriteVolumeResponse { through })).await.map_err(|_| StreamError::Disconnected)
+    }
+
+    /// Validates a piece. Returns its first block, its contents, and its end offset in bytes.
+    fn checked(&self, piece: WriteVolumeRequest, through: u64) -> Result<(u64, FillData, u64), Refusal> {
+        let messages::WriteVolumeRequest { offset, zeros, data, .. } = piece;
+        let length = if data.is_empty() { zeros } else { data.len() as u64 };
+        let end = offset.checked_add(length).filter(|end| *end <= self.size_bytes);
+        let is_whole = offset.is_multiple_of(BLOCK_BYTES) && length.is_multiple_of(BLOCK_BYTES);
+        let is_wanted = offset >= through && is_whole && data.len() as u64 <= PIECE_BYTES;
+        let Some(end) = end.filter(|_| is_wanted) else {
+            let message =
+                message!("import-piece-invalid", length, offset, previous = through, size = self.size_bytes);
+            return Err(Refusal::Invalid(message.into()));
+        };
+        let filling = match data.is_empty() {
+            true => FillData::Zeros(zeros / BLOCK_BYTES),
+            false => FillData::Data(data.into()),
+        };
+        Ok((offset / BLOCK_BYTES, filling, end))
+    }
+
+    /// Writes one piece, waiting for a volume that was just created or is restarting. The import is the only writer, so
+    /// a write can safely be repeated.
+    async fn fill(&self, block: u64, filling: FillData) -> Result<(), Refusal> {
+        let mut tries = 0;
+        loop {
+            self.transaction.as_ref().map_or(Ok(()), Transaction::check)?;
+            let (volume, filling) = (self.volume, filling.clone());
+            let filled =
+                self.imports.data_plane.ask(|reply| Request::Fill(volume, block, filling, reply)).await;
+            tries += 1;
+            match filled.map_err(refusal) {
+                Err(Refusal::Elsewhere(_)) if tries < MAX_TRIES => tokio::time::sleep(RETRY_DELAY).await,
+                filled => return filled,
+            }
+        }
+    }
+}
+
+pub(crate) const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;
+/// Maximum data in one piece.
+const PIECE_BYTES: u64 = 1 << 20;
+const PIECE_BLOCKS: u64 = PIECE_BYTES / BLOCK_BYTES;
+/// Pieces that are queued for the caller.
+const PIECES_AHEAD: usize = 4;
+const READS_AHEAD: usize = 4;
+const WRITES_AHEAD: usize = 8;
+/// Blocks whose allocation is queried in one request: 256 MiB.
+const QUERY_BLOCKS: u64 = 1 << 16;
+/// Maximum attempts on a volume that is temporarily not served: enough to outlast a failover.
+const MAX_TRIES: u32 = 30;
+const RETRY_DELAY: Duration = Duration::from_millis(300);
+/// Blocks that are unmapped in one request: 1 GiB.
+const CLEAR_BLOCKS: u64 = 1 << 18;

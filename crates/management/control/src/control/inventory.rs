@@ -1,0 +1,216 @@
+//! Compares the node's pool with the control state: reports it to the cluster, and remembers the volumes that have no record.
+//!
+//! Left to others: which copy of a volume is chosen ([`gemel_cluster::state::recovery`]).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::attention::Kind;
+use super::core::Core;
+use super::data_plane::DataPlane;
+use super::monitor::redundancy::{Advice, LastResort};
+use super::{Refusal, now_ms};
+use gemel_base::units::VolumeId;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::recovery::{IDENTITY_FORMAT, Inventory, StoredVolume, VolumeLabel};
+use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
+use gemel_message::message;
+use gemel_node::engine::Request;
+use gemel_node::volume_names::list;
+use gemel_rpc::management::{self as messages, Attention, Severity};
+use gemel_rpc::text::decode;
+
+/// What this node's pool held when it was compared with the control state.
+pub(crate) struct PoolInventory {
+    core: Arc<Core>,
+    data_plane: Arc<DataPlane>,
+    found: Mutex<FoundVolumes>,
+}
+
+/// Volumes in the pool that had no record when the pool was reported. `None` before the first report.
+pub(super) type FoundVolumes = Option<BTreeMap<VolumeId, StoredVolume>>;
+
+impl PoolInventory {
+    pub(super) fn new(core: &Arc<Core>, data_plane: &Arc<DataPlane>) -> Self {
+        Self { core: core.clone(), data_plane: data_plane.clone(), found: Mutex::default() }
+    }
+
+    /// Reports the pool to the cluster, if it has not been reported since startup or a volume in recovery is waiting
+    /// for it.
+    pub(super) async fn reconcile(&self) -> Result<(), Refusal> {
+        let is_first = self.found_volumes().is_none();
+        let is_due = self.core.look(|state| {
+            let is_awaited = state.volumes().any(|record| record.awaits_report_of(&self.core.node));
+            state.format() >= IDENTITY_FORMAT && (is_first || is_awaited)
+        });
+        if is_due && let Some(inventory) = self.data_plane.ask(Request::Inventory).await? {
+            self.report_pool(inventory).await?;
+            let labels = self
+                .core
+                .look(|state| state.volumes().map(|record| (record.id, state.label(record))).collect());
+            self.data_plane.ask(|reply| Request::SetLabels(labels, reply)).await?;
+        }
+        // A volume that is deleted later must not look like a found one.
+        self.core.look(|state| {
+            self.found_volumes().iter_mut().for_each(|found| found.retain(|id, _| !state.knows_volume(*id)))
+        });
+        Ok(())
+    }
+
+    pub(super) fn has_reported_pool(&self) -> bool {
+        self.found_volumes().is_some()
+    }
+
+    pub(super) async fn report_pool(&self, mut inventory: Inventory) -> Result<(), Refusal> {
+        let is_first = self.found_volumes().is_none();
+        inventory.is_rolled_back &= is_first;
+        // This node's copy of the state may be stale. After one round through the log it is current.
+        for _ in 0..2 {
+            let report = self.core.look(|state| state.pool_report(&self.core.node, &inventory));
+            let reported: Vec<VolumeId> = self
+                .core
+                .look(|state| state.copies_to_report(&self.core.node, &inventory).into_keys().collect());
+            let epochs = |state: &ControlState| -> Vec<_> {
+                reported.iter().map(|id| state.volume_by_id(*id).map(|record| record.epoch)).collect()
+            };
+            let before = self.core.look(epochs);
+            self.core.apply(vec![report]).await?;
+            if self.core.quorum().is_none() && before != self.core.look(epochs) {
+                let message = message!("volume-records-recovered", count = reported.len());
+                self.core.events.log_warning("volumes-recovered", message, &[]);
+            }
+            inventory.is_rolled_back = false;
+            if self.core.look(|state| state.copies_to_report(&self.core.node, &inventory).is_empty()) {
+                break;
+            }
+        }
+        if is_first {
+            self.core.look(|state| inventory.volumes.retain(|id, _| !state.knows_volume(*id)));
+            *self.found_volumes() = Some(inventory.volumes);
+            if let Some(alert) = self.core.look(|state| self.found_volumes_alert(state)) {
+                self.core.events.log_warning(
+                    "volumes-found",
+                    decode(&alert.message, &alert.message_text),
+                    &[],
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// The labels under which the requested volumes will be recorded, origins before their clones.
+    pub(super) fn plan_adoption(
+        &self,
+        state: &ControlState,
+        request: &messages::AdoptVolumesRequest,
+    ) -> Result<Vec<(VolumeId, VolumeLabel)>, Refusal> {
+        let found = self.unadopted(state);
+        let is_wanted = |(id, stored): &&(VolumeId, StoredVolume)| {
+            request.name.is_empty() || name_of(*id, stored) == request.name
+        };
+        let wanted: Vec<_> = found.iter().filter(is_wanted).collect();
+        if wanted.is_empty() {
+            let message = match request.name.as_str() {
+                "" => message!("adopt-nothing-found", node = self.core.node),
+                volume => message!("adopt-volume-not-found", node = self.core.node, volume),
+            };
+            return Err(Refusal::NotFound(message.into()));
+        }
+        if wanted.len() > 1 && (!request.new_name.is_empty() || request.size_bytes > 0) {
+            return Err(Refusal::Invalid(message!("adopt-options-need-one-volume").into()));
+        }
+        let mut adoptions: Vec<(VolumeId, VolumeLabel)> = Vec::new();
+        for (id, stored) in wanted {
+            let name = name_of(*id, stored);
+            let is_adopted = |origin: VolumeId| {
+                state.volume_by_id(origin).is_some() || adoptions.iter().any(|(id, _)| *id == origin)
+            };
+            if stored.copy.origin.as_ref().is_some_and(|origin| !is_adopted(origin.volume)) {
+                return Err(Refusal::Impossible(message!("adopt-origin-first", volume = name).into()));
+            }
+            let mut label =
+                stored.label.clone().map_or_else(|| new_label(state, *id, stored, request.size_bytes), Ok)?;
+            label.size_bytes = label.size_bytes.max(request.size_bytes);
+            if !request.new_name.is_empty() {
+                label.name = request.new_name.parse()?;
+            }
+            if state.volume(&label.name).is_some() {
+                return Err(Refusal::Exists(
+                    message!("adopt-name-taken", taken = label.name, volume = name).into(),
+                ));
+            }
+            if self.core.quorum().is_none() {
+                if stored.copy.is_partial {
+                    return Err(Refusal::Impossible(message!("adopt-copy-incomplete", volume = name).into()));
+                }
+                label.redundancy = Redundancy::Local;
+            }
+            adoptions.push((*id, label));
+        }
+        Ok(adoptions)
+    }
+
+    /// The alert for volumes in the pool that have no record.
+    pub(super) fn found_volumes_alert(&self, state: &ControlState) -> Option<Attention> {
+        let names: Vec<String> =
+            self.unadopted(state).iter().map(|(id, stored)| name_of(*id, stored)).collect();
+        let node = &self.core.node;
+        let message = message!("status-volumes-found", node, volumes = list(&names));
+        let action = message!("action-adopt-volumes", node);
+        let item = Kind::VolumesFound.item(Severity::Warning, "", message, action);
+        (!names.is_empty()).then(|| Attention { node: node.to_string(), ..item })
+    }
+
+    fn unadopted(&self, state: &ControlState) -> Vec<(VolumeId, StoredVolume)> {
+        let found = self.found_volumes().clone().unwrap_or_default();
+        found.into_iter().filter(|(id, _)| !state.knows_volume(*id)).collect()
+    }
+
+    fn found_volumes(&self) -> MutexGuard<'_, FoundVolumes> {
+        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Why a volume in recovery is offline, and what to do.
+pub(super) fn why_in_recovery(state: &ControlState, record: &VolumeRecord) -> Advice {
+    match state.nodes().map(|(name, _)| name).find(|node| record.awaits_report_of(node)) {
+        Some(node) => Advice {
+            problem: message!("offline-awaiting-pool-report", node),
+            action: message!("action-start-node-with-disks", node),
+            last_resort: Some(LastResort::UseOtherCopy),
+        },
+        None => Advice {
+            problem: message!("offline-no-complete-copy"),
+            action: message!("action-reconnect-volume-disks"),
+            last_resort: Some(LastResort::UseIncompleteCopy),
+        },
+    }
+}
+
+fn name_of(id: VolumeId, stored: &StoredVolume) -> String {
+    stored.label.as_ref().map_or_else(|| format!("volume-{}", id.0), |label| label.name.to_string())
+}
+
+/// A label for a volume that was written by a release without labels.
+fn new_label(
+    state: &ControlState,
+    id: VolumeId,
+    stored: &StoredVolume,
+    size_bytes: u64,
+) -> Result<VolumeLabel, Refusal> {
+    let name = name_of(id, stored);
+    if size_bytes == 0 {
+        return Err(Refusal::Invalid(message!("adopt-size-required", volume = name).into()));
+    }
+    Ok(VolumeLabel {
+        name: name.parse()?,
+        uuid: state.derived_uuid(id),
+        created_unix_ms: now_ms(),
+        size_bytes,
+        sector: SectorSize::Emulated512,
+        redundancy: if stored.is_replica { Redundancy::Mirrored } else { Redundancy::Local },
+        revision: 0,
+        origin: None,
+        target: None,
+    })
+}

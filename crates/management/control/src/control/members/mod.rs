@@ -1,0 +1,450 @@
+//! Cluster membership: listing, replacing and removing members, and the alerts and events about their reachability and
+//! votes.
+
+pub(super) mod decisions;
+pub(super) mod portals;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Refusal;
+use super::attention::Kind;
+use super::core::Core;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::quorum::SeatKind;
+use gemel_cluster::state::node::KeyFingerprint;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{Command, ControlState};
+use gemel_message::{Message, message};
+use gemel_peer::quorum::{PeerStatus, QuorumStatus};
+use gemel_rpc::management as messages;
+use gemel_rpc::management::{NodeState, Severity, WitnessState};
+use gemel_rpc::text::encode;
+
+/// The cluster's members.
+pub(crate) struct Members {
+    core: Arc<Core>,
+}
+
+/// The last reported state of another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReportedPresence {
+    There,
+    Gone,
+    Refused,
+}
+
+/// Timeout for a membership change to complete.
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Members {
+    pub(super) fn new(core: &Arc<Core>) -> Self {
+        Self { core: core.clone() }
+    }
+
+    /// The cluster and its members.
+    pub(crate) fn cluster(&self) -> messages::Cluster {
+        let cluster = self.core.look(|state| state.cluster().cloned());
+        let (space_warning_percent, space_error_percent, resync_limit_bytes_per_second) =
+            self.core.look(|state| {
+                let settings = state.settings();
+                let limit = settings.resync_limit_bytes_per_second.unwrap_or(0);
+                (settings.space_warning_percent.into(), settings.space_thresholds_percent().1.into(), limit)
+            });
+        let resync_reserve = Some(self.core.look(ControlState::has_resync_reserve));
+        let (name, uuid) = cluster
+            .map_or_else(Default::default, |cluster| (cluster.name.to_string(), cluster.uuid.to_string()));
+        let Some(quorum) = self.core.quorum() else {
+            let has_majority = true;
+            return messages::Cluster {
+                name,
+                uuid,
+                has_majority,
+                space_warning_percent,
+                space_error_percent,
+                resync_limit_bytes_per_second,
+                resync_reserve,
+                ..messages::Cluster::default()
+            };
+        };
+        let QuorumStatus { view, peers } = &*quorum.status();
+        let (reason, reason_text) = encode(&Message::from(view.failure.as_deref().unwrap_or_default()));
+        let own = messages::Member {
+            name: self.core.node.to_string(),
+            kind: SeatKind::Node.to_string(),
+            votes: view.is_voter(),
+            reachable: true,
+            since_ms: 0,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            reason,
+            reason_text,
+            addresses: Vec::new(),
+        };
+        let others = peers.iter().map(|peer| {
+            let (reason, reason_text) = encode(&Message::from(peer.reason.as_str()));
+            messages::Member {
+                name: peer.name.to_string(),
+                kind: peer.kind.to_string(),
+                votes: peer.member.is_some_and(|member| view.voters.contains_key(&member)),
+                reachable: peer.is_reachable,
+                since_ms: peer.since_unix_ms,
+                version: peer.build.clone(),
+                reason,
+                reason_text,
+                addresses: Vec::new(),
+            }
+        });
+        let mut members: Vec<_> = std::iter::once(own).chain(others).collect();
+        members.sort_by(|one, other| (&one.kind, &one.name).cmp(&(&other.kind, &other.name)));
+        messages::Cluster {
+            name,
+            uuid,
+            has_majority: view.has_majority(),
+            leader: view.leader().unwrap_or_default().to_owned(),
+            term: view.leadership.term,
+            applied_index: view.applied_index,
+            members,
+            space_warning_percent,
+            space_error_percent,
+            resync_limit_bytes_per_second,
+            resync_reserve,
+        }
+    }
+
+    /// Accepts a member's current incarnation in place of the one that was lost.
+    pub(crate) async fn replace_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
+        let name: NodeName = name.parse()?;
+        let Some(quorum) = self.core.quorum() else {
+            return Err(Refusal::Impossible(message!("single-node-has-no-members").into()));
+        };
+        let status = quorum.status();
+        let peer = status.peers.iter().find(|peer| peer.name == name);
+        let peer = peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name).into()))?;
+        let Some(member) = peer.member.filter(|_| peer.is_reachable) else {
+            return Err(Refusal::Impossible(
+                message!("replace-member-unreachable", name, reason = peer.reason).into(),
+            ));
+        };
+        let is_accepted = |status: &QuorumStatus| {
+            status.view.voters.contains_key(&member) && !status.view.is_changing_voters
+        };
+        if !is_accepted(&status) {
+            quorum.replace_member(name.clone()).await;
+        }
+        if !quorum.status_becomes(MEMBERSHIP_TIMEOUT, is_accepted).await {
+            return Err(Refusal::Impossible(message!("replace-member-timed-out", name).into()));
+        }
+        self.core.events.log_warning("member-replaced", message!("member-replaced", name), &[]);
+        Ok(self.cluster())
+    }
+
+    /// Records a member's new key, after which the machine that held its slot is refused. A machine that is not a
+    /// member yet becomes one when it first connects.
+    pub(super) async fn record_key(
+        &self,
+        name: NodeName,
+        kind: SeatKind,
+        key: KeyFingerprint,
+    ) -> Result<(), Refusal> {
+        let node = (kind == SeatKind::Node).then_some(name);
+        if self.core.look(|state| state.key_of(node.as_ref()).is_none()) {
+            return Ok(());
+        }
+        self.core.apply(vec![Command::SetKey { node, key, is_first: false }]).await.map(drop)
+    }
+
+    /// Removes a node or the witness that is permanently lost. It loses its vote, and its certificate is revoked.
+    pub(crate) async fn remove_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
+        let name: NodeName = name.parse()?;
+        let Some(quorum) = self.core.quorum() else {
+            return Err(Refusal::Impossible(message!("single-node-has-no-members").into()));
+        };
+        if name == self.core.node {
+            return Err(Refusal::Impossible(message!("remove-member-is-self", name).into()));
+        }
+        let status = quorum.status();
+        let peer = status.peers.iter().find(|peer| peer.name == name);
+        let peer = peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name).into()))?;
+        if peer.is_reachable {
+            return Err(Refusal::Impossible(message!("remove-member-still-reachable", name).into()));
+        }
+        let is_other_gone = status.peers.iter().any(|other| other.name != name && !other.is_reachable);
+        if is_other_gone || !status.view.has_majority() {
+            return Err(Refusal::Impossible(message!("remove-member-needs-others", name).into()));
+        }
+        self.check_removable(&name, peer.kind)?;
+        let _change_lock = self.core.change_lock().await;
+        let command = match peer.kind {
+            SeatKind::Node => Command::RemoveNode { name: name.clone() },
+            SeatKind::Witness => Command::RemoveWitness {},
+        };
+        self.core.apply(vec![command]).await?;
+        let is_gone = |status: &QuorumStatus| {
+            status.view.voters.values().all(|seat| seat != name.as_str()) && !status.view.is_changing_voters
+        };
+        if !is_gone(&quorum.status()) {
+            quorum.remove_member(name.clone()).await;
+        }
+        if !quorum.status_becomes(MEMBERSHIP_TIMEOUT, is_gone).await {
+            return Err(Refusal::Impossible(message!("remove-member-incomplete", name).into()));
+        }
+        self.core.events.log_warning("member-removed", message!("member-removed", name), &[]);
+        Ok(self.cluster())
+    }
+
+    /// Refuses if removing the node could lose data.
+    fn check_removable(&self, name: &NodeName, kind: SeatKind) -> Result<(), Refusal> {
+        let held: Vec<String> = self.core.look(|state| {
+            let is_held = |record: &&VolumeRecord| record.primary == *name || record.in_sync.contains(name);
+            state.live_volumes().filter(is_held).map(|record| record.name.to_string()).collect()
+        });
+        if kind == SeatKind::Witness || held.is_empty() {
+            return Ok(());
+        }
+        let volumes = gemel_node::volume_names::list(&held);
+        Err(Refusal::Impossible(message!("remove-member-would-lose-data", node = name, volumes).into()))
+    }
+
+    /// Sets the room that a member is in. An empty room clears it.
+    pub(crate) async fn set_room(&self, request: &messages::SetRoomRequest) -> Result<(), Refusal> {
+        let member: NodeName = request.name.parse()?;
+        if member != self.core.node && self.core.peer(&member).is_none() {
+            return Err(Refusal::NotFound(message!("room-member-not-found", name = member).into()));
+        }
+        let room = match request.room.trim() {
+            "" => None,
+            room => Some(room.parse()?),
+        };
+        self.core.apply(vec![Command::SetRoom { member, room }]).await.map(drop)
+    }
+
+    /// Checks that another machine may take over a member's slot. Refuses while the member is in service.
+    pub(crate) fn may_be_joined(&self, name: &NodeName) -> Result<(), Refusal> {
+        let Some(quorum) = self.core.quorum() else { return Ok(()) };
+        let status = quorum.status();
+        let is_voter = |peer: &&PeerStatus| {
+            peer.is_reachable && peer.member.is_some_and(|member| status.view.voters.contains_key(&member))
+        };
+        match status.peers.iter().find(|peer| peer.name == *name).filter(is_voter) {
+            Some(_) => Err(Refusal::Impossible(message!("join-member-in-service", name).into())),
+            None => Ok(()),
+        }
+    }
+
+    /// Reports that a join token was created.
+    pub(crate) fn note_token(&self, name: &NodeName) {
+        self.core.events.log_info("join-token-made", message!("join-token-issued", name), &[]);
+    }
+
+    /// The other nodes of the cluster.
+    pub(super) fn other_nodes(&self, state: &ControlState) -> Vec<messages::Node> {
+        let others = state.nodes().filter(|(name, _)| **name != self.core.node);
+        let is_told = self.core.is_told_of_other_node();
+        let node = others.map(|(name, node)| {
+            let peer = self.core.peer(name);
+            let is_up = peer.as_ref().is_some_and(|peer| peer.is_reachable);
+            messages::Node {
+                name: name.to_string(),
+                state: match is_up {
+                    true if node.is_in_maintenance => NodeState::Maintenance,
+                    true => NodeState::Up,
+                    false => NodeState::Down,
+                }
+                .into(),
+                version: peer.map_or_else(String::new, |peer| peer.build),
+                portal_group_tag: node.portal_group_tag.into(),
+                reaches_witness: is_told.then_some(true),
+                room: room(state, name),
+                ..messages::Node::default()
+            }
+        });
+        node.collect()
+    }
+
+    /// The witness, if there is one.
+    pub(super) fn witness(&self) -> Option<messages::Witness> {
+        let status = self.core.quorum()?.status();
+        let witness = status.peers.iter().find(|peer| peer.kind == SeatKind::Witness)?;
+        let state = if witness.is_reachable { WitnessState::Up } else { WitnessState::Down };
+        let room = self.core.look(|state| room(state, &witness.name));
+        Some(messages::Witness { state: state.into(), room })
+    }
+
+    /// Whether every member has a vote and can use it, as far as this node knows.
+    pub(super) fn do_all_vote(&self) -> bool {
+        let Some(status) = self.core.quorum().map(|quorum| quorum.status()) else { return true };
+        let votes =
+            |peer: &PeerStatus| peer.member.is_some_and(|member| status.view.voters.contains_key(&member));
+        status.view.failure.is_none() && status.view.is_voter() && status.peers.iter().all(votes)
+    }
+
+    /// Alerts about the quorum and the other members, with the effect of one more failure.
+    pub(super) fn member_alerts(&self) -> Vec<messages::Attention> {
+        let Some(quorum) = self.core.quorum() else { return Vec::new() };
+        let QuorumStatus { view, peers } = &*quorum.status();
+        let own = self.core.node.as_str();
+        let mut items = Vec::new();
+        if let Some(reason) = &view.failure {
+            let message = message!("status-no-vote", reason);
+            let log = self.core.records.path().join(gemel_peer::quorum::NODE_DIRECTORY);
+            let action = match reason.contains("lacks entries") {
+                true => message!("action-replace-stale-log", directory = log.display(), node = own),
+                false => message!("action-repair-log"),
+            };
+            items.push(Kind::NoVote.item(Severity::Error, own, message, action));
+        } else if !view.has_majority() {
+            let (message, action) = (message!("status-no-quorum"), message!("action-restore-quorum"));
+            items.push(Kind::NoMajority.item(Severity::Error, own, message, action));
+        }
+        for peer in peers {
+            let (kind, name) = (peer.kind, &peer.name);
+            let member = member_name(kind, name);
+            if !peer.is_reachable {
+                let located = match self.core.look(|state| room(state, name)).as_str() {
+                    "" => member.clone(),
+                    room => message!("member-with-room", member, room),
+                };
+                let consequence = match view.has_majority() {
+                    true => message!("member-loss-risks-quorum"),
+                    false => message!("member-needed-for-quorum"),
+                };
+                let reason = &peer.reason;
+                let (message, action) = match peer.is_refused {
+                    true => (
+                        message!("status-member-rejected", member = located, reason, consequence),
+                        message!("action-fix-member-mismatch", member),
+                    ),
+                    false => (
+                        message!("status-member-unreachable", member = located, reason, consequence),
+                        message!("action-start-member", member),
+                    ),
+                };
+                items.push(Kind::MemberUnreachable.item(Severity::Warning, name.as_str(), message, action));
+            } else if peer.member.is_some_and(|member| !view.voters.contains_key(&member))
+                && view.voters.values().any(|seat| seat == name.as_str())
+            {
+                let message = message!("status-vote-lost", member);
+                let action = message!("action-restore-vote", name);
+                items.push(Kind::VoteLost.item(Severity::Warning, name.as_str(), message, action));
+            }
+            items.extend(link_alert(own, peer));
+        }
+        items
+    }
+
+    /// Reports the members that have become reachable, unreachable or refused since the last call. A member that has
+    /// been unreachable from the start is reported only if it is refused.
+    pub(super) fn report_members(
+        &self,
+        status: &QuorumStatus,
+        last_reported: &mut BTreeMap<NodeName, ReportedPresence>,
+    ) {
+        for peer in &status.peers {
+            let last_reported = last_reported.entry(peer.name.clone()).or_insert(ReportedPresence::Gone);
+            let (kind, name) = (peer.kind, &peer.name);
+            let member = || member_name(kind, name);
+            let evidence = [("member", name.to_string()), ("version", peer.build.clone())];
+            match (peer.is_reachable, *last_reported) {
+                (true, ReportedPresence::Gone | ReportedPresence::Refused) => {
+                    *last_reported = ReportedPresence::There;
+                    self.core.events.log_info(
+                        "member-reached",
+                        message!("member-now-reachable", member = member()),
+                        &evidence,
+                    );
+                }
+                (false, ReportedPresence::There) => {
+                    *last_reported = ReportedPresence::Gone;
+                    self.core.events.log_warning(
+                        "member-lost",
+                        message!("member-now-unreachable", member = member()),
+                        &evidence,
+                    );
+                }
+                (false, ReportedPresence::Gone) if peer.is_refused => {
+                    *last_reported = ReportedPresence::Refused;
+                    let message = message!("member-now-rejected", member = member(), reason = peer.reason);
+                    self.core.events.log_warning("member-refused", message, &evidence);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Reports the addresses at which a member has stopped or resumed responding since the last call.
+    pub(super) fn report_links(
+        &self,
+        status: &QuorumStatus,
+        last_reported: &mut BTreeMap<NodeName, Vec<String>>,
+    ) {
+        for PeerStatus { kind, name, silent_addresses: silent, links_left, .. } in &status.peers {
+            let last_reported = last_reported.entry(name.clone()).or_default();
+            let (lost, back) =
+                (addresses_not_in(silent, last_reported), addresses_not_in(last_reported, silent));
+            let evidence = |addresses: &str| [("member", name.to_string()), ("at", addresses.to_owned())];
+            if !lost.is_empty() {
+                let member = member_name(*kind, name);
+                let message = message!("member-link-lost", member, addresses = lost, links = links_left);
+                self.core.events.log_warning("link-lost", message, &evidence(&lost));
+            }
+            if !back.is_empty() {
+                let message =
+                    message!("member-link-restored", member = member_name(*kind, name), addresses = back);
+                self.core.events.log_info("link-back", message, &evidence(&back));
+            }
+            last_reported.clone_from(silent);
+        }
+    }
+
+    /// Whether this node comes first, by name, among the reachable nodes.
+    pub(crate) fn is_first_of_the_reachable(&self) -> bool {
+        let nodes: Vec<_> = self.core.look(|state| state.nodes().map(|(name, _)| name.clone()).collect());
+        nodes.iter().find(|name| self.core.is_reachable(name)).is_none_or(|first| *first == self.core.node)
+    }
+
+    /// The other nodes that are reachable.
+    pub(crate) fn reachable_others(&self) -> Vec<NodeName> {
+        self.core.look(|state| {
+            let names = state.nodes().map(|(name, _)| name);
+            names.filter(|name| **name != self.core.node && self.core.is_reachable(name)).cloned().collect()
+        })
+    }
+
+    /// Whether there is a witness and it is reachable.
+    pub(crate) fn is_witness_reachable(&self) -> bool {
+        self.witness().is_some_and(|witness| witness.state() == gemel_rpc::management::WitnessState::Up)
+    }
+}
+
+/// A member's room for protocol messages: empty if none is set.
+pub(super) fn room(state: &ControlState, member: &NodeName) -> String {
+    state.room(member).map_or_else(String::new, ToString::to_string)
+}
+
+/// The alert for a member that is reachable over only some of its links, as seen from node `own`. The other end may see
+/// it differently.
+fn link_alert(own: &str, peer: &PeerStatus) -> Option<messages::Attention> {
+    let PeerStatus { kind, name, silent_addresses: silent, links_left, .. } = peer;
+    if !peer.is_reachable || silent.is_empty() {
+        return None;
+    }
+    let (member, addresses) = (member_name(*kind, name), silent.join(", "));
+    let message = message!("status-link-lost", member, node = own, addresses, links = links_left);
+    let item = Kind::LinkLost.item(Severity::Warning, name.as_str(), message, message!("action-repair-link"));
+    Some(messages::Attention { node: own.to_owned(), ..item })
+}
+
+/// A member as messages name it: "node b" or "witness w".
+fn member_name(kind: SeatKind, name: &NodeName) -> Message {
+    match kind {
+        SeatKind::Node => message!("member-named-node", name),
+        SeatKind::Witness => message!("member-named-witness", name),
+    }
+}
+
+/// The `addresses` that are not in `others`, separated by commas.
+fn addresses_not_in(addresses: &[String], others: &[String]) -> String {
+    let beyond = addresses.iter().filter(|address| !others.contains(address));
+    beyond.cloned().collect::<Vec<_>>().join(", ")
+}

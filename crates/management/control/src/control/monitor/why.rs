@@ -1,0 +1,182 @@
+//! Explains active alerts: finds the decisions and failures that caused them in the node's event log.
+
+use std::ops::ControlFlow;
+
+use super::Monitor;
+use crate::control::attention::Kind;
+use gemel_node::engine::PoolReport;
+use gemel_node::event_log::{Event as LoggedEvent, EventLog};
+use gemel_rpc::management::{Attention, Event};
+
+/// Maximum number of events that explain an alert. Each event kind appears at most once.
+const MAX_CAUSES: usize = 3;
+
+impl Monitor {
+    /// Adds the causing events to each alert that has none yet.
+    pub(super) fn explain(&self, matters: &mut [Attention], pool: &PoolReport) {
+        for matter in matters.iter_mut().filter(|matter| matter.why.is_empty()) {
+            // Disk events identify a disk by its path.
+            let disk = pool.disks.iter().find(|disk| disk.id == matter.about).map_or("", |disk| &disk.path);
+            if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == matter.kind) {
+                matter.why = self.why(kind, &[&matter.about, disk]);
+            }
+        }
+    }
+
+    /// The newest events that caused an alert of this kind, oldest first. Each concerns one of `subjects`: volume
+    /// names, member names or disk IDs. With no subjects, any event of the right kind matches.
+    pub(super) fn why(&self, kind: Kind, subjects: &[&str]) -> Vec<Event> {
+        let subjects: Vec<&str> = subjects.iter().copied().filter(|subject| !subject.is_empty()).collect();
+        causes(&self.log, kind, &subjects)
+    }
+}
+
+fn causes(log: &EventLog, kind: Kind, subjects: &[&str]) -> Vec<Event> {
+    let (causes, ends) = kind.events();
+    let mut found: Vec<Event> = Vec::new();
+    log.look_back(|event| {
+        let is_about = subjects.is_empty() || subjects.iter().any(|subject| names(event, subject));
+        if is_about && ends.contains(&event.kind.as_str()) {
+            return ControlFlow::Break(());
+        }
+        let is_new = || found.iter().all(|known| known.kind != event.kind);
+        if is_about && causes.contains(&event.kind.as_str()) && is_new() {
+            found.push(event.clone().into());
+        }
+        if found.len() < MAX_CAUSES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    found.reverse();
+    found
+}
+
+/// Whether an event concerns `subject`: its evidence has that value, or its message has that word.
+fn names(event: &LoggedEvent, subject: &str) -> bool {
+    let is_end = |character: char| character.is_whitespace() || ":,;()".contains(character);
+    event.evidence.iter().any(|(_, value)| value == subject)
+        || event.message.split(is_end).any(|word| word == subject)
+}
+
+impl Kind {
+    /// Whether events of kind `event` can cause an alert of this kind.
+    pub(super) fn is_caused_by(self, event: &str) -> bool {
+        self.events().0.contains(&event)
+    }
+
+    /// Whether events of kind `event` can cause an alert of any kind.
+    #[must_use]
+    pub fn is_any_led_to_by(event: &str) -> bool {
+        Self::ALL.into_iter().any(|kind| kind.is_caused_by(event))
+    }
+
+    /// The event kinds that cause an alert of this kind, and those that clear it. Events before a clearing event are
+    /// unrelated.
+    fn events(self) -> (&'static [&'static str], &'static [&'static str]) {
+        match self {
+            Self::NotServed | Self::NotRedundant => (
+                &[
+                    "volume-offline",
+                    "volume-stopped",
+                    "volume-solo",
+                    "volume-taken-over",
+                    "volume-yielded",
+                    "volume-forced",
+                    "member-lost",
+                    "member-refused",
+                    "pool-made-anew",
+                    "pool-stale",
+                ],
+                &["volume-in-sync"],
+            ),
+            Self::MemberUnreachable | Self::NoMajority => {
+                (&["member-lost", "member-refused"], &["member-reached"])
+            }
+            Self::LinkLost => (&["link-lost"], &["link-back"]),
+            Self::NoVote | Self::VoteLost => (&["member-reached", "member-replaced"], &[]),
+            Self::Maintenance => (&["node-maintenance"], &[]),
+            Self::StartedAfterStop => (&["volume-stopped", "volume-started"], &[]),
+            Self::DiskOutOfService => (
+                &["disk-failed", "disk-missing", "disk-failed-by-administrator", "disk-unused"],
+                &["disk-rebuilt"],
+            ),
+            Self::DiskFailing => (&["disk-failing"], &["disk-well"]),
+            Self::DiskNotEncrypted => (&["disk-not-encrypted"], &[]),
+            Self::DataServiceSilent => (&["disk-failed", "disk-failing"], &["disk-rebuilt", "disk-well"]),
+            Self::PoolOffline => (&["pool-offline", "disk-failed", "disk-missing"], &[]),
+            Self::DataUnrecoverable => (&["scrub-finished"], &[]),
+            Self::PoolFilling => (&["pool-filling"], &["pool-space-back"]),
+            Self::VolumeQuota => (&["volume-quota"], &["volume-space-back"]),
+            Self::OnBattery => (&["power-lost", "power-low"], &["power-back"]),
+            Self::UpsSilent => (&["ups-silent"], &[]),
+            Self::HostsMayHoldStill => (&["snapshot-command-failed"], &[]),
+            Self::VolumesFound => (&["volumes-found"], &[]),
+            Self::DiskSlow => (&["disk-slow"], &[]),
+            Self::StateUnwritable => (&["state-unwritable"], &["state-writable"]),
+            Self::SinglePath => (&["login-refused"], &[]),
+            Self::ReplicationBehind | Self::ReplicationFailed => (&["replication-changed"], &[]),
+            Self::ReplicationDiverged => (&["replica-promoted"], &[]),
+            Self::RecoveryStalled => {
+                (&["disk-slow", "member-lost", "member-refused"], &["volume-in-sync", "disk-rebuilt"])
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use gemel_node::event_log::{self, EventReporter};
+    use gemel_node::state_directory::StateDirectory;
+
+    fn log_of(report: impl FnOnce(&EventReporter)) -> EventLog {
+        let place = tempfile::tempdir().unwrap();
+        let state = Arc::new(StateDirectory::open(place.path()).unwrap());
+        let (reporter, log, writer) = event_log::open(state, 100).unwrap();
+        report(&reporter);
+        drop(reporter);
+        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(writer.run());
+        log
+    }
+
+    fn kinds(events: &[Event]) -> Vec<&str> {
+        events.iter().map(|event| event.kind.as_str()).collect()
+    }
+
+    #[test]
+    fn the_newest_related_events_explain_an_alert() {
+        let of = |name: &str| [("volume", name.to_owned())];
+        let log = log_of(|events| {
+            events.log_warning("volume-solo", "volume x: long ago", &of("x"));
+            events.log_info("volume-in-sync", "volume x: in sync on both nodes again", &of("x"));
+            events.log_warning("member-lost", "node b is unreachable", &[("member", "b".into())]);
+            events.log_warning("volume-solo", "volume y: another volume", &of("y"));
+            events.log_warning("volume-solo", "volume x: mirroring suspended on node a", &of("x"));
+            events.log_info("sign-in", "anne", &[]);
+        });
+        let why = causes(&log, Kind::NotRedundant, &["x", "b"]);
+        assert_eq!(kinds(&why), ["member-lost", "volume-solo"]);
+        assert_eq!(why[1].message, "volume x: mirroring suspended on node a");
+        assert_eq!(kinds(&causes(&log, Kind::MemberUnreachable, &["b"])), ["member-lost"]);
+        assert!(causes(&log, Kind::MemberUnreachable, &["c"]).is_empty());
+    }
+
+    #[test]
+    fn an_event_concerns_the_subjects_in_its_message() {
+        let log = log_of(|events| {
+            events.log_warning("disk-failed", "disk 1 (/dev/sdb) failed: EIO", &[]);
+            events.log_warning("disk-failed", "disk 2 (/dev/sdbb) failed: EIO", &[]);
+        });
+        let why = causes(&log, Kind::DiskOutOfService, &["/dev/sdb"]);
+        assert_eq!(why.len(), 1);
+        assert!(why[0].message.starts_with("disk 1 "));
+    }
+
+    #[test]
+    fn no_event_both_causes_and_clears_an_alert() {
+        for kind in Kind::ALL {
+            let (causes, ends) = kind.events();
+            assert!(!causes.is_empty() && causes.iter().all(|cause| !ends.contains(cause)), "{kind:?}");
+        }
+    }
+}

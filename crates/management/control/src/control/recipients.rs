@@ -1,0 +1,231 @@
+//! Commands for alert recipients: mail addresses and webhooks.
+
+use std::sync::Arc;
+
+use super::Refusal;
+use super::core::{Core, changed};
+use super::secrets::Secrets;
+use crate::alerts::severity;
+use gemel_cluster::name::AlertName;
+use gemel_cluster::state::Command;
+use gemel_cluster::state::alert::{AlertTarget, Channel, Level, MINUTES_PER_DAY, MailSecurity};
+use gemel_cluster::state::secret::Secret;
+use gemel_message::{Message, message};
+use gemel_rpc::management as messages;
+
+/// The alert recipients.
+pub(crate) struct Recipients {
+    core: Arc<Core>,
+    secrets: Arc<Secrets>,
+}
+
+impl Recipients {
+    pub(super) fn new(core: &Arc<Core>, secrets: &Arc<Secrets>) -> Self {
+        Self { core: core.clone(), secrets: secrets.clone() }
+    }
+
+    /// Adds an alert recipient, replacing any that has the same name.
+    pub(crate) async fn set_alert(
+        &self,
+        request: messages::SetAlertRequest,
+    ) -> Result<messages::Alert, Refusal> {
+        let alert =
+            request.alert.ok_or_else(|| Refusal::Invalid(message!("alert-recipient-required").into()))?;
+        let name: AlertName = alert.name.parse()?;
+        let target = target(alert)?;
+        let shown = match &target.channel {
+            Channel::Mail { server, port, to, .. } => {
+                message!("alert-recipient-mail-set", name, to = to.join(", "), server, port)
+            }
+            webhook @ Channel::Webhook { .. } => message!("alert-recipient-webhook-set", name, url = webhook),
+        };
+        let _change_lock = self.core.change_lock().await;
+        let command = Command::SetAlert { name: name.clone(), target: target.clone() };
+        if changed(&self.secrets.apply_secret(command).await?) {
+            self.core.events.log_info("alert-set", shown, &[]);
+        }
+        Ok(message(&name, &target))
+    }
+
+    /// Removes an alert recipient.
+    pub(crate) async fn remove_alert(&self, name: &str) -> Result<(), Refusal> {
+        let name: AlertName = name.parse()?;
+        let _change_lock = self.core.change_lock().await;
+        let command = Command::RemoveAlert { name: name.clone() };
+        if !changed(&self.core.apply(vec![command]).await?) {
+            return Err(Refusal::NotFound(message!("alert-recipient-not-found", name).into()));
+        }
+        self.core.events.log_info("alert-removed", message!("alert-recipient-removed", name), &[]);
+        Ok(())
+    }
+
+    /// The alert recipients.
+    pub(crate) fn alerts(&self) -> Vec<messages::Alert> {
+        self.alert_targets().iter().map(|(name, target)| message(name, target)).collect()
+    }
+
+    /// The alert recipients with their secrets opened. A secret that cannot be opened stays sealed.
+    pub(crate) fn alert_targets(&self) -> Vec<(AlertName, AlertTarget)> {
+        self.core.look(|state| {
+            let targets = state.alerts().map(|(name, target)| {
+                let mut target = target.clone();
+                // The delivery reports a secret that is still sealed.
+                let _ = target.change_secrets(name, state.format(), |placed| self.secrets.open(placed));
+                (name.clone(), target)
+            });
+            targets.collect()
+        })
+    }
+}
+
+fn target(alert: messages::Alert) -> Result<AlertTarget, Refusal> {
+    let invalid = |message: Message| Refusal::Invalid(message.into());
+    let secret = |text: String| Some(text).filter(|text| !text.is_empty()).map(Secret::new);
+    let least = match alert.severity() {
+        messages::Severity::Info => Level::Info,
+        messages::Severity::Warning | messages::Severity::Unspecified => Level::Warning,
+        messages::Severity::Error => Level::Error,
+    };
+    let summary_minute = match alert.summary_at.as_str() {
+        "" => None,
+        text => Some(minute(text).ok_or_else(|| invalid(message!("alert-summary-time-invalid")))?),
+    };
+    let channel = match (alert.mail, alert.webhook) {
+        (Some(mail), None) => {
+            let security = match mail.security() {
+                messages::MailSecurity::Starttls | messages::MailSecurity::Unspecified => {
+                    MailSecurity::StartTls
+                }
+                messages::MailSecurity::Tls => MailSecurity::Tls,
+                messages::MailSecurity::None => MailSecurity::None,
+            };
+            let port = u16::try_from(mail.port).map_err(|_| invalid(message!("alert-mail-port-invalid")))?;
+            let credentials = match (mail.user.is_empty(), secret(mail.password)) {
+                (true, None) => None,
+                (false, Some(password)) => Some((mail.user, password)),
+                _ => return Err(invalid(message!("alert-mail-credentials-incomplete"))),
+            };
+            if credentials.is_some() && security == MailSecurity::None {
+                return Err(invalid(message!("alert-mail-password-needs-tls")));
+            }
+            let to: Vec<String> = gemel_rpc::schema::list(&mail.to.join(",")).map(str::to_owned).collect();
+            let from = mail.from.trim().to_owned();
+            for address in to.iter().chain([&from]) {
+                let parsed = address.parse::<lettre::Address>();
+                parsed.map_err(|error| {
+                    invalid(message!("alert-mail-address-invalid", address = address.escape_debug(), error))
+                })?;
+            }
+            Channel::Mail { server: mail.server, port, security, credentials, from, to }
+        }
+        (None, Some(webhook)) => {
+            Channel::Webhook { url: Secret::new(webhook.url), token: secret(webhook.token) }
+        }
+        _ => return Err(invalid(message!("alert-channel-required"))),
+    };
+    Ok(AlertTarget { channel, least, repeat_hours: alert.repeat_hours, summary_minute })
+}
+
+/// Parses HH:MM into minutes since midnight.
+fn minute(text: &str) -> Option<u32> {
+    let (hours, minutes) = text.split_once(':')?;
+    let number = |text: &str| if text.len() == 2 { text.parse::<u32>().ok() } else { None };
+    let (hours, minutes) = (
+        number(&format!("{hours:0>2}")).filter(|_| !hours.is_empty())?,
+        number(minutes).filter(|minutes| *minutes < 60)?,
+    );
+    Some(hours * 60 + minutes).filter(|minute| *minute < MINUTES_PER_DAY)
+}
+
+/// The protocol message for an alert recipient, without its secrets.
+fn message(name: &AlertName, target: &AlertTarget) -> messages::Alert {
+    let (mail, webhook) = match &target.channel {
+        Channel::Mail { server, port, security, credentials, from, to } => {
+            let security = match security {
+                MailSecurity::StartTls => messages::MailSecurity::Starttls,
+                MailSecurity::Tls => messages::MailSecurity::Tls,
+                MailSecurity::None => messages::MailSecurity::None,
+            };
+            let user = credentials.as_ref().map_or_else(String::new, |(user, _)| user.clone());
+            let mail = messages::MailAlert {
+                server: server.clone(),
+                port: u32::from(*port),
+                security: security.into(),
+                user,
+                password: String::new(),
+                from: from.clone(),
+                to: to.clone(),
+            };
+            (Some(mail), None)
+        }
+        Channel::Webhook { .. } => {
+            (None, Some(messages::WebhookAlert { url: target.channel.to_string(), token: String::new() }))
+        }
+    };
+    let summary_at = target.summary_minute.map(|minute| format!("{:02}:{:02}", minute / 60, minute % 60));
+    messages::Alert {
+        name: name.to_string(),
+        mail,
+        webhook,
+        severity: severity(target.least).into(),
+        repeat_hours: target.repeat_hours,
+        summary_at: summary_at.unwrap_or_default(),
+        delivered_ms: 0,
+        trouble: String::new(),
+        trouble_text: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mail() -> messages::Alert {
+        let mail = messages::MailAlert {
+            server: "mail.example".into(),
+            port: 587,
+            user: "gemel".into(),
+            password: "secret".into(),
+            from: "gemel@example.org".into(),
+            to: vec!["staff@example.org".into()],
+            ..messages::MailAlert::default()
+        };
+        messages::Alert {
+            name: "mail".into(),
+            mail: Some(mail),
+            summary_at: "07:05".into(),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_recipient_matches_the_request_and_hides_its_secrets() {
+        let made = target(mail()).unwrap();
+        assert_eq!((made.least, made.summary_minute), (Level::Warning, Some(425)));
+        let shown = message(&"mail".parse().unwrap(), &made);
+        assert_eq!(shown.mail.as_ref().unwrap().user, "gemel");
+        assert_eq!((shown.mail.unwrap().password.as_str(), shown.summary_at.as_str()), ("", "07:05"));
+        assert!(!format!("{made:?}").contains("secret"), "{made:?}");
+    }
+
+    #[test]
+    fn invalid_recipients_are_refused() {
+        let refused = |change: fn(&mut messages::Alert)| {
+            let mut alert = mail();
+            change(&mut alert);
+            target(alert).unwrap_err().to_string()
+        };
+        let plain = refused(|alert| {
+            alert.mail.as_mut().unwrap().security = messages::MailSecurity::None.into();
+        });
+        assert!(plain.contains("unencrypted connection"), "{plain}");
+        assert!(refused(|alert| alert.mail = None).contains("exactly one"));
+        assert!(refused(|alert| alert.summary_at = "24:00".into()).contains("HH:MM"));
+        assert!(refused(|alert| alert.summary_at = "7:5".into()).contains("HH:MM"));
+        assert!(
+            refused(|alert| alert.mail.as_mut().unwrap().to[0] = "staff".into())
+                .contains("not a valid mail address")
+        );
+        assert!(refused(|alert| alert.mail.as_mut().unwrap().password.clear()).contains("or neither"));
+    }
+}

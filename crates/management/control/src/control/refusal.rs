@@ -1,0 +1,117 @@
+//! The error of management operations, and its conversions from the errors of the layers below.
+
+use gemel_cluster::name::NameError;
+use gemel_cluster::state::Rejection;
+use gemel_message::{ToMessage, message};
+use gemel_node::engine::EngineError;
+use gemel_volume::SnapshotError;
+use gemel_volume::device::DeviceError;
+
+/// Why an operation was refused or failed. The text says what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum Refusal {
+    /// An argument, such as a name, size or secret, is invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// The object does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// The object already exists.
+    #[error("{0}")]
+    Exists(String),
+    /// The operation is not possible in the current state.
+    #[error("{0}")]
+    Impossible(String),
+    /// The outcome is unknown: the operation may have taken effect, or may do so later.
+    #[error("{0}")]
+    Unknown(String),
+    /// The state has changed since it was read.
+    #[error("{0}")]
+    Stale(String),
+    /// Another node must perform the operation.
+    #[error("{0}")]
+    Elsewhere(String),
+    /// The data plane is not responding.
+    #[error("{0}")]
+    Silent(String),
+    /// An internal failure of the node.
+    #[error("{0}")]
+    Broken(String),
+}
+
+impl ToMessage for Refusal {
+    fn to_message(&self) -> gemel_message::Message {
+        match self {
+            Self::Invalid(text)
+            | Self::NotFound(text)
+            | Self::Exists(text)
+            | Self::Impossible(text)
+            | Self::Unknown(text)
+            | Self::Stale(text)
+            | Self::Elsewhere(text)
+            | Self::Silent(text)
+            | Self::Broken(text) => text.to_message(),
+        }
+    }
+}
+
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Self {
+        let text = String::from(rejection.to_message());
+        match rejection {
+            Rejection::VolumeExists(_) | Rejection::UserExists(_) | Rejection::TokenExists(_) => {
+                Self::Exists(text)
+            }
+            Rejection::NoSuchVolume(_)
+            | Rejection::NoSuchVolumeId(_)
+            | Rejection::NoDeletedVolume(_)
+            | Rejection::NoSuchUser(_)
+            | Rejection::NoSuchNode(_)
+            | Rejection::NoSuchRemote(_)
+            | Rejection::NoSuchHostGroup(_) => Self::NotFound(text),
+            Rejection::StaleReservations { .. } | Rejection::StaleReplication(_) => Self::Stale(text),
+            Rejection::BadSize { .. }
+            | Rejection::SecretLength { .. }
+            | Rejection::SecretReused { .. }
+            | Rejection::BadSetting { .. }
+            | Rejection::BadLimit { .. }
+            | Rejection::BadAlert
+            | Rejection::BadBandwidth
+            | Rejection::BadReplicaRetention { .. }
+            | Rejection::BadVolumeDescription { .. }
+            | Rejection::BadLabel { .. }
+            | Rejection::ProtectedTooLong { .. }
+            | Rejection::BadSnapshotName
+            | Rejection::BadUserName => Self::Invalid(text),
+            _ => Self::Impossible(text),
+        }
+    }
+}
+
+impl From<NameError> for Refusal {
+    fn from(error: NameError) -> Self {
+        Self::Invalid(error.to_message().into())
+    }
+}
+
+impl From<EngineError> for Refusal {
+    fn from(error: EngineError) -> Self {
+        let text = String::from(error.to_message());
+        match error {
+            EngineError::NoSuchDisk(_)
+            | EngineError::NoSuchVolume(_)
+            | EngineError::Snapshot(SnapshotError::Unknown) => Self::NotFound(text),
+            EngineError::NotServedHere(_)
+            | EngineError::Device(DeviceError::NotServing | DeviceError::Gone) => Self::Elsewhere(text),
+            EngineError::Ended => Self::Broken(text),
+            EngineError::Failed(_) | EngineError::Snapshot(_) | EngineError::Device(_) => {
+                Self::Impossible(text)
+            }
+        }
+    }
+}
+
+/// The refusal for a failure of the operating system's random number generator.
+pub(super) fn random_failed(error: impl std::fmt::Display) -> Refusal {
+    Refusal::Broken(message!("random-source-failed", error).into())
+}

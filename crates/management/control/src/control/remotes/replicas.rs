@@ -1,0 +1,261 @@
+//! What replication needs of the control plane and the data plane, and the commands that a replica refuses.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Remotes, used_bytes};
+use crate::control::Refusal;
+use crate::control::volumes::quotas::WARNING_PERCENT;
+use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::name::{RemoteName, VolumeName};
+use gemel_cluster::state::replication::ReplicationCommand;
+use gemel_cluster::state::{Command, ControlState};
+use gemel_message::{ToMessage, message};
+use gemel_node::engine::{EngineError, FillData, RangeQuery, Reply, Request, VolumeSnapshot};
+use gemel_node::internal_requests::InternalRequest;
+use gemel_replication::{Activities, Event, Failure, FailureKind, Pressure, SiteVolume, Snapshot};
+use gemel_rpc::management as messages;
+use gemel_store_api::BlockRun;
+use gemel_volume::snapshot::SnapshotRecord;
+
+impl Remotes {
+    /// Applies a command, and makes it take effect in the data plane.
+    pub(crate) async fn apply_replication(&self, command: ReplicationCommand) -> Result<(), Refusal> {
+        if let ReplicationCommand::CreateReplica { name, .. } = &command {
+            let (name, _change_lock) = (name.clone(), self.core.change_lock().await);
+            // The new volume's ID must differ from that of every volume in the pool.
+            self.inventory.reconcile().await?;
+            self.core.check(Command::Replicate(command.clone()))?;
+            self.propose_replication(command).await?;
+            let is_mirrored = self.core.look(|state| state.nodes().count() == 2);
+            return self.volumes.serve_new(&name, is_mirrored).await;
+        }
+        let affects_hosts = matches!(&command, ReplicationCommand::Swap(changes) if self.core.look(|state| {
+            changes.iter().any(|(id, (_, new))| {
+                let [old, new] = [state.replication(*id), new.as_ref()]
+                    .map(|own| own.filter(|own| own.is_read_only()).map(|own| own.shown()));
+                old != new
+            })
+        }));
+        self.propose_replication(command).await?;
+        if affects_hosts {
+            let _change_lock = self.core.change_lock().await;
+            self.data_plane.catch_up().await?;
+        }
+        Ok(())
+    }
+
+    /// A valid command that fails, for lack of a quorum, is worth repeating.
+    async fn propose_replication(&self, command: ReplicationCommand) -> Result<(), Refusal> {
+        let command = Command::Replicate(command);
+        match self.core.apply(vec![command.clone()]).await {
+            Err(Refusal::Impossible(reason)) if self.core.check(command).is_ok() => {
+                Err(Refusal::Unknown(reason))
+            }
+            applied => applied.map(drop),
+        }
+    }
+
+    /// The bytes that a remote may still write. Its replicas stop short of the error threshold of each pool, at which
+    /// deleted volumes would be purged.
+    pub(crate) async fn room_for(
+        &self,
+        remote: &RemoteName,
+        peer: Option<messages::Pool>,
+    ) -> Result<u64, Refusal> {
+        let (quota_bytes, (_, percent)) = self.core.look(|state| {
+            state
+                .remote(remote)
+                .map(|known| (known.policy.quota_bytes, state.settings().space_thresholds_percent()))
+        })?;
+        let own =
+            self.data_plane.ask(Request::FreeSpace).await?.map(|room| (room.capacity_bytes, room.free_bytes));
+        let peer = peer.map(|pool| {
+            (pool.capacity_bytes, pool.capacity_bytes.saturating_sub(pool.used_bytes + pool.deleted_bytes))
+        });
+        let below_threshold =
+            |(capacity, free): (u64, u64)| free.saturating_sub(capacity / 100 * u64::from(101 - percent));
+        let in_pools = own.into_iter().chain(peer).map(below_threshold).min().unwrap_or(u64::MAX);
+        if quota_bytes == 0 {
+            return Ok(in_pools);
+        }
+        let report = self.data_plane.report().await?;
+        Ok(in_pools
+            .min(quota_bytes.saturating_sub(self.core.look(|state| used_bytes(state, remote, &report)))))
+    }
+
+    pub(crate) async fn space_pressure(&self, id: VolumeId) -> Pressure {
+        if matches!(
+            self.data_plane.ask(|reply| Request::Internal(InternalRequest::PollStarved(id, reply))).await,
+            Ok(true)
+        ) {
+            return Pressure::Critical;
+        }
+        let in_pool = match self.data_plane.ask(Request::FreeSpace).await {
+            Ok(Some(room)) if room.free_bytes <= room.margin_bytes() * 3 => Pressure::Critical,
+            _ if self.data_plane.is_pool_short_of_space().await => Pressure::Short,
+            _ => Pressure::None,
+        };
+        if self.core.look(|state| state.volume_by_id(id).is_none_or(|record| record.limits.quota_bytes == 0))
+        {
+            return in_pool;
+        }
+        let Ok(report) = self.data_plane.report().await else { return in_pool };
+        // A volume that fills its quota by itself gains nothing from deleting snapshots.
+        let has_snapshots = report.volume(id).is_some_and(|volume| volume.snapshot_bytes > 0);
+        let quota =
+            self.volumes.quotas(&report).into_iter().find(|quota| quota.volume == id && has_snapshots);
+        in_pool.max(match quota.map_or(0, |quota| quota.percent()) {
+            CRITICAL_QUOTA_PERCENT.. => Pressure::Critical,
+            WARNING_PERCENT.. => Pressure::Short,
+            _ => Pressure::None,
+        })
+    }
+
+    pub(crate) fn replication_activities(&self) -> Activities {
+        self.replication_activities.clone()
+    }
+
+    pub(crate) fn log_replication(&self, id: VolumeId, event: Event) {
+        let Some(volume) = self.core.look(|state| name_of(state, id)) else { return };
+        let (events, evidence) = (&self.core.events, &[("volume", volume.to_string())]);
+        match event {
+            Event::ReplicaCreated(remote) => {
+                events.log_info("volume-created", message!("replica-created", volume, remote), evidence)
+            }
+            Event::Reversed(remote) => {
+                events.log_warning("replica-reversed", message!("replica-reversed", volume, remote), evidence)
+            }
+            Event::CopyCreated(remote, copy) => events.log_warning(
+                "replica-reversed",
+                message!("replica-copy-created", volume, remote, copy),
+                evidence,
+            ),
+            Event::CopyLost(remote) => {
+                events.log_warning("replica-lost", message!("replica-lost", volume, remote), evidence)
+            }
+            Event::LimitsInherited(remote) => events.log_info(
+                "replication-changed",
+                message!("remote-limits-inherited", volume, remote),
+                evidence,
+            ),
+            Event::ContentsSaved(snapshot) => events.log_info(
+                "snapshot-created",
+                message!("replica-contents-saved", volume, snapshot),
+                evidence,
+            ),
+            Event::VerificationFailed => {
+                events.log_warning("replica-differs", message!("replica-differs", volume), evidence)
+            }
+            Event::SnapshotsReleased => {
+                let message = message!("replication-snapshots-released", volume);
+                events.log_warning("replication-snapshots-released", message, evidence)
+            }
+        }
+    }
+}
+
+fn name_of(state: &ControlState, id: VolumeId) -> Option<VolumeName> {
+    state.volume_by_id(id).map(|record| record.name.clone())
+}
+
+/// A volume that this node serves.
+pub(crate) struct ServedVolume {
+    pub(crate) remotes: Arc<Remotes>,
+    pub(crate) id: VolumeId,
+}
+
+impl ServedVolume {
+    async fn ask<T>(&self, make: impl FnOnce(Reply<T>) -> Request) -> Result<T, Failure> {
+        self.remotes.data_plane.ask(make).await.map_err(|error| match error {
+            EngineError::Snapshot(error) => error.into(),
+            EngineError::Device(error) => error.into(),
+            EngineError::Failed(_) => FailureKind::Refused.because(error.to_message()),
+            _ => FailureKind::Elsewhere.because(error.to_message()),
+        })
+    }
+}
+
+impl SiteVolume for ServedVolume {
+    async fn snapshots(&self) -> Result<Vec<Snapshot>, Failure> {
+        let listed = self.ask(|reply| Request::ListSnapshots(self.id, reply)).await?;
+        Ok(listed.into_iter().map(|snapshot| (snapshot.version, snapshot.record)).collect())
+    }
+
+    async fn take_snapshot(&self, record: SnapshotRecord) -> Result<Version, Failure> {
+        let taken = self.ask(|reply| Request::TakeSnapshots(vec![(self.id, record)], None, reply)).await?;
+        let taken = taken.first().ok_or(gemel_volume::SnapshotError::Unknown)?;
+        Ok(taken.version)
+    }
+
+    async fn drop_snapshot(&self, (version, record): &Snapshot) -> Result<(), Failure> {
+        let snapshot = VolumeSnapshot { volume: self.id, version: *version, record: record.clone() };
+        match self.remotes.core.look(|state| name_of(state, self.id)) {
+            Some(name) if !self.remotes.snapshots.is_cloned(&snapshot) => {
+                Ok(self.remotes.snapshots.drop_snapshot(&name, &snapshot).await?)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn roll_back(&self, to: Version, before: SnapshotRecord) -> Result<(), Failure> {
+        self.ask(|reply| Request::RollBack(self.id, to, before, reply)).await.map(drop)
+    }
+
+    async fn ranges(
+        &self,
+        at: Option<Version>,
+        since: Option<Version>,
+        blocks: Range<u64>,
+    ) -> Result<(Vec<BlockRun>, Option<u64>), Failure> {
+        self.ask(|reply| Request::LookAtRanges(RangeQuery { volume: self.id, at, since, blocks }, reply))
+            .await
+    }
+
+    async fn read(&self, at: Option<Version>, blocks: Range<u64>) -> Result<Vec<Bytes>, Failure> {
+        self.ask(|reply| Request::ReadUnpinned(self.id, at, blocks, reply)).await
+    }
+
+    async fn digest(&self, at: Option<Version>, blocks: Range<u64>) -> Result<u64, Failure> {
+        self.ask(|reply| Request::Digest(self.id, at, blocks, reply)).await
+    }
+
+    async fn write(&self, first: u64, data: Bytes) -> Result<(), Failure> {
+        self.ask(|reply| Request::Fill(self.id, first, FillData::Data(data), reply)).await
+    }
+
+    async fn unmap(&self, blocks: Range<u64>) -> Result<(), Failure> {
+        self.ask(|reply| {
+            Request::Fill(self.id, blocks.start, FillData::Zeros(blocks.end - blocks.start), reply)
+        })
+        .await
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        let kind = match refusal {
+            Refusal::Invalid(_) => FailureKind::Invalid,
+            Refusal::NotFound(_) => FailureKind::NotFound,
+            Refusal::Stale(_) => FailureKind::Stale,
+            Refusal::Elsewhere(_) | Refusal::Unknown(_) | Refusal::Silent(_) => FailureKind::Elsewhere,
+            Refusal::Exists(_) | Refusal::Impossible(_) | Refusal::Broken(_) => FailureKind::Refused,
+        };
+        kind.because(refusal.to_message())
+    }
+}
+
+impl From<Failure> for Refusal {
+    fn from(Failure { kind, message }: Failure) -> Self {
+        match kind {
+            FailureKind::Invalid => Self::Invalid(message.into()),
+            FailureKind::NotFound => Self::NotFound(message.into()),
+            FailureKind::Stale | FailureKind::Elsewhere => Self::Elsewhere(message.into()),
+            _ => Self::Impossible(message.into()),
+        }
+    }
+}
+
+const CRITICAL_QUOTA_PERCENT: u8 = 97;

@@ -1,0 +1,240 @@
+//! The status and the alerts of replicated volumes. Each volume's primary reports them.
+
+use std::collections::BTreeMap;
+
+use super::Remotes;
+use crate::control::attention::Kind;
+use crate::control::now_ms;
+use gemel_cluster::name::RemoteName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::replication::{Replication, ReplicationRole};
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::{Message, message};
+use gemel_replication::{Activities, Activity, FailureKind, Transfer, age_ms, is_taking_copy};
+use gemel_rpc::management::{self as messages, Attention, Severity};
+use gemel_rpc::text::encode;
+use gemel_rpc::time::show_duration;
+
+impl Remotes {
+    /// One alert for each kind and remote. It gives the details of the volume that is furthest behind.
+    pub(crate) fn replication_alerts(&self, state: &ControlState) -> Vec<Attention> {
+        let mut affected: BTreeMap<(Kind, &RemoteName), Vec<_>> = BTreeMap::new();
+        for (record, own) in state.replications().filter(|(record, _)| record.primary == self.core.node) {
+            let activity = self.replication_activities.of(record.id);
+            if let Some(kind) = alert_kind(own, &activity) {
+                affected.entry((kind, &own.remote)).or_default().push((record, own, activity));
+            }
+        }
+        let alerts = affected.into_iter().map(|((kind, remote), mut volumes)| {
+            volumes.sort_by_key(|(_, own, _)| last_point_ms(own));
+            let (record, own, activity) = &volumes[0];
+            let (severity, message, action) = describe(kind, record, own, activity);
+            let message = match volumes.len() - 1 {
+                0 => message,
+                count => message!("status-replication-and-others", message, count),
+            };
+            Attention {
+                node: self.core.node.to_string(),
+                ..kind.item(severity, remote.as_str(), message, action)
+            }
+        });
+        alerts.collect()
+    }
+}
+
+/// The protocol message for a replicated volume.
+pub(crate) fn replication_message(
+    activities: &Activities,
+    state: &ControlState,
+    record: &VolumeRecord,
+) -> Option<messages::Replication> {
+    let own = state.replication(record.id)?;
+    let (activity, source) = (activities.of(record.id), own.source());
+    let is_paused = source.is_some_and(|source| source.is_paused);
+    let unanswered =
+        source.and(activity.problem.as_ref()).map(|problem| problem.kind).filter(|kind| kind.is_transient());
+    let (problem, problem_text) =
+        encode(&activity.problem.clone().map(|problem| problem.message).unwrap_or_default());
+    let group = state.replications().filter(|(_, other)| own.is_in_group_with(other));
+    Some(messages::Replication {
+        volume: record.name.to_string(),
+        remote: own.remote.to_string(),
+        remote_volume: own.remote_volume.to_string(),
+        role: match own.role {
+            ReplicationRole::Source(_) => "source",
+            ReplicationRole::Replica(_) if is_taking_copy(state, record.id) => "promoting",
+            ReplicationRole::Replica(_) => "replica",
+            ReplicationRole::Promoting(_) => "promoting",
+            ReplicationRole::Promoted => "promoted",
+        }
+        .to_owned(),
+        state: match alert_kind(own, &activity) {
+            Some(Kind::ReplicationDiverged) => "diverged",
+            Some(Kind::ReplicationFailed) if unanswered.is_none() => "failed",
+            _ if activity.transfer.is_some() => "transferring",
+            _ if is_paused => "paused",
+            Some(Kind::ReplicationBehind) => "behind",
+            _ if unanswered == Some(FailureKind::Link) => "unreachable",
+            _ if source.is_none() && own.replica().is_none() => "stopped",
+            _ if last_point_ms(own).is_none() => "waiting",
+            _ if unanswered.is_some() || source.is_some() && !activity.is_confirmed => "checking",
+            _ => "ok",
+        }
+        .to_owned(),
+        group: group.map(|(member, _)| member.name.to_string()).collect(),
+        every_seconds: own.every_seconds,
+        objective_seconds: own.objective_seconds,
+        last_point_ms: last_point_ms(own),
+        age_seconds: last_point_ms(own).and_then(age_seconds),
+        snapshot: own.shown().map(|point| point.name.clone()).unwrap_or_default(),
+        transfer: activity.transfer.map(transfer_message),
+        last_transfer: activity.last_transfer.map(transfer_message),
+        problem,
+        problem_text,
+        paused: is_paused,
+        requests: source.map_or(0, |source| source.requests),
+        completed_requests: source.and_then(|source| source.last).map_or(0, |cut| cut.requests),
+        failed_requests: activity.problem.map_or(0, |_| activity.problem_requests),
+        wire_bytes: activity.wire_bytes,
+    })
+}
+
+fn alert_kind(own: &Replication, activity: &Activity) -> Option<Kind> {
+    let is_paused = own.source().is_some_and(|source| source.is_paused && !source.is_requested);
+    // The first copy may take days, and has no objective while it makes progress.
+    let is_first_copy = last_point_ms(own).is_none() && activity.transfer.is_some();
+    let age = age_seconds(last_point_ms(own).unwrap_or(own.since_unix_ms));
+    let is_behind =
+        age.is_none_or(|age| age > own.objective_seconds) || is_paused && last_point_ms(own).is_none();
+    match activity.problem.as_ref().map(|problem| problem.kind) {
+        Some(FailureKind::Diverged) => Some(Kind::ReplicationDiverged),
+        Some(kind) if !kind.is_transient() && !is_paused => Some(Kind::ReplicationFailed),
+        _ if own.source().is_none() && own.replica().is_none() => None,
+        _ if is_behind && !is_first_copy => Some(Kind::ReplicationBehind),
+        _ => (activity.is_overdue && !is_paused).then_some(Kind::ReplicationFailed),
+    }
+}
+
+fn describe(
+    kind: Kind,
+    record: &VolumeRecord,
+    own: &Replication,
+    activity: &Activity,
+) -> (Severity, Message, Message) {
+    let (volume, remote) = (&record.name, &own.remote);
+    let reason = match (&activity.problem, activity.transfer) {
+        _ if kind == Kind::ReplicationBehind && own.source().is_some_and(|source| source.is_paused) => {
+            match last_point_ms(own) {
+                Some(_) => message!("replication-reason-paused", volume),
+                None => message!("replication-reason-paused-unsent", volume, remote),
+            }
+        }
+        (Some(problem), _) => problem.message.clone(),
+        (None, Some(transfer)) => {
+            message!("replication-reason-slow", percent = transfer_message(transfer).percent)
+        }
+        (None, None) => message!("replication-reason-none"),
+    };
+    match kind {
+        Kind::ReplicationDiverged => (
+            Severity::Error,
+            message!("status-replication-diverged", volume, remote, reason),
+            message!("action-resolve-divergence", volume),
+        ),
+        Kind::ReplicationFailed => (
+            Severity::Warning,
+            message!("status-replication-failed", volume, remote, reason),
+            message!("action-fix-replication"),
+        ),
+        _ => {
+            let objective = show_duration(own.objective_seconds);
+            let message = match last_point_ms(own).map(|unix_ms| age_seconds(unix_ms).map(show_duration)) {
+                Some(None) => message!("status-replication-age-unknown", volume, remote, reason),
+                Some(Some(age)) => {
+                    message!("status-replication-behind", volume, remote, age, objective, reason)
+                }
+                None => message!("status-replication-no-point", volume, remote, reason),
+            };
+            (Severity::Warning, message, message!("action-check-remote", remote))
+        }
+    }
+}
+
+/// When the source had the state of the last complete recovery point.
+fn last_point_ms(own: &Replication) -> Option<u64> {
+    match own.source() {
+        Some(source) => source.last.map(|cut| cut.unix_ms),
+        None => own.shown().filter(|point| point.cut.is_some()).map(|point| point.unix_ms),
+    }
+}
+
+fn age_seconds(unix_ms: u64) -> Option<u64> {
+    age_ms(unix_ms, now_ms()).map(|ms| ms / 1000)
+}
+
+fn transfer_message(transfer: Transfer) -> messages::ReplicationTransfer {
+    messages::ReplicationTransfer {
+        started_ms: transfer.started_unix_ms,
+        elapsed_ms: transfer.elapsed_ms,
+        percent: (transfer.position_bytes * 100 / transfer.size_bytes.max(1)).min(100) as u32,
+        data_bytes: transfer.data_bytes,
+        wire_bytes: transfer.wire_bytes,
+        full: transfer.is_full,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_cluster::state::replication::{Cut, ReceivedPoint, ReplicaState, SourceState};
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn record(since_unix_ms: u64, role: ReplicationRole) -> Replication {
+        let (remote, remote_volume) = ("dr".parse().unwrap(), "db".parse().unwrap());
+        let (revision, id, group, every_seconds, objective_seconds) = (1, None, 1, 3600, 7200);
+        Replication {
+            revision,
+            remote,
+            remote_volume,
+            id,
+            group,
+            every_seconds,
+            objective_seconds,
+            since_unix_ms,
+            role,
+        }
+    }
+
+    fn source(unix_ms: u64) -> Replication {
+        let last = Some(Cut { id: 1, unix_ms, size_bytes: 0, requests: 0, verifies: false });
+        record(0, ReplicationRole::Source(SourceState { last, ..SourceState::default() }))
+    }
+
+    #[test]
+    fn a_time_from_a_wrong_clock_is_never_within_the_objective() {
+        let replica = |unix_ms| {
+            let version = gemel_base::units::Version::default().into();
+            let shown = Some(ReceivedPoint { name: String::new(), version, cut: Some(1), unix_ms });
+            record(0, ReplicationRole::Replica(ReplicaState { shown, ..ReplicaState::default() }))
+        };
+        let waiting = |since_ms| record(since_ms, ReplicationRole::Replica(ReplicaState::default()));
+        for own in [&source as &dyn Fn(u64) -> Replication, &replica, &waiting] {
+            let kinds = [now_ms() - 3 * HOUR_MS, now_ms() - HOUR_MS, now_ms() + HOUR_MS]
+                .map(|unix_ms| alert_kind(&own(unix_ms), &Activity::default()));
+            assert_eq!(kinds, [Some(Kind::ReplicationBehind), None, Some(Kind::ReplicationBehind)]);
+        }
+    }
+
+    #[test]
+    fn a_remote_that_stays_silent_raises_an_alert_within_the_objective() {
+        let problem = Some(FailureKind::Link.because(Message::plain("no route")));
+        let kinds = [false, true].map(|is_overdue| {
+            alert_kind(
+                &source(now_ms()),
+                &Activity { problem: problem.clone(), is_overdue, ..Activity::default() },
+            )
+        });
+        assert_eq!(kinds, [None, Some(Kind::ReplicationFailed)]);
+    }
+}

@@ -1,0 +1,308 @@
+//! Retention windows, which let a volume be restored to any second of its last few hours.
+//!
+//! A volume's primary takes a *recovery point* in every second in which the volume is written, and drops those that are
+//! older than the window (`gemel_volume` stores them; [`window`] decides what is due). A window that would
+//! exceed the maximum number of recovery points uses a longer interval.
+//!
+//! A resync has to copy every recovery point that the other node lacks, and redundancy comes first. So recovery points
+//! are taken less often when that node is down for long, are thinned out if it still lacks too many, and are rare
+//! during its resync. When space is low, recovery points are dropped before anything else.
+
+pub(super) mod schedules;
+mod window;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::core::{Core, changed};
+use super::data_plane::DataPlane;
+use super::imports::Imports;
+use super::retention::window::{Due, MAX_RESYNC_POINTS, Progress, WindowUsage};
+use super::snapshots::{Snapshots, refusal};
+use super::volumes::Volumes;
+use super::{Refusal, now_ms};
+use gemel_base::clocks::Clocks;
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Command;
+use gemel_cluster::state::retention::RetentionSeconds;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_message::{Message, message};
+use gemel_node::engine::{EngineReport, Request};
+use gemel_peer::quorum::clock_ms;
+use gemel_rpc::management as messages;
+use gemel_rpc::time::{show_duration, show_seconds};
+use gemel_volume::{PruneRule, newer_half_since, recovery_point_interval_seconds};
+
+/// Decides how long snapshots and recovery points are kept: schedules, retention windows, and deletion on request.
+pub(crate) struct Retention {
+    core: Arc<Core>,
+    data_plane: Arc<DataPlane>,
+    snapshots: Arc<Snapshots>,
+    volumes: Arc<Volumes>,
+    imports: Arc<Imports>,
+}
+
+/// A volume that this node serves, and its window.
+#[derive(Clone, Debug)]
+struct VolumeWindow {
+    id: VolumeId,
+    name: VolumeName,
+    /// Zero if the volume has no window.
+    window_ms: u64,
+    /// The interval between recovery points.
+    interval_ms: u64,
+    /// The other node is not in sync.
+    is_behind: bool,
+    quota_bytes: u64,
+}
+
+impl Retention {
+    pub(super) fn new(
+        core: &Arc<Core>,
+        data_plane: &Arc<DataPlane>,
+        snapshots: &Arc<Snapshots>,
+        volumes: &Arc<Volumes>,
+        imports: &Arc<Imports>,
+    ) -> Self {
+        Self {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            snapshots: snapshots.clone(),
+            volumes: volumes.clone(),
+            imports: imports.clone(),
+        }
+    }
+
+    /// Sets the length of a volume's retention window.
+    pub(crate) async fn set_retention_window(
+        &self,
+        request: messages::SetRetentionWindowRequest,
+    ) -> Result<messages::Volume, Refusal> {
+        let volume: VolumeName = request.volume.parse()?;
+        let seconds =
+            request.seconds.ok_or_else(|| Refusal::Invalid(message!("retention-seconds-required").into()))?;
+        let seconds = RetentionSeconds::new(u32::try_from(seconds).unwrap_or(u32::MAX));
+        let _change_lock = self.core.change_lock().await;
+        let command = Command::SetRetentionWindow { volume: volume.clone(), seconds };
+        if changed(&self.core.apply(vec![command]).await?) {
+            let message = describe_window(&volume, seconds);
+            self.core.events.log_info("retention-window", message, &[("volume", volume.to_string())]);
+        }
+        self.volumes.volume(volume.as_str()).await
+    }
+
+    /// Maintains the retention windows of the volumes that this node serves, until the task is cancelled.
+    pub(super) async fn keep_windows(&self) {
+        let mut all_progress: BTreeMap<VolumeId, Progress> = BTreeMap::new();
+        for tick in 0u64.. {
+            tokio::time::sleep(TICK).await;
+            let all: Vec<VolumeWindow> = self.core.look(|state| {
+                state
+                    .live_volumes()
+                    .filter(|record| record.primary == self.core.node && !state.is_replica(record.id))
+                    .map(VolumeWindow::new)
+                    .collect()
+            });
+            all_progress.retain(|id, _| all.iter().any(|kept| kept.id == *id));
+            let report = if tick % TICKS_PER_CHECK == 0 { self.data_plane.report().await.ok() } else { None };
+            let is_due = |kept: &&VolumeWindow| kept.window_ms > 0 || report.is_some();
+            // Run concurrently, so that a volume that waits for the other node delays the rest by at most that one
+            // wait.
+            let turns = all.iter().filter(is_due).map(async |kept| {
+                let mut progress = all_progress.get(&kept.id).copied().unwrap_or_default();
+                self.keep_window(kept, &mut progress, report.as_deref()).await;
+                (kept.id, progress)
+            });
+            let turns = join_all(turns).await;
+            all_progress.extend(turns);
+        }
+    }
+
+    /// Does the work that is due for one window. Recovery points are thinned and expired only when there is a fresh
+    /// `report`.
+    async fn keep_window(&self, kept: &VolumeWindow, progress: &mut Progress, report: Option<&EngineReport>) {
+        let clocks = Clocks {
+            unix_ms: now_ms(),
+            steady_ms: self.snapshots.protection_now_ms(),
+            uptime_ms: clock_ms(),
+        };
+        match kept.window_ms {
+            0 => progress.ended(),
+            _ => {
+                progress.finds_orphans(clocks, true, false);
+                self.take_moment(kept, progress, clocks).await
+            }
+        }
+        let Some(report) = report else { return };
+        let resync = report.volume(kept.id).and_then(|volume| volume.part.as_ref()?.resync);
+        progress.observe_replica(clocks, kept.is_behind, resync.is_some());
+        let Some(volume) = report.volume(kept.id).filter(|volume| volume.moments > 0) else { return };
+        let has_unneeded_points = volume.moments > self.snapshots.cloned_snapshots(kept.id).len() as u64;
+        if progress.finds_orphans(clocks, kept.window_ms > 0, has_unneeded_points) {
+            let message = message!("retention-window-lost", volume = kept.name);
+            self.core.events.log_warning("window-lost", message, &[("volume", kept.name.to_string())]);
+        }
+        if let Some(common) = resync.and_then(|resync| resync.common)
+            && volume.moments > MAX_RESYNC_POINTS as u64
+        {
+            self.drop_moments(kept, PruneRule::Lacked { common, most: MAX_RESYNC_POINTS }).await;
+        }
+        let (is_short, used_bytes) = (self.is_short_of_space(kept, report), report.pool.used_bytes);
+        let look = WindowUsage { window_ms: kept.window_ms, moments: volume.moments, is_short, used_bytes };
+        match progress.due(clocks, look) {
+            Due::Nothing => {}
+            Due::Shorten
+                if self.data_plane.is_pool_short_of_space().await
+                    && self.volumes.discard_incoming_copies().await => {}
+            Due::Shorten => {
+                if let Some(since_ms) = self.shorten(kept).await
+                    && progress.shortened(clocks, used_bytes)
+                {
+                    let message = message!(
+                        "retention-window-shortened",
+                        volume = kept.name,
+                        since = show_seconds(since_ms)
+                    );
+                    self.core.events.log_warning(
+                        "window-shortened",
+                        message,
+                        &[("volume", kept.name.to_string())],
+                    );
+                }
+            }
+            Due::Drop(surplus) => {
+                if self.drop_moments(kept, surplus).await.is_some() {
+                    progress.dropped(clocks);
+                }
+            }
+        }
+    }
+
+    /// Takes a recovery point if one is due, and closes the window if there is no space for it.
+    async fn take_moment(&self, kept: &VolumeWindow, progress: &mut Progress, clocks: Clocks) {
+        let is_due = progress.is_point_due(clocks, kept.interval_ms);
+        let (due_ms, cloned) = (is_due.then_some(clocks.unix_ms), self.snapshots.cloned_snapshots(kept.id));
+        let asked = self.data_plane.ask(|reply| Request::TakeMoment(kept.id, due_ms, cloned, reply)).await;
+        let volume = &kept.name;
+        let evidence = [("volume", volume.to_string())];
+        match asked.map_err(|error| refusal(volume, "", error)) {
+            Ok(true) => {
+                if progress.ran_out_of_space(clocks) {
+                    self.drop_moments(kept, PruneRule::All).await;
+                    self.core.events.log_warning(
+                        "window-closed",
+                        message!("retention-window-closed", volume),
+                        &evidence,
+                    );
+                }
+            }
+            Ok(false) => {
+                if is_due && progress.taken(clocks) {
+                    self.core.events.log_info(
+                        "window-opened",
+                        message!("retention-window-reopened", volume),
+                        &evidence,
+                    );
+                }
+            }
+            // The volume is being opened or moved, so nothing writes to it.
+            Err(Refusal::Elsewhere(why)) => tracing::debug!(%volume, why, "no recovery point taken"),
+            Err(why) => {
+                if progress.failed(clocks) {
+                    let message = message!("retention-window-stuck", volume, reason = why);
+                    self.core.events.log_warning("window-stuck", message, &evidence);
+                }
+            }
+        }
+    }
+
+    /// Drops the older half of a window. Returns the window's new start if anything was dropped.
+    async fn shorten(&self, kept: &VolumeWindow) -> Option<u64> {
+        let moments = self.data_plane.ask(|reply| Request::ListMoments(kept.id, reply)).await.ok()?;
+        let since_ms = newer_half_since(&moments)?;
+        self.drop_moments(kept, PruneRule::Before(since_ms)).await.filter(|dropped| *dropped > 0)?;
+        Some(since_ms)
+    }
+
+    /// Drops recovery points that no clone needs. Returns how many, or `None` on failure.
+    async fn drop_moments(&self, kept: &VolumeWindow, surplus: PruneRule) -> Option<usize> {
+        // The lock keeps them from being cloned meanwhile.
+        let _change_lock = self.core.change_lock().await;
+        let needed = self.snapshots.cloned_snapshots(kept.id);
+        let dropped =
+            self.data_plane.ask(|reply| Request::DropMoments(kept.id, surplus, needed, reply)).await;
+        dropped
+            .inspect_err(|error| tracing::debug!(volume = %kept.name, %error, "cannot drop recovery points"))
+            .ok()
+    }
+
+    /// Whether recovery points must be dropped so that hosts can keep writing.
+    fn is_short_of_space(&self, kept: &VolumeWindow, report: &EngineReport) -> bool {
+        let is_above = |used: u64, all: u64, percent: u64| {
+            all > 0 && u128::from(used) * 100 >= u128::from(all) * u128::from(percent)
+        };
+        let (_, error) = self.core.look(|state| state.settings().space_thresholds_percent());
+        let own = report.volume(kept.id).map_or(0, |volume| volume.used_bytes + volume.snapshot_bytes);
+        is_above(report.pool.used_bytes, report.pool.capacity_bytes, u64::from(error))
+            || is_above(own, kept.quota_bytes, QUOTA_PERCENT)
+    }
+
+    /// Deletes a snapshot of a volume that this node serves.
+    pub(crate) async fn delete_snapshot(
+        &self,
+        request: messages::DeleteSnapshotRequest,
+    ) -> Result<(), Refusal> {
+        let volume: VolumeName = request.volume.parse()?;
+        let (id, _) = self.core.find(&volume)?;
+        let wanted = self.snapshots.snapshot_named(id, &volume, &request.name).await?;
+        self.imports.check_not_needed_by_import(id, &request.name)?;
+        self.snapshots.check_not_shown(&volume, &wanted)?;
+        self.volumes.purge_deleted_clones(&wanted).await?;
+        match self.snapshots.drop_snapshot(&volume, &wanted).await {
+            // A snapshot that was taken for a clone may have followed that clone already.
+            Ok(()) | Err(Refusal::NotFound(_)) => {}
+            Err(refusal) => return Err(refusal),
+        }
+        let message = message!("snapshot-deleted", volume, snapshot = request.name);
+        self.core.events.log_info("snapshot-deleted", message, &[("volume", volume.to_string())]);
+        Ok(())
+    }
+}
+
+/// The event message for a changed window.
+pub(super) fn describe_window(volume: &VolumeName, seconds: Option<RetentionSeconds>) -> Message {
+    match seconds {
+        Some(seconds) => {
+            message!("retention-window-set", volume, length = show_duration(u64::from(seconds.get())))
+        }
+        None => message!("retention-window-disabled", volume),
+    }
+}
+
+impl VolumeWindow {
+    fn new(record: &VolumeRecord) -> Self {
+        let window_ms = record.retention_seconds.map_or(0, |seconds| u64::from(seconds.get()) * 1000);
+        let interval_ms = recovery_point_interval_seconds(window_ms / 1000) * 1000 - SLACK_MS;
+        Self {
+            id: record.id,
+            name: record.name.clone(),
+            window_ms,
+            interval_ms,
+            is_behind: record.redundancy == Redundancy::Mirrored && record.in_sync.len() < 2,
+            quota_bytes: record.limits.quota_bytes,
+        }
+    }
+}
+
+/// How often to check what is due; also the shortest interval between recovery points.
+const TICK: Duration = Duration::from_secs(1);
+/// How early a tick may fire.
+const SLACK_MS: u64 = 100;
+/// Ticks between checks of free space and of expired recovery points.
+const TICKS_PER_CHECK: u64 = 5;
+/// The quota usage at which a volume starts to drop recovery points.
+const QUOTA_PERCENT: u64 = 95;

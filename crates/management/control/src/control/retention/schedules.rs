@@ -1,0 +1,234 @@
+//! Snapshot schedules: set by administrators and run by each volume's primary. [`gemel_cluster::rotation`] decides
+//! which snapshots are due and which have expired.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Retention;
+use crate::control::core::changed;
+use crate::control::{Refusal, now_ms};
+use gemel_base::clocks::{Clocks, ExpiryCutoff};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::rotation::{self, ListedSnapshot};
+use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule, SnapshotSchedules};
+use gemel_message::{Message, message};
+use gemel_node::engine::VolumeSnapshot;
+use gemel_peer::quorum::clock_ms;
+use gemel_rpc::management as messages;
+use gemel_rpc::time::show_seconds;
+use gemel_volume::snapshot::SnapshotKind;
+
+/// A volume that this node serves, and its schedules.
+#[derive(Default)]
+struct ScheduleState {
+    schedules: SnapshotSchedules,
+    /// When the next work is due, in milliseconds since 1970.
+    next_ms: u64,
+    past: ExpiryCutoff,
+    /// The last reported reason why a snapshot could not be taken.
+    failure: Option<String>,
+}
+
+impl Retention {
+    /// Sets or removes a snapshot schedule.
+    pub(crate) async fn set_snapshot_schedule(
+        &self,
+        request: messages::SetSnapshotScheduleRequest,
+    ) -> Result<messages::Volume, Refusal> {
+        let volume: VolumeName = request.volume.parse()?;
+        let change = match (request.schedule, request.every_seconds) {
+            (Some(schedule), 0) => ScheduleChange::Set(SnapshotSchedule {
+                every_seconds: schedule.every_seconds,
+                keep: schedule.keep,
+                protect_seconds: schedule.protect_seconds,
+            }),
+            (Some(_), _) => return Err(Refusal::Invalid(message!("schedule-request-ambiguous").into())),
+            (None, 0) => ScheduleChange::EndAll,
+            (None, every_seconds) => ScheduleChange::End(every_seconds),
+        };
+        let _change_lock = self.core.change_lock().await;
+        if let ScheduleChange::End(every_seconds) = change {
+            self.check_has_schedule(&volume, every_seconds)?;
+        }
+        if let ScheduleChange::Set(_) = change {
+            self.core.check_not_replica(&volume)?;
+        }
+        let command = self.core.look(|state| state.schedule_command(volume.clone(), change));
+        if changed(&self.core.apply(vec![command]).await?) {
+            let message = describe_change(&volume, change);
+            self.core.events.log_info("snapshot-schedule", message, &[("volume", volume.to_string())]);
+        }
+        self.volumes.volume(volume.as_str()).await
+    }
+
+    fn check_has_schedule(&self, volume: &VolumeName, every_seconds: u64) -> Result<(), Refusal> {
+        let has_it = self.core.look(|state| {
+            // If the volume does not exist, the command itself is rejected.
+            let record = state.volume(volume);
+            record.is_none_or(|record| record.snapshot_schedules.every(every_seconds).is_some())
+        });
+        if has_it {
+            return Ok(());
+        }
+        Err(Refusal::NotFound(
+            message!("schedule-not-found", volume, interval = length(every_seconds)).into(),
+        ))
+    }
+
+    /// Takes the scheduled snapshots of the volumes that this node serves, until the task is cancelled.
+    pub(crate) async fn keep_schedules(&self) {
+        let mut all: BTreeMap<VolumeId, ScheduleState> = BTreeMap::new();
+        loop {
+            tokio::time::sleep(TICK).await;
+            let scheduled: Vec<(VolumeId, VolumeName, SnapshotSchedules)> = self.core.look(|state| {
+                let own = state.live_volumes().filter(|record| record.primary == self.core.node);
+                let scheduled = own
+                    .filter(|record| !record.snapshot_schedules.is_empty() && !state.is_replica(record.id));
+                scheduled
+                    .map(|record| (record.id, record.name.clone(), record.snapshot_schedules.clone()))
+                    .collect()
+            });
+            all.retain(|id, _| scheduled.iter().any(|(scheduled, ..)| scheduled == id));
+            for (id, volume, schedules) in scheduled {
+                let followed = all.entry(id).or_default();
+                let looked_ms = now_ms();
+                if followed.schedules == schedules && schedules.is_early(followed.next_ms, looked_ms) {
+                    continue;
+                }
+                followed.schedules = schedules;
+                followed.next_ms = match self.follow_schedules(id, &volume, followed, looked_ms).await {
+                    Ok(()) => {
+                        followed.failure = None;
+                        followed.schedules.next_unix_ms(looked_ms)
+                    }
+                    // The volume is being opened or moved. If that lasts, the status shows it.
+                    Err(Refusal::Elsewhere(_)) => looked_ms + RETRY_MS,
+                    Err(refusal) => {
+                        let reason = refusal.to_string();
+                        if followed.failure.as_ref() != Some(&reason) {
+                            let message = message!("scheduled-snapshot-failed", volume, reason = refusal);
+                            let evidence = [("volume", volume.to_string())];
+                            self.core.events.log_warning("snapshot-failed", message, &evidence);
+                            followed.failure = Some(reason);
+                        }
+                        looked_ms + RETRY_MS
+                    }
+                };
+            }
+        }
+    }
+
+    /// Takes the snapshots that are due, and deletes the scheduled snapshots that have expired.
+    async fn follow_schedules(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        followed: &mut ScheduleState,
+        looked_ms: u64,
+    ) -> Result<(), Refusal> {
+        let ScheduleState { schedules, past, .. } = followed;
+        let listed = self.snapshots.list(id, volume).await?.into_iter();
+        let mut taken: Vec<ListedSnapshot> =
+            listed.map(|snapshot| (snapshot.version, snapshot.record)).collect();
+        let due = rotation::due(schedules, &taken, looked_ms);
+        if !due.is_empty() {
+            let names: Vec<String> =
+                due.iter().map(|schedule| snapshot_name(schedule.every_seconds, looked_ms)).collect();
+            // Hosts are quiesced once for all of them.
+            let taking = async {
+                for (schedule, name) in due.iter().zip(&names) {
+                    let kind = SnapshotKind::Schedule { every_seconds: schedule.every_seconds };
+                    let until_ms = schedule.protected_until_unix_ms(now_ms());
+                    let snapshot = self.snapshots.take(id, volume, name, (kind, until_ms)).await?;
+                    tracing::info!(%volume, name, "scheduled snapshot created");
+                    taken.push((snapshot.version, snapshot.record));
+                }
+                Ok::<_, Refusal>(())
+            };
+            self.snapshots.with_hosts_quiesced(&[volume], &names.join(" "), true, taking).await?;
+        }
+        let clocks = Clocks {
+            unix_ms: now_ms(),
+            steady_ms: self.snapshots.protection_now_ms(),
+            uptime_ms: clock_ms(),
+        };
+        let superfluous = rotation::expired_snapshots(schedules, &taken, (past, clocks), |record| {
+            self.snapshots.time_for(record)
+        });
+        for (version, record) in superfluous {
+            let snapshot = VolumeSnapshot { volume: id, version: *version, record: record.clone() };
+            if !self.snapshots.is_cloned(&snapshot) {
+                // The rotation has already checked that its protection has expired.
+                let over_ms = record.protected_until_unix_ms.unwrap_or(0);
+                self.snapshots.drop_snapshot_at(volume, &snapshot, over_ms).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The protocol message for a schedule.
+pub(crate) fn schedule_message(schedule: SnapshotSchedule) -> messages::SnapshotSchedule {
+    let SnapshotSchedule { every_seconds, keep, protect_seconds } = schedule;
+    messages::SnapshotSchedule { every_seconds, keep, protect_seconds }
+}
+
+/// The event message for a change of a volume's schedules.
+fn describe_change(volume: &VolumeName, change: ScheduleChange) -> Message {
+    match change {
+        ScheduleChange::Set(SnapshotSchedule { every_seconds, keep, protect_seconds }) => {
+            let interval = length(every_seconds);
+            match protect_seconds {
+                0 => message!("schedule-set", volume, interval, keep),
+                seconds => message!(
+                    "schedule-set-with-protection",
+                    volume,
+                    interval,
+                    keep,
+                    protection = length(seconds)
+                ),
+            }
+        }
+        ScheduleChange::End(every_seconds) => {
+            message!("schedule-removed", volume, interval = length(every_seconds))
+        }
+        ScheduleChange::EndAll => message!("schedules-all-removed", volume),
+    }
+}
+
+fn length(seconds: u64) -> String {
+    humantime::format_duration(Duration::from_secs(seconds)).to_string()
+}
+
+/// The name of a scheduled snapshot taken now. It includes the interval, because several schedules may be due at once.
+fn snapshot_name(every_seconds: u64, now_ms: u64) -> String {
+    let units = [(86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];
+    let unit = units.into_iter().find(|(unit, _)| every_seconds.is_multiple_of(*unit));
+    let (unit_seconds, unit) = unit.unwrap_or((1, "s"));
+    format!("auto-{}{unit}-{}", every_seconds / unit_seconds, show_seconds(now_ms))
+}
+
+/// How often to check what is due.
+const TICK: Duration = Duration::from_secs(1);
+/// The delay before a failed snapshot is retried.
+const RETRY_MS: u64 = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_volume::snapshot::SnapshotRecord;
+
+    #[test]
+    fn names_say_which_schedule_it_was() {
+        for (every_seconds, name) in [
+            (3600, "auto-1h-1970-01-01T00:00:01Z"),
+            (604_800, "auto-7d-1970-01-01T00:00:01Z"),
+            (5400, "auto-90m-1970-01-01T00:00:01Z"),
+            (61, "auto-61s-1970-01-01T00:00:01Z"),
+        ] {
+            assert_eq!(snapshot_name(every_seconds, 1000), name);
+            assert!(SnapshotRecord::is_name(name));
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The snapshots that clones depend on.
+//!
+//! A snapshot cannot be deleted while a clone of it is being created, exists, or has been deleted but not yet reclaimed
+//! on every node. Otherwise a replica would be asked to drop data that it still needs.
+//!
+//! Cloning a live volume takes a snapshot, which is deleted once no clone needs it.
+//! Such a snapshot is marked in its record, so that any primary recognizes it after a restart or a failover. Its name
+//! proves nothing: an administrator may choose the same.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Snapshots;
+use crate::control::Refusal;
+use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::message;
+use gemel_node::engine::VolumeSnapshot;
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+
+impl Snapshots {
+    /// Takes the snapshot for a clone, under a name that is free. The caller holds the change lock.
+    pub(crate) async fn take_clone_snapshot(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        clone: &VolumeName,
+    ) -> Result<VolumeSnapshot, Refusal> {
+        let (listed, stem) = (self.list(id, volume).await?, stem(clone));
+        let mut names = std::iter::once(stem.clone()).chain((2..).map(|number| format!("{stem}_{number}")));
+        let name = names.find(|name| listed.iter().all(|snapshot| snapshot.record.name != *name));
+        let record = Self::record(&name.unwrap_or_default(), (SnapshotKind::Manual, None))?;
+        let taken = self.take_as(id, volume, SnapshotRecord { group: Some(MARK), ..record }).await;
+        // The clone may be purged before the next check, or never be created.
+        self.cloning().checked.remove(&id);
+        taken
+    }
+
+    /// Deletes the clone snapshots that have become unused, until the task is cancelled.
+    pub(crate) async fn expire_clone_snapshots(&self) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            for (id, volume) in self.core.look(|state| self.volumes_to_check(state)) {
+                if let Err(error) = self.drop_unused_clone_snapshots(id, &volume).await {
+                    tracing::debug!(%volume, %error, "cannot delete the unused snapshots of clones");
+                    self.cloning().checked.remove(&id);
+                }
+            }
+        }
+    }
+
+    /// Deletes the clone snapshots of a volume that no clone needs.
+    pub(crate) async fn drop_unused_clone_snapshots(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+    ) -> Result<(), Refusal> {
+        // A volume's origin is known only once it has been recovered.
+        if self.core.look(|state| state.volumes().any(|record| record.id > id && record.recovery.is_some())) {
+            self.cloning().checked.remove(&id);
+            return Ok(());
+        }
+        for snapshot in self.list(id, volume).await? {
+            if snapshot.record.group == Some(MARK) && !self.is_cloned(&snapshot) {
+                self.drop_snapshot(volume, &snapshot).await?;
+                let message = message!("clone-snapshot-deleted", volume, snapshot = snapshot.record.name);
+                self.core.events.log_info("snapshot-deleted", message, &[("volume", volume.to_string())]);
+            }
+        }
+        Ok(())
+    }
+
+    /// The volumes that this node serves, and whose epoch or clones have changed since they were last returned.
+    fn volumes_to_check(&self, state: &ControlState) -> Vec<(VolumeId, VolumeName)> {
+        let served = state.live_volumes().filter(|record| record.primary == self.core.node);
+        let mut now: BTreeMap<VolumeId, (u32, Vec<Version>)> =
+            served.map(|record| (record.id, (record.epoch, Vec::new()))).collect();
+        let purged = state.tombstones().map(|(_, tombstone)| &tombstone.origin);
+        for origin in state.volumes().map(|record| &record.origin).chain(purged).flatten() {
+            now.entry(origin.volume).and_modify(|(_, cloned)| cloned.push(origin.version()));
+        }
+        let checked = &mut self.cloning().checked;
+        let changed = now.iter().filter(|(id, seen)| checked.get(id) != Some(seen));
+        let due = changed.filter_map(|(id, _)| Some((*id, state.volume_by_id(*id)?.name.clone()))).collect();
+        *checked = now;
+        due
+    }
+
+    /// Refuses if a clone needs the snapshot, or may come to need it. The caller holds the change lock.
+    pub(super) fn check_not_cloned(
+        &self,
+        volume: &VolumeName,
+        snapshot: &VolumeSnapshot,
+    ) -> Result<(), Refusal> {
+        let name = &snapshot.record.name;
+        if self.is_cloning(snapshot) {
+            return Err(Refusal::Impossible(
+                message!("snapshot-clone-pending", volume, snapshot = name).into(),
+            ));
+        }
+        let (id, version) = (snapshot.volume, snapshot.version);
+        self.core.look(|state| match state.clone_of_snapshot(id, version) {
+            None => Ok(()),
+            Some((clone, false)) => Err(Refusal::Impossible(
+                message!("snapshot-needed-by-clone", volume, snapshot = name, clone).into(),
+            )),
+            Some((clone, true)) => Err(Refusal::Impossible(
+                message!("snapshot-needed-by-deleted-clone", volume, snapshot = name, clone).into(),
+            )),
+        })
+    }
+
+    /// Whether a clone needs the snapshot, or may come to need it.
+    pub(crate) fn is_cloned(&self, snapshot: &VolumeSnapshot) -> bool {
+        let is_known =
+            self.core.look(|state| state.clone_of_snapshot(snapshot.volume, snapshot.version).is_some());
+        is_known || self.is_cloning(snapshot)
+    }
+
+    /// The snapshots of a volume that clones need, or may come to need. The caller holds the change lock.
+    pub(crate) fn cloned_snapshots(&self, volume: VolumeId) -> Vec<Version> {
+        let mut all = self.core.look(|state| state.cloned_snapshots(volume));
+        all.extend(
+            self.cloning().pending.keys().filter(|(of, _)| *of == volume).map(|(_, snapshot)| *snapshot),
+        );
+        all
+    }
+
+    /// Names of the clones of a snapshot.
+    pub(crate) fn clones_of(&self, snapshot: &VolumeSnapshot) -> Vec<String> {
+        self.core.look(|state| {
+            let is_of = |record: &&VolumeRecord| {
+                !record.is_deleted()
+                    && record.origin.as_ref().is_some_and(|origin| origin.version() == snapshot.version)
+            };
+            state.clones(snapshot.volume).filter(is_of).map(|record| record.name.to_string()).collect()
+        })
+    }
+
+    fn is_cloning(&self, snapshot: &VolumeSnapshot) -> bool {
+        let epoch = self.cloning().pending.get(&(snapshot.volume, snapshot.version)).copied();
+        epoch.is_some_and(|epoch| {
+            self.core
+                .look(|state| state.volume_by_id(snapshot.volume).is_some_and(|record| record.epoch == epoch))
+        })
+    }
+
+    pub(crate) fn note_cloning(&self, snapshot: (VolumeId, Version), epoch: Option<u32>) {
+        match epoch {
+            Some(epoch) => drop(self.cloning().pending.insert(snapshot, epoch)),
+            None => drop(self.cloning().pending.remove(&snapshot)),
+        }
+    }
+
+    fn cloning(&self) -> std::sync::MutexGuard<'_, Cloning> {
+        // The maps are consistent at all times, so a poisoned lock is safe to use.
+        self.cloning.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+}
+
+/// Whether a snapshot has one of the names that cloning gives for `clone`.
+pub(crate) fn is_named_for(snapshot: &str, clone: &VolumeName) -> bool {
+    // No volume name has an underscore. Earlier releases did not shorten the name.
+    snapshot.split('_').next() == Some(&stem(clone))
+        || snapshot.strip_prefix("clone-") == Some(clone.as_str())
+}
+
+/// The first choice of name. It leaves room for a number.
+fn stem(clone: &VolumeName) -> String {
+    format!("clone-{clone}").chars().take(120).collect()
+}
+
+/// The state of cloning on this node.
+#[derive(Default)]
+pub(super) struct Cloning {
+    /// Snapshots with a requested clone whose outcome is not known yet, each with its volume's epoch. Once the epoch
+    /// changes, the clone can no longer be created.
+    pending: BTreeMap<(VolumeId, Version), u32>,
+    /// The volumes that had no unused clone snapshot, each with its epoch and its cloned snapshots at that time.
+    checked: BTreeMap<VolumeId, (u32, Vec<Version>)>,
+}
+
+/// The mark is a group number, which older releases keep and ignore. Real groups have random numbers.
+const MARK: u64 = u64::from_le_bytes(*b"gemelCLN");
+const INTERVAL: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_request_recognizes_the_snapshot_of_its_clone() {
+        let is_for = |snapshot: &str, clone: &str| is_named_for(snapshot, &clone.parse().unwrap());
+        assert!(is_for("clone-test", "test") && is_for("clone-test_12", "test"));
+        assert!(!is_for("clone-test-2", "test") && !is_for("monday", "test"));
+        let long = "v".repeat(122);
+        assert!(is_for(&stem(&long.parse().unwrap()), &long) && is_for(&format!("clone-{long}"), &long));
+    }
+}

@@ -1,0 +1,373 @@
+//! Commands for snapshots, which run on the volume's primary. Scheduled snapshots are taken in [`super::retention`].
+
+pub(super) mod for_clones;
+mod groups;
+pub(super) mod protection;
+mod recovery_points;
+
+use std::sync::{Arc, Mutex};
+
+use super::core::Core;
+use super::data_plane::DataPlane;
+use super::imports::streams::BLOCK_BYTES;
+use super::refusal::random_failed;
+use super::snapshots::refusal as snapshot_refusal;
+use super::{Refusal, now_ms};
+use crate::snapshot_commands::{SnapshotCommands, SnapshotContext};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_message::message;
+use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
+use gemel_node::steady_clock::SteadyClock;
+use gemel_rpc::management as messages;
+use gemel_rpc::time::show_seconds;
+use gemel_store_api::{MAX_SNAPSHOTS, StoreError};
+use gemel_volume::SnapshotError;
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+
+/// The snapshots of the volumes that this node serves.
+pub(crate) struct Snapshots {
+    core: Arc<Core>,
+    data_plane: Arc<DataPlane>,
+    /// Decides when protection expires.
+    clock: Arc<SteadyClock>,
+    snapshot_commands: SnapshotCommands,
+    cloning: Mutex<for_clones::Cloning>,
+    /// Held for the whole exchange of messages in which a group snapshot is taken together with the other node.
+    grouping: tokio::sync::Mutex<()>,
+}
+
+impl Snapshots {
+    pub(super) fn new(
+        core: &Arc<Core>,
+        data_plane: &Arc<DataPlane>,
+        clock: SteadyClock,
+        snapshot_commands: SnapshotCommands,
+    ) -> Self {
+        Self {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            clock: Arc::new(clock),
+            snapshot_commands,
+            cloning: Mutex::default(),
+            grouping: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Takes a snapshot of a volume that this node serves.
+    pub(crate) async fn create_snapshot(
+        &self,
+        request: messages::CreateSnapshotRequest,
+    ) -> Result<messages::Snapshot, Refusal> {
+        let volume: VolumeName = request.volume.parse()?;
+        let (id, _) = self.core.find(&volume)?;
+        let (name, protected_until_unix_ms) = checked(request.name, request.protected_until_ms, now_ms())?;
+        let taking = self.take(id, &volume, &name, (SnapshotKind::Manual, protected_until_unix_ms));
+        let taken = match request.crash_consistent {
+            true => taking.await?,
+            false => self.with_hosts_quiesced(&[&volume], &name, false, taking).await?,
+        };
+        let message = message!("snapshot-created", volume, snapshot = name);
+        self.core.events.log_info("snapshot-created", message, &[("volume", volume.to_string())]);
+        Ok(self.snapshot_message(&volume, &taken))
+    }
+
+    /// The snapshots of one volume that this node serves or, if `volume` is empty, of all of them. Oldest first.
+    pub(crate) async fn snapshots(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
+        let volumes: Vec<(VolumeId, VolumeName)> = if volume.is_empty() {
+            self.core.look(|state| {
+                let own = state.live_volumes().filter(|record| record.primary == self.core.node);
+                own.map(|record| (record.id, record.name.clone())).collect()
+            })
+        } else {
+            let name: VolumeName = volume.parse()?;
+            vec![(self.core.find(&name)?.0, name)]
+        };
+        if !volumes.is_empty() {
+            // Listing may take as long as a failover, so first make sure that the data plane is not hung.
+            self.data_plane.current_report().await?;
+        }
+        let mut snapshots = Vec::new();
+        for (id, name) in volumes {
+            let listed = self.list(id, &name).await?;
+            snapshots.extend(listed.iter().map(|snapshot| self.snapshot_message(&name, snapshot)));
+        }
+        Ok(snapshots)
+    }
+
+    /// Rolls a volume that this node serves back to a snapshot or recovery point. Returns the snapshot that preserves
+    /// its previous contents. `sessions` is the number of host sessions on the volume, across all nodes.
+    pub(crate) async fn roll_back(
+        &self,
+        request: messages::RollBackSnapshotRequest,
+        sessions: u64,
+    ) -> Result<messages::Snapshot, Refusal> {
+        let volume: VolumeName = request.volume.parse()?;
+        let (id, _) = self.core.find(&volume)?;
+        self.core.check_not_replica(&volume)?;
+        let wanted = match request.at_ms {
+            Some(at_ms) => self.recovery_point_at(id, &volume, at_ms).await?,
+            None => self.snapshot_named(id, &volume, &request.name).await?,
+        };
+        if sessions > 0 && !request.force {
+            return Err(Refusal::Impossible(
+                message!("rollback-volume-has-sessions", volume, sessions).into(),
+            ));
+        }
+        let name = format!("before-rollback-{}", show_seconds(now_ms()));
+        let before = Self::record(&name, (SnapshotKind::Manual, None))?;
+        let (to, name) = (wanted.version, &wanted.record.name);
+        let kept = self.data_plane.ask(|reply| Request::RollBack(id, to, before, reply)).await;
+        let kept = kept.map_err(|error| refusal(&volume, name, error))?;
+        let message = message!("volume-rolled-back", volume, snapshot = name, previous = kept.record.name);
+        self.core.events.log_warning("volume-rolled-back", message, &[("volume", volume.to_string())]);
+        Ok(self.snapshot_message(&volume, &kept))
+    }
+
+    /// The snapshot of this name.
+    pub(super) async fn snapshot_named(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        name: &str,
+    ) -> Result<VolumeSnapshot, Refusal> {
+        let listed = self.list(id, volume).await?;
+        listed.into_iter().find(|snapshot| snapshot.record.name == name).ok_or_else(|| {
+            Refusal::NotFound(message!("snapshot-name-not-found", volume, snapshot = name).into())
+        })
+    }
+
+    /// Runs `taking` between the site's pre-snapshot and post-snapshot commands, which quiesce and resume the hosts.
+    pub(super) async fn with_hosts_quiesced<T>(
+        &self,
+        volumes: &[&VolumeName],
+        name: &str,
+        is_scheduled: bool,
+        taking: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<T, Refusal> {
+        let volumes = volumes.iter().map(|volume| volume.as_str()).collect::<Vec<_>>().join(" ");
+        let occasion = SnapshotContext { volumes, snapshot: name.to_owned(), is_scheduled };
+        match self.snapshot_commands.hold(occasion, taking).await {
+            Ok(taken) => taken,
+            Err(reason) => Err(Refusal::Impossible(message!("snapshot-not-quiesced", reason).into())),
+        }
+    }
+
+    pub(super) async fn take(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        name: &str,
+        (kind, protected_until_unix_ms): (SnapshotKind, Option<u64>),
+    ) -> Result<VolumeSnapshot, Refusal> {
+        self.take_as(id, volume, Self::record(name, (kind, protected_until_unix_ms))?).await
+    }
+
+    async fn take_as(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        record: SnapshotRecord,
+    ) -> Result<VolumeSnapshot, Refusal> {
+        self.core.check_not_replica(volume)?;
+        let name = record.name.clone();
+        let taken =
+            self.data_plane.ask(|reply| Request::TakeSnapshots(vec![(id, record)], None, reply)).await;
+        let taken = taken.map_err(|error| refusal(volume, &name, error))?.into_iter().next();
+        taken.ok_or_else(|| {
+            Refusal::Broken(message!("snapshot-missing-after-creation", volume, snapshot = name).into())
+        })
+    }
+
+    pub(super) fn record(
+        name: &str,
+        (kind, protected_until_unix_ms): (SnapshotKind, Option<u64>),
+    ) -> Result<SnapshotRecord, Refusal> {
+        let number = getrandom::u64().map_err(random_failed)?;
+        Ok(SnapshotRecord {
+            id: number.max(1),
+            name: name.to_owned(),
+            taken_unix_ms: now_ms(),
+            protected_until_unix_ms,
+            kind,
+            group: None,
+        })
+    }
+
+    pub(super) async fn list(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+    ) -> Result<Vec<VolumeSnapshot>, Refusal> {
+        let listed = self.data_plane.ask(|reply| Request::ListSnapshots(id, reply)).await;
+        let listed = listed.map_err(|error| refusal(volume, "", error))?;
+        // A rollback's internal snapshot is not listed. One that a replica kept before a resync is listed, once an
+        // administrator has forced that replica to be the primary.
+        let is_of_volume =
+            |snapshot: &VolumeSnapshot| !matches!(snapshot.record.kind, SnapshotKind::Rollback { .. });
+        Ok(listed.into_iter().filter(is_of_volume).collect())
+    }
+
+    pub(super) async fn drop_snapshot(
+        &self,
+        volume: &VolumeName,
+        snapshot: &VolumeSnapshot,
+    ) -> Result<(), Refusal> {
+        self.drop_snapshot_at(volume, snapshot, self.time_for(&snapshot.record)).await
+    }
+
+    /// Drops a snapshot, comparing the end of its protection with `now_ms`.
+    pub(super) async fn drop_snapshot_at(
+        &self,
+        volume: &VolumeName,
+        snapshot: &VolumeSnapshot,
+        now_ms: u64,
+    ) -> Result<(), Refusal> {
+        // The lock keeps the snapshot from being cloned meanwhile.
+        let _change_lock = self.core.change_lock().await;
+        self.check_not_cloned(volume, snapshot)?;
+        let VolumeSnapshot { volume: id, version, record } = snapshot;
+        let (id, version) = (*id, *version);
+        let dropped = self.data_plane.ask(|reply| Request::DropSnapshot(id, version, now_ms, reply)).await;
+        dropped.map_err(|error| match error {
+            EngineError::Snapshot(SnapshotError::Protected { .. }) => self.protected(volume, record),
+            error => refusal(volume, &record.name, error),
+        })
+    }
+
+    fn snapshot_message(&self, volume: &VolumeName, snapshot: &VolumeSnapshot) -> messages::Snapshot {
+        let record = &snapshot.record;
+        messages::Snapshot {
+            volume: volume.to_string(),
+            name: record.name.clone(),
+            taken_ms: record.taken_unix_ms,
+            protected_until_ms: record.protected_until_unix_ms,
+            kind: match record.kind {
+                SnapshotKind::Schedule { .. } => "schedule",
+                SnapshotKind::Moment { .. } => "moment",
+                SnapshotKind::BeforeResync => "resync",
+                SnapshotKind::Manual if gemel_replication::is_recovery_point(record) => "received",
+                SnapshotKind::Manual | SnapshotKind::Rollback { .. } => "manual",
+            }
+            .to_owned(),
+            clones: self.clones_of(snapshot),
+            only_on: String::new(),
+            every_seconds: match record.kind {
+                SnapshotKind::Schedule { every_seconds } => every_seconds,
+                _ => 0,
+            },
+        }
+    }
+
+    /// Refuses if a snapshot has data beyond the end of a volume of this size.
+    pub(super) async fn check_snapshot_fits(
+        &self,
+        volume: &VolumeName,
+        size_bytes: u64,
+        snapshot: &VolumeSnapshot,
+    ) -> Result<(), Refusal> {
+        let (id, version, name) = (snapshot.volume, snapshot.version, &snapshot.record.name);
+        let end = size_bytes / BLOCK_BYTES;
+        let is_cut_off = self.data_plane.ask(|reply| Request::IsCutOff(id, version, end, reply)).await;
+        match is_cut_off.map_err(|error| snapshot_refusal(volume, name, error))? {
+            false => Ok(()),
+            // Not `Impossible`: an export would keep retrying.
+            true => {
+                Err(Refusal::Invalid(message!("snapshot-larger-than-volume", volume, snapshot = name).into()))
+            }
+        }
+    }
+
+    pub(super) fn check_not_shown(
+        &self,
+        volume: &VolumeName,
+        snapshot: &VolumeSnapshot,
+    ) -> Result<(), Refusal> {
+        let VolumeSnapshot { volume: id, version, record } = snapshot;
+        match self.core.look(|state| state.replication(*id).is_some_and(|own| own.needs((*version).into()))) {
+            true => Err(Refusal::Impossible(
+                message!("snapshot-needed-by-replica", volume, snapshot = record.name).into(),
+            )),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Validates a snapshot's name and the end of its protection. An empty name defaults to the current time.
+fn checked(
+    name: String,
+    protected_until_ms: Option<u64>,
+    now_ms: u64,
+) -> Result<(String, Option<u64>), Refusal> {
+    let name = if name.is_empty() { show_seconds(now_ms) } else { name };
+    if !SnapshotRecord::is_name(&name) {
+        return Err(Refusal::Invalid(
+            message!("snapshot-name-not-allowed", name = name.escape_debug()).into(),
+        ));
+    }
+    if protected_until_ms.is_some_and(|until| until <= now_ms) {
+        return Err(Refusal::Invalid(message!("protection-date-in-past").into()));
+    }
+    if protected_until_ms.is_some_and(|until| until - now_ms > MAX_PROTECTION_MS) {
+        return Err(Refusal::Invalid(message!("protection-date-too-far").into()));
+    }
+    Ok((name, protected_until_ms))
+}
+
+pub(super) fn refusal(volume: &VolumeName, name: &str, error: EngineError) -> Refusal {
+    match error {
+        // The volume is being opened, or closed for a move: the caller should look up its primary again.
+        EngineError::NoSuchVolume(_)
+        | EngineError::NotServedHere(_)
+        | EngineError::Snapshot(SnapshotError::Closed) => {
+            Refusal::Elsewhere(message!("volume-temporarily-not-served", volume).into())
+        }
+        // The volume was online when the operation began.
+        EngineError::Snapshot(SnapshotError::Store(StoreError::Offline)) => {
+            Refusal::Unknown(message!("snapshot-outcome-unknown", volume).into())
+        }
+        EngineError::Snapshot(SnapshotError::RollingBack) => {
+            Refusal::Impossible(message!("volume-rollback-in-progress", volume).into())
+        }
+        EngineError::Snapshot(SnapshotError::Store(StoreError::TooManySnapshots(_))) => {
+            Refusal::Impossible(message!("volume-snapshot-limit-reached", volume, max = MAX_SNAPSHOTS).into())
+        }
+        EngineError::Snapshot(SnapshotError::NameTaken(_)) => {
+            Refusal::Exists(message!("volume-snapshot-exists", volume, snapshot = name).into())
+        }
+        error => error.into(),
+    }
+}
+
+/// Ten years, with their leap days.
+const MAX_PROTECTION_MS: u64 = 3653 * 86_400_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_protected_for_ever() {
+        let now_ms = 1_800_000_000_000;
+        let until = |until_ms| checked("x".to_owned(), Some(until_ms), now_ms).map(|checked| checked.1);
+        let last_ms = now_ms + MAX_PROTECTION_MS;
+        assert_eq!(until(last_ms).unwrap(), Some(last_ms));
+        for (until_ms, why) in [(now_ms, "in the past"), (last_ms + 1, "10 years"), (u64::MAX, "10 years")] {
+            assert!(until(until_ms).unwrap_err().to_string().contains(why), "{until_ms}");
+        }
+    }
+
+    #[test]
+    fn the_snapshot_limit_error_names_the_volume_and_the_remedy() {
+        let error = SnapshotError::Store(StoreError::TooManySnapshots(VolumeId(7)));
+        let said = refusal(&"vmstore".parse().unwrap(), "x", EngineError::Snapshot(error)).to_string();
+        assert!(said.contains("volume vmstore has 4096") && said.contains("gemel snapshot delete"), "{said}");
+    }
+
+    #[test]
+    fn a_volume_that_went_offline_is_not_reported_as_an_offline_pool() {
+        let error = EngineError::Snapshot(SnapshotError::Store(StoreError::Offline));
+        let said = refusal(&"vmstore".parse().unwrap(), "x", error).to_string();
+        assert!(said.contains("may or may not have completed") && said.contains("gemel status"), "{said}");
+    }
+}

@@ -1,0 +1,198 @@
+//! Protected snapshots, which cannot be deleted before a set date, and the clock that decides when that date has
+//! passed.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Snapshots;
+use crate::control::attention::Kind;
+use crate::control::{Refusal, now_ms};
+use gemel_base::clocks::Clocks;
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_message::message;
+use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};
+use gemel_node::state_directory::StateDirectory;
+use gemel_node::steady_clock::SteadyClock;
+use gemel_peer::quorum::clock_ms;
+use gemel_rpc::management::{self as messages, Severity};
+use gemel_rpc::time::show as show_time;
+use gemel_volume::snapshot::SnapshotRecord;
+
+/// Loads this node's saved protection clock.
+pub(crate) fn open_clock(records: Arc<StateDirectory>) -> Result<SteadyClock, Refusal> {
+    // The boot ID changes at every boot. Without one, the time between two runs of the process is not counted.
+    let boot =
+        std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_else(|_| now_ms().to_string());
+    let mut hasher = DefaultHasher::new();
+    boot.hash(&mut hasher);
+    Ok(SteadyClock::open(records, hasher.finish(), now_ms(), clock_ms())?)
+}
+
+impl Snapshots {
+    /// The clock that decides when snapshot protection expires, for the components that enforce it.
+    pub(crate) fn protection_clock(&self) -> Arc<SteadyClock> {
+        self.clock.clone()
+    }
+
+    /// A lower bound of the current time, in milliseconds since 1970.
+    pub(crate) fn protection_now_ms(&self) -> u64 {
+        self.clock.read(now_ms(), clock_ms())
+    }
+
+    /// The time to compare with the end of this snapshot's protection.
+    pub(crate) fn time_for(&self, record: &SnapshotRecord) -> u64 {
+        self.clock.read_for(record.taken_unix_ms, now_ms(), clock_ms())
+    }
+
+    /// Saves the protection clock periodically, and warns when the system clock runs ahead of it.
+    pub(crate) async fn keep_clock(&self) {
+        let mut reported_behind_ms = 0;
+        loop {
+            let now_ms = now_ms();
+            let behind_ms = now_ms.saturating_sub(self.clock.read_for(now_ms, now_ms, clock_ms()));
+            if behind_ms > reported_behind_ms + CLOCK_WARNING_MS {
+                let hours = behind_ms / 3_600_000;
+                let message = message!("protection-clock-behind", node = self.core.node, hours);
+                self.core.events.log_warning("clock-ahead", message, &[("behind_ms", behind_ms.to_string())]);
+                reported_behind_ms = behind_ms;
+            } else if behind_ms < CLOCK_WARNING_MS {
+                reported_behind_ms = 0;
+            }
+            let clock = self.clock.clone();
+            match tokio::task::spawn_blocking(move || clock.save()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => tracing::warn!(%error, "cannot save the snapshot protection clock"),
+                Err(_) => return,
+            }
+            // A failure is retried on the next pass. The timeout keeps the clock going if the data plane hangs.
+            let _ = tokio::time::timeout(SAVE_PERIOD, self.drop_set_aside()).await;
+            tokio::time::sleep(SAVE_PERIOD).await;
+        }
+    }
+
+    /// Drops the snapshots that are set aside on this node and no longer protected.
+    async fn drop_set_aside(&self) -> Result<(), Refusal> {
+        for (id, volume) in self.forced_volumes("") {
+            for snapshot in self.data_plane.ask(|reply| Request::SetAside(id, reply)).await? {
+                let VolumeSnapshot { version, record, .. } = snapshot;
+                if !record.is_protected(self.time_for(&record)) {
+                    let dropped =
+                        self.data_plane.ask(|reply| Request::DropSetAside(id, version, reply)).await;
+                    tracing::info!(%volume, name = record.name, ?dropped, "dropping a set-aside snapshot: protection expired");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The snapshots that are set aside on this node, for one volume or, if `volume` is empty, for all.
+    pub(crate) async fn set_aside(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
+        let mut snapshots = Vec::new();
+        for (id, name) in self.forced_volumes(volume) {
+            let aside = self.data_plane.ask(|reply| Request::SetAside(id, reply)).await?;
+            let only_on = self.core.node.to_string();
+            let shown = |snapshot: &VolumeSnapshot| messages::Snapshot {
+                only_on: only_on.clone(),
+                ..self.snapshot_message(&name, snapshot)
+            };
+            snapshots.extend(aside.iter().map(shown));
+        }
+        Ok(snapshots)
+    }
+
+    /// The volumes that have ever been forced, limited to `name` unless it is empty. Only these can have set-aside
+    /// snapshots.
+    pub(crate) fn forced_volumes(&self, name: &str) -> Vec<(VolumeId, VolumeName)> {
+        self.core.look(|state| {
+            let is_meant = |record: &&VolumeRecord| name.is_empty() || record.name.as_str() == name;
+            let forced = state.live_volumes().filter(is_meant).filter(|record| !record.forks.is_empty());
+            forced.map(|record| (record.id, record.name.clone())).collect()
+        })
+    }
+
+    /// The alert for hosts that may still be quiesced after a snapshot.
+    pub(crate) fn quiesced_hosts_alert(&self) -> Option<messages::Attention> {
+        let trouble = self.snapshot_commands.trouble()?;
+        let action = message!("action-resume-hosts");
+        let item = Kind::HostsMayHoldStill.item(Severity::Error, "", trouble.into(), action);
+        Some(messages::Attention { node: self.core.node.to_string(), ..item })
+    }
+
+    /// Refuses if a volume has a protected snapshot, or if that cannot be determined. For a local volume that is out of
+    /// service, the snapshot records are read from the pool, provided that the pool is online.
+    pub(crate) async fn check_unprotected(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        report: &EngineReport,
+    ) -> Result<(), Refusal> {
+        let is_local = self.core.look(|state| {
+            state.volume_by_id(id).is_some_and(|record| record.redundancy == Redundancy::Local)
+        });
+        let records = if is_local && !report.pool.offline && report.volume(id).is_none() {
+            readable(volume, &self.data_plane.ask(|reply| Request::SnapshotRecords(id, reply)).await?)?
+        } else {
+            self.list(id, volume).await?.into_iter().map(|snapshot| snapshot.record).collect()
+        };
+        match records.iter().find(|record| record.is_protected(self.time_for(record))) {
+            Some(record) => Err(self.protected(volume, record)),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn protected(&self, volume: &VolumeName, record: &SnapshotRecord) -> Refusal {
+        let SnapshotRecord { name, protected_until_unix_ms, .. } = record;
+        let until_ms = protected_until_unix_ms.unwrap_or_default();
+        let left_s = until_ms.saturating_sub(self.time_for(record)) / 1000;
+        let (until, left) = (show_time(until_ms), humantime::format_duration(Duration::from_secs(left_s)));
+        let message =
+            message!("snapshot-still-protected", volume, snapshot = name, until, node = self.core.node, left);
+        Refusal::Impossible(message.into())
+    }
+
+    pub(crate) fn clocks(&self) -> Clocks {
+        Clocks { unix_ms: now_ms(), steady_ms: self.protection_now_ms(), uptime_ms: clock_ms() }
+    }
+}
+
+/// Decodes a volume's snapshot records. Refuses if one is unreadable, because that snapshot may be protected.
+fn readable(volume: &VolumeName, records: &[Bytes]) -> Result<Vec<SnapshotRecord>, Refusal> {
+    let read = records.iter().map(|record| SnapshotRecord::decode(record));
+    read.collect::<Result<_, _>>()
+        .map_err(|error| Refusal::Impossible(message!("snapshot-protection-unknown", volume, error).into()))
+}
+
+/// How often the clock is saved. It can lose this much time when the machine is powered off.
+const SAVE_PERIOD: Duration = Duration::from_secs(60);
+/// A warning is raised when the clocks differ by this much, and again each time the difference grows by as much.
+const CLOCK_WARNING_MS: u64 = 3_600_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_volume::snapshot::SnapshotKind;
+
+    #[test]
+    fn protection_is_read_from_the_snapshot_records_in_the_pool() {
+        let record = SnapshotRecord {
+            id: 1,
+            name: "kept".to_owned(),
+            taken_unix_ms: 1000,
+            protected_until_unix_ms: Some(9000),
+            kind: SnapshotKind::Manual,
+            group: None,
+        };
+        let volume = "v".parse().unwrap();
+        let bytes = Bytes::from(record.encode());
+        assert!(readable(&volume, &[]).unwrap().is_empty());
+        assert_eq!(readable(&volume, std::slice::from_ref(&bytes)).unwrap(), [record]);
+        let of_another_release = Bytes::from_static(&[99]);
+        let why = readable(&volume, &[bytes, of_another_release]).unwrap_err().to_string();
+        assert!(why.contains("cannot determine whether"), "{why}");
+    }
+}

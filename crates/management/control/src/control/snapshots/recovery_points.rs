@@ -1,0 +1,155 @@
+//! Finds the recovery point that shows a volume as it was at a given time.
+
+use super::{Snapshots, refusal};
+use crate::control::{Refusal, now_ms};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_message::message;
+use gemel_node::engine::{Request, VolumeSnapshot};
+use gemel_rpc::time::{show as show_time, show_seconds};
+use gemel_store_api::{RecoveryPointTimes, kept_since};
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+use gemel_volume::{RecoveryPoint, ambiguous_recovery_point, recovery_point_at};
+
+impl Snapshots {
+    /// The recovery point for a given time, of a volume that this node serves.
+    pub(crate) async fn recovery_point_at(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        at_ms: u64,
+    ) -> Result<VolumeSnapshot, Refusal> {
+        let moments = self.data_plane.ask(|reply| Request::ListMoments(id, reply)).await;
+        let moments = moments.map_err(|error| refusal(volume, "", error))?;
+        let now_ms = now_ms();
+        if at_ms > now_ms {
+            return Err(Refusal::Invalid(
+                message!("recovery-time-in-future", time = show_seconds(at_ms)).into(),
+            ));
+        }
+        // A disabled window may have left recovery points that clones need.
+        let has_window = self
+            .core
+            .look(|state| state.volume(volume).is_some_and(|record| record.retention_seconds.is_some()));
+        let moments = if has_window { moments } else { Vec::new() };
+        let RecoveryPoint { version, times } = select_recovery_point(volume, &moments, at_ms, now_ms)?;
+        let RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms } = times;
+        let record = SnapshotRecord {
+            id: taken_unix_ms.max(1),
+            name: format!("moment-{}", show_seconds(taken_unix_ms)),
+            taken_unix_ms,
+            protected_until_unix_ms: None,
+            kind: SnapshotKind::Moment { kept_since_unix_ms },
+            group: None,
+        };
+        Ok(VolumeSnapshot { volume: id, version, record })
+    }
+}
+
+/// Selects the recovery point that shows the volume as it was at `at_ms`.
+fn select_recovery_point(
+    volume: &VolumeName,
+    moments: &[RecoveryPoint],
+    at_ms: u64,
+    now_ms: u64,
+) -> Result<RecoveryPoint, Refusal> {
+    let Some(since_ms) = kept_since(moments.iter().map(|moment| moment.times)) else {
+        return Err(Refusal::NotFound(message!("retention-window-empty", volume).into()));
+    };
+    let mut shown = recovery_point_at(moments, at_ms).ok_or_else(|| {
+        Refusal::NotFound(
+            message!("recovery-time-before-window", volume, since = show_seconds(since_ms)).into(),
+        )
+    })?;
+    if let Some(other) = ambiguous_recovery_point(moments, shown, at_ms, now_ms) {
+        shown = named(moments, at_ms).ok_or_else(|| ambiguous_time(volume, at_ms, other, shown))?;
+    }
+    if !shown.times.begins_gap() {
+        return Ok(shown);
+    }
+    let next = moments.iter().find(|moment| moment.version > shown.version && !moment.times.begins_gap());
+    let before = show_seconds(shown.times.taken_unix_ms);
+    let message = match next {
+        Some(next) => {
+            let after = show_seconds(next.times.taken_unix_ms + 999);
+            message!("recovery-time-during-rollback", volume, before, after)
+        }
+        None => message!("recovery-time-during-running-rollback", volume, before),
+    };
+    Err(Refusal::NotFound(message.into()))
+}
+
+/// The one recovery point that was taken at exactly this millisecond. A whole second is treated as an approximate time,
+/// and matches none.
+fn named(moments: &[RecoveryPoint], at_ms: u64) -> Option<RecoveryPoint> {
+    let mut named =
+        moments.iter().filter(|moment| moment.times.taken_unix_ms == at_ms && !at_ms.is_multiple_of(1000));
+    named.next().filter(|_| named.next().is_none()).copied()
+}
+
+fn ambiguous_time(volume: &VolumeName, at_ms: u64, first: RecoveryPoint, second: RecoveryPoint) -> Refusal {
+    let (first, second) = (show_time(first.times.taken_unix_ms), show_time(second.times.taken_unix_ms));
+    let time = show_seconds(at_ms);
+    Refusal::Impossible(message!("recovery-time-ambiguous", volume, time, first, second).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_base::units::Version;
+
+    #[test]
+    fn a_time_during_a_rollback_is_refused() {
+        let moment = |sequence, taken_unix_ms, kept_since_unix_ms| RecoveryPoint {
+            version: Version { epoch: 1, sequence },
+            times: RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms },
+        };
+        let volume = "v".parse().unwrap();
+        let gap = moment(4, 30_000, u64::MAX);
+        let moments = [moment(1, 10_000, 10_000), moment(2, 20_000, 10_000), gap, moment(5, 50_000, 10_000)];
+        let shown = |moments: &[RecoveryPoint], at_ms| {
+            select_recovery_point(&volume, moments, at_ms, 60_000)
+                .map(|moment| moment.version.sequence)
+                .map_err(|why| why.to_string())
+        };
+        assert_eq!([10_000, 29_999, 50_000].map(|at_ms| shown(&moments, at_ms)), [Ok(1), Ok(2), Ok(5)]);
+        for (moments, later) in [(&moments[..], "from 1970-01-01T00:00:50Z on"), (&moments[..3], "wait")] {
+            let why = shown(moments, 49_999).unwrap_err();
+            assert!(why.contains("before 1970-01-01T00:00:30Z") && why.contains(later), "{why}");
+        }
+        assert!(shown(&moments, 9_999).unwrap_err().contains("starts at 1970-01-01T00:00:10Z"));
+        assert!(shown(&[], 9_999).unwrap_err().contains("no retention window"));
+    }
+
+    #[test]
+    fn an_ambiguous_time_is_refused() {
+        let dates = [10_001, 20_002, 30_003, 40_004, 15_005, 16_006, 50_007];
+        let moments: Vec<RecoveryPoint> = (1..)
+            .zip(dates)
+            .map(|(sequence, taken_unix_ms)| RecoveryPoint {
+                version: Version { epoch: 1, sequence },
+                times: RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms: 10_001 },
+            })
+            .collect();
+        let volume = "v".parse().unwrap();
+        let shown = |moments: &[RecoveryPoint], at_ms, now_ms| {
+            select_recovery_point(&volume, moments, at_ms, now_ms)
+                .map(|moment| moment.version.sequence)
+                .map_err(|why| why.to_string())
+        };
+        for (at_ms, first) in [(15_500, "10.001"), (30_000, "20.002"), (39_000, "30.003"), (45_000, "40.004")]
+        {
+            let why = shown(&moments, at_ms, 60_000).unwrap_err();
+            let second = if at_ms == 15_500 { "15.005" } else { "16.006" };
+            assert!(why.contains(&format!(":{first}Z")) && why.contains(&format!(":{second}Z")), "{why}");
+        }
+        let why = shown(&moments[3..6], 17_000, 60_000).unwrap_err();
+        assert!(why.contains(":40.004Z") && why.contains(":16.006Z"), "{why}");
+        for (sequence, date) in (1..).zip(dates) {
+            assert_eq!(shown(&moments, date, 60_000), Ok(sequence), "named by its own time");
+        }
+        assert_eq!([12_000, 55_000].map(|at_ms| shown(&moments, at_ms, 60_000)), [Ok(1), Ok(7)]);
+        // Timestamps in the future came from a wrong clock.
+        assert_eq!(shown(&moments[..6], 17_000, 18_000), Ok(6));
+    }
+}

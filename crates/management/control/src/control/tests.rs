@@ -1,0 +1,199 @@
+//! The services of a single node, with a test in the place of the data plane.
+
+use std::path::Path;
+
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc::Receiver;
+
+use super::attention::Kind;
+use super::data_plane::REPORT_TIMEOUT;
+use super::*;
+use gemel_cluster::state::Command;
+use gemel_cluster::state::volume::{Redundancy, SectorSize};
+use gemel_node::engine::{DiskReport, DiskState, EngineReport, ExpansionPlan, PoolReport, Request};
+use gemel_node::event_log::{self, EventWriter};
+use gemel_node::internal_requests::{InternalRequest, PoolOutlook};
+use gemel_rpc::management::{self as messages, Health, VolumeState};
+use gemel_store_api::pool::TierPolicy;
+
+/// A single node, and the receiver of its requests to the data plane.
+fn node(place: &Path) -> (Control, Receiver<Request>, EventWriter, Runtime) {
+    let records = Arc::new(StateDirectory::open(place).unwrap());
+    let (events, log, writer) = event_log::open(records.clone(), 10).unwrap();
+    let text = "node = \"a\"\ncluster = \"demo\"\n[pool]\ndisks = [\"/dev/x\", \"/dev/y\"]\n";
+    let config = Config::parse(Path::new("gemeld.toml"), text).unwrap();
+    let (engine, requests) = EngineHandle::channel();
+    let control = Control::open(&config, records, engine, (events, log), None).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    (control, requests, writer, runtime)
+}
+
+/// Answers one request for a report, of a pool with this disk.
+async fn answer_once(requests: &mut Receiver<Request>, disk: DiskReport) {
+    let pool = PoolReport { disks: vec![disk], ..PoolReport::default() };
+    if let Some(Request::Report(reply)) = requests.recv().await {
+        reply.send(Ok(Box::new(EngineReport { pool, ..EngineReport::default() }))).unwrap();
+    }
+    if let Some(Request::Internal(InternalRequest::Outlook(reply))) = requests.recv().await {
+        reply.send(Ok(PoolOutlook::default())).unwrap();
+    }
+}
+
+#[test]
+fn a_status_does_not_wait_for_a_data_thread_that_hangs() {
+    let place = tempfile::tempdir().unwrap();
+    let (control, mut requests, _writer, runtime) = node(place.path());
+    let kinds = |status: &messages::Status| -> Vec<String> {
+        status.attention.iter().map(|item| item.kind.clone()).collect()
+    };
+    // The data plane answers once and then hangs.
+    let disk = DiskReport { id: "1".to_owned(), state: DiskState::Failed, ..DiskReport::default() };
+    let answer = answer_once(&mut requests, disk);
+    let (status, ()) = runtime.block_on(async { tokio::join!(control.status(), answer) });
+    assert_eq!(kinds(&status.unwrap()), [Kind::DiskOutOfService.name()]);
+    let status = runtime.block_on(control.status()).unwrap();
+    // The pool's alert stays active.
+    assert_eq!(kinds(&status), [Kind::DataServiceSilent.name(), Kind::DiskOutOfService.name()]);
+    assert_eq!((status.health(), status.pools.len()), (Health::Degraded, 0));
+
+    // A data plane that has exited is an error, except during shutdown.
+    drop(requests);
+    assert!(runtime.block_on(control.status()).is_err());
+    control.begin_stop();
+    let status = runtime.block_on(control.status()).unwrap();
+    assert_eq!(kinds(&status), [Kind::DiskOutOfService.name()]);
+}
+
+#[test]
+fn listing_volumes_does_not_wait_for_a_hung_data_plane() {
+    let place = tempfile::tempdir().unwrap();
+    let (control, _requests, _writer, runtime) = node(place.path());
+    let create = Command::CreateVolume {
+        name: "data".parse().unwrap(),
+        size_bytes: 64 << 20,
+        sector: SectorSize::new(512, 4096).unwrap(),
+        redundancy: Redundancy::Local,
+        primary: "a".parse().unwrap(),
+        created_unix_ms: 1,
+    };
+    let (volume, volumes, snapshots, known) = runtime.block_on(async {
+        control.core.apply(vec![create]).await.unwrap();
+        let known = tokio::time::timeout(2 * REPORT_TIMEOUT, control.volume("data"));
+        tokio::join!(control.look_at_volume("data"), control.volumes(), control.snapshots("data"), known)
+    });
+    let volume = volume.unwrap();
+    assert_eq!((volume.state(), volume.size_bytes), (VolumeState::Offline, 64 << 20));
+    assert_eq!(volume.trouble, "the data service on node a is not responding");
+    assert_eq!(volumes.unwrap(), [volume]);
+    assert!(matches!(snapshots, Err(Refusal::Silent(_))));
+    assert!(known.is_err(), "a caller that needs the session count must wait");
+}
+
+#[test]
+fn a_hung_data_plane_gives_last_known_disks_but_no_stale_pool() {
+    let place = tempfile::tempdir().unwrap();
+    let (control, mut requests, _writer, runtime) = node(place.path());
+    let look = || runtime.block_on(async { tokio::join!(control.look_at_disks(), control.look_at_pool()) });
+    assert!(matches!(look(), (Err(Refusal::Silent(_)), Err(Refusal::Silent(_)))));
+    while requests.try_recv().is_ok() {}
+    let disk = DiskReport { id: "1".to_owned(), ..DiskReport::default() };
+    runtime.block_on(async { tokio::join!(control.report(), answer_once(&mut requests, disk)) }).0.unwrap();
+    let (disks, pool) = look();
+    let disks = disks.unwrap();
+    assert_eq!((disks.len(), disks[0].id.as_str()), (1, "1"));
+    assert_eq!(disks[0].reason, "the data service on node a is not responding");
+    assert!(matches!(pool, Err(Refusal::Silent(_))));
+}
+
+#[test]
+fn scrub_status_does_not_wait_for_the_data_plane_but_scrub_start_does() {
+    let place = tempfile::tempdir().unwrap();
+    let (control, _requests, _writer, runtime) = node(place.path());
+    let scrub = |action: &str| {
+        let request = messages::ControlScrubRequest { action: action.to_owned(), ..Default::default() };
+        tokio::time::timeout(2 * REPORT_TIMEOUT, control.control_scrub(request))
+    };
+    let (status, start) = runtime.block_on(async { tokio::join!(scrub("status"), scrub("start")) });
+    assert!(matches!(status, Ok(Err(Refusal::Silent(_)))));
+    assert!(start.is_err(), "it is not known whether the scrub has started");
+}
+
+/// Runs `test` on a single node without a fast tier. Returns the tier policies that its data plane received.
+fn on_a_node(test: impl AsyncFnOnce(&Control)) -> Vec<TierPolicy> {
+    let place = tempfile::tempdir().unwrap();
+    let (control, mut requests, _writer, runtime) = node(place.path());
+    let mut policies = Vec::new();
+    let data_plane = async {
+        while let Some(request) = requests.recv().await {
+            match request {
+                Request::Report(reply) => drop(reply.send(Ok(Box::default()))),
+                Request::Internal(InternalRequest::Outlook(reply)) => {
+                    drop(reply.send(Ok(Default::default())))
+                }
+                Request::Inventory(reply) => drop(reply.send(Ok(None))),
+                Request::OpenVolume(spec, reply) => {
+                    policies.push(spec.tier);
+                    drop(reply.send(Ok(())));
+                }
+                Request::Internal(InternalRequest::Follow(state, reply)) => {
+                    policies.extend(state.volumes().map(|record| TierPolicy::from(record.tier)));
+                    drop(reply.send(Ok(Default::default())));
+                }
+                Request::SetAccess(_, reply) => drop(reply.send(Ok(()))),
+                Request::ExpandPool(_, reply) => {
+                    let plan = ExpansionPlan { capacity_bytes: (1000, 2000), ..ExpansionPlan::default() };
+                    drop(reply.send(Ok(plan)));
+                }
+                _ => {}
+            }
+        }
+    };
+    runtime.block_on(async {
+        tokio::select! {
+            () = test(&control) => {}
+            () = data_plane => panic!("the request queue was closed"),
+        }
+    });
+    // The same policy may be sent again.
+    policies.dedup();
+    policies
+}
+
+#[test]
+fn an_expansion_says_whether_the_other_pool_limits() {
+    on_a_node(async |control| {
+        for (capacity_bytes, limiting) in [(1000, ("b", 1000)), (1990, ("", 0)), (3000, ("", 0))] {
+            let peer = messages::Pool { node: "b".to_owned(), capacity_bytes, ..Default::default() };
+            let plan = control.expand_pool(Default::default(), Some(peer)).await.unwrap();
+            assert_eq!((plan.limiting_node.as_str(), plan.limiting_capacity_bytes), limiting);
+        }
+    });
+}
+
+#[test]
+fn paths_must_be_absolute() {
+    on_a_node(async |control| {
+        let request = messages::ExpandPoolRequest { paths: vec!["sdb".to_owned()], ..Default::default() };
+        assert!(matches!(control.expand_pool(request, None).await, Err(Refusal::Invalid(_))));
+    });
+}
+
+#[test]
+fn a_tier_policy_reaches_the_data_plane_even_without_a_fast_tier() {
+    let policies = on_a_node(async |control| {
+        let (name, tier) = ("data".to_owned(), "ssd".to_owned());
+        let create = messages::CreateVolumeRequest { name, size_bytes: 1 << 30, tier, ..Default::default() };
+        let volume = control.create_volume(create).await.unwrap();
+        assert_eq!(volume.tier, "fast");
+        assert!(volume.tier_note.contains("no effect yet"), "{}", volume.tier_note);
+        let set = |tier: &str| {
+            let (name, tier) = ("data".to_owned(), tier.to_owned());
+            control.set_volume(messages::SetVolumeRequest { name, tier, ..Default::default() }, None)
+        };
+        assert_eq!(set("").await.unwrap().tier, "fast");
+        assert!(matches!(set("tape").await, Err(Refusal::Invalid(_))));
+        let volume = set("auto").await.unwrap();
+        assert_eq!((volume.tier.as_str(), volume.tier_note.as_str()), ("auto", ""));
+    });
+    assert_eq!(policies, [TierPolicy::Fast, TierPolicy::Auto]);
+}

@@ -1,0 +1,212 @@
+//! Deleting, undeleting and purging volumes.
+//!
+//! A deleted volume is kept for a day. Its space counts as free, and is reclaimed when it is needed
+//! ([`super::reclaim`]). Setting the clock forward does not purge it.
+
+use std::time::{Duration, Instant};
+
+use super::Volumes;
+use crate::control::core::changed;
+use crate::control::{Refusal, now_ms};
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::deletion::KEEP_DELETED_MS;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_message::{Message, message};
+use gemel_node::engine::{Request, VolumeSnapshot};
+use gemel_peer::quorum::{QuorumHandle, clock_ms};
+use gemel_rpc::management as messages;
+use gemel_rpc::size::show as show_size;
+
+impl Volumes {
+    /// [`Self::delete_or_purge_volume`], without its result.
+    pub(crate) async fn delete_volume(&self, request: messages::DeleteVolumeRequest) -> Result<(), Refusal> {
+        self.delete_or_purge_volume(request).await.map(drop)
+    }
+
+    /// Deletes a volume. The caller must ensure that no host is logged in to it through either node.
+    pub(crate) async fn delete_or_purge_volume(
+        &self,
+        request: messages::DeleteVolumeRequest,
+    ) -> Result<messages::DeleteVolumeResponse, Refusal> {
+        let name: VolumeName = request.name.parse()?;
+        if !request.purge && self.core.look(|state| state.deleted_volumes().next().is_some()) {
+            // Older deleted volumes give way before this one does. If that fails, the pool stays short of space.
+            let _ = Box::pin(self.reclaim_space()).await;
+        }
+        let _change_lock = self.core.change_lock().await;
+        let (id, size_bytes) = self.core.find(&name)?;
+        let (report, record) = (self.data_plane.report().await?, self.core.record_of(&name)?);
+        self.snapshots.check_unprotected(id, &name, &report).await?;
+        // A volume that cannot be served would hold up the recovery of its pool.
+        let is_worth_keeping =
+            !self.is_offline(&record, &report) && record.import.is_none() && !record.is_snapshot_export;
+        let is_kept = !request.purge
+            && is_worth_keeping
+            && self.core.check_lifecycle_format().is_ok()
+            && !self.data_plane.is_pool_short_of_space().await;
+        let (force, deleted_unix_ms) = (request.force, now_ms());
+        let delete = match is_kept {
+            true => Command::TrashVolume { name: name.clone(), force, deleted_unix_ms },
+            false => Command::DeleteVolume { name: name.clone(), force, deleted_unix_ms },
+        };
+        self.core.apply(vec![delete]).await?;
+        self.data_plane.catch_up().await?;
+        self.purge().await?;
+        let size = show_size(size_bytes);
+        let message = match is_kept {
+            true => message!("volume-deleted-and-kept", volume = name, size),
+            false => message!("volume-deleted", volume = name, size),
+        };
+        self.core.events.log_info("volume-deleted", message, &[]);
+        Ok(messages::DeleteVolumeResponse { purge_ms: is_kept.then_some(deleted_unix_ms + KEEP_DELETED_MS) })
+    }
+
+    /// Restores a deleted volume.
+    pub(crate) async fn undelete_volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
+        let name: VolumeName = name.parse()?;
+        let _change_lock = self.core.change_lock().await;
+        self.core.apply(vec![Command::UndeleteVolume { name: name.clone() }]).await?;
+        self.data_plane.catch_up().await?;
+        let message = message!("volume-undeleted", volume = name);
+        self.core.events.log_info("volume-undeleted", message, &[("volume", name.to_string())]);
+        self.volume(name.as_str()).await
+    }
+
+    /// Purges a deleted volume.
+    pub(crate) async fn purge_volume(&self, name: &str) -> Result<(), Refusal> {
+        let name: VolumeName = name.parse()?;
+        let record = self.core.look(|state| state.deleted_volume(&name).cloned());
+        let record = record.ok_or(Rejection::NoDeletedVolume(name))?;
+        self.purge_deleted(&record, message!("purge-reason-request")).await
+    }
+
+    /// The deleted volumes that are still kept.
+    pub(crate) async fn deleted_volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
+        let report = self.data_plane.ask(Request::Report).await?;
+        Ok(self.core.look(|state| {
+            state.deleted_volumes().map(|record| self.volume_message(state, record, &report)).collect()
+        }))
+    }
+
+    /// Purges deleted volumes when their day is over or their space is needed, until the task is cancelled.
+    pub(crate) async fn expire_deleted_volumes(&self) {
+        let mut states = self.core.quorum().map(QuorumHandle::watch);
+        let mut checked_at = Instant::now();
+        loop {
+            let is_any = self.core.look(|state| state.deleted_volumes().next().is_some());
+            let mut outcome = if is_any { self.reclaim_space().await } else { Ok(()) };
+            if checked_at.elapsed() >= EXPIRY_INTERVAL {
+                checked_at = Instant::now();
+                outcome = outcome.and(self.purge_expired().await);
+            }
+            if let Err(error) = outcome {
+                tracing::debug!(%error, "cannot purge a deleted volume");
+                tokio::time::sleep(EXPIRY_INTERVAL).await;
+            }
+            tokio::time::sleep(SPACE_INTERVAL).await;
+            if !is_any {
+                // A deletion on the other node is noticed at once.
+                let changed = async {
+                    if let Some(states) = &mut states
+                        && states.changed().await.is_ok()
+                    {
+                        return;
+                    }
+                    std::future::pending().await
+                };
+                let _ = tokio::time::timeout(EXPIRY_INTERVAL, changed).await;
+            }
+        }
+    }
+
+    async fn purge_expired(&self) -> Result<(), Refusal> {
+        let is_expired = |record: &&VolumeRecord| {
+            let deleted_ms = record.deleted_unix_ms.unwrap_or_default();
+            self.snapshots.protection_clock().read_for(deleted_ms, now_ms(), clock_ms())
+                >= deleted_ms.saturating_add(KEEP_DELETED_MS)
+        };
+        match self.core.look(|state| self.purgeable(state).find(is_expired).cloned()) {
+            Some(record) => self.purge_deleted(&record, message!("purge-reason-expired")).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The deleted volumes that the pools have confirmed as such. A restored record may lack an undeletion.
+    pub(super) fn purgeable<'a>(
+        &self,
+        state: &'a ControlState,
+    ) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
+        let has_reported = self.inventory.has_reported_pool();
+        state.deleted_volumes().filter(move |record| has_reported && record.recovery.is_none())
+    }
+
+    /// Purges the deleted clones of a snapshot if nothing else keeps it, and waits until the nodes have freed them.
+    pub(crate) async fn purge_deleted_clones(&self, snapshot: &VolumeSnapshot) -> Result<(), Refusal> {
+        let is_clone = |record: &&VolumeRecord| {
+            record.origin.as_ref().is_some_and(|origin| origin.version() == snapshot.version)
+        };
+        let clones: Vec<_> =
+            self.core.look(|state| state.clones(snapshot.volume).filter(is_clone).cloned().collect());
+        if !clones.iter().all(VolumeRecord::is_deleted)
+            || snapshot.record.is_protected(self.snapshots.time_for(&snapshot.record))
+        {
+            return Ok(());
+        }
+        for clone in &clones {
+            self.purge_deleted(clone, message!("purge-reason-snapshot", snapshot = snapshot.record.name))
+                .await?;
+        }
+        if let Some(quorum) = self
+            .core
+            .quorum()
+            .filter(|_| self.core.look(|state| state.nodes().all(|(node, _)| self.core.is_reachable(node))))
+        {
+            let is_free =
+                |state: &ControlState| state.clone_of_snapshot(snapshot.volume, snapshot.version).is_none();
+            quorum.state_becomes(FREE_TIMEOUT, is_free).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn purge_deleted(&self, record: &VolumeRecord, reason: Message) -> Result<(), Refusal> {
+        let _change_lock = self.core.change_lock().await;
+        let deleted_unix_ms = record.deleted_unix_ms.unwrap_or_default();
+        if changed(
+            &self
+                .core
+                .apply(vec![Command::PurgeDeletedVolume { volume: record.id, deleted_unix_ms }])
+                .await?,
+        ) {
+            let message = message!("volume-purged", volume = record.name, reason);
+            self.core.events.log_info("volume-purged", message, &[("volume", record.name.to_string())]);
+        }
+        self.purge().await
+    }
+
+    /// Reclaims the space of as many purged volumes as possible. Returns an error if any of them fails. The caller holds
+    /// the change lock.
+    pub(crate) async fn purge(&self) -> Result<(), Refusal> {
+        let (volumes, mut outcome) = (self.core.volumes_to_purge(), Ok(()));
+        if volumes.is_empty() {
+            return outcome;
+        }
+        for id in volumes {
+            match self.data_plane.ask(|reply| Request::DeleteVolume(id, reply)).await {
+                Ok(()) => {
+                    self.opened().remove(&id);
+                    let purged = Command::VolumePurged { volume: id, node: self.core.node.clone() };
+                    outcome = self.core.apply(vec![purged]).await.map(drop).and(outcome);
+                }
+                Err(error) => outcome = Err(error.into()),
+            }
+        }
+        self.data_plane.catch_up().await.and(outcome)
+    }
+}
+
+/// How often free space is checked while deleted volumes are kept. A write that needs their space waits that long.
+const SPACE_INTERVAL: Duration = Duration::from_millis(100);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait for the other node to free a clone.
+const FREE_TIMEOUT: Duration = Duration::from_secs(10);

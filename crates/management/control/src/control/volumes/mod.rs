@@ -1,0 +1,334 @@
+//! Commands for volumes: create, resize, rename and list.
+
+mod adoption;
+mod clones;
+mod deleted_names;
+mod deletion;
+mod detach;
+mod placement;
+pub(super) mod properties;
+pub mod quotas;
+mod reclaim;
+mod snapshot_exports;
+mod status;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::core::{Core, changed};
+use super::data_plane::DataPlane;
+use super::inventory::PoolInventory;
+use super::snapshots::Snapshots;
+use super::volumes::properties::properties_of;
+use super::volumes::status::identity;
+use super::{Refusal, now_ms};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::{NodeName, VolumeName};
+use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
+use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_message::{argument, message};
+use gemel_node::engine::{EngineError, EngineReport, Request, VolumeSpec};
+use gemel_node::volume_spec::volume_spec;
+use gemel_replication::Activities;
+use gemel_rpc::management as messages;
+use gemel_rpc::size::show as show_size;
+
+/// The cluster's volumes, from creation to purge.
+pub(crate) struct Volumes {
+    core: Arc<Core>,
+    data_plane: Arc<DataPlane>,
+    inventory: Arc<PoolInventory>,
+    snapshots: Arc<Snapshots>,
+    /// For the status of replicated volumes.
+    replication_activities: Activities,
+    /// The local volumes that the control thread has opened.
+    opened: Mutex<BTreeSet<VolumeId>>,
+    detach_progress: Mutex<detach::DetachProgress>,
+}
+
+impl Volumes {
+    pub(super) fn new(
+        core: &Arc<Core>,
+        data_plane: &Arc<DataPlane>,
+        inventory: &Arc<PoolInventory>,
+        snapshots: &Arc<Snapshots>,
+        replication_activities: Activities,
+    ) -> Self {
+        Self {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            inventory: inventory.clone(),
+            snapshots: snapshots.clone(),
+            replication_activities,
+            opened: Mutex::default(),
+            detach_progress: Mutex::default(),
+        }
+    }
+
+    /// Creates a volume and serves it. A space reservation is refused in a pair; see [`Self::create_volume_beside`].
+    pub(super) async fn create_volume(
+        &self,
+        request: messages::CreateVolumeRequest,
+    ) -> Result<messages::Volume, Refusal> {
+        self.create_volume_beside(request, None).await
+    }
+
+    /// Creates a volume and serves it. `peer` is the other node's pool, which a space reservation needs.
+    pub(crate) async fn create_volume_beside(
+        &self,
+        request: messages::CreateVolumeRequest,
+        peer: Option<messages::Pool>,
+    ) -> Result<messages::Volume, Refusal> {
+        let name: VolumeName = request.name.parse()?;
+        let sector_bytes = if request.sector_bytes == 0 { 512 } else { request.sector_bytes };
+        let physical_bytes =
+            if request.physical_sector_bytes == 0 { 4096 } else { request.physical_sector_bytes };
+        let sector = SectorSize::new(sector_bytes, physical_bytes)
+            .map_err(|error| Refusal::Invalid(argument!(error).into()))?;
+        if request.local && request.mirrored == Some(true) {
+            return Err(Refusal::Invalid(
+                message!("request-fields-conflict", one = "local", other = "mirrored").into(),
+            ));
+        }
+        let is_mirrored = request.mirrored.unwrap_or(self.core.quorum().is_some() && !request.local);
+        let redundancy = if is_mirrored { Redundancy::Mirrored } else { Redundancy::Local };
+        let primary = match request.primary.as_str() {
+            "" if is_mirrored => self.core.look(|state| self.less_busy_node(state)),
+            "" => self.core.node.clone(),
+            given => given.parse()?,
+        };
+        if !is_mirrored && primary != self.core.node {
+            return Err(Refusal::Elsewhere(message!("local-volume-on-wrong-node", node = primary).into()));
+        }
+        let (size_bytes, properties) = (request.size_bytes, properties_of(&request));
+        let _change_lock = self.core.change_lock().await;
+        if let Some(known) =
+            self.core.look(|state| state.volume(&name).cloned()).filter(|_| request.if_not_exists)
+        {
+            if (known.size_bytes, known.sector, known.redundancy) != (size_bytes, sector, redundancy) {
+                return Err(Refusal::Exists(
+                    message!("volume-exists-with-other-properties", volume = name).into(),
+                ));
+            }
+            let settings =
+                self.plan_properties(&name, &properties, (Some(&known), is_mirrored), peer).await?;
+            self.core.check_all(settings.clone())?;
+            self.core.apply(settings).await?;
+            self.data_plane.catch_up().await?;
+            return self.volume(name.as_str()).await;
+        }
+        // The new volume's ID must differ from that of every volume in the pool.
+        self.inventory.reconcile().await?;
+        let create = Command::CreateVolume {
+            name: name.clone(),
+            size_bytes,
+            sector,
+            redundancy,
+            primary,
+            created_unix_ms: now_ms(),
+        };
+        let mut commands = vec![create];
+        commands.extend(self.plan_properties(&name, &properties, (None, is_mirrored), peer).await?);
+        self.core.check_all(commands.clone())?;
+        self.check_volume_limit(1)?;
+        let namesake = self.deleted_namesake(&name)?;
+        self.core.apply(commands).await?;
+        self.report_new_name(namesake, &name);
+        self.serve_new(&name, is_mirrored).await?;
+        let size = show_size(size_bytes);
+        let message = match is_mirrored {
+            true => message!("mirrored-volume-created", volume = name, size),
+            false => message!("local-volume-created", volume = name, size),
+        };
+        self.core.events.log_info("volume-created", message, &[]);
+        self.volume(name.as_str()).await
+    }
+
+    /// Brings a newly created volume online. The caller holds the change lock.
+    pub(super) async fn serve_new(&self, name: &VolumeName, is_mirrored: bool) -> Result<(), Refusal> {
+        // A deleted volume may have given up its target name.
+        self.data_plane.catch_up().await?;
+        if is_mirrored {
+            // Its primary starts to serve it as soon as it sees the record.
+            let begun = |record: &VolumeRecord| record.epoch > 0;
+            if !self.core.wait_for_volume(name, begun).await {
+                tracing::warn!(%name, "the new volume is not online yet");
+            }
+            return Ok(());
+        }
+        let spec = self.core.look(|state| state.volume(name).map(|record| volume_spec(state, record)));
+        let spec = spec.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
+        if let Err(error) = self.open_local(spec).await {
+            // Do not leave a record of a volume that cannot be served.
+            let deleted_unix_ms = now_ms();
+            let delete = Command::DeleteVolume { name: name.clone(), force: true, deleted_unix_ms };
+            self.core.apply(vec![delete]).await?;
+            return Err(error.into());
+        }
+        Ok(())
+    }
+
+    async fn open_local(&self, spec: VolumeSpec) -> Result<(), EngineError> {
+        let id = spec.id;
+        self.data_plane.ask(|reply| Request::OpenVolume(spec, reply)).await?;
+        self.opened().insert(id);
+        Ok(())
+    }
+
+    /// Opens the local volumes of a node in a pair that are not open yet. `reported` has the last error of each, which is not
+    /// reported again. The caller holds the change lock.
+    pub(super) async fn open_local_volumes(&self, reported: &mut BTreeMap<VolumeId, String>) {
+        for spec in self.core.volume_specs().into_iter().filter(|spec| !self.opened().contains(&spec.id)) {
+            let (id, name) = (spec.id, spec.name.clone());
+            match self.open_local(spec).await {
+                Ok(()) => {
+                    reported.remove(&id);
+                    tracing::info!(volume = name, "volume is online");
+                }
+                Err(error) => {
+                    let text = error.to_string();
+                    if reported.insert(id, text.clone()).as_ref() != Some(&text) {
+                        let message = message!("local-volume-open-failed", volume = name, error);
+                        self.core.events.log_error("volume-offline", message, &[]);
+                    }
+                }
+            }
+        }
+    }
+
+    fn opened(&self) -> MutexGuard<'_, BTreeSet<VolumeId>> {
+        self.opened.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The node that is the primary of the fewest volumes.
+    fn less_busy_node(&self, state: &ControlState) -> NodeName {
+        let load = |node: &NodeName| state.live_volumes().filter(|record| record.primary == *node).count();
+        let nodes = state.nodes().filter(|(_, node)| !node.is_in_maintenance).map(|(name, _)| name);
+        nodes.min_by_key(|name| load(name)).cloned().unwrap_or_else(|| self.core.node.clone())
+    }
+
+    /// Changes a volume's size.
+    pub(crate) async fn resize_volume(
+        &self,
+        request: messages::ResizeVolumeRequest,
+    ) -> Result<messages::Volume, Refusal> {
+        self.core.check_not_replica(&request.name.parse()?)?;
+        self.resize(request).await
+    }
+
+    /// Changes the size of any volume, including a replica.
+    pub(crate) async fn resize(
+        &self,
+        request: messages::ResizeVolumeRequest,
+    ) -> Result<messages::Volume, Refusal> {
+        let name: VolumeName = request.name.parse()?;
+        let _change_lock = self.core.change_lock().await;
+        let (id, before_bytes) = self.core.find(&name)?;
+        let size_bytes = match (request.size_bytes, request.add_bytes) {
+            (size_bytes, 0) => size_bytes,
+            (0, add_bytes) => before_bytes.saturating_add(add_bytes),
+            _ => {
+                return Err(Refusal::Invalid(
+                    message!("request-fields-conflict", one = "size_bytes", other = "add_bytes").into(),
+                ));
+            }
+        };
+        let may_shrink = request.shrink;
+        let resize = Command::ResizeVolume { name: name.clone(), size_bytes, may_shrink };
+        self.core.check(resize.clone())?;
+        let refusal = |error| match error {
+            // The volume is being opened, or closed for a move: the caller should look up its primary again.
+            EngineError::NoSuchVolume(_) => {
+                Refusal::Elsewhere(message!("volume-temporarily-not-served", volume = name).into())
+            }
+            error => error.into(),
+        };
+        if size_bytes >= before_bytes {
+            // An earlier shrink may have left data beyond the old end.
+            let prepared = self.data_plane.ask(|reply| Request::PrepareGrowth(id, size_bytes, reply)).await;
+            prepared.map_err(refusal)?;
+        }
+        // Record the size before hosts see it. Writes beyond the recorded size would be lost when the volume is
+        // reopened, and after a crash during a shrink the data beyond the new end may be partly gone.
+        self.core.apply(vec![resize]).await.map_err(|error| match error {
+            Refusal::Unknown(error) => {
+                Refusal::Unknown(message!("resize-outcome-unknown", error, volume = name).into())
+            }
+            error => error,
+        })?;
+        if let Some(error) = self.data_plane.catch_up().await?.remove(&id) {
+            return Err(error.into());
+        }
+        let resized = self.data_plane.ask(|reply| Request::ResizeVolume(id, size_bytes, reply)).await;
+        resized.map_err(refusal)?;
+        let (from, to) = (show_size(before_bytes), show_size(size_bytes));
+        self.core.events.log_info("volume-resized", message!("volume-resized", volume = name, from, to), &[]);
+        self.volume(name.as_str()).await
+    }
+
+    /// Renames a volume that this node serves.
+    pub(crate) async fn rename_volume(
+        &self,
+        request: messages::RenameVolumeRequest,
+    ) -> Result<messages::Volume, Refusal> {
+        let (name, new_name): (VolumeName, VolumeName) = (request.name.parse()?, request.new_name.parse()?);
+        let _change_lock = self.core.change_lock().await;
+        let (id, _) = self.core.find(&name)?;
+        if self.core.look(|state| state.volume_by_id(id).is_some_and(|record| record.import.is_some())) {
+            return Err(Rejection::OtherImport(name).into());
+        }
+        let namesake = self.deleted_namesake(&new_name)?;
+        let rename = Command::RenameVolume { name: name.clone(), new_name: new_name.clone() };
+        if changed(&self.core.apply(vec![rename]).await?) {
+            let message = message!("volume-renamed", volume = name, new_name);
+            self.core.events.log_info("volume-renamed", message, &[("volume", new_name.to_string())]);
+            self.report_new_name(namesake, &new_name);
+            self.data_plane.catch_up().await?;
+        }
+        self.volume(new_name.as_str()).await
+    }
+
+    /// A volume's name, target name and WWID, without asking the data plane.
+    pub(crate) fn volume_identity(&self, name: &str) -> Result<messages::Volume, Refusal> {
+        let record = self.core.record_of(&name.parse()?)?;
+        Ok(messages::Volume { name: name.to_owned(), ..self.core.look(|state| identity(state, &record)) })
+    }
+
+    /// The name of the volume that has `text` as its name, WWID or target name. Otherwise `text` itself.
+    pub(crate) fn volume_name_of(&self, text: &str) -> String {
+        self.core.look(|state| {
+            let is_identified = |record: &&VolumeRecord| identity(state, record).is_identified_by(text);
+            let named = state.live_volumes().find(|record| record.name.as_str() == text);
+            let found = named.or_else(|| state.live_volumes().find(is_identified));
+            found.map_or_else(|| text.to_owned(), |record| record.name.to_string())
+        })
+    }
+
+    /// One volume, for a caller that relies on its session count. Waits for the data plane without a timeout.
+    pub(crate) async fn volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
+        let report = self.data_plane.report().await?;
+        self.volume_by(name, &report)
+    }
+
+    /// One volume, for read-only callers. Does not wait for a hung data plane.
+    pub(crate) async fn look_at_volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
+        let report = self.data_plane.report_in_time().await?;
+        self.volume_by(name, &report)
+    }
+
+    fn volume_by(&self, name: &str, report: &EngineReport) -> Result<messages::Volume, Refusal> {
+        let name: VolumeName = name.parse()?;
+        self.core.look(|state| {
+            let record = state.volume(&name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
+            Ok(self.volume_message(state, record, report))
+        })
+    }
+
+    /// All volumes, for read-only callers.
+    pub(crate) async fn volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
+        let report = self.data_plane.report_in_time().await?;
+        Ok(self.core.look(|state| {
+            state.live_volumes().map(|record| self.volume_message(state, record, &report)).collect()
+        }))
+    }
+}

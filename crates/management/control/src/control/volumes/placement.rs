@@ -1,0 +1,102 @@
+//! Commands that choose a volume's primary: move, home node and forced promotion.
+
+use super::Volumes;
+use crate::control::Refusal;
+use gemel_cluster::name::{NodeName, VolumeName};
+use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
+use gemel_cluster::state::{Command, Rejection};
+use gemel_message::message;
+use gemel_node::engine::Request;
+use gemel_rpc::management as messages;
+
+impl Volumes {
+    /// Sets a volume's home: the node to which it fails back automatically.
+    pub(crate) async fn set_volume_home(
+        &self,
+        request: messages::SetVolumeHomeRequest,
+    ) -> Result<messages::Volume, Refusal> {
+        let volume: VolumeName = request.name.parse()?;
+        let home = match request.home.as_str() {
+            "" => None,
+            home => Some(home.parse()?),
+        };
+        let _change_lock = self.core.change_lock().await;
+        self.core.apply(vec![Command::SetHome { volume, home }]).await?;
+        self.volume(&request.name).await
+    }
+
+    /// Forces this node to become a volume's primary, although it lacks acknowledged writes. Those writes are lost.
+    pub(crate) async fn force_primary(
+        &self,
+        request: messages::ForcePrimaryRequest,
+    ) -> Result<messages::Volume, Refusal> {
+        let name: VolumeName = request.name.parse()?;
+        let node = self.core.node_or_own(&request.node)?;
+        if node != self.core.node {
+            return Err(Refusal::Elsewhere(message!("force-on-wrong-node", node).into()));
+        }
+        let record = self.core.look(|state| state.volume(&name).cloned());
+        let record = record.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
+        if record.redundancy == Redundancy::Local {
+            return Err(Rejection::NotMirrored(name).into());
+        }
+        if record.recovery.is_some() {
+            self.core.apply(vec![Command::ForceRecovery { volume: record.id, node }]).await?;
+            self.core.wait_for_volume(&name, |now| now.proposer_life != 0).await;
+            return self.volume(name.as_str()).await;
+        }
+        self.data_plane.ask(|reply| Request::ForcePrimary(record.id, reply)).await?;
+        let is_forced = |now: &VolumeRecord| {
+            now.epoch > record.epoch && now.began_by == Some(Transition::Force) && now.primary == node
+        };
+        if !self.core.wait_for_volume(&name, is_forced).await {
+            let message = message!("force-not-confirmed", node, volume = name, primary = record.primary);
+            return Err(Refusal::Impossible(message.into()));
+        }
+        self.volume(name.as_str()).await
+    }
+
+    /// Moves a mirrored volume to the other node, while hosts use it.
+    pub(crate) async fn move_volume(
+        &self,
+        request: messages::MoveVolumeRequest,
+    ) -> Result<messages::Volume, Refusal> {
+        let name: VolumeName = request.name.parse()?;
+        let to: NodeName = request.to.parse()?;
+        let (record, is_known) = self.core.look(|state| {
+            let record = state.volume(&name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
+            Ok::<_, Rejection>((record.clone(), state.nodes().any(|(node, _)| *node == to)))
+        })?;
+        let (id, primary) = (record.id, record.primary);
+        if !is_known {
+            return Err(Refusal::NotFound(message!("move-node-not-found", node = to).into()));
+        }
+        if primary == to {
+            return self.volume(name.as_str()).await;
+        }
+        if record.redundancy == Redundancy::Local {
+            return Err(Refusal::Impossible(
+                message!("move-volume-not-mirrored", volume = name, node = primary).into(),
+            ));
+        }
+        if primary != self.core.node {
+            return Err(Refusal::Elsewhere(
+                message!("volume-served-by-other-node", volume = name, node = primary).into(),
+            ));
+        }
+        if record.home.as_ref().is_some_and(|home| *home != to) {
+            // Otherwise it would fail back to its home within a minute.
+            let command = Command::SetHome { volume: name.clone(), home: Some(to.clone()) };
+            self.core.apply(vec![command]).await?;
+        }
+        if !self.data_plane.ask(|reply| Request::HandOver(id, reply)).await? {
+            return Err(Refusal::Impossible(
+                message!("move-volume-not-in-sync", volume = name, node = to).into(),
+            ));
+        }
+        if !self.core.wait_for_volume(&name, |record| record.primary == to).await {
+            return Err(Refusal::Impossible(message!("move-timed-out", volume = name, node = to).into()));
+        }
+        self.volume(name.as_str()).await
+    }
+}

@@ -1,0 +1,108 @@
+//! Alerts for volumes that approach their quota. At the quota, writes that need new space fail, and hosts pause the
+//! workloads on the volume. The volume's primary raises the alert.
+
+use super::Volumes;
+use crate::control::attention::Kind;
+use gemel_base::units::VolumeId;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::message;
+use gemel_node::engine::EngineReport;
+use gemel_rpc::management::{Attention, Severity};
+use gemel_rpc::size::show as show_size;
+
+/// A volume's quota usage, including its snapshots, in bytes before parity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuotaUse {
+    /// The volume.
+    pub volume: VolumeId,
+    /// Its name.
+    pub name: String,
+    /// The space that it uses.
+    pub used_bytes: u64,
+    /// Its quota.
+    pub quota_bytes: u64,
+}
+
+impl Volumes {
+    /// The quota usage of the volumes that this node serves and that have a quota.
+    pub(crate) fn quotas(&self, report: &EngineReport) -> Vec<QuotaUse> {
+        self.core.look(|state| self.quotas_by(state, report))
+    }
+
+    fn quotas_by(&self, state: &ControlState, report: &EngineReport) -> Vec<QuotaUse> {
+        let is_bounded =
+            |record: &&VolumeRecord| record.primary == self.core.node && record.limits.quota_bytes > 0;
+        let quota_use = |record: &VolumeRecord| {
+            let served = report.volume(record.id)?;
+            Some(QuotaUse {
+                volume: record.id,
+                name: record.name.to_string(),
+                used_bytes: served.used_bytes + served.snapshot_bytes,
+                quota_bytes: record.limits.quota_bytes,
+            })
+        };
+        state.live_volumes().filter(is_bounded).filter_map(quota_use).collect()
+    }
+
+    /// Alerts for volumes that are near their quota or have reached it.
+    pub(crate) fn quota_alerts(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
+        let item = |quota: QuotaUse| {
+            let severity = match quota.percent() {
+                100.. => Severity::Error,
+                WARNING_PERCENT.. => Severity::Warning,
+                _ => return None,
+            };
+            let name = &quota.name;
+            let action = message!("action-raise-quota", volume = name);
+            let item = Kind::VolumeQuota.item(severity, name, quota.message().into(), action);
+            Some(Attention { node: self.core.node.to_string(), ..item })
+        };
+        self.quotas_by(state, report).into_iter().filter_map(item).collect()
+    }
+}
+
+impl QuotaUse {
+    /// The percentage of the quota in use; 100 as soon as a large write no longer fits.
+    #[must_use]
+    pub fn percent(&self) -> u8 {
+        let left = self.quota_bytes.saturating_sub(self.used_bytes);
+        if left < LARGE_WRITE_BYTES.min(self.quota_bytes / 16) || left == 0 {
+            return 100;
+        }
+        u8::try_from(u128::from(self.used_bytes) * 100 / u128::from(self.quota_bytes)).unwrap_or(100)
+    }
+
+    /// The usage as a message.
+    #[must_use]
+    pub fn message(&self) -> String {
+        let (volume, quota) = (&self.name, show_size(self.quota_bytes));
+        match self.percent() {
+            100.. => message!("status-quota-reached", volume, quota).into(),
+            percent => message!("status-quota-usage", volume, percent, quota).into(),
+        }
+    }
+}
+
+/// The quota usage at which a warning is raised.
+pub const WARNING_PERCENT: u8 = 90;
+/// The size of a large write from a host.
+const LARGE_WRITE_BYTES: u64 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_is_reached_when_a_large_write_does_not_fit() {
+        let taken = |used_bytes: u64| {
+            let name = "x".to_owned();
+            QuotaUse { volume: VolumeId(1), name, used_bytes, quota_bytes: 1 << 30 }
+        };
+        let all = 1 << 30;
+        assert_eq!([0, all / 10 * 9 + 10, all - (1 << 20)].map(|used| taken(used).percent()), [0, 90, 99]);
+        assert_eq!([all - (1 << 20) + 1, all, all * 2].map(|used| taken(used).percent()), [100; 3]);
+        assert_eq!(taken(all / 2).message(), "volume x uses 50 % of its 1G quota");
+        assert!(taken(all).message().starts_with("volume x has reached its 1G quota: "));
+    }
+}

@@ -1,0 +1,141 @@
+//! A volume's state, and its protocol message.
+
+use super::Volumes;
+use crate::control::core::clamp;
+use crate::control::monitor::redundancy::resync;
+use crate::control::remotes::status::replication_message;
+use crate::control::retention::schedules::schedule_message;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::deletion::KEEP_DELETED_MS;
+use gemel_cluster::state::tier::Tier;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_message::{Message, message};
+use gemel_node::engine::EngineReport;
+use gemel_pair::ReplicaState;
+use gemel_rpc::management as messages;
+use gemel_rpc::management::VolumeState;
+use gemel_rpc::text::encode;
+
+impl Volumes {
+    /// Why a volume's tier policy has no effect on this node. Empty if it has, or if the volume is not stored here.
+    fn tier_note(&self, record: &VolumeRecord, report: &EngineReport) -> Message {
+        let is_stored_here = record.redundancy == Redundancy::Mirrored || record.primary == self.core.node;
+        let lacks_fast_tier = !report.is_silent && report.pool.fast_tier.is_none();
+        if record.tier != Tier::Auto && is_stored_here && lacks_fast_tier {
+            message!("volume-tier-without-fast-tier", node = self.core.node)
+        } else {
+            Message::default()
+        }
+    }
+
+    /// The protocol message for a volume.
+    pub(crate) fn volume_message(
+        &self,
+        state: &ControlState,
+        record: &VolumeRecord,
+        report: &EngineReport,
+    ) -> messages::Volume {
+        let served = report.volume(record.id);
+        let part = served.and_then(|served| served.part.as_ref());
+        let (reason, reason_text) = encode(&record.reason_message());
+        let (trouble, trouble_text) = encode(&match part.and_then(|part| part.problem.as_deref()) {
+            None if report.is_silent && record.primary == self.core.node => {
+                self.core.not_responding_message()
+            }
+            problem => Message::from(problem.unwrap_or_default()),
+        });
+        let (tier_note, tier_note_text) = encode(&self.tier_note(record, report));
+        messages::Volume {
+            name: record.name.to_string(),
+            size_bytes: record.size_bytes,
+            used_bytes: served.map_or(0, |served| served.used_bytes),
+            state: self.volume_state(record, report).into(),
+            primary: record.primary.to_string(),
+            epoch: record.epoch,
+            id: record.id.0,
+            sector_bytes: record.sector.bytes(),
+            physical_sector_bytes: record.sector.physical_bytes(),
+            sessions: clamp(served.map_or(0, |served| served.sessions)),
+            created_ms: record.created_unix_ms,
+            reason,
+            reason_text,
+            resync: part.and_then(|part| part.resync.as_ref()).map(resync),
+            home: record.home.as_ref().map_or_else(String::new, ToString::to_string),
+            snapshots: clamp(served.map_or(0, |served| served.snapshots)),
+            snapshot_bytes: served.map_or(0, |served| served.snapshot_bytes),
+            snapshot_schedule: record.snapshot_schedules.iter().map(schedule_message).next(),
+            snapshot_schedules: record.snapshot_schedules.iter().map(schedule_message).collect(),
+            rollback_percent: served.and_then(|served| served.rollback).map(|(done, all)| {
+                clamp(u64::try_from(u128::from(done) * 100 / u128::from(all.max(1))).unwrap_or(100))
+            }),
+            trouble,
+            trouble_text,
+            origin: origin(state, record),
+            iops_limit: record.limits.iops,
+            bytes_per_second_limit: record.limits.bytes_per_second,
+            quota_bytes: record.limits.quota_bytes,
+            reserved_bytes: record.limits.reserved_bytes,
+            retention_seconds: record.retention_seconds.map_or(0, |seconds| u64::from(seconds.get())),
+            kept_since_ms: record.retention_seconds.and_then(|_| served?.kept_since_unix_ms),
+            mirrored: Some(record.redundancy == Redundancy::Mirrored),
+            tier: record.tier.name().to_owned(),
+            tier_note,
+            tier_note_text,
+            description: record.description.clone(),
+            labels: record.labels.clone(),
+            deleted_ms: record.deleted_unix_ms,
+            purge_ms: record.deleted_unix_ms.map(|deleted_ms| deleted_ms.saturating_add(KEEP_DELETED_MS)),
+            detach: self.detach_message(record),
+            snapshot_export: record.is_snapshot_export,
+            replication: replication_message(&self.replication_activities, state, record),
+            ..identity(state, record)
+        }
+    }
+
+    /// A volume's state, as far as this node knows.
+    pub(crate) fn volume_state(&self, record: &VolumeRecord, report: &EngineReport) -> VolumeState {
+        let served = report.volume(record.id);
+        let part = served.and_then(|served| served.part.as_ref());
+        let is_served =
+            part.map_or(record.redundancy == Redundancy::Local, |part| part.state == ReplicaState::Serving);
+        let is_online = match record.primary == self.core.node {
+            _ if record.recovery.is_some() => false,
+            true => served.is_some() && is_served && !report.pool.offline,
+            // Only the primary knows for sure. This node only knows whether the primary is up, directly or through the
+            // witness.
+            false => self.core.is_reachable(&record.primary) || self.core.is_told_of_other_node(),
+        };
+        let is_resyncing = part.is_some_and(|part| part.resync.is_some());
+        volume_state(record, is_online, is_resyncing)
+    }
+
+    /// Whether a volume is out of service.
+    pub(crate) fn is_offline(&self, record: &VolumeRecord, report: &EngineReport) -> bool {
+        self.volume_state(record, report) == VolumeState::Offline
+    }
+}
+
+fn volume_state(record: &VolumeRecord, is_online: bool, is_resyncing: bool) -> VolumeState {
+    match record.redundancy {
+        _ if !is_online => VolumeState::Offline,
+        // A local volume has all the replicas that it is meant to have.
+        Redundancy::Local => VolumeState::InSync,
+        Redundancy::Mirrored if record.in_sync.len() == 2 => VolumeState::InSync,
+        Redundancy::Mirrored if is_resyncing => VolumeState::Resyncing,
+        Redundancy::Mirrored => VolumeState::Solo,
+    }
+}
+
+/// A clone's origin as `volume@snapshot`; empty for other volumes.
+fn origin(state: &ControlState, record: &VolumeRecord) -> String {
+    let of = record.origin.as_ref().and_then(|origin| Some((origin, state.volume_by_id(origin.volume)?)));
+    of.map_or_else(String::new, |(origin, of)| format!("{}@{}", of.name, origin.snapshot_name))
+}
+
+/// The fields of a volume's message by which hosts know it.
+pub(super) fn identity(state: &ControlState, record: &VolumeRecord) -> messages::Volume {
+    let digits = hex::encode(gemel_scsi::identity::naa(state.volume_uuid(record).0));
+    // Multipath prefixes the designator's type, which is 3 for NAA.
+    let (wwid, naa) = (format!("3{digits}"), format!("naa.{digits}"));
+    messages::Volume { target: state.target_of(record), wwid, naa, ..messages::Volume::default() }
+}

@@ -1,0 +1,127 @@
+//! Applies the control state to the volumes of this node, local or mirrored: names, limits, quotas, tier policies, labels, and
+//! which volumes are deleted. A new setting of a volume is applied here and nowhere else.
+//!
+//! In a pair the states come from the quorum. The control thread also passes the state after a command, to know that the
+//! command has taken effect; on a single node that is the only source.
+//!
+//! Guarantees: an older state never replaces a newer one. A label that could not be stored is tried again with the next.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use tokio::sync::watch;
+
+use super::pool::Pool;
+use super::volumes::Volumes;
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::recovery::VolumeLabel;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_node::engine::EngineError;
+use gemel_node::volume_spec::volume_spec;
+
+/// Follows the control state.
+pub(super) struct Follower<P: Pool> {
+    node: NodeName,
+    volumes: Rc<Volumes<P>>,
+    newest: RefCell<Option<Arc<ControlState>>>,
+    applied: RefCell<BTreeMap<VolumeId, Applied>>,
+    /// The labels that may not be on stable media yet.
+    pending_labels: RefCell<BTreeMap<VolumeId, VolumeLabel>>,
+}
+
+/// What a volume was last given.
+struct Applied {
+    record: Arc<VolumeRecord>,
+    label: Option<VolumeLabel>,
+    is_served: bool,
+}
+
+impl<P: Pool> Follower<P> {
+    pub(super) fn new(node: NodeName, volumes: Rc<Volumes<P>>) -> Rc<Self> {
+        let (newest, applied, pending_labels) = Default::default();
+        Rc::new(Self { node, volumes, newest, applied, pending_labels })
+    }
+
+    /// Applies `state`, or a newer one that was passed before. Returns whether there are new labels to store.
+    pub(super) fn follow(&self, state: &Arc<ControlState>) -> bool {
+        let newer = self.newest.take().filter(|known| known.applied_index() > state.applied_index());
+        let state = newer.unwrap_or_else(|| state.clone());
+        let deleted = state.deleted_volumes().map(|record| record.id);
+        self.volumes.pool().set_deleted(deleted.chain(state.tombstones().map(|(id, _)| id)).collect());
+        self.applied.borrow_mut().retain(|id, _| state.volume_by_id(*id).is_some());
+        self.pending_labels.borrow_mut().retain(|id, _| state.volume_by_id(*id).is_some());
+        let is_here = |record: &&Arc<VolumeRecord>| {
+            record.recovery.is_none()
+                && (record.redundancy == Redundancy::Mirrored || record.primary == self.node)
+        };
+        let mut has_new_labels = false;
+        for record in state.shared_volumes().filter(is_here) {
+            has_new_labels |= self.apply(&state, record);
+        }
+        self.newest.replace(Some(state));
+        has_new_labels
+    }
+
+    /// Follows the states of a quorum until it has ended.
+    pub(super) async fn run(self: Rc<Self>, mut states: watch::Receiver<Arc<ControlState>>) {
+        states.mark_changed();
+        while states.changed().await.is_ok() {
+            let state = states.borrow_and_update().clone();
+            self.follow_and_store(&state);
+        }
+    }
+
+    fn follow_and_store(self: &Rc<Self>, state: &Arc<ControlState>) {
+        if self.follow(state) {
+            let follower = self.clone();
+            tokio::task::spawn_local(async move { follower.store_labels().await });
+        }
+    }
+
+    /// Applies the newest state to the volumes that were just opened: it may have changed during the opening.
+    pub(super) fn follow_again(self: &Rc<Self>) {
+        let newest = self.newest.borrow().clone();
+        newest.inspect(|state| self.follow_and_store(state));
+    }
+
+    /// Stores the pending labels. Returns the errors of those that could not be stored.
+    pub(super) async fn store_labels(&self) -> BTreeMap<VolumeId, EngineError> {
+        let store = async |(id, label): (VolumeId, VolumeLabel)| {
+            if let Err(error) = self.volumes.pool().set_label(id, label.clone()).await {
+                return Some((id, error.into()));
+            }
+            let mut pending = self.pending_labels.borrow_mut();
+            if pending.get(&id) == Some(&label) {
+                pending.remove(&id);
+            }
+            None
+        };
+        let pending = self.pending_labels.borrow().clone();
+        join_all(pending.into_iter().map(store)).await.into_iter().flatten().collect()
+    }
+
+    /// Returns whether the volume has a new label.
+    fn apply(&self, state: &ControlState, record: &Arc<VolumeRecord>) -> bool {
+        let is_served = self.volumes.get(record.id).is_some();
+        let mut applied = self.applied.borrow_mut();
+        let before = applied.get(&record.id);
+        if before.is_some_and(|before| before.is_served == is_served && before.record == *record) {
+            return false;
+        }
+        let spec = volume_spec(state, record);
+        self.volumes.configure(&spec);
+        // The pool's volume with this ID may be another one, unless it is served or an administrator has just changed it.
+        let is_new = match before {
+            Some(before) if before.is_served == is_served => before.label != spec.label,
+            _ => is_served,
+        };
+        let new_label = spec.label.clone().filter(|_| is_new);
+        applied.insert(record.id, Applied { record: record.clone(), label: spec.label, is_served });
+        new_label.map(|label| self.pending_labels.borrow_mut().insert(record.id, label)).is_some()
+    }
+}
