@@ -76,9 +76,9 @@ ifneq ($(FULL),)
 	for part in 64 16 8; do $(BENCH) map -- $$part || exit 1; done
 endif
 
-# The map of a large pool, filled to 1/PART of 16 TiB: inserts, lookups, memory and open time (docs/map.md). Fills
-# sequentially and at random, or in one ORDER. PART=1, the full size, has never been run: expect a day, and over 60 GB
-# in TMPDIR.
+# The map of a large pool, filled to 1/PART of 16 TiB: inserts, lookups, memory and open time (docs/internals/map.md).
+# Fills sequentially and at random, or in one ORDER. PART=1, the full size, has never been run: expect a day, and over
+# 60 GB in TMPDIR.
 bench-map:
 	scripts/prerequisites.sh bench
 	cargo bench --bench map -- $(or $(PART),512) $(ORDER)

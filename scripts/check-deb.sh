@@ -46,7 +46,8 @@ done
 
 # The packages include manual pages and completions, although this system may exclude documentation.
 for file in man/man1/gemel-volume-create.1.gz man/man8/gemeld.8.gz bash-completion/completions/gemel \
-    doc/gemel-tools/runbook.md doc/gemel/examples/floating.conf doc/gemel/examples/grafana/gemel.json; do
+    doc/gemel-tools/runbook.md doc/gemel-tools/manual/runbook.md \
+    doc/gemel/examples/floating.conf doc/gemel/examples/grafana/gemel.json; do
     dpkg -L gemel gemel-tools | grep -q "^/usr/share/$file$" || fail "$file is missing"
 done
 

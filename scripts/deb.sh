@@ -96,7 +96,11 @@ completion bash-completion/completions gemel bash
 completion zsh/vendor-completions _gemel zsh
 completion fish/vendor_completions.d gemel.fish fish
 # The runbook and the manual must be available on the machine during an incident.
-install -m 644 docs/*.md "$root/usr/share/doc/$package/"
+for file in docs/*.md docs/*/*.md; do
+    install -D -m 644 "$file" "$root/usr/share/doc/$package/${file#docs/}"
+done
+# Alerts name this path, which every release has.
+ln -s manual/runbook.md "$root/usr/share/doc/$package/runbook.md"
 finish "" "command-line tool for the gemel storage array" \
     "Administers a gemel cluster, and runs a demo cluster on one machine."
 

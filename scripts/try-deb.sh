@@ -1,8 +1,8 @@
 #!/bin/sh
-# Follows docs/install.md exactly, with the packages of `make deb`, on clean machines that have the guide's addresses:
-# two servers, the witness and a workstation. The commands are read from the guide, systemd starts the services from
-# their units, and a host reads the volume. Each machine is a Debian root file system in its own namespaces, on a
-# private network, and is removed afterwards. Needs root and takes a minute, or three on the first run.
+# Follows docs/manual/install.md exactly, with the packages of `make deb`, on clean machines that have the guide's
+# addresses: two servers, the witness and a workstation. The commands are read from the guide, systemd starts the
+# services from their units, and a host reads the volume. Each machine is a Debian root file system in its own
+# namespaces, on a private network, and is removed afterwards. Needs root and takes a minute, or three on the first run.
 set -eu
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/skip.sh
@@ -111,8 +111,8 @@ install_on() {
     until_true "$1 does not boot" on "$1" systemctl is-active multi-user.target
     case $1 in
     admin) packages='apt install ./gemel-tools_*.deb' ;;
-    w) packages=$(grep '^apt install .*gemel-witness_' docs/install.md) ;;
-    *) packages=$(grep '^apt install .*gemel_' docs/install.md) ;;
+    w) packages=$(grep '^apt install .*gemel-witness_' docs/manual/install.md) ;;
+    *) packages=$(grep '^apt install .*gemel_' docs/manual/install.md) ;;
     esac
     on "$1" sh -c "cd /opt && $packages" >"$place/$1.log" 2>&1 || fail "the packages do not install"
 }
@@ -206,7 +206,7 @@ for machine in a b w admin; do install_on "$machine"; done
 echo "try-deb: the packages are installed on four machines"
 
 # The guide's code blocks that are marked with a machine name.
-awk '/^```/ { machine = $1 == "```sh" ? $2 : ""; next } machine { print machine, $0 }' docs/install.md >"$place/guide"
+awk '/^```/ { machine = $1 == "```sh" ? $2 : ""; next } machine { print machine, $0 }' docs/manual/install.md >"$place/guide"
 token_b='' token_w=''
 while read -r machine command; do
     follow "$machine" "$command" </dev/null
@@ -217,7 +217,7 @@ grep -q '^To: staff@example.org' "$place/mails" || fail "the alert has not arriv
 kill -KILL "$(cat "$place/b.pid")"
 boot new 2
 install_on new
-sed -n '/^## When a machine is lost/,/^## What/p' docs/install.md >"$place/lost"
+sed -n '/^## When a machine is lost/,/^## What/p' docs/manual/install.md >"$place/lost"
 ask_token=$(grep '^gemel ' "$place/lost")
 accept=$(grep -o 'left, `gemel [^`]*' "$place/lost" | cut -d '`' -f 2)
 until_true "b is not reported as missing" on a sh -c "$ask_token"
@@ -248,8 +248,8 @@ for address in 192.0.2.1 192.0.2.2; do
     case $page in *'Is my data safe?'*) ;; *) fail "anne can't sign in at $address: $page" ;; esac
 done
 
-# docs/power.md: node a hands over and exits, the after_stop command runs as root, and systemd restarts the node, which
-# waits for power. The UPS is simulated by a file.
+# docs/manual/power.md: node a hands over and exits, the after_stop command runs as root, and systemd restarts the node,
+# which waits for power. The UPS is simulated by a file.
 ups() { printf 'VAR ups ups.status "%s"\nERR VAR-NOT-SUPPORTED\nERR VAR-NOT-SUPPORTED\n' "$1" >"$place/a/ups"; }
 ups OL
 on a systemd-socket-activate --accept --inetd -l 192.0.2.9:3493 cat /ups - >/dev/null 2>&1 &

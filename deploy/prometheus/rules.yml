@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A volume is not served, or a pool is offline"
-          description: "Run gemel status for the cause and the remedy. See not-served and pool-offline in docs/runbook.md."
+          description: "Run gemel status for the cause and the remedy. See not-served and pool-offline in docs/manual/runbook.md."
       - alert: GemelRedundancyReduced
         expr: max by (job) (gemel_health) == 1
         for: 2m
@@ -37,14 +37,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} is unreachable from the other members"
-          description: "The cluster tolerates the loss of one member; losing a second may interrupt service. See member-unreachable in docs/runbook.md."
+          description: "The cluster tolerates the loss of one member; losing a second may interrupt service. See member-unreachable in docs/manual/runbook.md."
       - alert: GemelAttention
         expr: max by (kind, about, node, severity) (gemel_attention{severity!="info"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.kind }} {{ $labels.about }} {{ $labels.node }}"
-          description: "docs/runbook.md has a section for {{ $labels.kind }}."
+          description: "docs/manual/runbook.md has a section for {{ $labels.kind }}."
       - alert: GemelDiskErrors
         expr: increase(gemel_disk_errors_total[1h]) > 0
         labels: {severity: warning}
@@ -57,7 +57,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The pool of {{ $labels.instance }} will be full within a week at the current rate"
-          description: "Delete unneeded data, or unmap free space on the hosts. To add disks, see docs/disks.md."
+          description: "Delete unneeded data, or unmap free space on the hosts. To add disks, see docs/manual/disks.md."
       - alert: GemelSlowWrites
         expr: histogram_quantile(0.99, sum by (volume, le) (rate(gemel_volume_write_latency_seconds_bucket[5m]))) > 0.1
         for: 10m

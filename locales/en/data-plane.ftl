@@ -72,7 +72,7 @@ pool-recreation-started =
        *[interrupted] the pool of node { $node } was only partly recreated. Recreating it on { $disks } and resyncing from node { $peer }, which has all data
     }
 pool-recreation-not-done = { $why }. The pool was not recreated: { $reason }
-pool-recreation-interrupted = cannot finish recreating the pool of node { $node }: { $reason }. Fix the cause and start gemeld to resume, or create the pool manually (see docs/disks.md)
+pool-recreation-interrupted = cannot finish recreating the pool of node { $node }: { $reason }. Fix the cause and start gemeld to resume, or create the pool manually (see docs/manual/disks.md)
 pool-recreation-disk-may-return = a missing disk has not been replaced with a blank one, so it may still return
 pool-recreation-foreign-pool = these disks hold remains of pool { $pool }, which does not belong to this node
 pool-recreation-foreign-disk = disk { $path } does not belong to pool { $pool }
@@ -80,13 +80,13 @@ pool-recreation-disk-count-changed = the number of disks has changed
 pool-recreation-tier-lacks-disks = the pool had { $before } { $tier ->
         [fast] fast
        *[capacity] capacity
-    } disks, and would get { $after }. List all fast disks in pool.fast_disks, and the others in pool.disks. To change the layout, create the pool manually (see docs/disks.md)
+    } disks, and would get { $after }. List all fast disks in pool.fast_disks, and the others in pool.disks. To change the layout, create the pool manually (see docs/manual/disks.md)
 pool-recreation-disk-too-small = disk { $path } has { $size }, but a { $tier ->
         [fast] fast
        *[capacity] capacity
     } disk of this pool needs { $needed }. Use a larger disk, or correct the lists: the fast disks belong in pool.fast_disks, and the others in pool.disks
 pool-recreation-single-node = this node is not part of a pair
-pool-recreation-only-copy = { $only_here }. Reinstall all old disks and export that data, or create the pool manually, which permanently loses it (see docs/disks.md)
+pool-recreation-only-copy = { $only_here }. Reinstall all old disks and export that data, or create the pool manually, which permanently loses it (see docs/manual/disks.md)
 pool-recreation-peer-not-solo = node { $peer } is not yet running solo with volume { $volume }
 pool-recreation-peer-not-serving = node { $peer } does not serve volume { $volume }
 

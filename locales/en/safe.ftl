@@ -1,4 +1,4 @@
-# Which data is safe during an alert or event, by its kind. Each kind has a section in docs/runbook.md.
+# Which data is safe during an alert or event, by its kind. Each kind has a section in docs/manual/runbook.md.
 
 ## Volumes
 

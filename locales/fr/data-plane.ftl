@@ -72,7 +72,7 @@ pool-recreation-started =
        *[interrupted] le pool du nœud { $node } n’a été que partiellement recréé. Il est recréé sur { $disks } et resynchronisé depuis le nœud { $peer }, qui a toutes les données
     }
 pool-recreation-not-done = { $why }. Le pool n’a pas été recréé : { $reason }
-pool-recreation-interrupted = impossible de terminer la recréation du pool du nœud { $node } : { $reason }. Corriger la cause et démarrer gemeld pour reprendre, ou créer le pool manuellement (voir docs/disks.md)
+pool-recreation-interrupted = impossible de terminer la recréation du pool du nœud { $node } : { $reason }. Corriger la cause et démarrer gemeld pour reprendre, ou créer le pool manuellement (voir docs/manual/disks.md)
 pool-recreation-disk-may-return = un disque absent n’a pas été remplacé par un disque vierge, il peut donc encore revenir
 pool-recreation-foreign-pool = ces disques contiennent des restes du pool { $pool }, qui n’appartient pas à ce nœud
 pool-recreation-foreign-disk = le disque { $path } n’appartient pas au pool { $pool }
@@ -80,13 +80,13 @@ pool-recreation-disk-count-changed = le nombre de disques a changé
 pool-recreation-tier-lacks-disks = le pool avait { $before } disques { $tier ->
         [fast] rapides
        *[capacity] de capacité
-    }, et en recevrait { $after }. Indiquer tous les disques rapides dans pool.fast_disks, et les autres dans pool.disks. Pour changer la disposition, créer le pool manuellement (voir docs/disks.md)
+    }, et en recevrait { $after }. Indiquer tous les disques rapides dans pool.fast_disks, et les autres dans pool.disks. Pour changer la disposition, créer le pool manuellement (voir docs/manual/disks.md)
 pool-recreation-disk-too-small = le disque { $path } a { $size }, mais un disque { $tier ->
         [fast] rapide
        *[capacity] de capacité
     } de ce pool nécessite { $needed }. Utiliser un disque plus grand, ou corriger les listes : les disques rapides vont dans pool.fast_disks, et les autres dans pool.disks
 pool-recreation-single-node = ce nœud ne fait pas partie d’une paire
-pool-recreation-only-copy = { $only_here }. Réinstaller tous les anciens disques et exporter ces données, ou créer le pool manuellement, ce qui les perd définitivement (voir docs/disks.md)
+pool-recreation-only-copy = { $only_here }. Réinstaller tous les anciens disques et exporter ces données, ou créer le pool manuellement, ce qui les perd définitivement (voir docs/manual/disks.md)
 pool-recreation-peer-not-solo = le nœud { $peer } ne fonctionne pas encore en solo avec le volume { $volume }
 pool-recreation-peer-not-serving = le nœud { $peer } ne sert pas le volume { $volume }
 

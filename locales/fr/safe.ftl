@@ -1,4 +1,4 @@
-# Les données qui sont en sécurité pendant une alerte ou un événement, par type. Chaque type a sa section dans docs/runbook.md.
+# Les données qui sont en sécurité pendant une alerte ou un événement, par type. Chaque type a sa section dans docs/manual/runbook.md.
 
 ## Volumes
 

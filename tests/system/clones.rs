@@ -287,7 +287,7 @@ fn offloaded_copies_are_on_both_nodes() {
     }
 }
 
-/// The format of a node's pool, which follows the magic number in either superblock (docs/on-disk-format.md).
+/// The format of a node's pool, which follows the magic number in either superblock (docs/internals/on-disk-format.md).
 fn pool_format(cluster: &Cluster, node: &str) -> u32 {
     let disk = File::open(cluster.disk_path(node, 0)).unwrap();
     let copies = [0, 524_288].map(|copy| {

@@ -2,7 +2,7 @@
 //! sectors (with physical blocks of 512 and of 4096 bytes) and over one path on a volume with 4 KiB sectors.
 //!
 //! It fails if a test fails; if a run skips all or part of a test that `tests/support/conformance/skips.txt` does not
-//! list for that run; if a listed skip does not happen; and if `docs/conformance-results.md` is out of date
+//! list for that run; if a listed skip does not happen; and if `docs/internals/conformance-results.md` is out of date
 //! (`UPDATE_DOCS=1` rewrites it).
 //!
 //! Each suite gets its own sessions, and so does each test of the Sanitize suite: over two paths the tool never
@@ -130,7 +130,7 @@ fn run_suite(tests: &str, paths: &[String]) -> String {
 }
 
 fn check_documentation(table: &str) {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/conformance-results.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/internals/conformance-results.md");
     let document = format!("{DOCUMENT_HEAD}{table}");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(path, &document).expect("the document can be written");

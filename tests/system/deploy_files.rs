@@ -235,7 +235,7 @@ fn multipath_reads_its_configuration() {
         assert!(device.contains(line), "{line} in {text}");
     }
     // The guide shows the same file.
-    let guide = include_str!("../../docs/install.md");
+    let guide = include_str!("../../docs/manual/install.md");
     let own = read("hosts/multipath-gemel.conf");
     let lines = own.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.for_each(|line| assert!(guide.contains(line), "{line}"));

@@ -1,4 +1,4 @@
-//! The drill of docs/disaster-recovery.md, in network namespaces: a pair replicates under load, loses both rooms, and is
+//! The drill of docs/manual/disaster-recovery.md, in network namespaces: a pair replicates under load, loses both rooms, and is
 //! rebuilt from the third site.
 
 use std::net::SocketAddr;

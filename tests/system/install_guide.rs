@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/install.md`, to show that the guide works.
+//! Runs the commands of `docs/manual/install.md`, to show that the guide works.
 //!
 //! Code blocks that are marked with a machine are run in order. The test substitutes addresses, disks, folders and the
 //! printed tokens, and starts services without systemd. Nothing else is changed.
@@ -13,7 +13,7 @@ use crate::support::initiator::Session;
 use crate::support::service::{create_disk, wait_until};
 use crate::support::site::{Site, gemel, succeed};
 
-const GUIDE: &str = include_str!("../../docs/install.md");
+const GUIDE: &str = include_str!("../../docs/manual/install.md");
 
 #[test]
 fn the_guide_leads_to_a_volume_in_use() {

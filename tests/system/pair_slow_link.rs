@@ -112,7 +112,7 @@ fn burst_after(fast_bursts: usize) {
     assert_eq!((cluster.volume("a", VOLUME, "state").as_str(), epoch()), ("in-sync", before));
 }
 
-/// As docs/operation.md describes it, with the other node corrected late.
+/// As docs/manual/operation.md describes it, with the other node corrected late.
 #[test]
 fn an_unreachable_mirror_address_is_reported_until_it_is_corrected() {
     let cluster = Cluster::start(ClusterSettings::default());

@@ -13,7 +13,7 @@
 //! every node that it requires. A *view* is a volume's content, either current or in a snapshot.
 //!
 //! `cluster` decides which node is primary in each epoch and which nodes are in sync, by the rules in
-//! `docs/protocol.md`. The daemon provides the transport for streams.
+//! `docs/internals/protocol.md`. The daemon provides the transport for streams.
 
 mod aside;
 mod chain;

@@ -11,7 +11,7 @@
 //! that version. So if the replica must recreate a snapshot that it once had (because it deleted it in an epoch that
 //! was later discarded), its whole coverage is invalid: every block is compared, and copied if it differs. The deletion
 //! may have freed any entry that only this snapshot referenced. Comparing from an older snapshot onward is not enough,
-//! because the source may have forgotten holes newer than that one (docs/protocol.md).
+//! because the source may have forgotten holes newer than that one (docs/internals/protocol.md).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -4,7 +4,7 @@
 //! that either node changed beyond that point can differ: the source's newer versions, and the replica's divergent
 //! versions, which are discarded. Of these blocks, those whose versions differ are overwritten with the source's
 //! content, holes included. A copy holds a range lock from the read until the send, so it is never reordered with a
-//! write to its blocks (rule 19 of docs/protocol.md). Writes newer than the start of the stream need no copy, because
+//! write to its blocks (rule 19 of docs/internals/protocol.md). Writes newer than the start of the stream need no copy, because
 //! they are mirrored on the same stream.
 //!
 //! Guarantees:

@@ -102,7 +102,7 @@ pub fn commands_dialog(page: &Page, volume: &Volume) -> Markup {
     }
 }
 
-/// The commands that connect a host of this kind to a volume through all portals. They follow docs/hosts.md.
+/// The commands that connect a host of this kind to a volume through all portals. They follow docs/manual/hosts.md.
 fn commands(kind: &str, volume: &Volume, portals: &[&str]) -> Option<String> {
     let Volume { name, target, wwid, naa, .. } = volume;
     let each =

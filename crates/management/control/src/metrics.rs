@@ -48,7 +48,7 @@ fn cluster(page: &mut Page, status: &Status) {
         ];
         (labels, 1)
     });
-    page.gauge("gemel_attention", "Active alerts; docs/runbook.md explains each kind.", attention);
+    page.gauge("gemel_attention", "Active alerts; docs/manual/runbook.md explains each kind.", attention);
     let member = |name: &str, is_reachable: bool| (vec![label("member", name)], u64::from(is_reachable));
     let nodes = status.nodes.iter().map(|node| member(&node.name, node.state() != NodeState::Down));
     let witness = status.witness.iter().map(|witness| member("witness", witness.state() == WitnessState::Up));

@@ -2,7 +2,7 @@
 //!
 //! Each disk has two copies, at byte 0 and at 512 KiB. A new generation overwrites the disk's older copy, so a torn
 //! write leaves the previous generation intact. The highest valid generation on any disk wins, so the membership and
-//! the store's root change atomically. docs/on-disk-format.md has the layout.
+//! the store's root change atomically. docs/internals/on-disk-format.md has the layout.
 
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;

@@ -8,7 +8,7 @@
 //! This module checks only the checksum, which a host can forge. `mac` and `headers` decide whether a header is real.
 //!
 //! On disk, the header fills whole blocks at the top of the stripe's first data column. The payload blocks follow,
-//! column by column. docs/on-disk-format.md has the layout.
+//! column by column. docs/internals/on-disk-format.md has the layout.
 
 use gemel_array::geometry::{MAX_ROWS, StripeLayout};
 use gemel_array::superblock::{LogKey, MIN_FORMAT, SHARING_FORMAT, Uuid};

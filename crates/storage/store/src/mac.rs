@@ -8,7 +8,7 @@
 //! a torn one. Both are stored in the header's first entry, which releases without MACs decode and ignore. They are
 //! computed after the log has chained the header, on any thread, and leave its checksum as it is.
 //!
-//! docs/on-disk-format.md has the layout and the algorithms.
+//! docs/internals/on-disk-format.md has the layout and the algorithms.
 
 use std::ops::Range;
 use std::sync::OnceLock;

@@ -1,7 +1,7 @@
 //! An exhaustive model check of the mirror and quorum protocol.
 //!
 //! The model has two nodes, a witness, two blocks, leases with drifting clocks, and crashes. Messages and proposals may
-//! be lost, delayed, duplicated and reordered. The rules are those of docs/protocol.md. The tests check that the
+//! be lost, delayed, duplicated and reordered. The rules are those of docs/internals/protocol.md. The tests check that the
 //! invariants hold in small scopes and that breaking any rule is detected. `make model` runs the large scopes.
 
 #![cfg(test)]

@@ -4,7 +4,7 @@
 //! A run consists of several *incarnations* of one pool, under one [`Theme`]. Each ends in a power cut or a clean stop.
 //! The next one reopens the pool and checks every block and the store's space accounting. While faults stay within the
 //! RAID 5 guarantee (only one disk is affected), no client may see an error. Beyond it, errors are allowed but wrong
-//! data is not. docs/simulator.md lists the oracles.
+//! data is not. docs/internals/simulator.md lists the oracles.
 
 mod client;
 mod encryption;

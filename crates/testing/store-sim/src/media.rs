@@ -1,4 +1,4 @@
-//! Reads the store's structures from the media, as docs/on-disk-format.md describes them. The header MAC is computed
+//! Reads the store's structures from the media, as docs/internals/on-disk-format.md describes them. The header MAC is computed
 //! here independently of the store.
 
 use aes::Aes256;

@@ -5,7 +5,7 @@
 //!
 //! Guarantees: a proposal of this process is decided once, with the result of applying its entry on *this* member. A
 //! proposal with an unknown outcome is never reported as having had no effect. A proposal that replaces a primary is
-//! committed only when that primary can no longer hold a lease (docs/protocol.md, rule 10). A lease takes effect only
+//! committed only when that primary can no longer hold a lease (docs/internals/protocol.md, rule 10). A lease takes effect only
 //! after its holder has seen every deposition decided before it.
 //!
 //! Proposals and messages are queued, and processed when effects are polled. Everything that arrives together therefore

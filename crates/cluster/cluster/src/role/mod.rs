@@ -1,6 +1,6 @@
 //! What one node may do with one volume: serve it, acknowledge writes solo, or propose a change.
 //!
-//! This is a pure state machine that applies the rules of docs/protocol.md to the control state's volume records.
+//! This is a pure state machine that applies the rules of docs/internals/protocol.md to the control state's volume records.
 //! Guarantees:
 //! - An epoch is served only by the incarnation that the record names as its proposer, or by one that received it in a
 //!   handover while running, provided that no earlier incarnation can have served it (I8).

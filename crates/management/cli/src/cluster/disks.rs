@@ -39,7 +39,7 @@ pub fn check(disks: &[PathBuf]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Whether any of the disks belongs to a pool, encrypted or not (docs/on-disk-format.md).
+/// Whether any of the disks belongs to a pool, encrypted or not (docs/internals/on-disk-format.md).
 pub fn contain_pool(disks: &[PathBuf]) -> bool {
     let has_magic = |disk: &PathBuf, offset: u64| {
         let mut head = [0; 16];

@@ -1,4 +1,4 @@
-//! The kinds of active alerts. Each kind has a section of the same name in `docs/runbook.md`, and a text in
+//! The kinds of active alerts. Each kind has a section of the same name in `docs/manual/runbook.md`, and a text in
 //! `locales/en/safe.ftl` that says which data is safe.
 
 use gemel_message::Message;

@@ -42,7 +42,7 @@
 //!
 //! The command then completes with BUSY and the host retries it, or it gets no response if the session has ended.
 //! Read-only commands need not wait, and are executed wherever the volume is served next. The reasoning is in
-//! docs/protocol.md.
+//! docs/internals/protocol.md.
 //!
 //! # Unit attentions
 //!

@@ -3,7 +3,7 @@
 //!
 //! Each disk has two copies, before its first data block. An update writes one copy, flushes, and then writes the
 //! other, so a power failure leaves at least one intact. All fields of a copy are in its first sector, which is written
-//! atomically. docs/on-disk-format.md has the layout.
+//! atomically. docs/internals/on-disk-format.md has the layout.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use sha2::{Digest, Sha256};

@@ -2,7 +2,7 @@
 //!
 //! The levels above the bottom are tiered: a fixed number of runs on one level merge into one run on the next. The
 //! bottom is a single run. The runs above are merged into it when they reach a fraction of its size or become too many;
-//! docs/map.md has the arithmetic.
+//! docs/internals/map.md has the arithmetic.
 //!
 //! A merge proceeds in steps. Each step writes one table from the next keys of the inputs, installs it in their place,
 //! and records the key reached. A merge can therefore stop between any two steps, resumes from the manifest after a

@@ -2,7 +2,7 @@
 //!
 //! Log records go to a memtable as blind writes, without a lookup of what they replace; [`record`] resolves them
 //! later. Full memtables are flushed to sorted runs of SSTables ([`table`]), and compaction merges the runs
-//! ([`merge`]). Lookups read only what they need ([`lookup`]). A hole is a tombstone. docs/map.md has the design, its
+//! ([`merge`]). Lookups read only what they need ([`lookup`]). A hole is a tombstone. docs/internals/map.md has the design, its
 //! costs and its limitations.
 //!
 //! Differences from the in-memory map, all of which [`super::Map`] allows:

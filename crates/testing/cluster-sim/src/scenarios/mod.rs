@@ -1,5 +1,5 @@
 //! Named failure scenarios that the cluster must survive, and their shared helpers. The numbers are those of the
-//! project's list of scenarios; docs/simulator.md says where the others are tested. The volume's home is the first
+//! project's list of scenarios; docs/internals/simulator.md says where the others are tested. The volume's home is the first
 //! node.
 
 mod disks;

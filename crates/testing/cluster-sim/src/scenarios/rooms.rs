@@ -104,7 +104,7 @@ async fn accept_witness(cluster: &Rc<Cluster>) {
 }
 
 /// The rollback is detected where that is possible: the leader knows what this member had acknowledged. Votes cast
-/// before the first heartbeat are not undone, so restoring an old copy of a witness is unsupported (docs/protocol.md).
+/// before the first heartbeat are not undone, so restoring an old copy of a witness is unsupported (docs/internals/protocol.md).
 #[test]
 fn scenario_12_a_rolled_back_witness_is_detected() {
     scenario(|cluster| async move {

@@ -90,7 +90,7 @@ fn every_source_path_in_the_documents_exists() {
 
 #[test]
 fn the_runbook_knows_every_warning_and_error() {
-    let runbook = std::fs::read_to_string(root().join("docs/runbook.md")).unwrap();
+    let runbook = std::fs::read_to_string(root().join("docs/manual/runbook.md")).unwrap();
     let mut kinds = BTreeSet::new();
     for text in sources() {
         kinds.extend(reported(&text, &[ERROR, WARNING].concat()));
@@ -110,7 +110,7 @@ fn the_runbook_knows_every_warning_and_error() {
 
 #[test]
 fn the_runbook_says_of_every_event_what_is_safe_and_what_to_do() {
-    let runbook = std::fs::read_to_string(root().join("docs/runbook.md")).unwrap();
+    let runbook = std::fs::read_to_string(root().join("docs/manual/runbook.md")).unwrap();
     let sections = runbook.split("\n## ").skip(1).filter_map(|section| section.split_once('\n'));
     // Other sections have headings of several words.
     let events: Vec<_> = sections.filter(|(name, _)| !name.contains(' ')).collect();
@@ -141,9 +141,9 @@ fn what_is_safe_is_said_in_words_for_every_matter_and_every_error() {
     }
 }
 
-/// Runs the script of docs/power.md, where `ssh` ends so and `gemel` says this.
+/// Runs the script of docs/manual/power.md, where `ssh` ends so and `gemel` says this.
 fn stop_hosts(ssh: &str, gemel: &str) -> Output {
-    let guide = std::fs::read_to_string(root().join("docs/power.md")).unwrap();
+    let guide = std::fs::read_to_string(root().join("docs/manual/power.md")).unwrap();
     let script = guide.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
     let place = tempfile::tempdir().unwrap();
     for (name, does) in [("ssh", ssh), ("gemel", gemel), ("sleep", "exit 0")] {

@@ -83,7 +83,7 @@ fn the_console_loads_every_french_catalogue() {
 
 #[test]
 fn alerts_and_the_runbook_agree_on_what_is_safe() {
-    let runbook = fs::read_to_string(root().join("docs/runbook.md")).unwrap();
+    let runbook = fs::read_to_string(root().join("docs/manual/runbook.md")).unwrap();
     let runbook = runbook.split_whitespace().collect::<Vec<_>>().join(" ");
     for id in catalogs("en")["safe"].keys() {
         let kind = id.strip_prefix("safe-").unwrap();
