@@ -1,5 +1,7 @@
 //! Checks that the commands quoted in documents and messages are valid.
 
+mod reference;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 
