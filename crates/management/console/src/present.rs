@@ -116,7 +116,7 @@ fn commands(kind: &str, volume: &Volume, portals: &[&str]) -> Option<String> {
         format!(
             "# Needs open-iscsi and multipath-tools.\n\
              mkdir -p /etc/multipath/conf.d\n\
-             cat > /etc/multipath/conf.d/multipath-gemel.conf <<'END'\n{multipath}END\n\
+             cat > /etc/multipath/conf.d/gemel.conf <<'END'\n{multipath}END\n\
              multipathd reconfigure\n\nTARGET={target}\n{}{}\
              iscsiadm -m node -T $TARGET --login\n\n\
              # Must show a path to each node.\nmultipath -ll {wwid}\n",

@@ -39,6 +39,17 @@ async fn answer_once(requests: &mut Receiver<Request>, disk: DiskReport) {
     }
 }
 
+fn create_data() -> Command {
+    Command::CreateVolume {
+        name: "data".parse().unwrap(),
+        size_bytes: 64 << 20,
+        sector: SectorSize::new(512, 4096).unwrap(),
+        redundancy: Redundancy::Local,
+        primary: "a".parse().unwrap(),
+        created_unix_ms: 1,
+    }
+}
+
 #[test]
 fn a_status_does_not_wait_for_a_data_thread_that_hangs() {
     let place = tempfile::tempdir().unwrap();
@@ -68,16 +79,8 @@ fn a_status_does_not_wait_for_a_data_thread_that_hangs() {
 fn listing_volumes_does_not_wait_for_a_hung_data_plane() {
     let place = tempfile::tempdir().unwrap();
     let (control, _requests, _writer, runtime) = node(place.path());
-    let create = Command::CreateVolume {
-        name: "data".parse().unwrap(),
-        size_bytes: 64 << 20,
-        sector: SectorSize::new(512, 4096).unwrap(),
-        redundancy: Redundancy::Local,
-        primary: "a".parse().unwrap(),
-        created_unix_ms: 1,
-    };
     let (volume, volumes, snapshots, known) = runtime.block_on(async {
-        control.core.apply(vec![create]).await.unwrap();
+        control.core.apply(vec![create_data()]).await.unwrap();
         let known = tokio::time::timeout(2 * REPORT_TIMEOUT, control.volume("data"));
         tokio::join!(control.look_at_volume("data"), control.volumes(), control.snapshots("data"), known)
     });
@@ -196,4 +199,18 @@ fn a_tier_policy_reaches_the_data_plane_even_without_a_fast_tier() {
         assert_eq!((volume.tier.as_str(), volume.tier_note.as_str()), ("auto", ""));
     });
     assert_eq!(policies, [TierPolicy::Fast, TierPolicy::Auto]);
+}
+
+#[test]
+fn a_node_joins_no_group_whose_leader_knows_another_epoch() {
+    let place = tempfile::tempdir().unwrap();
+    let (control, _requests, _writer, runtime) = node(place.path());
+    runtime.block_on(control.core.apply(vec![create_data()])).unwrap();
+    let join = |placement: Option<&str>| {
+        let mut leader = tonic::metadata::MetadataMap::new();
+        placement.map(|placement| leader.insert("gemel-group-placement", placement.parse().unwrap()));
+        control.snapshots.check_placement(&["data".to_owned()], &leader)
+    };
+    assert!(join(Some("1:0")).is_ok() && join(None).is_ok());
+    assert!(matches!(join(Some("1:1")), Err(Refusal::Elsewhere(_))));
 }

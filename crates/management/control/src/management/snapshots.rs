@@ -231,8 +231,10 @@ pub(super) async fn join_group(
     service: &ManagementService,
     request: Request<Streaming<messages::JoinSnapshotGroupRequest>>,
 ) -> Answer<Answers<messages::JoinSnapshotGroupResponse>> {
-    let mut steps = request.into_inner();
+    let (leader, _, mut steps) = request.into_parts();
     let first = steps.message().await?.unwrap_or_default();
+    let volumes = first.group.as_ref().map_or(&[][..], |group| &group.volumes);
+    service.control.snapshots.check_placement(volumes, &leader).map_err(status)?;
     let answers = service.control.snapshots.join_snapshot_group(first, steps).await.map_err(status)?;
     Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
 }

@@ -43,20 +43,10 @@ async fn take_groups(cluster: Rc<Cluster>, is_apart: bool) {
         let mut taken = Vec::new();
         for turn in 0..8u64 {
             cluster.clock.sleep(micros(3000)).await;
-            let member = |volume: VolumeId| {
-                let record = SnapshotRecord {
-                    id: turn + 1,
-                    name: format!("g{turn}"),
-                    taken_unix_ms: 1,
-                    protected_until_unix_ms: None,
-                    kind: SnapshotKind::Manual,
-                    group: Some(turn + 1),
-                };
-                (cluster.served(volume).unwrap().volume, record)
-            };
+            let member = |volume: VolumeId| (cluster.served(volume).unwrap().volume, record(turn));
             let members = VOLUMES.map(member);
             taken.push(match is_apart {
-                true => take_apart(&cluster, &members).await,
+                true => take_apart(&cluster, &members).await.unwrap(),
                 false => {
                     let runtime = cluster.clock.clone() as _;
                     take_group_snapshot(&members, None, &runtime, LONG).await.unwrap()
@@ -86,12 +76,64 @@ async fn take_groups(cluster: Rc<Cluster>, is_apart: bool) {
     cluster.compare_snapshots(second).await.unwrap();
 }
 
+fn record(turn: u64) -> SnapshotRecord {
+    SnapshotRecord {
+        id: turn + 1,
+        name: format!("g{turn}"),
+        taken_unix_ms: 1,
+        protected_until_unix_ms: None,
+        kind: SnapshotKind::Manual,
+        group: Some(turn + 1),
+    }
+}
+
+/// The second volume moves at a random time during a series of groups. Each group is kept on both volumes or on neither, and
+/// one that was refused can be repeated under its name once the move is over.
+async fn groups_race_a_move(cluster: Rc<Cluster>) {
+    let second = VOLUMES[1];
+    until(&cluster, "both are served and in sync", || {
+        cluster.serves(P, VOLUME) && cluster.serves(S, second) && cluster.in_sync(second) == 2
+    })
+    .await;
+    pass(&cluster, 20).await;
+    let moving = async {
+        cluster.clock.sleep(micros(cluster.clock.random() % 60_000)).await;
+        let data = cluster.incarnation(S).unwrap().data().unwrap();
+        assert!(data.node.hand_over(second, "an administrator requested it"));
+        until(&cluster, "it has moved", || cluster.serves(P, second)).await;
+    };
+    let taking = async {
+        for turn in 0..6 {
+            let mut tries = 0;
+            loop {
+                let members = VOLUMES.map(|volume| Some((cluster.served(volume)?.volume, record(turn))));
+                if let [Some(first), Some(second)] = members
+                    && take_apart(&cluster, &[first, second]).await.is_some()
+                {
+                    break;
+                }
+                tries += 1;
+                assert!(tries < 10, "group {turn} is still refused");
+                cluster.clock.sleep(micros(300_000)).await;
+            }
+        }
+    };
+    futures::join!(moving, taking);
+    heals(&cluster).await;
+    for volume in VOLUMES {
+        let listed = cluster.served(volume).unwrap().volume.snapshots().await.unwrap();
+        let names: Vec<String> = listed.into_iter().map(|(_, record)| record.name).collect();
+        assert_eq!(names, ["g0", "g1", "g2", "g3", "g4", "g5"], "{volume:?}");
+        cluster.compare_snapshots(volume).await.unwrap();
+    }
+}
+
 /// Takes each volume's snapshot separately, coordinated by a barrier. The second volume's barrier messages are delayed
-/// as on a network.
+/// as on a network. Returns `None` if neither is kept.
 async fn take_apart(
     cluster: &Rc<Cluster>,
     members: &[(Volume<ServedStore<Store>>, SnapshotRecord); 2],
-) -> Vec<Version> {
+) -> Option<Vec<Version>> {
     let ((here, near), (there, mut far)) = (group_barrier(), group_barrier());
     let ((arrived, arrivals), (go_on, mut goings)) = (unbounded(), unbounded());
     // Longer than one write to each volume takes.
@@ -99,26 +141,30 @@ async fn take_apart(
     let arriving = async {
         while far.arrived.next().await.is_some() {
             delay().await;
-            arrived.unbounded_send(()).unwrap();
+            let _ = arrived.unbounded_send(()); // the leader may have given up
         }
+        arrived.close_channel();
     };
     let going = async {
         while goings.next().await.is_some() {
             delay().await;
-            far.go_on.unbounded_send(()).unwrap();
+            let _ = far.go_on.unbounded_send(());
         }
+        far.go_on.close_channel();
     };
     let leading = async move {
         let mut parts = [near, GroupCoordinator { arrived: arrivals, go_on }];
-        coordinate_group(&mut parts).await.unwrap();
-        parts.iter().for_each(|part| part.go_on.unbounded_send(()).unwrap());
+        if coordinate_group(&mut parts).await.is_ok() {
+            parts.iter().for_each(|part| part.go_on.unbounded_send(()).unwrap());
+        }
     };
     let runtime = cluster.clock.clone() as _;
     let take =
         |member, in_step| take_group_snapshot(std::slice::from_ref(member), Some(in_step), &runtime, LONG);
     let (first, second) = (take(&members[0], here), take(&members[1], there));
     let (first, second, ..) = futures::join!(first, second, arriving, going, leading);
-    [first.unwrap(), second.unwrap()].concat()
+    assert_eq!(first.is_ok(), second.is_ok(), "{first:?}, {second:?}");
+    Some([first.ok()?, second.ok()?].concat())
 }
 
 /// Each node serves one of the volumes.
@@ -136,4 +182,9 @@ fn a_group_of_snapshots_is_one_cut_through_both_volumes() {
 #[test]
 fn a_group_of_volumes_that_both_nodes_serve_is_one_cut_too() {
     scenario(a_group_of_both_nodes);
+}
+
+#[test]
+fn a_group_that_races_a_move_is_kept_on_all_volumes_or_repeated() {
+    scenario(groups_race_a_move);
 }

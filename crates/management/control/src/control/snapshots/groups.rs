@@ -3,12 +3,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::channel::mpsc as steps;
 use futures::future::{Either, FutureExt, ready, select};
 use futures::{Stream, StreamExt, stream};
 use tokio::sync::mpsc;
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -96,6 +98,15 @@ impl Snapshots {
         Ok(taken)
     }
 
+    /// Refuses to join a leader that knows other epochs of the volumes than this node. Each node might leave a volume that has
+    /// just moved to the other. A leader of an older release names none.
+    pub(crate) fn check_placement(&self, volumes: &[String], leader: &MetadataMap) -> Result<(), Refusal> {
+        match leader.get(PLACEMENT_KEY) {
+            Some(theirs) if *theirs != placement(&self.members(volumes)?) => Err(moved()),
+            _ => Ok(()),
+        }
+    }
+
     /// Takes this node's share of a group snapshot that the other node leads. This node sends a response for each step
     /// that it completes, and the leader sends a request for each step that both have completed.
     pub(crate) async fn join_snapshot_group(
@@ -115,12 +126,14 @@ impl Snapshots {
         tokio::spawn(async move {
             let (in_step, mut own) = group_barrier();
             let taking = service.take_own_snapshots(&members, &group, first.number, Some(in_step));
+            let has_begun = AtomicBool::new(false);
             let stepping = async {
                 while own.arrived.next().await.is_some() && service.is_placement_unchanged(&members) {
                     let told = sender.send(Ok(JoinSnapshotGroupResponse::default())).await;
                     if told.is_err() || !matches!(done.next().await, Some(Ok(_))) {
                         break;
                     }
+                    has_begun.store(true, Ordering::Relaxed);
                     let _ = own.go_on.unbounded_send(()); // the data plane may have aborted
                 }
                 drop(own);
@@ -137,6 +150,11 @@ impl Snapshots {
                     if !service.is_placement_unchanged(&members) =>
                 {
                     Err(status(moved()))
+                }
+                Err(EngineError::Snapshot(SnapshotError::NotInStep))
+                    if !has_begun.load(Ordering::Relaxed) =>
+                {
+                    Err(status(not_ready()))
                 }
                 Err(error) => Err(status(refusal_of(&members, &group.name, error))),
             };
@@ -156,8 +174,17 @@ impl Snapshots {
         let group = first.group.clone().unwrap_or_default();
         let number = first.number;
         let ((arrived, arrivals), (go_on, goings)) = (steps::unbounded(), steps::unbounded());
-        let done = stream::once(ready(first)).chain(goings.map(|()| JoinSnapshotGroupRequest::default()));
-        let joining = tokio::time::timeout(JOIN_TIMEOUT, client.join_snapshot_group(forwarded(done)));
+        let has_begun = Arc::new(AtomicBool::new(false));
+        let begun = has_begun.clone();
+        let next_steps = goings.map(move |()| {
+            begun.store(true, Ordering::Relaxed);
+            JoinSnapshotGroupRequest::default()
+        });
+        let mut join = forwarded(stream::once(ready(first)).chain(next_steps));
+        if let Ok(placement) = placement(members).parse() {
+            join.metadata_mut().insert(PLACEMENT_KEY, placement);
+        }
+        let joining = tokio::time::timeout(JOIN_TIMEOUT, client.join_snapshot_group(join));
         let joined = joining.await.map_err(|_| self.timed_out(other))?;
         let mut answers = joined.map_err(|status| peer_refusal(other, &status))?.into_inner();
         let (in_step, own) = group_barrier();
@@ -176,8 +203,11 @@ impl Snapshots {
                 }
             }
         };
-        let out_of_step =
-            || if self.is_placement_unchanged(members) { self.timed_out(other) } else { moved() };
+        let out_of_step = || match (self.is_placement_unchanged(members), has_begun.load(Ordering::Relaxed)) {
+            (false, _) => moved(),
+            (true, false) => not_ready(),
+            (true, true) => self.timed_out(other),
+        };
         let leading = async move {
             let mut parts = [own, GroupCoordinator { arrived: arrivals, go_on }];
             coordinate_group(&mut parts).await.ok().filter(|()| self.is_placement_unchanged(members))?;
@@ -213,7 +243,7 @@ impl Snapshots {
         let taken = [ours, theirs].concat();
         match taken.len() == members.len() {
             true => Ok(taken),
-            // A volume has just moved, and neither node considered itself its primary.
+            // A volume has just moved, and the other node's release does not compare placements.
             false => Err(self.timed_out(other)),
         }
     }
@@ -285,6 +315,17 @@ fn moved() -> Refusal {
     Refusal::Elsewhere(message!("group-volume-moved").into())
 }
 
+/// The refusal for a group whose first step timed out, because a move or a resync held a volume. No host has had to wait yet, so
+/// the call is repeated.
+fn not_ready() -> Refusal {
+    Refusal::Elsewhere(message!("group-volume-busy").into())
+}
+
+/// The volumes' IDs and epochs, as text.
+fn placement(members: &[GroupVolume]) -> String {
+    members.iter().map(|member| format!("{}:{}", member.id.0, member.epoch)).collect::<Vec<_>>().join(",")
+}
+
 /// The refusal for an error that the other node returned.
 fn peer_refusal(other: &NodeName, status: &Status) -> Refusal {
     let error = gemel_rpc::error::message(status);
@@ -296,6 +337,8 @@ fn peer_refusal(other: &NodeName, status: &Status) -> Refusal {
     }
 }
 
+/// The metadata in which the leader sends its [`placement`].
+const PLACEMENT_KEY: &str = "gemel-group-placement";
 /// Timeout for the other node to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of volumes in a group.
