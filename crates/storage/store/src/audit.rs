@@ -6,10 +6,10 @@ use gemel_array::{Location, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, BlockIdentity, VolumeId};
 
+use super::contents::Contents;
 use super::map::{Map, MapEntry, MapValue, MemoryMap};
 use super::pool::Store;
 use super::segments::{Segment, SegmentState};
-use super::shared::Contents;
 use gemel_store_api::{StoreError, is_shown};
 
 impl Store {

@@ -23,7 +23,8 @@ use super::image::Pace;
 use super::log::{CLEANING, FOREGROUND, Item, PROMOTION, Pending, Tracker};
 use super::map::{Lineage, Map, MapEntry, MapValue};
 use super::runs::{Piece, pieces};
-use super::shared::{Shared, add};
+use super::shared::Shared;
+use super::statistics::add;
 
 /// A block version and the location of its data.
 #[derive(Clone, Copy)]

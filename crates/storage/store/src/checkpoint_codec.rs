@@ -14,11 +14,11 @@ use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
 use super::batch::COUNTER_END;
+use super::contents::{Contents, VolumeState, Volumes};
 use super::map::lsm::{TAG_TREE, TreeOptions};
 use super::map::record::{PACKED, TAG_PACKED_PAGE, TAG_PAGE};
 use super::map::{Map, MemoryMap, StoreMap, TreeMap, View};
 use super::segments::{Chunk, Segment, SegmentState, SegmentTable};
-use super::shared::{Contents, VolumeState, Volumes};
 use super::sharing::SharedRange;
 use super::tables::{PoolTables, TAG_TABLE_LOCATION};
 use gemel_store_api::MAX_SNAPSHOT_RECORD_BYTES;

@@ -17,10 +17,11 @@ use gemel_message::message;
 use gemel_store_api::pool::MapDamage;
 
 use super::checkpoint;
+use super::contents::Contents;
 use super::log::FOREGROUND;
 use super::pool::Store;
 use super::segments::SegmentState;
-use super::shared::{Contents, Shared};
+use super::shared::Shared;
 use gemel_store_api::StoreError;
 
 /// The state of compaction.

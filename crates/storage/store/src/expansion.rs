@@ -13,10 +13,12 @@ use gemel_disk::DiskProperties;
 use gemel_message::message;
 
 use super::capacity::{USABLE_PERCENT, usable_blocks};
+use super::contents::Contents;
 use super::map::lsm::TreeOptions;
 use super::map::{MapEntry, MapValue, MemoryMap, StoreMap, TreeMap};
+use super::options::StoreOptions;
 use super::pool::Store;
-use super::shared::{Contents, Shared, StoreOptions};
+use super::shared::Shared;
 use super::tables::{PoolTables, first_table};
 use super::{compaction, liveness, restripe, tiering};
 

@@ -9,10 +9,10 @@ use bytes::Bytes;
 
 use super::batch::{BatchHeader, HeaderError, sign};
 use super::checkpoint_codec::{CapturedTable, Decoder, encode_end, encode_volumes};
+use super::contents::Contents;
 use super::map::{Map, MemoryMap, SavePosition, StoreMap};
 use super::root::Root;
 use super::segments::SegmentTable;
-use super::shared::Contents;
 use gemel_array::{Geometry, Location};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;

@@ -17,8 +17,9 @@ use std::time::Duration;
 
 use foldhash::HashMap;
 
+use super::contents::Contents;
 use super::segments::{Segment, SegmentState};
-use super::shared::{Contents, Shared};
+use super::shared::Shared;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Location, SegmentIndex};
 use gemel_base::runtime::Instant;

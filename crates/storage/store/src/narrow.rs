@@ -21,7 +21,7 @@ use gemel_base::units::BLOCK_SIZE;
 
 use super::batch::BatchHeader;
 use super::headers::HeaderSearch;
-use super::shared::add;
+use super::statistics::add;
 
 /// Narrower segments have only full stripes. They would save at most one write of a host's block.
 const MIN_SEGMENT_WIDTH: usize = 5;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures::future::select;
 
 use super::Store;
-use super::shared::Contents;
+use super::contents::Contents;
 use super::space::blocks_of;
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;

@@ -15,7 +15,8 @@ use gemel_message::message;
 
 use super::log::zero_block;
 use super::runs::{Run, Source};
-use super::shared::{Shared, add};
+use super::shared::Shared;
+use super::statistics::add;
 use super::{degraded, narrow, read_ahead, tiering};
 use gemel_store_api::StoreError;
 

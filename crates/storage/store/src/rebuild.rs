@@ -45,8 +45,9 @@ use super::pool::Store;
 use super::root::Root;
 use super::scrub::scrub_segment;
 use super::segments::{Segment, SegmentState};
-use super::shared::{Shared, add};
+use super::shared::Shared;
 use super::sharing;
+use super::statistics::add;
 use super::{background, checkpoint};
 
 /// The progress of a rebuild.

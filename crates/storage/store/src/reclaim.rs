@@ -10,7 +10,8 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use super::Store;
-use super::shared::{Contents, Shared};
+use super::contents::Contents;
+use super::shared::Shared;
 use super::space::blocks_of;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};

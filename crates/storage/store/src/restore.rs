@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::append::aligned;
 use super::batch::{Content, Entry};
 use super::log::Item;
 use super::map::{Lineage, Map, MapEntry, MapValue, StoreMap};
-use super::pool::{Store, aligned};
+use super::pool::Store;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};

@@ -27,8 +27,9 @@ use super::pool::Store;
 use super::read::{SegmentPin, read_verified};
 use super::rebuild::{is_live, note_damaged, note_lost_blocks};
 use super::segments::{Segment, SegmentState};
-use super::shared::{Shared, add};
+use super::shared::Shared;
 use super::sharing;
+use super::statistics::add;
 use super::stripe::StoredStripe;
 use super::tables::TableStripe;
 use gemel_store_api::StoreError;
@@ -62,7 +63,7 @@ impl Store {
     /// # Errors
     /// If the pool is offline.
     pub async fn scrub_segment(&self, segment: SegmentIndex) -> Result<ScrubReport, StoreError> {
-        scrub_segment(self.shared_handle(), segment).await
+        scrub_segment(self.shared(), segment).await
     }
 
     /// Writes a checkpoint, so that recovery does not depend on the earlier log.
@@ -70,7 +71,7 @@ impl Store {
     /// # Errors
     /// If the pool is offline or has too little space.
     pub async fn renew_checkpoint(&self) -> Result<(), StoreError> {
-        super::checkpoint::write(self.shared_handle()).await
+        super::checkpoint::write(self.shared()).await
     }
 }
 

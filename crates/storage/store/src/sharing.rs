@@ -23,9 +23,10 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 use futures::future::join_all;
 
+use super::append::record_block;
 use super::batch::{Content, Entry};
 use super::map::{Map, MapEntry, MapExtent, MapValue};
-use super::pool::{Store, record_block};
+use super::pool::Store;
 use super::runs::{Run, Runs, Source};
 use super::shared::Shared;
 use gemel_array::geometry::MAX_ROWS;

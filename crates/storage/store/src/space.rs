@@ -14,10 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Store;
+use super::contents::Contents;
 use super::map::Map;
 use super::peer_space::PeerSpace;
 use super::reclaim::Reclaim;
-use super::shared::{Contents, Shared};
+use super::shared::Shared;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_store_api::BlockWrite;
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};

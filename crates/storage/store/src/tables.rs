@@ -24,7 +24,8 @@ use super::batch::{SegmentUse, put_segment_use, read_segment_use};
 use super::log::zero_block;
 use super::map::lsm::{TableId, TableStorage, is_intact};
 use super::segments::{SegmentState, SegmentTable};
-use super::shared::{Shared, add};
+use super::shared::Shared;
+use super::statistics::add;
 use super::tiering;
 use gemel_store_api::StoreError;
 

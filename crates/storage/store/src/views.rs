@@ -12,8 +12,9 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use super::Store;
 use super::batch::Content;
 use super::compaction;
+use super::contents::{Contents, VolumeState};
 use super::map::{Lineage, Map, StoreMap, View};
-use super::shared::{Contents, Shared, VolumeState};
+use super::shared::Shared;
 use gemel_store_api::{
     BlockRun, BlockWrite, Changes, MAX_ANCESTORS, SnapshotEntry, SnapshotStore, StoreError, set_aside_of,
 };

@@ -15,7 +15,8 @@ use gemel_base::runtime::yield_now;
 use super::batch::{Content, Entry};
 use super::log::{Batch, BatchResources, CLEANING, FOREGROUND, PROMOTION, Settling};
 use super::map::MapExtent;
-use super::shared::{Shared, add};
+use super::shared::Shared;
+use super::statistics::add;
 use super::{cleaner, restripe, tiering};
 use gemel_store_api::StoreError;
 

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::space::{Pool, options_with_tree};
+use super::pool::{Pool, options_with_tree};
 use crate::log::{CLEANING, Pending, Tracker};
 use crate::map::Lineage;
 use crate::shared::Shared;
@@ -21,7 +21,7 @@ fn back_to_back_checkpoints_do_not_starve_compaction() {
     const MAX_CHECKPOINTS: u64 = 2000;
     let pool = Pool::new(4, 32, 400, options_with_tree());
     pool.write(VOLUME, 0..1000).unwrap();
-    let (shared, is_done) = (pool.store.shared_handle(), Rc::new(Cell::new(false)));
+    let (shared, is_done) = (pool.store.shared(), Rc::new(Cell::new(false)));
     let checkpoints = async |shared: Rc<Shared>, is_done: Rc<Cell<bool>>| {
         while !is_done.get() && shared.statistics.checkpoints.get() < MAX_CHECKPOINTS {
             checkpointer::write_if(&shared, |_| true).await;
@@ -65,7 +65,7 @@ fn pool_with_unreadable_map(moves: u64, checkpoint: impl AsyncFn(&Rc<Shared>)) -
     options.tree.cache_bytes = 0;
     let pool = Pool::new(4, 32, 200, options);
     pool.write(VOLUME, 0..1000).unwrap();
-    let shared = pool.store.shared_handle();
+    let shared = pool.store.shared();
     let blocks = pool.block_on(background::find(shared, Lineage::newest(VOLUME), BlockAddress(0), moves));
     let items = pool.block_on(background::read(shared, &blocks.unwrap()));
     let unreadable = Fault::always(Operation::Read, Effect::Fail(DiskErrorKind::Io(5)));

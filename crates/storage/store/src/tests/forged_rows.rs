@@ -7,7 +7,7 @@ use super::hostile::{
     ATTACKER, Era, VICTIM, VICTIM_BLOCKS, change, data, end_era, invisible_difference, last_header, noise,
     overwrite, peek, read, with_victim,
 };
-use super::space::Pool;
+use super::pool::Pool;
 use crate::batch::{BatchHeader, Content, ENTRY_BYTES, Entry, FIXED_BYTES, height};
 use crate::{PoolError, RecoveryError, StoreOptions, mac, narrow};
 use gemel_array::geometry::data_columns;

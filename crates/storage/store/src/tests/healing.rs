@@ -5,10 +5,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::{join, join_all};
+use futures::future::join;
 
-use super::space::{Pool, SCATTERED, options_with_tree};
+use super::pool::{Pool, SCATTERED, options_with_tree};
 use crate::log::FOREGROUND;
 use crate::segments::{Segment, SegmentState};
 use crate::{PoolError, RecoveryError, StoreOptions, cleaner};
@@ -16,16 +15,16 @@ use gemel_array::mutant::{Mutant, with};
 use gemel_array::superblock::{Uuid, copy_offset};
 use gemel_array::{DiskState, SegmentIndex, Slot};
 use gemel_base::runtime::Runtime;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_disk::{Disk, DiskErrorKind, Operation};
 use gemel_store_api::pool::MapDamage;
-use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
+use gemel_store_api::{BlockStore, StoreError};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
 
 const VOLUME: VolumeId = VolumeId(1);
-const ROWS: u64 = 32;
+pub(super) const ROWS: u64 = 32;
 const EIO: Effect = Effect::Fail(DiskErrorKind::Io(libc::EIO));
 
 #[test]
@@ -260,7 +259,7 @@ fn a_disk_may_leave_while_what_another_one_lacked_is_cleaned() {
         }
         array.fail(Slot(1), "somebody wanted it").await.unwrap();
     };
-    pool.block_on(join(cleaner::clean(pool.store.shared_handle(), vec![full]), leaving));
+    pool.block_on(join(cleaner::clean(pool.store.shared(), vec![full]), leaving));
     pool.read(0..200);
 }
 
@@ -272,7 +271,7 @@ pub(crate) fn the_cleaner_repairs_the_corrupt_blocks_that_it_moves() {
         let full = full_segment(&pool);
         let start = first_row(full).start;
         pool.media[rotten].rot(start..start + ROWS * BLOCK_SIZE as u64);
-        assert!(pool.block_on(cleaner::clean(pool.store.shared_handle(), vec![full])));
+        assert!(pool.block_on(cleaner::clean(pool.store.shared(), vec![full])));
         assert_eq!(pool.store.segments()[full.index()].1.live_blocks, 0);
         pool.read(0..200);
     }
@@ -310,7 +309,7 @@ fn lost_blocks_are_reported_after_a_crash_until_restored() {
         let segment = full_segment(&pool);
         let row = first_row(segment).start + 10 * BLOCK_SIZE as u64;
         pool.media.iter().for_each(|medium| medium.rot(row..row + BLOCK_SIZE as u64));
-        assert!(pool.block_on(crate::cleaner::clean(pool.store.shared_handle(), vec![segment])));
+        assert!(pool.block_on(crate::cleaner::clean(pool.store.shared(), vec![segment])));
         let given_up = pool.store.take_damaged();
         assert_eq!(given_up.len(), 3);
         pool.restart();
@@ -484,103 +483,12 @@ fn writing_goes_on_as_before_when_a_disk_fails_as_it_joins() {
     assert!(in_use() <= before + 8, "{} and {before}", in_use());
 }
 
-/// A pool with a snapshot of 200 blocks that have all been overwritten since. Two disks have lost part of the
-/// snapshot's data. Also returns that data.
-fn with_lost_history(options: StoreOptions) -> (Pool, Version, Vec<Bytes>) {
-    let pool = Pool::new(4, ROWS, 200, options);
-    pool.write(VOLUME, 0..200).unwrap();
-    let at = pool.append(VOLUME, vec![BlockWrite::Snapshot { record: "snapshot".into() }]).unwrap();
-    let shown = pool.block_on(pool.store.read_at(VOLUME, at, BlockAddress(0), 200)).unwrap().concat();
-    fail(&pool, 0);
-    // Except for the batch headers.
-    for segment in full_segments(&pool) {
-        let start = first_row(segment).start;
-        pool.media[1].rot(start + 4 * BLOCK_SIZE as u64..start + ROWS * BLOCK_SIZE as u64);
-    }
-    pool.write(VOLUME, 0..200).unwrap();
-    (pool, at, shown.chunks(BLOCK_SIZE).map(Bytes::copy_from_slice).collect())
-}
-
-/// The blocks that a snapshot no longer returns correctly.
-fn lost_at(pool: &Pool, at: Version, was: &[Bytes]) -> Vec<usize> {
-    let is_lost = |address: &usize| {
-        let block = BlockAddress(*address as u64);
-        match pool.block_on(pool.store.read_at(VOLUME, at, block, 1)) {
-            Ok(read) => {
-                assert_eq!(read.concat(), was[*address], "block {address}");
-                false
-            }
-            Err(error) => {
-                assert_eq!(error, StoreError::Medium { volume: VOLUME, address: block });
-                true
-            }
-        }
-    };
-    (0..was.len()).filter(is_lost).collect()
-}
-
-#[test]
-fn lost_snapshot_data_is_restored() {
-    for options in [StoreOptions::default(), options_with_tree()] {
-        let (mut pool, at, was) = with_lost_history(options);
-        let lost = lost_at(&pool, at, &was);
-        assert!(lost.len() > 10, "{}", lost.len());
-        let used = pool.used_blocks();
-        let restore = |pool: &Pool, address: usize, data: &Bytes| {
-            pool.block_on(pool.store.restore(VOLUME, at, BlockAddress(address as u64), data.clone()))
-        };
-        for address in lost {
-            let other = &was[(address + 1) % was.len()];
-            assert_eq!(restore(&pool, address, other), Ok(false), "it is not what was there");
-            assert_eq!(restore(&pool, address, &was[address]), Ok(true));
-        }
-        assert_eq!(pool.used_blocks(), used);
-        for _ in 0..3 {
-            assert_eq!(lost_at(&pool, at, &was), [0; 0]);
-            pool.read(0..200);
-            for segment in (0..200).map(SegmentIndex) {
-                let report = pool.block_on(pool.store.scrub_segment(segment)).unwrap();
-                assert_eq!(report.unrecoverable, [], "{segment:?}");
-            }
-            pool.restart();
-            pool.block_on(pool.store.renew_checkpoint()).unwrap();
-        }
-        // An on-disk map counts a replayed record twice if a table has it too, until they are merged.
-        pool.block_on(pool.store.merge_map()).unwrap();
-        assert_eq!(pool.used_blocks(), used);
-        pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: at }]).unwrap();
-        let gone = StoreError::NoSuchSnapshot { volume: VOLUME, snapshot: at };
-        assert_eq!(restore(&pool, 0, &was[0]), Err(gone));
-    }
-}
-
-/// The cleaner reads the segment before or during the restore, and marks unreadable blocks as lost.
-#[test]
-pub(crate) fn a_block_restored_during_cleaning_survives() {
-    for moment in 0..30 {
-        let options = if moment % 3 == 0 { options_with_tree() } else { StoreOptions::default() };
-        let (pool, at, was) = with_lost_history(options);
-        let lost = lost_at(&pool, at, &was);
-        let restoring = async {
-            pool.world.sleep(Duration::from_micros(moment * 100)).await;
-            let restored = lost.iter().map(|address| {
-                pool.store.restore(VOLUME, at, BlockAddress(*address as u64), was[*address].clone())
-            });
-            join_all(restored).await
-        };
-        let cleaning = cleaner::clean(pool.store.shared_handle(), full_segments(&pool));
-        let (_, restored) = pool.block_on(join(cleaning, restoring));
-        assert!(restored.iter().all(|outcome| *outcome == Ok(true)), "{restored:?}");
-        assert_eq!(lost_at(&pool, at, &was), [0; 0], "moment {moment}");
-    }
-}
-
 fn write_while_degraded(pool: &Pool) {
     fail(pool, 0);
     pool.write(VOLUME, 0..200).unwrap();
 }
 
-fn fail(pool: &Pool, slot: u8) {
+pub(super) fn fail(pool: &Pool, slot: u8) {
     pool.block_on(pool.store.array().fail(Slot(slot), "somebody wanted it")).unwrap();
 }
 
@@ -608,13 +516,13 @@ fn full_segment(pool: &Pool) -> SegmentIndex {
     full_segments(pool)[0]
 }
 
-fn full_segments(pool: &Pool) -> Vec<SegmentIndex> {
+pub(super) fn full_segments(pool: &Pool) -> Vec<SegmentIndex> {
     let is_full = |(_, segment): &(SegmentIndex, Segment)| segment.state == SegmentState::Sealed;
     pool.store.segments().into_iter().filter(is_full).map(|(index, _)| index).collect()
 }
 
 /// The byte range of a segment's first row on a disk.
-fn first_row(segment: SegmentIndex) -> Range<u64> {
+pub(super) fn first_row(segment: SegmentIndex) -> Range<u64> {
     let at = (1 << 20) + u64::from(segment.0) * ROWS * BLOCK_SIZE as u64;
     at..at + BLOCK_SIZE as u64
 }

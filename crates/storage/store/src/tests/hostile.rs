@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join;
 
-use super::space::{Pool, options_with_tree};
+use super::pool::{Pool, options_with_tree};
 use crate::batch::{BatchHeader, BatchKind, Content, Entry, SegmentUse};
 use crate::image::SegmentImage;
 use crate::root::Root;
@@ -278,7 +278,7 @@ pub(super) fn a_table_is_not_read_from_old_blocks_made_for_it() {
         let (mut pool, contents) = with_victim(4, options_with_tree());
         pool.block_on(pool.store.renew_checkpoint()).unwrap();
         let [segment] = segments(&pool, SegmentState::Table)[..] else { panic!("not one table") };
-        let shared = pool.store.shared_handle().clone();
+        let shared = pool.store.shared().clone();
         let (_, stripes) = shared.contents.borrow().tree().unwrap().tables().stripes_in(segment).unwrap();
         let (stripe, predicted) = (&stripes[0], shared.log.borrow().incarnation << 32);
         for (column, row) in (0..3).flat_map(|column| (0..stripe.height).map(move |row| (column, row))) {
@@ -436,7 +436,7 @@ fn scrub(pool: &Pool) -> u64 {
 fn clean(pool: &Pool) {
     for segment in pool.full_segments() {
         if pool.store.shared().contents.borrow().segments.get(segment).state == SegmentState::Sealed {
-            pool.block_on(cleaner::clean(pool.store.shared_handle(), vec![segment]));
+            pool.block_on(cleaner::clean(pool.store.shared(), vec![segment]));
             pool.block_on(pool.store.renew_checkpoint()).unwrap();
         }
     }

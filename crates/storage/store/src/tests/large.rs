@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::space::{Pool, SCATTERED, options_with_tree};
+use super::pool::{Pool, SCATTERED, options_with_tree};
 use crate::segments::SegmentState;
 use crate::{StoreOptions, cleaner};
 use gemel_array::{Geometry, MemberSet};
@@ -25,7 +25,7 @@ fn a_recovery_reads_no_more_than_the_tops_of_free_segments() {
     let mut pool = Pool::new(4, rows, segments, StoreOptions::default());
     (0..24).for_each(|_| pool.write(VOLUME, 0..1024).unwrap());
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
-    let shared = pool.store.shared_handle().clone();
+    let shared = pool.store.shared().clone();
     let take = || shared.contents.borrow_mut().segments.take(SegmentState::Open, MemberSet::first(4));
     assert!(std::iter::from_fn(take).count() > 150);
     while shared.log.borrow().position().heads[0].next.is_some() {
@@ -50,7 +50,7 @@ fn a_scrub_that_finds_nothing_does_not_ask_a_map_on_the_disks() {
 #[test]
 fn a_scrub_of_the_segment_that_is_being_filled_does_not_go_through_the_map() {
     let pool = with_cold_map();
-    let shared = pool.store.shared_handle();
+    let shared = pool.store.shared();
     assert!(pool.block_on(cleaner::clean(shared, vec![pool.full_segments()[0]])));
     let slow = Fault::always(Operation::Flush, Effect::Stall(Duration::from_secs(1)));
     pool.media.iter().for_each(|medium| medium.inject(slow.clone()));
@@ -66,7 +66,7 @@ fn a_scrub_of_the_segment_that_is_being_filled_does_not_go_through_the_map() {
 fn checkpoints_continue_during_a_map_scan_for_a_lost_header() {
     for is_cleaned in [false, true] {
         let pool = with_cold_map();
-        let (shared, segment) = (pool.store.shared_handle(), pool.full_segments()[0]);
+        let (shared, segment) = (pool.store.shared(), pool.full_segments()[0]);
         let top = pool.store.array().geometry().offset(segment, 0);
         for medium in &pool.media {
             medium.rot(top..top + BLOCK);
@@ -142,7 +142,7 @@ fn tall_segments_are_scrubbed_cleaned_and_replayed_around_what_can_not_be_read()
     pool.restart();
     let scrubbed = pool.block_on(pool.store.scrub_segment(full[0])).unwrap();
     assert_eq!((scrubbed.found, scrubbed.repaired), (20, 20));
-    assert!(pool.block_on(cleaner::clean(pool.store.shared_handle(), full[1..4].to_vec())));
+    assert!(pool.block_on(cleaner::clean(pool.store.shared(), full[1..4].to_vec())));
     assert!(full[1..4].iter().all(|segment| pool.store.segments()[segment.index()].1.is_empty()));
     pool.read(0..blocks);
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::space::{Pool, options_with_tree};
+use super::pool::{Pool, options_with_tree};
 use crate::cleaner;
 use gemel_array::SegmentIndex;
 use gemel_base::buffer::AlignedBuf;
@@ -28,7 +28,7 @@ fn half_overwritten() -> Pool {
 fn clean(pool: &Pool, segment: SegmentIndex) -> u64 {
     let reads = || pool.store.map_usage().unwrap().block_reads;
     let before = reads();
-    assert!(pool.block_on(cleaner::clean(pool.store.shared_handle(), vec![segment])));
+    assert!(pool.block_on(cleaner::clean(pool.store.shared(), vec![segment])));
     let lookups = reads() - before;
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
     lookups

@@ -1,8 +1,8 @@
 //! The seeded bugs that are found by a scenario, or by random histories of the store's state (`versions`).
 
 use super::{
-    compaction, forged_rows, healing, hostile, liveness, recovery, space, stale_headers, superblocks,
-    versions, views,
+    compaction, forged_rows, healing, hostile, liveness, recovery, restore, space, stale_headers,
+    superblocks, versions, views,
 };
 use gemel_array::mutant::{FOUND_BY_UNIT_TESTS, Mutant, with};
 use gemel_test_support::mutant_search::{self as search, Found};
@@ -30,7 +30,7 @@ fn find(mutant: Mutant) -> Option<Found> {
         Mutant::MoveUnverified => healing::the_cleaner_repairs_the_corrupt_blocks_that_it_moves,
         Mutant::LateSnapshotUnprepared => space::a_late_snapshot_shows_only_retained_data,
         Mutant::WrittenOverOneDisk => healing::degraded_writes_to_one_of_two_disks_are_rebuilt,
-        Mutant::RestoredGivenUp => healing::a_block_restored_during_cleaning_survives,
+        Mutant::RestoredGivenUp => restore::a_block_restored_during_cleaning_survives,
         Mutant::RebuildSkipsOpenSegment => healing::what_the_log_is_writing_to_is_rebuilt_too,
         Mutant::RebuildFromUnproven => healing::a_rebuild_does_not_overwrite_a_later_batch,
         Mutant::ScrubNotFlushed => healing::what_a_scrub_has_repaired_stays_so_when_the_power_fails,

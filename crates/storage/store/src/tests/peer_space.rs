@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join;
 
-use super::space::{Pool, block};
+use super::pool::{Pool, block};
 use crate::StoreOptions;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};

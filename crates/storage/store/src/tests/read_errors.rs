@@ -1,6 +1,6 @@
 //! Read errors are counted only against a disk that was read.
 
-use super::space::{Pool, options_with_tree};
+use super::pool::{Pool, options_with_tree};
 use gemel_array::superblock::Uuid;
 use gemel_array::{Array, Slot};
 use gemel_base::units::VolumeId;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::space::Pool;
+use super::pool::Pool;
 use crate::segments::SegmentState;
 use crate::{PoolError, RecoveryError, StoreOptions};
 use gemel_array::SegmentIndex;

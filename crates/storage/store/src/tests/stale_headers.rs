@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::space::{Pool, options_with_tree};
+use super::pool::{Pool, options_with_tree};
 use crate::cleaner;
 use crate::segments::SegmentState;
 use gemel_array::superblock::Uuid;
@@ -42,7 +42,7 @@ pub(super) fn the_cleaner_does_not_go_by_a_discarded_batch() {
         pool.block_on(pool.store.renew_checkpoint()).unwrap();
         for (index, segment) in pool.store.segments() {
             if segment.state == SegmentState::Sealed && !segment.members.contains(Slot(slot)) {
-                pool.block_on(cleaner::clean(pool.store.shared_handle(), vec![index]));
+                pool.block_on(cleaner::clean(pool.store.shared(), vec![index]));
             }
         }
         pool.block_on(pool.store.renew_checkpoint()).unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::space::{Pool, block, options_with_tree};
+use super::pool::{Pool, block, options_with_tree};
 use crate::StoreOptions;
 use crate::segments::SegmentState;
 use gemel_array::MemberSet;
@@ -19,7 +19,7 @@ fn a_pool_without_a_free_segment_says_that_it_is_stuck() {
         for passes in [1, 2] {
             let pool = Pool::new(4, 32, 200, options.clone());
             (0..passes).for_each(|_| pool.write(VOLUME, 0..768).unwrap());
-            let shared = pool.store.shared_handle();
+            let shared = pool.store.shared();
             let take = || shared.contents.borrow_mut().segments.take(SegmentState::Open, MemberSet::first(4));
             let taken: Vec<_> = std::iter::from_fn(take).collect();
             assert_eq!(pool.store.usage().free_segments, 0);

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::space::{Pool, options_with_tree};
+use super::pool::{Pool, options_with_tree};
 use gemel_array::Array;
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::units::BLOCK_SIZE;

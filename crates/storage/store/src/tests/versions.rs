@@ -11,9 +11,9 @@ use futures::FutureExt;
 
 use crate::batch::{Content, Entry, SegmentUse};
 use crate::checkpoint_codec::{CapturedTable, Decoder, encode_end, encode_volumes};
+use crate::contents::Contents;
 use crate::map::{Lineage, Map, MapEntry, MapValue, SavePosition, View};
 use crate::segments::{SegmentState, SegmentTable};
-use crate::shared::Contents;
 use gemel_array::{Geometry, Location, MemberSet, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};

@@ -4,7 +4,7 @@ use std::pin::pin;
 
 use futures::FutureExt;
 
-use super::space::{Pool, options_with_tree};
+use super::pool::{Pool, options_with_tree};
 use crate::Store;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockWrite, SnapshotStore, StoreError};

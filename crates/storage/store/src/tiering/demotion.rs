@@ -22,7 +22,8 @@ use crate::cleaner::{Round, may_clean};
 use crate::compaction;
 use crate::log::FOREGROUND;
 use crate::segments::SegmentState;
-use crate::shared::{Shared, add};
+use crate::shared::Shared;
+use crate::statistics::add;
 
 pub(super) async fn run(shared: Rc<Shared>) {
     let (mut was_writable, mut recycled) = (true, 0);

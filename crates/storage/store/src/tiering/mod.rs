@@ -21,7 +21,8 @@ use super::background::{Block, MoveReservation};
 use super::pool::Store;
 use super::runs::{Run, Source};
 use super::segments::SegmentState;
-use super::shared::{Shared, add};
+use super::shared::Shared;
+use super::statistics::add;
 use heat::{Heat, REGION_BLOCKS, Region};
 
 /// The use of the fast tier, and counts since the pool was opened.

@@ -15,7 +15,8 @@ use super::state;
 use crate::background::{self, Block};
 use crate::compaction;
 use crate::map::{Lineage, Map};
-use crate::shared::{Shared, add};
+use crate::shared::Shared;
+use crate::statistics::add;
 
 pub(super) async fn run(shared: Rc<Shared>) {
     let tiering = &shared.tiering;

@@ -1,0 +1,242 @@
+//! The way of a write into the log: it is turned into log records, admitted against the free space, and queued.
+//!
+//! Admission and queueing happen without yielding, so appends enter the log in the order of the calls.
+
+use std::future::Future;
+use std::ops::Range;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use super::batch::{Content, Entry};
+use super::contents::VolumeState;
+use super::log::{Item, Pending, Tracker};
+use super::map::Map;
+use super::pool::Store;
+use super::shared::Shared;
+use super::sharing::PinnedBlocks;
+use super::statistics::add;
+use gemel_array::mutant::{self, Mutant};
+use gemel_base::buffer::{AlignedBuf, is_block_aligned};
+use gemel_base::checksum::{Binder, Crc32};
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
+use gemel_store_api::{BlockWrite, MAX_SNAPSHOT_RECORD_BYTES, StoreError};
+
+impl Store {
+    /// Appends log records.
+    pub(super) fn submit(&self, items: Vec<Item>) -> impl Future<Output = Result<(), StoreError>> + use<> {
+        self.submit_holding(items, Vec::new())
+    }
+
+    /// Appends log records, and keeps the shared blocks that they reference pinned until they have settled.
+    fn submit_holding(
+        &self,
+        items: Vec<Item>,
+        shared: Vec<Rc<PinnedBlocks>>,
+    ) -> impl Future<Output = Result<(), StoreError>> + use<> {
+        let (tracker, done) = Tracker::new();
+        tracker.hold(shared);
+        if self.is_offline() {
+            tracker.complete(Err(StoreError::Offline));
+        } else {
+            let volume = self.reorderable_volume(&items);
+            self.shared().log.borrow_mut().enqueue_append(volume, Pending { items: items.into(), tracker });
+            self.shared().work.notify();
+        }
+        async move { done.await.unwrap_or(Err(StoreError::Offline)) }
+    }
+
+    /// The volume of an append that only changes that volume's current blocks. No other volume depends on such an
+    /// append, whereas clones read their origin's history.
+    fn reorderable_volume(&self, items: &[Item]) -> Option<VolumeId> {
+        let Entry { volume, version, .. } = items.first()?.entry;
+        let is_current =
+            self.shared().contents.borrow().volumes.get(&volume)?.snapshots.newest() < Some(version);
+        let is_write =
+            |item: &Item| matches!(item.entry.content, Content::Data { .. } | Content::Hole { .. });
+        (is_current && items.iter().all(is_write)).then_some(volume)
+    }
+
+    /// Admits and queues an append.
+    pub(super) fn start(
+        &self,
+        volume: VolumeId,
+        version: Version,
+        writes: Vec<BlockWrite>,
+    ) -> Result<impl Future<Output = Result<(), StoreError>> + use<>, StoreError> {
+        let (items, shared) = self.admit(volume, version, writes)?;
+        Ok(self.submit_holding(items, shared))
+    }
+
+    /// Looks up which blocks are already allocated, if that may decide whether there is enough space.
+    pub(super) async fn learn_space(&self, volume: VolumeId, writes: &[BlockWrite]) {
+        // Loading one region may evict another.
+        for _ in 0..MAX_SPACE_LOOKUPS {
+            let unknown = self.unknown_space(volume, writes);
+            if unknown.is_empty() {
+                return;
+            }
+            let learn = |blocks: Range<u64>| {
+                let contents = self.shared().contents.borrow();
+                let map = contents.tree()?.tree();
+                Some(map.learn_space(volume, BlockAddress(blocks.start), blocks.end - blocks.start))
+            };
+            // A block whose lookup fails counts as new.
+            let _ = join_all(unknown.into_iter().filter_map(learn)).await;
+        }
+    }
+
+    /// The blocks that may need new space, if there is not enough for all of them.
+    pub(super) fn unknown_space(&self, volume: VolumeId, writes: &[BlockWrite]) -> Vec<Range<u64>> {
+        let mut unknown: Vec<Range<u64>> = Vec::new();
+        let contents = self.shared().contents.borrow();
+        let blocks_of = |write: &BlockWrite| match write {
+            BlockWrite::Data { .. } | BlockWrite::Unreadable { .. } | BlockWrite::Shared { .. } => {
+                write.blocks()
+            }
+            // These take no space.
+            BlockWrite::Hole { .. } | BlockWrite::Snapshot { .. } | BlockWrite::SnapshotDropped { .. } => {
+                0..0
+            }
+        };
+        let all: u64 = writes.iter().map(blocks_of).map(|blocks| blocks.end - blocks.start).sum();
+        if all == 0 || self.shared().takes(&contents, volume, all) {
+            return unknown;
+        }
+        let Some(state) = contents.volumes.get(&volume) else { return unknown };
+        let newest = state.snapshots.newest();
+        for address in writes.iter().flat_map(blocks_of) {
+            match unknown.last_mut() {
+                _ if contents.map.has_space(volume, BlockAddress(address), newest) => {}
+                Some(last) if last.end == address => last.end += 1,
+                _ => unknown.push(address..address + 1),
+            }
+        }
+        let blocks: u64 = unknown.iter().map(|blocks| blocks.end - blocks.start).sum();
+        if blocks == 0 || self.shared().takes(&contents, volume, blocks) { Vec::new() } else { unknown }
+    }
+
+    /// Turns writes into log records, and reserves space for unallocated blocks.
+    fn admit(
+        &self,
+        volume: VolumeId,
+        version: Version,
+        writes: Vec<BlockWrite>,
+    ) -> Result<(Vec<Item>, Vec<Rc<PinnedBlocks>>), StoreError> {
+        let mut contents = self.shared().contents.borrow_mut();
+        let contents = &mut *contents;
+        if let [BlockWrite::SnapshotDropped { snapshot }] = writes[..]
+            && let Some(clone) = contents.clone_of(volume, Some(snapshot))
+            && !mutant::is(Mutant::OriginDropped)
+        {
+            return Err(StoreError::HasClones { volume, clone });
+        }
+        let state = contents.volumes.get_mut(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
+        let newest = state.snapshots.newest();
+        // A write into history always needs new space, because the existing data stays.
+        let is_history = newest.is_some_and(|newest| version <= newest);
+        let (mut items, mut shared) = (Vec::with_capacity(writes.len()), Vec::new());
+        let (mut new_blocks, mut promised, mut binder) = (0, 0, Binder::default());
+        // Whether a block's data needs new space, and whether space must be reserved for it.
+        let needs = |state: &VolumeState, address: BlockAddress, has_space: bool| {
+            let needs_space = mutant::is(Mutant::OverwriteNeedsSpace) || is_history || !has_space;
+            // The block's space counts as used until the hole settles, and must then pass to this write.
+            (needs_space, needs_space || state.is_becoming_hole(address))
+        };
+        for write in writes {
+            let mut entry = Entry { volume, address: BlockAddress(0), version, content: Content::Lost };
+            let (mut payload, mut is_promised) = (None, false);
+            if let BlockWrite::Data { address, .. } | BlockWrite::Unreadable { address, .. } = write {
+                let needs_space;
+                let has_space = contents.map.has_space(volume, address, newest);
+                (needs_space, is_promised) = needs(state, address, has_space);
+                new_blocks += u64::from(needs_space);
+                promised += u64::from(is_promised);
+            }
+            match write {
+                BlockWrite::Data { address, data, checksum } => {
+                    let identity = BlockIdentity { volume, address, version };
+                    (entry.address, entry.content) =
+                        (address, Content::Data { checksum: binder.bind(checksum, &identity) });
+                    payload = Some(aligned(self.shared(), data));
+                }
+                BlockWrite::Hole { address, count } => {
+                    (entry.address, entry.content) = (address, Content::Hole { count });
+                }
+                BlockWrite::Unreadable { address, .. } => {
+                    (entry.address, entry.content) = (address, Content::Unreadable);
+                }
+                BlockWrite::Shared { address, blocks } => {
+                    let found = self.shared().sharing.found(&blocks);
+                    let found = found.ok_or(StoreError::NotShared(blocks.source))?;
+                    for (entry, payload) in found.log_entries(volume, address, version) {
+                        let mut of_entry = 0;
+                        if let Content::Shared { blocks, .. } = entry.content {
+                            let blocks = entry.address.0..entry.address.0 + u64::from(blocks);
+                            contents.map.have_space(volume, blocks, newest, |address, has_space| {
+                                let (needs_space, is_promised) = needs(state, address, has_space);
+                                new_blocks += u64::from(needs_space);
+                                of_entry += u32::from(is_promised);
+                            });
+                        }
+                        promised += u64::from(of_entry);
+                        // Recovery needs a separate read for each record.
+                        add(&self.shared().log_bytes, if entry.has_record() { RECORD_COST_BYTES } else { 0 });
+                        items.push(Item { entry, payload, new_blocks: of_entry });
+                    }
+                    shared.push(found);
+                    continue;
+                }
+                BlockWrite::Snapshot { record } => {
+                    if !state.snapshots.has_room(version, &record) {
+                        return Err(StoreError::TooManySnapshots(volume));
+                    }
+                    assert!(record.len() <= MAX_SNAPSHOT_RECORD_BYTES, "a snapshot's record fits a block");
+                    state.snapshots.announce(version);
+                    let block = record_block(&record);
+                    entry.content =
+                        Content::Snapshot { length: record.len() as u16, checksum: Crc32::of(&block) };
+                    payload = Some(block);
+                }
+                BlockWrite::SnapshotDropped { snapshot } => {
+                    state.snapshots.announce_drop(snapshot);
+                    entry.content = Content::SnapshotDropped { snapshot };
+                }
+            }
+            items.push(Item { entry, payload, new_blocks: u32::from(is_promised) });
+        }
+        if new_blocks > 0 && !self.shared().takes(contents, volume, new_blocks) {
+            // Writes that failed because the pool is offline keep their reservations.
+            if self.is_offline() {
+                return Err(StoreError::Offline);
+            }
+            // Overwritten blocks may still be counted as used.
+            self.shared().want_full_merge(contents);
+            return Err(StoreError::OutOfSpace);
+        }
+        self.shared().promise(volume, promised);
+        contents.announce_holes(volume, items.iter().map(|item| &item.entry));
+        let written = items.iter().filter(|item| matches!(item.entry.content, Content::Data { .. }));
+        add(&self.shared().statistics.written_blocks, written.count() as u64);
+        Ok((items, shared))
+    }
+}
+
+/// A record, padded to a block.
+pub(super) fn record_block(record: &[u8]) -> Bytes {
+    let mut block = AlignedBuf::zeroed(BLOCK_SIZE);
+    block[..record.len()].copy_from_slice(record);
+    block.freeze()
+}
+
+/// The block, aligned for direct I/O. It is copied if it is not page-aligned.
+pub(super) fn aligned(shared: &Shared, data: Bytes) -> Bytes {
+    assert_eq!(data.len(), BLOCK_SIZE, "blocks are written whole");
+    if is_block_aligned(&data) { data } else { shared.array.buffers().copy_of(&data).freeze() }
+}
+
+/// The recovery cost of one record, as an equivalent in log bytes.
+const RECORD_COST_BYTES: u64 = 64 << 10;
+/// Maximum rounds of lookups to find out which blocks of an append are allocated.
+const MAX_SPACE_LOOKUPS: usize = 3;

@@ -1,0 +1,338 @@
+//! The map and the volumes, and how each log record changes them.
+//!
+//! Settling and replay apply records in the same way. This module does no I/O.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::batch::{Content, Entry};
+use super::map::Map;
+use super::map::lsm::MergeStep;
+use super::map::{HoleContext, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View};
+use super::segments::SegmentTable;
+use super::sharing;
+use super::sharing::SharedRange;
+use super::snapshots::Snapshots;
+use gemel_array::Location;
+use gemel_array::mutant::{self, Mutant};
+use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_map::volume_map::{Summed, VolumeMap};
+
+/// The state that results from the log so far, and that replay rebuilds.
+pub(super) struct Contents {
+    pub(super) map: StoreMap,
+    pub(super) segments: SegmentTable,
+    pub(super) volumes: Volumes,
+}
+
+/// The volumes, and the bytes that a checkpoint needs for them.
+pub(super) type Volumes = VolumeMap<VolumeState, 1>;
+
+impl Summed<1> for VolumeState {
+    fn amounts(&self) -> [u64; 1] {
+        [self.record.len() as u64 + 64 + self.snapshots.saved_bytes()]
+    }
+}
+
+/// The store's state of a volume.
+#[derive(Clone, Debug, Default)]
+pub(super) struct VolumeState {
+    pub(super) record: Bytes,
+    /// Version of the record.
+    pub(super) record_version: Version,
+    /// The version of the newest change to the volume.
+    pub(super) newest: Version,
+    /// The value of `newest` at the last checkpoint since the pool was opened. Replay starts after it.
+    pub(super) passed: Version,
+    /// The oldest version that was appended late (out of order): since the last checkpoint began, and in the interval
+    /// before that. Replay may reach it.
+    pub(super) late: [Option<Version>; 2],
+    pub(super) snapshots: Snapshots,
+    /// Versions that were kept for deleted snapshots have yet to be released.
+    pub(super) is_unswept: bool,
+    /// For a clone: the view that it shows where it has not been written.
+    pub(super) parent: Option<View>,
+    /// The parent that was removed, until a checkpoint has made that durable.
+    pub(super) former_parent: Option<View>,
+    /// Clones that were appended but have not settled, and their origin snapshots.
+    pub(super) pending_clones: Vec<(VolumeId, Version)>,
+    /// Its deletion has been appended.
+    pub(super) is_dropping: bool,
+    /// Holes that were appended but have not settled. A write to these blocks needs new space.
+    pub(super) pending_holes: Vec<Range<u64>>,
+}
+
+impl Contents {
+    /// The contents of an empty pool.
+    pub(super) fn blank(segments: SegmentTable) -> Self {
+        Self { map: StoreMap::Memory(MemoryMap::default()), segments, volumes: Volumes::default() }
+    }
+
+    /// The map's LSM tree, if it has one.
+    pub(super) fn tree(&self) -> Option<&TreeMap> {
+        self.map.tree()
+    }
+
+    /// Updates the live counts for the locations that a flush or merge released.
+    pub(super) fn apply_merge_step(&mut self, turn: &MergeStep) {
+        if let StoreMap::Tree(tree) = &self.map {
+            tree.apply_merge_step(turn, &mut self.segments);
+        }
+    }
+
+    /// Applies one log record. Applying records again, in log order, changes nothing. A record that covers very many
+    /// blocks is applied in steps: the result is the record for the remainder.
+    #[must_use]
+    pub(super) fn apply(
+        &mut self,
+        entry: &Entry,
+        place: Option<Location>,
+        payload: Option<&Bytes>,
+    ) -> Option<Entry> {
+        let volume = entry.volume;
+        match entry.content {
+            Content::Volume { length, .. } => {
+                self.apply_volume(entry, &payload.cloned().unwrap_or_default(), length);
+                None
+            }
+            Content::VolumeDropped => {
+                self.volumes.remove(&volume);
+                self.map.drop_volume(volume, &mut self.segments).then(|| entry.clone())
+            }
+            Content::Clone { length, origin, snapshot, .. } => {
+                self.apply_volume(entry, &payload.cloned().unwrap_or_default(), length);
+                if let Some(state) = self.volumes.get_mut(&origin) {
+                    state.pending_clones.retain(|(clone, _)| *clone != volume);
+                }
+                if let Some(state) = self.volumes.get_mut(&volume) {
+                    state.parent = Some(View { volume: origin, at: snapshot })
+                        .filter(|_| !mutant::is(Mutant::CloneForgetsOrigin));
+                }
+                None
+            }
+            Content::Snapshot { length, .. } => {
+                let state = self.volumes.get_mut(&volume)?;
+                state.newest = state.newest.max(entry.version);
+                state.snapshots.insert(entry.version, record(payload.unwrap_or(&Bytes::new()), length));
+                self.map.set_snapshots(volume, state.snapshots.versions());
+                None
+            }
+            Content::SnapshotDropped { snapshot } => self.drop_snapshot(entry, snapshot),
+            Content::Shared { blocks, length, .. } => {
+                let record = payload.and_then(|payload| payload.get(..usize::from(length)));
+                self.apply_shared(entry, blocks, record);
+                None
+            }
+            _ => self.apply_block(entry, place),
+        }
+    }
+
+    /// Records the holes among a volume's newly appended records, so that later appends account for them.
+    pub(super) fn announce_holes<'e>(&mut self, volume: VolumeId, entries: impl Iterator<Item = &'e Entry>) {
+        let Some(state) = self.volumes.get_mut(&volume) else { return };
+        for entry in entries {
+            if let Content::Hole { count } = entry.content {
+                state.pending_holes.push(entry.address.0..entry.address.0 + count);
+            }
+        }
+    }
+
+    /// A hole that was appended has settled.
+    pub(super) fn hole_settled(&mut self, volume: VolumeId, address: BlockAddress, count: u64) {
+        let Some(state) = self.volumes.get_mut(&volume) else { return };
+        let is_this = |blocks: &Range<u64>| *blocks == (address.0..address.0 + count);
+        if let Some(index) = state.pending_holes.iter().position(is_this) {
+            state.pending_holes.swap_remove(index);
+        }
+    }
+
+    /// Blocks used by volumes and their snapshots.
+    pub(super) fn used_blocks(&self) -> u64 {
+        self.map.total_mapped_blocks() + self.map.total_held_blocks()
+    }
+
+    /// Applies the first of two consecutive snapshot deletions on one volume. The second releases the blocks of both.
+    /// Returns false for any other records.
+    pub(super) fn drop_with_next(&mut self, entry: &Entry, next: Option<&Entry>) -> bool {
+        let drops = |entry: &Entry| matches!(entry.content, Content::SnapshotDropped { .. });
+        next.is_some_and(|next| next.volume == entry.volume && drops(next)) && self.drop_unswept(entry)
+    }
+
+    /// The variant for replay, which ends with [`Self::release_unshown`]. An in-memory map is scanned once at that
+    /// point, instead of once per record.
+    pub(super) fn drop_in_replay(&mut self, entry: &Entry, next: Option<&Entry>) -> bool {
+        match self.map {
+            StoreMap::Memory(_) => self.drop_unswept(entry),
+            StoreMap::Tree(_) => self.drop_with_next(entry, next),
+        }
+    }
+
+    /// Applies a snapshot deletion without releasing the snapshot's blocks. Returns false for any other record.
+    fn drop_unswept(&mut self, entry: &Entry) -> bool {
+        let Content::SnapshotDropped { snapshot } = entry.content else { return false };
+        if let Some(state) = self.volumes.get_mut(&entry.volume) {
+            state.newest = state.newest.max(entry.version);
+            state.is_unswept |= state.snapshots.remove(snapshot);
+        }
+        true
+    }
+
+    /// Passes each volume's snapshots to the map, after the volumes have been loaded.
+    pub(super) fn announce_snapshots(&mut self) {
+        for (volume, state) in self.volumes.iter() {
+            self.map.set_snapshots(*volume, state.snapshots.versions());
+        }
+    }
+
+    /// Deletes the snapshot immediately and releases its blocks in steps. The record for each later step starts at a
+    /// higher address.
+    fn drop_snapshot(&mut self, entry: &Entry, snapshot: Version) -> Option<Entry> {
+        let state = self.volumes.get_mut(&entry.volume)?;
+        state.newest = state.newest.max(entry.version);
+        let mut dropped = snapshot;
+        if entry.address == BlockAddress(0) {
+            let is_dropped = state.snapshots.remove(snapshot);
+            if std::mem::take(&mut state.is_unswept) {
+                dropped = Version::default();
+            } else if !is_dropped {
+                return None;
+            }
+        }
+        if mutant::is(Mutant::DropFreesNothing) {
+            return None;
+        }
+        let (map, left) = (&mut self.map, state.snapshots.versions());
+        let address = map.drop_snapshot(entry.volume, dropped, entry.address, left, &mut self.segments)?;
+        Some(Entry { address, content: Content::SnapshotDropped { snapshot: dropped }, ..entry.clone() })
+    }
+
+    /// Releases the versions that no snapshot shows, once all snapshots are known. A checkpoint may hold older versions
+    /// whose snapshots were deleted while it was written.
+    pub(super) fn release_unshown(&mut self) {
+        self.volumes.for_each_mut(|volume, state| {
+            state.is_unswept = false;
+            let mut rest = Some(BlockAddress(0));
+            while let Some(from) = rest {
+                let left = state.snapshots.versions();
+                rest = self.map.drop_snapshot(volume, Version::default(), from, left, &mut self.segments);
+            }
+        });
+    }
+
+    /// Applies the data records of consecutive blocks at once. `first` is the record of the first block.
+    pub(super) fn apply_extent(&mut self, first: &Entry, extent: MapExtent) {
+        let Some(state) = self.volumes.get_mut(&first.volume) else { return };
+        state.note_write(first.version);
+        self.map.apply_extent(
+            first.volume,
+            first.address,
+            extent,
+            state.snapshots.versions(),
+            &mut self.segments,
+        );
+    }
+
+    fn apply_volume(&mut self, entry: &Entry, payload: &Bytes, length: u16) {
+        let state = self.volumes.get_or_default(entry.volume);
+        if state.record_version <= entry.version {
+            state.record = record(payload, length);
+            state.record_version = entry.version;
+        }
+    }
+
+    /// Maps the blocks that `record` lists into the entry's volume too. Without a valid record, they are lost.
+    fn apply_shared(&mut self, entry: &Entry, blocks: u16, record: Option<&[u8]>) {
+        let Entry { volume, address, version, .. } = *entry;
+        let Some(state) = self.volumes.get_mut(&volume) else { return };
+        state.note_write(version);
+        let range = SharedRange { volume, address, version, count: blocks };
+        let is_within = |extents: &Vec<MapExtent>| {
+            extents.iter().all(|extent| extent.place.segment().index() < self.segments.count())
+        };
+        let extents = record.and_then(|record| sharing::extents(record, blocks, version)).filter(is_within);
+        let (snapshots, mut next) = (state.snapshots.versions(), address);
+        let Some(extents) = extents else {
+            let lost = MapEntry { version, value: MapValue::Lost };
+            self.segments.liveness.note_lost_block(volume);
+            for block in (0..u64::from(blocks)).map(|offset| address.offset(offset)) {
+                self.map.apply(volume, block, lost, snapshots, &mut self.segments);
+            }
+            return;
+        };
+        for extent in extents {
+            self.segments.share(extent.place.segment(), range);
+            let first = next;
+            next = first.offset(extent.blocks());
+            self.map.apply_extent(volume, first, extent, snapshots, &mut self.segments);
+        }
+    }
+
+    fn apply_block(&mut self, entry: &Entry, place: Option<Location>) -> Option<Entry> {
+        let (volume, address, version) = (entry.volume, entry.address, entry.version);
+        let ancestors = match entry.content {
+            Content::Hole { .. } => self.ancestors(volume),
+            _ => Vec::new(),
+        };
+        let state = self.volumes.get_mut(&volume)?;
+        if matches!(entry.content, Content::Data { .. } | Content::Hole { .. } | Content::Unreadable) {
+            state.note_write(version);
+        }
+        state.newest = state.newest.max(version);
+        let snapshots = state.snapshots.versions();
+        let at = |value| MapEntry { version, value };
+        let (map, segments) = (&mut self.map, &mut self.segments);
+        if matches!(entry.content, Content::Lost | Content::Unreadable) {
+            segments.liveness.note_lost_block(volume);
+        }
+        match (entry.content, place) {
+            (Content::Data { checksum }, Some(place)) => {
+                map.apply(volume, address, at(MapValue::Data { place, checksum }), snapshots, segments);
+            }
+            (Content::Moved { checksum }, Some(place)) => {
+                map.apply_move(volume, address, at(MapValue::Data { place, checksum }), segments);
+            }
+            (Content::Lost, _) => map.apply_move(volume, address, at(MapValue::Lost), segments),
+            (Content::Unreadable, _) => map.apply(volume, address, at(MapValue::Lost), snapshots, segments),
+            (Content::Hole { count }, _) => {
+                let covered = HoleContext { snapshots, ancestors: &ancestors };
+                let (address, count) = map.apply_hole(volume, address, count, version, covered, segments)?;
+                return Some(Entry { address, content: Content::Hole { count }, ..entry.clone() });
+            }
+            _ => {}
+        }
+        None
+    }
+}
+
+/// A record without its padding. It is copied, because the payload may be a slice of a whole segment.
+fn record(payload: &Bytes, length: u16) -> Bytes {
+    Bytes::copy_from_slice(&payload[..payload.len().min(usize::from(length))])
+}
+
+impl VolumeState {
+    /// Records a write with this version.
+    fn note_write(&mut self, version: Version) {
+        if version < self.newest {
+            self.late[0] = Some(self.late[0].map_or(version, |late| late.min(version)));
+        }
+        self.newest = self.newest.max(version);
+    }
+
+    /// Records that a checkpoint begins, which covers everything so far.
+    pub(super) fn begin_checkpoint(&mut self) {
+        self.late = [None, self.late[0]];
+    }
+
+    /// Whether a hole over this block was appended but has not settled.
+    pub(super) fn is_becoming_hole(&self, address: BlockAddress) -> bool {
+        self.pending_holes.iter().any(|blocks| blocks.contains(&address.0))
+    }
+
+    /// Whether no data hidden by a hole of this version can reappear, either through replay or from a clone's origin.
+    pub(super) fn is_passed(&self, hole: Version) -> bool {
+        let late = self.late.iter().flatten().filter(|_| !mutant::is(Mutant::HoleForgottenUnderLateWrite));
+        let may_go = self.parent.is_none() || mutant::is(Mutant::CloneHoleForgotten);
+        may_go && hole <= self.passed && late.min().is_none_or(|late| hole < *late)
+    }
+}
