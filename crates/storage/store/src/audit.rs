@@ -9,7 +9,7 @@ use gemel_base::units::{BlockAddress, BlockIdentity, VolumeId};
 use super::contents::Contents;
 use super::map::{Map, MapEntry, MapValue, MemoryMap};
 use super::pool::Store;
-use super::segments::{Segment, SegmentState};
+use super::segments::{Segment, SegmentState, SegmentTable};
 use gemel_store_api::{StoreError, is_shown};
 
 impl Store {
@@ -21,13 +21,13 @@ impl Store {
         let is_tree = {
             let contents = self.shared().contents.borrow();
             if let Some(map) = contents.map.memory() {
-                audit_map(&contents, map)?;
+                audit_map(&contents, &self.shared().segments.table(), map)?;
             }
             audit_sums(&contents)?;
             contents.tree().is_some()
         };
         let last_number = self.shared().log.borrow().position().last_number;
-        for (index, segment) in self.shared().contents.borrow().segments.iter() {
+        for (index, segment) in self.shared().segments.table().iter() {
             if segment.last_batch > last_number {
                 return Err(format!("{index:?} holds batch {} of {last_number}", segment.last_batch));
             }
@@ -66,7 +66,7 @@ impl Store {
                 Err(StoreError::Offline | StoreError::Medium { .. }) => return Ok(()),
                 Err(error) => return Err(error.to_string()),
             };
-            let contents = self.shared().contents.borrow();
+            let (contents, segments) = (self.shared().contents.borrow(), self.shared().segments.table());
             let Some(map) = contents.tree() else { return Ok(()) };
             for (volume, address, entry) in entries {
                 if !contents.volumes.contains_key(&volume) {
@@ -79,11 +79,11 @@ impl Store {
                 let Some(place) = map.location_of(&entry) else {
                     return Err(format!("{volume:?} {address:?} is in a past generation of its segment"));
                 };
-                let may_lie_there = places.take(&contents, (volume, address), &entry, place);
+                let may_lie_there = places.take(&segments, (volume, address), &entry, place);
                 if !may_lie_there && moved() == moved_before {
                     return Err(format!("{place:?} of {volume:?} {address:?} is used twice"));
                 }
-                let segment = contents.segments.get(place.segment());
+                let segment = segments.get(place.segment());
                 let may_be_live = matches!(segment.state, SegmentState::Open | SegmentState::Sealed);
                 if !may_be_live || segment.is_emptied {
                     return Err(format!("{volume:?} {address:?} lies in {:?}, {segment:?}", place.segment()));
@@ -95,9 +95,9 @@ impl Store {
         if moved() != moved_before {
             return Ok(());
         }
-        let contents = self.shared().contents.borrow();
+        let (contents, segments) = (self.shared().contents.borrow(), self.shared().segments.table());
         let is_exact = is_exact && contents.tree().is_some_and(|map| map.tree().is_one_run());
-        for (index, segment) in contents.segments.iter().filter(|(_, segment)| !segment.is_emptied) {
+        for (index, segment) in segments.iter().filter(|(_, segment)| !segment.is_emptied) {
             let referenced: u32 = live.get(&index).copied().unwrap_or(0);
             if segment.live_blocks < referenced || is_exact && segment.live_blocks > referenced {
                 return Err(format!("{index:?} counts {} blocks, has {referenced}", segment.live_blocks));
@@ -114,8 +114,7 @@ impl Store {
     /// The current state of every segment.
     #[must_use]
     pub fn segments(&self) -> Vec<(SegmentIndex, Segment)> {
-        let contents = self.shared().contents.borrow();
-        contents.segments.iter().map(|(index, segment)| (index, *segment)).collect()
+        self.shared().segments.table().iter().map(|(index, segment)| (index, *segment)).collect()
     }
 }
 
@@ -131,7 +130,7 @@ impl SeenLocations {
     /// data, and the segment must list shared ranges.
     fn take(
         &mut self,
-        contents: &Contents,
+        segments: &SegmentTable,
         (volume, address): (VolumeId, BlockAddress),
         entry: &MapEntry,
         place: Location,
@@ -140,16 +139,16 @@ impl SeenLocations {
         let plain = checksum.bind(&BlockIdentity { volume, address, version: entry.version });
         self.entries += 1;
         let other = self.data.insert(place, plain);
-        let is_shared = || contents.segments.sharers().of(place.segment()).next().is_some();
+        let is_shared = || segments.sharers().of(place.segment()).next().is_some();
         other.is_none_or(|other| other == plain && is_shared())
     }
 }
 
-fn audit_map(contents: &Contents, map: &MemoryMap) -> Result<(), String> {
+fn audit_map(contents: &Contents, segments: &SegmentTable, map: &MemoryMap) -> Result<(), String> {
     let mut live: BTreeMap<SegmentIndex, u32> = BTreeMap::new();
     let mut places = SeenLocations::default();
     for (volume, address, entry, place) in map.data_entries() {
-        if !places.take(contents, (volume, address), &entry, place) {
+        if !places.take(segments, (volume, address), &entry, place) {
             return Err(format!("{place:?} of {volume:?} {address:?} is used twice"));
         }
         if !contents.volumes.contains_key(&volume) {
@@ -167,7 +166,7 @@ fn audit_map(contents: &Contents, map: &MemoryMap) -> Result<(), String> {
             ));
         }
     }
-    for (index, segment) in contents.segments.iter() {
+    for (index, segment) in segments.iter() {
         let referenced = live.get(&index).copied().unwrap_or(0);
         if segment.live_blocks != referenced {
             return Err(format!("{index:?} counts {} blocks, has {referenced}", segment.live_blocks));

@@ -159,7 +159,7 @@ impl<'a> MoveReservation<'a> {
             return Some(Self { shared, segments: 0 });
         }
         let (segments, reserve) = (Self::segments_for(shared, blocks), &shared.move_reserve);
-        let free = shared.contents.borrow().segments.free_count();
+        let free = shared.segments.table().free_count();
         (free >= shared.keep_free()[FOREGROUND] + reserve.get() + segments).then(|| {
             reserve.set(reserve.get() + segments);
             Self { shared, segments }

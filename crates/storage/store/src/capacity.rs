@@ -23,7 +23,7 @@ impl Shared {
         let checkpoint = self.segments_for(bytes, members);
         let fewer = self.fewer_members().unwrap_or(members);
         // The unused part of the SSTable budget stays reserved.
-        let tables = self.table_segments().saturating_sub(self.contents.borrow().segments.table_count());
+        let tables = self.table_segments().saturating_sub(self.segments.table().table_count());
         let mut keep = [0; HEADS];
         keep[FOREGROUND] = self.segments_to_grow(bytes, members, fewer) + tables + CLEANER_SEGMENTS;
         // The cleaner must make progress even if that budget is not available, as in a pool that was full when its map
@@ -43,7 +43,7 @@ impl Shared {
     /// Whether there is space for the SSTable that a compaction step writes. It may exceed the budget if nothing else
     /// would bring the SSTables back within it.
     pub(super) fn has_room_to_merge(&self) -> bool {
-        let segments = &self.contents.borrow().segments;
+        let segments = self.segments.table();
         let (free, taken) = (segments.free_count(), segments.table_count() + SEGMENTS_PER_STEP);
         let may_exceed = || {
             self.needs_compaction()
@@ -57,7 +57,7 @@ impl Shared {
     /// cleaner's moves keep causing checkpoints while hosts are stalled.
     pub(super) fn checkpoint_waits_for_compaction(&self) -> bool {
         self.needs_compaction()
-            && self.contents.borrow().segments.table_count() + MIN_TABLE_RESERVE > self.table_segments()
+            && self.segments.table().table_count() + MIN_TABLE_RESERVE > self.table_segments()
             && self.has_room_to_merge()
             && !mutant::is(Mutant::CheckpointsStarveCompaction)
     }
@@ -105,9 +105,9 @@ impl Shared {
         let table = u64::from(geometry.segment_count) * super::checkpoint::SEGMENT_BYTES as u64;
         let [volumes] = contents.volumes.totals();
         let bytes = map + table + volumes + (1 << 16);
-        let tables = Tier::ALL.map(|tier| contents.segments.tables_of(tier)).iter().sum::<usize>()
+        let tables = Tier::ALL.map(|tier| self.segments.table().tables_of(tier)).iter().sum::<usize>()
             * TABLE_LOCATION_BYTES;
-        bytes + (tables + contents.segments.sharers().len() * SHARER_BYTES) as u64
+        bytes + (tables + self.segments.table().sharers().len() * SHARER_BYTES) as u64
     }
 
     /// The segments that a checkpoint of `bytes` takes across `members`.
@@ -159,7 +159,7 @@ impl Shared {
     /// Whether there is space for checkpoints across the remaining disks, and for the cleaner's current moves, which
     /// were chosen to fill a full-width segment.
     fn may_narrow(&self, live: MemberSet) -> bool {
-        let free = self.contents.borrow().segments.free_count();
+        let free = self.segments.table().free_count();
         let all = self.array.slots(Tier::Capacity);
         free >= self.segments_to_grow(self.checkpoint_bytes(), all, live) + CLEANER_SEGMENTS / 2
     }

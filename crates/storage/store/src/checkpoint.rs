@@ -12,10 +12,8 @@
 //! those that were empty at P and end before it, and those of the previous checkpoint.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
 
 use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
@@ -35,7 +33,7 @@ use super::mac::{self, MAC_ENTRIES};
 use super::map::lsm::TreeOptions;
 use super::map::{Map, SavePosition};
 use super::root::{CheckpointReference, Root};
-use super::segments::{Segment, SegmentState};
+use super::segments::{SegmentState, SegmentTable};
 use super::shared::Shared;
 use super::statistics::add;
 use super::stripe::{NewStripe, StoredStripe};
@@ -52,19 +50,19 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
     if shared.stopped.get() && shared.log.borrow().durable < position.last_number {
         return Err(StoreError::Offline);
     }
-    let (releasable, passed) = {
+    let releasable = shared.segments.releasable(position.last_number);
+    let passed = {
         let mut contents = shared.contents.borrow_mut();
-        let mut releasable = releasable_segments(&contents, position.last_number);
-        releasable.retain(|segment| !shared.sharing.is_pinned(*segment));
+
         contents.volumes.for_each_mut(|_, volume| volume.begin_checkpoint());
         let passed: Vec<_> = contents.volumes.iter().map(|(id, volume)| (*id, volume.newest)).collect();
         if let Some(map) = contents.tree() {
             map.tree().freeze();
         }
-        (releasable, passed)
+        passed
     };
     let early = mutant::is(Mutant::SegmentsBeforeTablesInCheckpoint)
-        .then(|| CapturedTable::of(&shared.contents.borrow(), &releasable));
+        .then(|| CapturedTable::of(&shared.contents.borrow(), &shared.segments.table(), &releasable));
     flush_map(shared).await?;
     let (head, retired) = encode_head(shared, &releasable, early);
     let segments = shared.checkpoint_segments();
@@ -109,16 +107,6 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The segments that have no references and end before the start of replay, and those of the checkpoint that is being
-/// replaced.
-fn releasable_segments(contents: &Contents, replay_from: u64) -> Vec<SegmentIndex> {
-    let is_releasable = |segment: &Segment| !segment.is_empty() || segment.last_batch <= replay_from;
-    let releasable = contents.segments.reclaimable().filter(|(_, segment)| is_releasable(segment));
-    let mut releasable: Vec<SegmentIndex> = releasable.map(|(index, _)| index).collect();
-    releasable.sort_unstable();
-    releasable
-}
-
 /// Flushes the frozen memtables of an on-disk map to SSTables.
 async fn flush_map(shared: &Rc<Shared>) -> Result<(), StoreError> {
     loop {
@@ -126,8 +114,8 @@ async fn flush_map(shared: &Rc<Shared>) -> Result<(), StoreError> {
             Some(map) => map.tree().flush(),
             None => return Ok(()),
         };
-        let Some(turn) = flushing.await? else { return Ok(()) };
-        shared.contents.borrow_mut().apply_merge_step(&turn);
+        let Some(step) = flushing.await? else { return Ok(()) };
+        shared.contents.borrow_mut().apply_merge_step(&step, &mut shared.segments.references());
     }
 }
 
@@ -135,7 +123,7 @@ async fn flush_map(shared: &Rc<Shared>) -> Result<(), StoreError> {
 /// SSTables. Also returns how many SSTables the map had retired by then.
 fn encode_head(shared: &Shared, releasable: &[SegmentIndex], early: Option<CapturedTable>) -> (Head, usize) {
     let mut contents = shared.contents.borrow_mut();
-    let table = early.unwrap_or_else(|| CapturedTable::of(&contents, releasable));
+    let table = early.unwrap_or_else(|| CapturedTable::of(&contents, &shared.segments.table(), releasable));
     let (mut bytes, mut retired) = (Vec::new(), 0);
     if let Some(map) = contents.tree() {
         retired = map.tables().retire(map.tree().take_retired());
@@ -183,70 +171,17 @@ async fn write_contents(
     }
     piece.clear();
     encode_volumes(&mut piece, &shared.contents.borrow());
-    encode_sharers(&mut piece, &shared.contents.borrow());
+    encode_sharers(&mut piece, &shared.segments.table());
     encode_end(&mut piece);
     writer.put(&piece).await?;
     writer.finish().await
 }
 
-/// Frees segments, discarding them first if that is enabled. Only a writer that needs these very segments waits for the
-/// discards.
-fn release(shared: &Rc<Shared>, mut releasable: Vec<SegmentIndex>, used: &[SegmentUse]) {
-    {
-        let mut contents = shared.contents.borrow_mut();
-        releasable.retain(|segment| {
-            let is_new = used.iter().any(|used| used.segment == *segment);
-            // If a read has it pinned, the next checkpoint frees it.
-            let is_free = contents.segments.get(*segment).readers == 0 && !is_new;
-            if is_free {
-                contents.segments.end_use(*segment);
-                shared.array.proven(*segment);
-            }
-            is_free
-        });
-    }
-    // While earlier discards are still running, skip discarding these segments.
-    if shared.options.discard && shared.discarding.get() == 0 {
-        shared.discarding.set(shared.discarding.get() + releasable.len());
-        shared.runtime.spawn(Box::pin(discard(shared.clone(), releasable)));
-    } else {
-        make_available(shared, &releasable);
-        shared.progress.notify();
-    }
+/// Frees the `releasable` segments, except those that the new checkpoint has `used`.
+fn release(shared: &Shared, mut releasable: Vec<SegmentIndex>, used: &[SegmentUse]) {
+    releasable.retain(|segment| used.iter().all(|used| used.segment != *segment));
+    shared.segments.free(releasable, &shared.array, shared.options.discard.then_some(&shared.runtime));
 }
-
-fn make_available(shared: &Shared, segments: &[SegmentIndex]) {
-    let segment_table = &mut shared.contents.borrow_mut().segments;
-    segments.iter().for_each(|segment| segment_table.may_be_taken(*segment));
-    shared.work.notify();
-}
-
-/// Discards segments one by one. Each becomes available only when its discard is complete, because a late discard would
-/// destroy new data. After a timeout, the remaining segments become available without being discarded.
-async fn discard(shared: Rc<Shared>, segments: Vec<SegmentIndex>) {
-    let mut patience = shared.runtime.sleep(DISCARD_TIMEOUT);
-    let done = |segments: &[SegmentIndex]| {
-        make_available(&shared, segments);
-        shared.discarding.set(shared.discarding.get() - segments.len());
-    };
-    for (index, segment) in segments.iter().enumerate() {
-        match select(Box::pin(shared.array.discard_segment(*segment)), patience).await {
-            Either::Left(((), left)) => patience = left,
-            Either::Right(((), discarding)) => {
-                done(&segments[index + 1..]);
-                shared.progress.notify();
-                discarding.await;
-                done(&[*segment]);
-                break;
-            }
-        }
-        done(&[*segment]);
-    }
-    shared.progress.notify();
-}
-
-/// Time limit for the discards after one checkpoint.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Splits the byte stream of a checkpoint into batches.
 struct CheckpointWriter {
@@ -296,7 +231,7 @@ impl CheckpointWriter {
         }
         if let Some(unused) = self.next.take() {
             self.used.retain(|used| *used != unused);
-            self.shared.contents.borrow_mut().segments.release(unused.segment);
+            self.shared.segments.abandon(unused.segment);
         }
         let Some(first) = self.first else { return Err(StoreError::Offline) };
         Ok(CheckpointReference { identity: self.identity, first, batches: self.number })
@@ -304,8 +239,7 @@ impl CheckpointWriter {
 
     /// Frees the segments of a checkpoint that could not be completed.
     fn give_back(&mut self) {
-        let mut contents = self.shared.contents.borrow_mut();
-        self.used.drain(..).for_each(|used| contents.segments.release(used.segment));
+        self.used.drain(..).for_each(|used| self.shared.segments.abandon(used.segment));
     }
 
     async fn write_batch(&mut self) -> Result<(), StoreError> {
@@ -363,9 +297,8 @@ impl CheckpointWriter {
         }
         let members = self.shared.members_for_writing();
         let mut take = || {
-            let mut contents = self.shared.contents.borrow_mut();
-            let taken =
-                contents.segments.take(SegmentState::Checkpoint, members).ok_or(StoreError::OutOfSpace)?;
+            let taken = self.shared.segments.allocate(Tier::Capacity, SegmentState::Checkpoint, members);
+            let taken = taken.ok_or(StoreError::OutOfSpace)?;
             self.used.push(taken);
             Ok::<_, StoreError>(taken)
         };
@@ -374,7 +307,7 @@ impl CheckpointWriter {
             None => take()?,
         };
         self.next = Some(take()?);
-        self.shared.contents.borrow_mut().segments.get_mut(place.segment).members = members;
+        self.shared.segments.open(place.segment, members);
         self.first.get_or_insert(place);
         Ok((place, members, 0))
     }
@@ -411,7 +344,7 @@ pub(super) async fn load(
     reference: &CheckpointReference,
     tables: &PoolTables,
     options: &TreeOptions,
-) -> Result<Contents, LoadError> {
+) -> Result<(Contents, SegmentTable), LoadError> {
     let tree = Some((tables.clone(), options.clone()));
     let mut decoder = Decoder::new(array.geometry(), tree);
     let mut used = Vec::new();
@@ -447,10 +380,10 @@ pub(super) async fn load(
             return Err(LoadError::Damaged { batch: number });
         }
     }
-    let mut contents = decoder.finish().ok_or(LoadError::Damaged { batch: number })?;
+    let (contents, mut segments) = decoder.finish().ok_or(LoadError::Damaged { batch: number })?;
     for (place, members) in used {
-        contents.segments.observe(place, members, 0);
-        contents.segments.get_mut(place.segment).state = SegmentState::Checkpoint;
+        segments.observe(place, members, 0);
+        segments.get_mut(place.segment).state = SegmentState::Checkpoint;
     }
-    Ok(contents)
+    Ok((contents, segments))
 }

@@ -18,8 +18,7 @@ use super::contents::{Contents, VolumeState, Volumes};
 use super::map::lsm::{TAG_TREE, TreeOptions};
 use super::map::record::{PACKED, TAG_PACKED_PAGE, TAG_PAGE};
 use super::map::{Map, MemoryMap, StoreMap, TreeMap, View};
-use super::segments::{Chunk, Segment, SegmentState, SegmentTable};
-use super::sharing::SharedRange;
+use super::segments::{Chunk, Segment, SegmentState, SegmentTable, SharedRange};
 use super::tables::{PoolTables, TAG_TABLE_LOCATION};
 use gemel_store_api::MAX_SNAPSHOT_RECORD_BYTES;
 
@@ -56,13 +55,13 @@ pub(super) struct CapturedTable {
 
 impl CapturedTable {
     /// Captures the table. The segments in `released`, which must be sorted, are written as free.
-    pub(super) fn of(contents: &Contents, released: &[SegmentIndex]) -> Self {
+    pub(super) fn of(contents: &Contents, segments: &SegmentTable, released: &[SegmentIndex]) -> Self {
         assert!(released.is_sorted());
         let (mut head, mut tail) = (Vec::new(), Vec::new());
         head.put_u8(TAG_TABLE);
         head.put_u32(if contents.tree().is_some() { STREAM_VERSION } else { STREAM_VERSION_IN_MEMORY });
-        head.put_u64(contents.segments.next_generation());
-        head.put_u32(contents.segments.count() as u32);
+        head.put_u64(segments.next_generation());
+        head.put_u32(segments.count() as u32);
         let in_memory = contents.tree().map(|map| {
             let mut counts: BTreeMap<SegmentIndex, u32> = BTreeMap::new();
             map.places_in_memory()
@@ -72,7 +71,7 @@ impl CapturedTable {
         if mutant::is(Mutant::SnapshotsBeforeMapInCheckpoint) {
             put_volumes(&mut tail, contents);
         }
-        let chunks = contents.segments.capture().into_iter();
+        let chunks = segments.capture().into_iter();
         Self { head, chunks, next: SegmentIndex(0), released: released.to_vec(), in_memory, tail }
     }
 }
@@ -137,11 +136,11 @@ fn put_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
 }
 
 /// Encodes the shared ranges. Those in a segment that this checkpoint frees are ignored on loading.
-pub(super) fn encode_sharers(bytes: &mut Vec<u8>, contents: &Contents) {
+pub(super) fn encode_sharers(bytes: &mut Vec<u8>, segments: &SegmentTable) {
     if mutant::is(Mutant::SharersLostInCheckpoint) {
         return;
     }
-    for (segment, range) in contents.segments.sharers().iter() {
+    for (segment, range) in segments.sharers().iter() {
         bytes.put_u8(TAG_SHARER);
         bytes.put_u32(segment.0);
         bytes.put_u32(range.volume.0);
@@ -211,12 +210,12 @@ impl Decoder {
         Ok(())
     }
 
-    /// The contents, if the stream was complete. Live blocks are not counted yet.
-    pub(super) fn finish(self) -> Option<Contents> {
+    /// The contents and the segment table, if the stream was complete. Live blocks are not counted yet.
+    pub(super) fn finish(self) -> Option<(Contents, SegmentTable)> {
         let segments = self.segments.filter(|_| self.ended)?;
-        let mut contents = Contents { map: self.map, segments, volumes: self.volumes };
+        let mut contents = Contents { map: self.map, volumes: self.volumes };
         contents.announce_snapshots();
-        Some(contents)
+        Some((contents, segments))
     }
 
     /// Reads one record from the front of `bytes`.

@@ -49,7 +49,7 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
     let is_written = checkpoint::write(shared).await.is_ok();
     if !is_written {
         // Otherwise writes that wait for space would cause an endless series of immediate retries.
-        let free = || shared.contents.borrow().segments.free_count();
+        let free = || shared.segments.table().free_count();
         let before = free();
         shared.runtime.sleep(RETRY).await;
         // With the segments whose discards have completed since, the next attempt may succeed.
@@ -74,10 +74,10 @@ fn is_due_for_log(shared: &Shared) -> bool {
     let contents = shared.contents.borrow();
     let is_due_for = |map: &TreeMap| {
         // Compaction is waiting for its retired SSTables to be freed.
-        let is_short = contents.segments.table_count() * 4 > shared.table_segments() * 3;
+        let is_short = shared.segments.table().table_count() * 4 > shared.table_segments() * 3;
         // Copies fill a memtable with very little log, and each checkpoint lists all segments, which takes megabytes in
         // a large pool.
-        let list_bytes = (contents.segments.count() * checkpoint::SEGMENT_BYTES) as u64;
+        let list_bytes = (shared.segments.table().count() * checkpoint::SEGMENT_BYTES) as u64;
         let is_worth_it = shared.log_bytes.get() >= LOG_TO_TABLE_RATIO * list_bytes;
         let memtables = if is_worth_it { 1 } else { TreeOptions::PRESSING_MEMTABLES };
         map.tree().memtables() >= memtables || (is_short && map.tree().retired_tables() > 0)
@@ -88,7 +88,7 @@ fn is_due_for_log(shared: &Shared) -> bool {
 /// Whether free segments are short, and a checkpoint would free enough of them or hosts are about to run out.
 fn is_due_for_space(shared: &Shared) -> bool {
     let (free, total, max_emptied) = {
-        let segments = &shared.contents.borrow().segments;
+        let segments = shared.segments.table();
         (segments.free_count(), segments.count_of(Tier::Capacity), segments.max_reclaimable())
     };
     if free >= target_free_segments(shared) {
@@ -111,25 +111,12 @@ fn is_due_for_space(shared: &Shared) -> bool {
 /// A checkpoint frees the empty segments but writes the whole map, so it should free this many, unless nothing else is
 /// left to do. crates/testing/store-sim/tests/store/amplification.rs shows what the threshold costs.
 pub(super) fn worthwhile_segments(shared: &Shared) -> usize {
-    (shared.contents.borrow().segments.count_of(Tier::Capacity) / 32).max(2 * shared.checkpoint_segments())
+    (shared.segments.table().count_of(Tier::Capacity) / 32).max(2 * shared.checkpoint_segments())
 }
 
 /// The empty log segments of the capacity tier that a checkpoint would free now.
 pub(super) fn emptied_segments(shared: &Shared) -> usize {
-    emptied_of(shared, Tier::Capacity)
-}
-
-/// The same for either tier.
-pub(super) fn emptied_of(shared: &Shared, tier: Tier) -> usize {
-    let (contents, durable) = (shared.contents.borrow(), shared.log.borrow().durable);
-    let emptied = contents.segments.reclaimable().filter(|(index, segment)| {
-        let is_unused = segment.readers == 0 && !shared.sharing.is_pinned(*index);
-        segment.is_empty()
-            && segment.last_batch <= durable
-            && is_unused
-            && contents.segments.tier_of(*index) == tier
-    });
-    emptied.count()
+    shared.segments.emptied(Tier::Capacity, shared.log.borrow().durable)
 }
 
 /// The SSTables that a checkpoint would free now.

@@ -61,11 +61,11 @@ impl Store {
     /// Known permanent damage to the map, if any.
     #[must_use]
     pub fn map_damage(&self) -> Option<MapDamage> {
-        let (merges, contents) = (&self.shared().merges, self.shared().contents.borrow());
+        let (merges, segments) = (&self.shared().merges, &self.shared().segments);
         if merges.has_failed.get() {
             return Some(MapDamage::StopsMerges);
         }
-        let is_table = |index: &SegmentIndex| contents.segments.get(*index).state == SegmentState::Table;
+        let is_table = |index: &SegmentIndex| segments.get(*index).state == SegmentState::Table;
         merges.beyond_parity.borrow().iter().any(is_table).then_some(MapDamage::Found)
     }
 }
@@ -180,8 +180,8 @@ async fn step(shared: &Rc<Shared>) -> Result<bool, StoreError> {
         let Some(map) = contents.tree() else { return Ok(false) };
         map.tree().merge(may_forget)
     };
-    let Some(turn) = merging.await? else { return Ok(false) };
-    shared.contents.borrow_mut().apply_merge_step(&turn);
+    let Some(step) = merging.await? else { return Ok(false) };
+    shared.contents.borrow_mut().apply_merge_step(&step, &mut shared.segments.references());
     Ok(true)
 }
 

@@ -10,19 +10,19 @@ use super::batch::{Content, Entry};
 use super::map::Map;
 use super::map::lsm::MergeStep;
 use super::map::{HoleContext, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View};
-use super::segments::SegmentTable;
+use super::segments::{SegmentTable, SharedRange};
 use super::sharing;
-use super::sharing::SharedRange;
 use super::snapshots::Snapshots;
 use gemel_array::Location;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_map::volume_map::{Summed, VolumeMap};
 
-/// The state that results from the log so far, and that replay rebuilds.
+/// The map and the volumes, as they result from the log so far. Methods that change the map count its references in the
+/// segment table that they are given.
 pub(super) struct Contents {
     pub(super) map: StoreMap,
-    pub(super) segments: SegmentTable,
+
     pub(super) volumes: Volumes,
 }
 
@@ -65,8 +65,8 @@ pub(super) struct VolumeState {
 
 impl Contents {
     /// The contents of an empty pool.
-    pub(super) fn blank(segments: SegmentTable) -> Self {
-        Self { map: StoreMap::Memory(MemoryMap::default()), segments, volumes: Volumes::default() }
+    pub(super) fn blank() -> Self {
+        Self { map: StoreMap::Memory(MemoryMap::default()), volumes: Volumes::default() }
     }
 
     /// The map's LSM tree, if it has one.
@@ -75,9 +75,9 @@ impl Contents {
     }
 
     /// Updates the live counts for the locations that a flush or merge released.
-    pub(super) fn apply_merge_step(&mut self, turn: &MergeStep) {
+    pub(super) fn apply_merge_step(&mut self, step: &MergeStep, segments: &mut SegmentTable) {
         if let StoreMap::Tree(tree) = &self.map {
-            tree.apply_merge_step(turn, &mut self.segments);
+            tree.apply_merge_step(step, segments);
         }
     }
 
@@ -89,6 +89,7 @@ impl Contents {
         entry: &Entry,
         place: Option<Location>,
         payload: Option<&Bytes>,
+        segments: &mut SegmentTable,
     ) -> Option<Entry> {
         let volume = entry.volume;
         match entry.content {
@@ -98,7 +99,7 @@ impl Contents {
             }
             Content::VolumeDropped => {
                 self.volumes.remove(&volume);
-                self.map.drop_volume(volume, &mut self.segments).then(|| entry.clone())
+                self.map.drop_volume(volume, segments).then(|| entry.clone())
             }
             Content::Clone { length, origin, snapshot, .. } => {
                 self.apply_volume(entry, &payload.cloned().unwrap_or_default(), length);
@@ -118,13 +119,13 @@ impl Contents {
                 self.map.set_snapshots(volume, state.snapshots.versions());
                 None
             }
-            Content::SnapshotDropped { snapshot } => self.drop_snapshot(entry, snapshot),
+            Content::SnapshotDropped { snapshot } => self.drop_snapshot(entry, snapshot, segments),
             Content::Shared { blocks, length, .. } => {
                 let record = payload.and_then(|payload| payload.get(..usize::from(length)));
-                self.apply_shared(entry, blocks, record);
+                self.apply_shared(entry, blocks, record, segments);
                 None
             }
-            _ => self.apply_block(entry, place),
+            _ => self.apply_block(entry, place, segments),
         }
     }
 
@@ -187,7 +188,12 @@ impl Contents {
 
     /// Deletes the snapshot immediately and releases its blocks in steps. The record for each later step starts at a
     /// higher address.
-    fn drop_snapshot(&mut self, entry: &Entry, snapshot: Version) -> Option<Entry> {
+    fn drop_snapshot(
+        &mut self,
+        entry: &Entry,
+        snapshot: Version,
+        segments: &mut SegmentTable,
+    ) -> Option<Entry> {
         let state = self.volumes.get_mut(&entry.volume)?;
         state.newest = state.newest.max(entry.version);
         let mut dropped = snapshot;
@@ -203,34 +209,28 @@ impl Contents {
             return None;
         }
         let (map, left) = (&mut self.map, state.snapshots.versions());
-        let address = map.drop_snapshot(entry.volume, dropped, entry.address, left, &mut self.segments)?;
+        let address = map.drop_snapshot(entry.volume, dropped, entry.address, left, segments)?;
         Some(Entry { address, content: Content::SnapshotDropped { snapshot: dropped }, ..entry.clone() })
     }
 
     /// Releases the versions that no snapshot shows, once all snapshots are known. A checkpoint may hold older versions
     /// whose snapshots were deleted while it was written.
-    pub(super) fn release_unshown(&mut self) {
+    pub(super) fn release_unshown(&mut self, segments: &mut SegmentTable) {
         self.volumes.for_each_mut(|volume, state| {
             state.is_unswept = false;
             let mut rest = Some(BlockAddress(0));
             while let Some(from) = rest {
                 let left = state.snapshots.versions();
-                rest = self.map.drop_snapshot(volume, Version::default(), from, left, &mut self.segments);
+                rest = self.map.drop_snapshot(volume, Version::default(), from, left, segments);
             }
         });
     }
 
     /// Applies the data records of consecutive blocks at once. `first` is the record of the first block.
-    pub(super) fn apply_extent(&mut self, first: &Entry, extent: MapExtent) {
+    pub(super) fn apply_extent(&mut self, first: &Entry, extent: MapExtent, segments: &mut SegmentTable) {
         let Some(state) = self.volumes.get_mut(&first.volume) else { return };
         state.note_write(first.version);
-        self.map.apply_extent(
-            first.volume,
-            first.address,
-            extent,
-            state.snapshots.versions(),
-            &mut self.segments,
-        );
+        self.map.apply_extent(first.volume, first.address, extent, state.snapshots.versions(), segments);
     }
 
     fn apply_volume(&mut self, entry: &Entry, payload: &Bytes, length: u16) {
@@ -242,33 +242,44 @@ impl Contents {
     }
 
     /// Maps the blocks that `record` lists into the entry's volume too. Without a valid record, they are lost.
-    fn apply_shared(&mut self, entry: &Entry, blocks: u16, record: Option<&[u8]>) {
+    fn apply_shared(
+        &mut self,
+        entry: &Entry,
+        blocks: u16,
+        record: Option<&[u8]>,
+        segments: &mut SegmentTable,
+    ) {
         let Entry { volume, address, version, .. } = *entry;
         let Some(state) = self.volumes.get_mut(&volume) else { return };
         state.note_write(version);
         let range = SharedRange { volume, address, version, count: blocks };
         let is_within = |extents: &Vec<MapExtent>| {
-            extents.iter().all(|extent| extent.place.segment().index() < self.segments.count())
+            extents.iter().all(|extent| extent.place.segment().index() < segments.count())
         };
         let extents = record.and_then(|record| sharing::extents(record, blocks, version)).filter(is_within);
         let (snapshots, mut next) = (state.snapshots.versions(), address);
         let Some(extents) = extents else {
             let lost = MapEntry { version, value: MapValue::Lost };
-            self.segments.liveness.note_lost_block(volume);
+            segments.liveness.note_lost_block(volume);
             for block in (0..u64::from(blocks)).map(|offset| address.offset(offset)) {
-                self.map.apply(volume, block, lost, snapshots, &mut self.segments);
+                self.map.apply(volume, block, lost, snapshots, segments);
             }
             return;
         };
         for extent in extents {
-            self.segments.share(extent.place.segment(), range);
+            segments.share(extent.place.segment(), range);
             let first = next;
             next = first.offset(extent.blocks());
-            self.map.apply_extent(volume, first, extent, snapshots, &mut self.segments);
+            self.map.apply_extent(volume, first, extent, snapshots, segments);
         }
     }
 
-    fn apply_block(&mut self, entry: &Entry, place: Option<Location>) -> Option<Entry> {
+    fn apply_block(
+        &mut self,
+        entry: &Entry,
+        place: Option<Location>,
+        segments: &mut SegmentTable,
+    ) -> Option<Entry> {
         let (volume, address, version) = (entry.volume, entry.address, entry.version);
         let ancestors = match entry.content {
             Content::Hole { .. } => self.ancestors(volume),
@@ -281,7 +292,7 @@ impl Contents {
         state.newest = state.newest.max(version);
         let snapshots = state.snapshots.versions();
         let at = |value| MapEntry { version, value };
-        let (map, segments) = (&mut self.map, &mut self.segments);
+        let map = &mut self.map;
         if matches!(entry.content, Content::Lost | Content::Unreadable) {
             segments.liveness.note_lost_block(volume);
         }

@@ -191,7 +191,7 @@ async fn pass(
 
 /// Whether enough segments are free for host writes, even after moving a window.
 fn has_room(shared: &Shared) -> bool {
-    shared.contents.borrow().segments.free_count() >= min_free_segments(shared) + window_segments(shared)
+    shared.segments.table().free_count() >= min_free_segments(shared) + window_segments(shared)
 }
 
 /// Segments that the blocks of a window fill.

@@ -37,7 +37,7 @@ pub(super) async fn read(shared: &Shared, runs: &[Run]) -> Vec<Option<Bytes>> {
     let plan = |run: &Run| {
         let Source::Rows { place, checksums } = &run.source else { return None };
         let inputs = match lacks(array, *place) {
-            true => shared.contents.borrow().segments.get(place.segment()).members.without(place.slot()),
+            true => shared.segments.get(place.segment()).members.without(place.slot()),
             false => MemberSet::EMPTY.with(place.slot()),
         };
         let narrow_key = narrow::are_possible(array, inputs.with(place.slot())).then(|| array.log_key());

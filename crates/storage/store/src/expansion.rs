@@ -18,6 +18,7 @@ use super::map::lsm::TreeOptions;
 use super::map::{MapEntry, MapValue, MemoryMap, StoreMap, TreeMap};
 use super::options::StoreOptions;
 use super::pool::Store;
+use super::segments::SegmentTable;
 use super::shared::Shared;
 use super::tables::{PoolTables, first_table};
 use super::{compaction, liveness, restripe, tiering};
@@ -107,7 +108,7 @@ impl Store {
 /// Brings the store in line with the array's new geometry.
 fn adopt_geometry(shared: &Rc<Shared>) {
     let array = &shared.array;
-    shared.contents.borrow_mut().segments.grow(array.geometry().segment_count as usize, array.layout());
+    shared.segments.grow(array);
     if let Some(map) = shared.contents.borrow().tree() {
         map.tree().set_table_blocks(tree_options(array, &shared.options).table_blocks);
     }
@@ -147,10 +148,15 @@ pub(super) fn tree_options(array: &Array, options: &StoreOptions) -> TreeOptions
 }
 
 /// Converts the in-memory map of a pool that is being opened, if it is too large.
-pub(super) fn convert_map_on_opening(contents: &mut Contents, array: &Array, options: &StoreOptions) {
+pub(super) fn convert_map_on_opening(
+    contents: &mut Contents,
+    segments: &mut SegmentTable,
+    array: &Array,
+    options: &StoreOptions,
+) {
     if contents.tree().is_none() && keeps_tree(array, options) {
-        let mut conversion = Conversion::begin(contents, array, options);
-        while conversion.step(contents) {}
+        let mut conversion = Conversion::begin(contents, segments, array, options);
+        while conversion.step(contents, segments) {}
         contents.map = StoreMap::Tree(conversion.tree);
     }
 }
@@ -160,8 +166,13 @@ async fn convert_map(shared: &Rc<Shared>) {
     let _no_checkpoint = shared.checkpointing.lock().await;
     let _paused = Pause::begin(shared);
     shared.progress.until(|| shared.log.borrow().in_flight.is_empty() || shared.stopped.get()).await;
-    let mut conversion = Conversion::begin(&mut shared.contents.borrow_mut(), &shared.array, &shared.options);
-    while conversion.step(&mut shared.contents.borrow_mut()) {
+    let mut conversion = Conversion::begin(
+        &shared.contents.borrow(),
+        &mut shared.segments.references(),
+        &shared.array,
+        &shared.options,
+    );
+    while conversion.step(&shared.contents.borrow(), &mut shared.segments.references()) {
         shared.runtime.give_way().await;
     }
     if shared.stopped.get() {
@@ -205,38 +216,48 @@ struct Conversion {
 
 impl Conversion {
     /// Inserts the older versions first, as in the log.
-    fn begin(contents: &mut Contents, array: &Array, options: &StoreOptions) -> Self {
+    fn begin(
+        contents: &Contents,
+        segments: &mut SegmentTable,
+        array: &Array,
+        options: &StoreOptions,
+    ) -> Self {
         let options = tree_options(array, options);
         // Use large memtables: each SSTable takes whole segments, however little of them it fills.
         let memtable_entries = options.table_blocks as usize * ROWS_PER_BLOCK;
-        let mut tree = TreeMap::new(PoolTables::new(array.clone()), options, contents.segments.uses());
+        let mut tree = TreeMap::new(PoolTables::new(array.clone()), options, segments.uses());
         for (volume, state) in contents.volumes.iter() {
             tree.set_snapshots(*volume, state.snapshots.versions());
         }
         let mut conversion =
             Self { tree, next: (VolumeId(0), BlockAddress(0)), entries: 0, memtable_entries };
         let older: Vec<_> = contents.map.memory().into_iter().flat_map(MemoryMap::older_entries).collect();
-        conversion.insert(contents, &older);
+        conversion.insert(contents, segments, &older);
         conversion
     }
 
     /// Inserts the next of the newest versions. Returns whether there were any.
-    fn step(&mut self, contents: &mut Contents) -> bool {
+    fn step(&mut self, contents: &Contents, segments: &mut SegmentTable) -> bool {
         let rest = contents
             .map
             .memory()
             .into_iter()
             .flat_map(|map| map.newest_entries_from(self.next.0, self.next.1));
         let some: Vec<_> = rest.take(ENTRIES_PER_STEP).collect();
-        self.insert(contents, &some);
+        self.insert(contents, segments, &some);
         some.last().inspect(|(volume, address, _)| self.next = (*volume, address.offset(1))).is_some()
     }
 
-    fn insert(&mut self, contents: &mut Contents, entries: &[(VolumeId, BlockAddress, MapEntry)]) {
+    fn insert(
+        &mut self,
+        contents: &Contents,
+        segments: &mut SegmentTable,
+        entries: &[(VolumeId, BlockAddress, MapEntry)],
+    ) {
         for (volume, address, entry) in entries.iter().copied() {
             let snapshots = contents.volumes.get(&volume).map_or(&[][..], |state| state.snapshots.versions());
             if entry.value == MapValue::Lost {
-                contents.segments.liveness.note_lost_block(volume);
+                segments.liveness.note_lost_block(volume);
             }
             self.tree.take_over(volume, address, entry, snapshots);
             self.entries += 1;

@@ -40,15 +40,15 @@ pub fn batch_header(data: &[u8]) {
     }
     assert!(places.iter().all(|place| place.is_within(&GEOMETRY)));
     let segments = SegmentTable::new(&GEOMETRY).iter().map(|(_, segment)| *segment).collect();
-    let mut contents = Contents::blank(SegmentTable::restore(segments, 1));
-    contents.segments.observe(header.place, header.members, header.number);
+    let (mut contents, mut segments) = (Contents::blank(), SegmentTable::restore(segments, 1));
+    segments.observe(header.place, header.members, header.number);
     for next in header.heads.iter().filter_map(|head| head.next) {
-        contents.segments.observe(next, header.members, 0);
+        segments.observe(next, header.members, 0);
     }
-    replay(&mut contents, &header);
-    assert_eq!(contents.segments.recount(references(&contents.map).into_iter()), None);
-    replay(&mut contents, &header);
-    assert_counts(&contents);
+    replay(&mut contents, &mut segments, &header);
+    assert_eq!(segments.recount(references(&contents.map).into_iter()), None);
+    replay(&mut contents, &mut segments, &header);
+    assert_counts(&contents, &segments);
 }
 
 /// Fuzzes the byte stream of a checkpoint. The first byte selects the size of the pieces in which it is read.
@@ -57,18 +57,19 @@ pub fn checkpoint(data: &[u8]) {
     let mut in_pieces = contents(stream, 1 + usize::from(*choice) * 16);
     let mut at_once = contents(stream, stream.len().max(1));
     for is_packed in [false, true] {
-        let encode = |contents: &mut Contents| encode(contents, is_packed);
+        let encode =
+            |(contents, segments): &mut (Contents, SegmentTable)| encode(contents, segments, is_packed);
         let encoded = at_once.as_mut().map(encode);
         assert_eq!(in_pieces.as_mut().map(encode), encoded);
         let Some(encoded) = encoded else { return };
         let again = contents(&encoded, BLOCK_SIZE);
         assert!(again.is_some_and(|mut again| encode(&mut again) == encoded));
     }
-    let Some(mut found) = at_once else { return };
+    let Some((mut found, mut segments)) = at_once else { return };
     assert!(references(&found.map).iter().all(|place| place.is_within(&GEOMETRY)));
-    found.release_unshown();
-    if found.segments.recount(references(&found.map).into_iter()).is_none() {
-        assert_counts(&found);
+    found.release_unshown(&mut segments);
+    if segments.recount(references(&found.map).into_iter()).is_none() {
+        assert_counts(&found, &segments);
     }
 }
 
@@ -111,17 +112,17 @@ fn position(header: &BatchHeader, place: Location) -> (usize, u32) {
     (column.expect("payload lies in a data column"), place.row())
 }
 
-fn replay(contents: &mut Contents, header: &BatchHeader) {
+fn replay(contents: &mut Contents, segments: &mut SegmentTable, header: &BatchHeader) {
     let payload = Bytes::from_static(&[0; BLOCK_SIZE]);
     for (entry, place) in header.entries_with_places() {
         let mut rest = Some(entry.clone());
         while let Some(entry) = rest {
-            rest = contents.apply(&entry, place, Some(&payload));
+            rest = contents.apply(&entry, place, Some(&payload), segments);
         }
     }
 }
 
-fn contents(stream: &[u8], piece_bytes: usize) -> Option<Contents> {
+fn contents(stream: &[u8], piece_bytes: usize) -> Option<(Contents, SegmentTable)> {
     let mut decoder = Decoder::new(GEOMETRY, None);
     for piece in stream.chunks(piece_bytes) {
         decoder.feed(piece).ok()?;
@@ -129,9 +130,9 @@ fn contents(stream: &[u8], piece_bytes: usize) -> Option<Contents> {
     decoder.finish()
 }
 
-fn encode(contents: &mut Contents, is_packed: bool) -> Vec<u8> {
+fn encode(contents: &mut Contents, segments: &SegmentTable, is_packed: bool) -> Vec<u8> {
     contents.map.allow_packing(is_packed);
-    let mut bytes: Vec<u8> = CapturedTable::of(contents, &[]).flatten().collect();
+    let mut bytes: Vec<u8> = CapturedTable::of(contents, segments, &[]).flatten().collect();
     let table_bytes = bytes.len();
     let mut next = Some(SavePosition::START);
     while let Some(from) = next {
@@ -148,8 +149,8 @@ fn references(map: &StoreMap) -> Vec<Location> {
 }
 
 /// Asserts that the segments' live counts match the map.
-fn assert_counts(contents: &Contents) {
-    let live: u64 = contents.segments.iter().map(|(_, segment)| u64::from(segment.live_blocks)).sum();
+fn assert_counts(contents: &Contents, segments: &SegmentTable) {
+    let live: u64 = segments.iter().map(|(_, segment)| u64::from(segment.live_blocks)).sum();
     assert_eq!(live, references(&contents.map).len() as u64);
     assert!(live <= contents.used_blocks());
 }

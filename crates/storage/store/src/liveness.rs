@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use foldhash::HashMap;
 
-use super::contents::Contents;
 use super::segments::{Segment, SegmentState};
 use super::shared::Shared;
 use gemel_array::mutant::{self, Mutant};
@@ -147,13 +146,13 @@ impl Liveness {
 
 /// Sets the budget for bitmaps if the map is on disk, and takes it from the map's cache. Indexes have priority.
 pub(super) fn enable(shared: &Shared) {
-    let (geometry, contents) = (shared.array.geometry(), &mut *shared.contents.borrow_mut());
+    let (geometry, contents) = (shared.array.geometry(), shared.contents.borrow());
     let Some(map) = contents.map.tree() else { return };
     let words = (geometry.disk_count * geometry.rows as usize).div_ceil(64);
     let bitmap_bytes = words * 8 + size_of::<(SegmentIndex, Tracked)>();
     let index_bytes = (shared.usable_blocks() / BLOCKS_PER_INDEX_BYTE) as usize;
     let budget = shared.options.tree.cache_bytes.saturating_sub(index_bytes) / 4 * 3;
-    let liveness = &mut contents.segments.liveness;
+    let liveness = &mut shared.segments.references().liveness;
     liveness.shape = (geometry.rows, words);
     liveness.max_bitmaps = (budget / bitmap_bytes).min(geometry.segment_count as usize);
     // This is called again after an expansion.
@@ -164,8 +163,8 @@ pub(super) fn enable(shared: &Shared) {
 
 /// Starts the scan that rebuilds bitmaps, if `segment` lacks one and the scan is due.
 pub(super) fn rebuild_for(shared: &Rc<Shared>, segment: SegmentIndex) {
-    let mut contents = shared.contents.borrow_mut();
-    let liveness = &mut contents.segments.liveness;
+    let mut segments = shared.segments.references();
+    let liveness = &mut segments.liveness;
     let is_due = match liveness.scan {
         Scan::NotStarted => true,
         Scan::FailedAt(then) => shared.runtime.now().since(then) >= RETRY,
@@ -173,14 +172,14 @@ pub(super) fn rebuild_for(shared: &Rc<Shared>, segment: SegmentIndex) {
     };
     if is_due && liveness.has_room() && !liveness.bitmaps.contains_key(&segment) {
         liveness.scan = Scan::RunningOrDone;
-        drop(contents);
+        drop(segments);
         shared.runtime.spawn(Box::pin(rebuild(shared.clone())));
     }
 }
 
 async fn rebuild(shared: Rc<Shared>) {
     let is_complete = scan(&shared).await;
-    let liveness = &mut shared.contents.borrow_mut().segments.liveness;
+    let liveness = &mut shared.segments.references().liveness;
     if is_complete {
         liveness.bitmaps.values_mut().for_each(|tracked| tracked.is_complete = true);
     } else {
@@ -194,8 +193,8 @@ async fn rebuild(shared: Rc<Shared>) {
 /// whether it got to the end.
 async fn scan(shared: &Shared) -> bool {
     let mut tables = {
-        let Contents { map, segments, .. } = &mut *shared.contents.borrow_mut();
-        let Some(map) = map.tree() else { return false };
+        let (contents, mut segments) = (shared.contents.borrow(), shared.segments.references());
+        let Some(map) = contents.tree() else { return false };
         for index in (0..segments.count() as u32).map(SegmentIndex) {
             if matches!(segments.get(index).state, SegmentState::Open | SegmentState::Sealed) {
                 segments.liveness.track(index, false);
@@ -212,8 +211,8 @@ async fn scan(shared: &Shared) -> bool {
             Err(_) => break,
         };
         {
-            let Contents { map, segments, .. } = &mut *shared.contents.borrow_mut();
-            let places = found.places.into_iter().filter_map(|place| map.tree()?.physical(place));
+            let (contents, mut segments) = (shared.contents.borrow(), shared.segments.references());
+            let places = found.places.into_iter().filter_map(|place| contents.tree()?.physical(place));
             places.for_each(|place| segments.liveness.add_scanned(place, 1));
             found.with_lost_blocks.into_iter().for_each(|volume| segments.liveness.note_lost_block(volume));
         }

@@ -33,7 +33,7 @@ use super::mac::{self, Authenticator, MAC_ENTRIES};
 use super::narrow;
 use super::queue::{AppendQueue, SMALL_BLOCKS};
 use super::root::{HeadPosition, LogPosition};
-use super::segments::{SegmentState, SegmentTable};
+use super::segments::{SegmentState, SegmentTable, Segments};
 use super::sharing::PinnedBlocks;
 use super::stripe::NewStripe;
 use gemel_store_api::StoreError;
@@ -182,7 +182,7 @@ pub(super) struct Batch {
 
 /// The pool's resources and limits for building a batch.
 pub(super) struct BatchResources<'a> {
-    pub(super) segments: &'a mut SegmentTable,
+    pub(super) segments: &'a Segments,
     pub(super) rows: u32,
     /// By tier: the disks for newly opened segments.
     pub(super) members: [MemberSet; 2],
@@ -347,20 +347,20 @@ impl Log {
 
     /// Builds the next batch of `queue`. If the queue is empty, builds an empty batch, which only proves that earlier
     /// ones were acknowledged. `None` if no segment is available; promotions then fail.
-    pub(super) fn build(&mut self, queue: usize, supply: &mut BatchResources<'_>) -> Option<Batch> {
-        let (bulk_in_flight, bypasses) = (self.bulk_in_flight(), supply.bypasses);
+    pub(super) fn build(&mut self, queue: usize, resources: &BatchResources<'_>) -> Option<Batch> {
+        let (bulk_in_flight, bypasses) = (self.bulk_in_flight(), resources.bypasses);
         let is_bypass = queue == FOREGROUND && self.appends.next_volume(bulk_in_flight).is_some_and(bypasses);
         let head = if queue == CLEANING || is_bypass { CLEANING } else { FOREGROUND };
-        let room = self.room(head, supply);
-        let tier = room.map(|(open, _)| supply.segments.tier_of(open.segment_use.segment));
-        if queue == PROMOTION && !(tier == Some(Tier::Fast) && supply.has_fast_room) {
+        let room = self.room(head, resources);
+        let tier = room.map(|(open, _)| resources.segments.table().tier_of(open.segment_use.segment));
+        if queue == PROMOTION && !(tier == Some(Tier::Fast) && resources.has_fast_room) {
             self.promotions
                 .drain(..)
                 .for_each(|pending| pending.tracker.complete(Err(StoreError::OutOfSpace)));
             return None;
         }
         let (open, rows) = room?;
-        let (mut load, mut bulk_blocks) = (self.empty_batch(queue, open, rows, supply), 0);
+        let (mut load, mut bulk_blocks) = (self.empty_batch(queue, open, rows, resources), 0);
         match queue {
             FOREGROUND => {
                 bulk_blocks =
@@ -372,7 +372,7 @@ impl Log {
             CLEANING => load.take(&mut self.moves, |_| true),
             _ => load.take(&mut self.promotions, |_| true),
         }
-        Some(self.append((queue, head), open, (load, bulk_blocks), supply))
+        Some(self.append((queue, head), open, (load, bulk_blocks), resources))
     }
 
     /// The limits of a batch of `queue` that has up to `rows` rows in `open`.
@@ -381,16 +381,16 @@ impl Log {
         queue: usize,
         open: OpenSegment,
         rows: u32,
-        supply: &BatchResources<'_>,
+        resources: &BatchResources<'_>,
     ) -> BatchContents {
-        let tier = supply.segments.tier_of(open.segment_use.segment);
-        let is_on_hard_disks = supply.has_hard_disks && tier == Tier::Capacity;
+        let tier = resources.segments.table().tier_of(open.segment_use.segment);
+        let is_on_hard_disks = resources.has_hard_disks && tier == Tier::Capacity;
         let columns = data_columns(open.members);
         let is_beside_hosts =
             queue != FOREGROUND && self.next_number <= self.last_foreground + RECENT_BATCHES;
         let max_rows = match (is_beside_hosts, is_on_hard_disks) {
             (true, true) => TALL_ROWS / 2,
-            (true, false) if supply.has_short_moves => SHORT_MOVE_BLOCKS / columns,
+            (true, false) if resources.has_short_moves => SHORT_MOVE_BLOCKS / columns,
             (true, false) => CONCURRENT_MOVE_BLOCKS.div_ceil(columns),
             (false, _) => usize::MAX,
         };
@@ -404,10 +404,10 @@ impl Log {
         (queue, head): (usize, usize),
         open: OpenSegment,
         (load, bulk_blocks): (BatchContents, usize),
-        supply: &mut BatchResources<'_>,
+        resources: &BatchResources<'_>,
     ) -> Batch {
         let may_be_narrow =
-            supply.allows_narrow_stripes && open.has_batch && open.members.is_within(supply.live);
+            resources.allows_narrow_stripes && open.has_batch && open.members.is_within(resources.live);
         let members = match may_be_narrow && header_blocks(load.entries()) == 1 {
             true => narrow::members_for(open.members, open.row, 1 + load.blocks()),
             false => open.members,
@@ -448,7 +448,7 @@ impl Log {
             items,
             trackers,
             queue,
-            began: supply.now,
+            began: resources.now,
             bulk_blocks,
             is_alone,
         });
@@ -461,28 +461,29 @@ impl Log {
         self.heads[head].current =
             Some(OpenSegment { row: open.row + batch_height, has_batch: true, ..open });
         self.heads.iter_mut().for_each(|head| head.next_is_recorded = true);
-        supply.segments.get_mut(segment).last_batch = number;
+        resources.segments.note_batch(segment, number);
         let blocks = u64::from(batch_height) * data_columns(open.members) as u64;
         Batch { format, number, segment, first_row: open.row, layout, stripe, blocks }
     }
 
     /// The segment that `head` writes to next, and the rows available for a batch. If the current segment is full or
     /// includes a failed disk, seals it and opens the next.
-    fn room(&mut self, head: usize, supply: &mut BatchResources<'_>) -> Option<(OpenSegment, u32)> {
+    fn room(&mut self, head: usize, resources: &BatchResources<'_>) -> Option<(OpenSegment, u32)> {
         loop {
-            self.name_next(head, supply);
+            self.name_next(head, resources);
             let next_is_named = self.heads[head].next.is_some();
             if let Some(open) = self.heads[head].current {
-                let lost = open.members.difference(supply.live);
-                let members = supply.members[supply.segments.tier_of(open.segment_use.segment) as usize];
+                let lost = open.members.difference(resources.live);
+                let members =
+                    resources.members[resources.segments.table().tier_of(open.segment_use.segment) as usize];
                 let wanted = members == open.members || !self.heads[head].next_is_recorded;
                 // It was opened while only one of two disks was working.
                 let is_on_one_disk = open.members.width() == 1 && members.width() > 1;
                 let is_left = self.heads[head].next_is_recorded
-                    && (is_on_one_disk || (supply.is_left)(head, open.segment_use.segment, open.members));
+                    && (is_on_one_disk || (resources.is_left)(head, open.segment_use.segment, open.members));
                 let usable = !(is_left && next_is_named)
                     && (lost == MemberSet::EMPTY || (wanted && lost.width() == 1));
-                let left = supply.rows - open.row;
+                let left = resources.rows - open.row;
                 // The last row is kept for the batch that names the next segment.
                 let rows = if next_is_named { left } else { left.saturating_sub(1) };
                 if usable && rows > 0 {
@@ -491,24 +492,24 @@ impl Log {
                 if !next_is_named || !self.heads[head].next_is_recorded {
                     return None;
                 }
-                supply.segments.get_mut(open.segment_use.segment).state = SegmentState::Sealed;
+                resources.segments.seal(open.segment_use.segment);
             }
             let segment_use = self.heads[head].next.take()?;
-            let members = supply.members[supply.segments.tier_of(segment_use.segment) as usize];
-            supply.segments.get_mut(segment_use.segment).members = members;
+            let members = resources.members[resources.segments.table().tier_of(segment_use.segment) as usize];
+            resources.segments.open(segment_use.segment, members);
             self.heads[head].current = Some(OpenSegment { segment_use, members, row: 0, has_batch: false });
         }
     }
 
     /// Allocates the next segment of `head` if it has none yet.
-    fn name_next(&mut self, head: usize, supply: &mut BatchResources<'_>) {
-        let is_fast = head == FOREGROUND && supply.has_fast_room;
+    fn name_next(&mut self, head: usize, resources: &BatchResources<'_>) {
+        let is_fast = head == FOREGROUND && resources.has_fast_room;
         if self.heads[head].next.is_none()
-            && (is_fast || supply.segments.free_count() > supply.keep_free[head])
+            && (is_fast || resources.segments.table().free_count() > resources.keep_free[head])
         {
             let tier = if is_fast { Tier::Fast } else { Tier::Capacity };
             self.heads[head].next =
-                supply.segments.take_of(tier, SegmentState::Open, supply.members[tier as usize]);
+                resources.segments.allocate(tier, SegmentState::Open, resources.members[tier as usize]);
             self.heads[head].next_is_recorded = false;
         }
     }

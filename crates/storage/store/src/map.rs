@@ -172,12 +172,12 @@ impl TreeMap {
     }
 
     /// Updates the live counts for the locations that a flush or merge released.
-    pub(crate) fn apply_merge_step(&self, turn: &MergeStep, segments: &mut SegmentTable) {
+    pub(crate) fn apply_merge_step(&self, step: &MergeStep, segments: &mut SegmentTable) {
         let mut named = TranslatedReferences { references: segments, uses: &self.uses };
         if mutant::is(Mutant::LostPlacesNotTold) {
             return;
         }
-        turn.lost.iter().for_each(|place| named.lost(*place));
+        step.lost.iter().for_each(|place| named.lost(*place));
     }
 
     /// The locations that only memtables reference, as a first location and a row count. Replay counts them again.

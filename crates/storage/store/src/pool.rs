@@ -28,7 +28,7 @@ use super::map::lsm::TreeUsage;
 use super::options::StoreOptions;
 use super::recovery::{self, RecoveryError, RecoveryReport, Salvage};
 use super::root::{LogPosition, MAX_RECOVERY_BOUNDARIES};
-use super::segments::{Segment, SegmentState, SegmentTable};
+use super::segments::{Segment, SegmentState, SegmentTable, Segments};
 use super::shared::Shared;
 use super::sharing::{self, Sharing};
 use super::statistics::Statistics;
@@ -87,7 +87,7 @@ impl Store {
     ) -> Result<(Self, RecoveryReport), PoolError> {
         let mut recovered = recovery::recover(&array, &*runtime, &options).await?;
         let (report, mut root) = (recovered.report, recovered.root);
-        let segments = &mut recovered.contents.segments;
+        let segments = &mut recovered.segments;
         let create =
             || Authenticator::create(&array, &*runtime, recovered.position, segments.next_generation());
         let authenticator = Arc::new(Authenticator::of(&array).unwrap_or_else(create));
@@ -96,7 +96,7 @@ impl Store {
             Log::new((array.pool(), array.log_key()), authenticator.clone(), &recovered.position, segments);
         let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES;
         let replayed_blocks = root.replay.map_or(0, |start| {
-            blocks_between(&recovered.contents.segments, &array.geometry(), &start, &recovered.position)
+            blocks_between(&recovered.segments, &array.geometry(), &start, &recovered.position)
         });
         // A checkpoint is due at once if the next recovery would replay headers without MACs.
         let has_legacy_log = root.replay.is_some_and(|start| authenticator.begins_after(&start));
@@ -106,8 +106,8 @@ impl Store {
         } else if !must_checkpoint && !mutant::is(Mutant::ForgetJoint) {
             root.joints.push(recovered.position);
         }
-        let progress = Signal::default();
-        let segments = recovered.contents.segments.iter();
+        let (work, progress) = (Signal::default(), Signal::default());
+        let segments = recovered.segments.iter();
         let checkpoint_segments = segments.filter(|(_, s)| s.state == SegmentState::Checkpoint).count();
         let shared = Rc::new(Shared {
             allows_narrow_stripes: Cell::new(options.has_narrow_stripes),
@@ -124,9 +124,10 @@ impl Store {
             reserved_blocks: Cell::new(0),
             // Counts the replayed log, because the next recovery would replay it again.
             log_bytes: Cell::new(due_bytes.max(replayed_blocks * BLOCK_SIZE as u64)),
-            work: Default::default(),
+            segments: Segments::new(recovered.segments, work.clone(), progress.clone()),
+            work,
             written: Default::default(),
-            progress: progress.clone(),
+            progress,
             stopped: Cell::new(false),
             stalled: Default::default(),
             reported_stuck: Cell::new(false),
@@ -135,12 +136,12 @@ impl Store {
             pacing: Default::default(),
             is_narrow: Cell::new(false),
             last_checkpoint: Cell::new(checkpoint_segments),
-            discarding: Cell::new(0),
+
             checkpointing: Default::default(),
             hole_floors: Default::default(),
             statistics: Statistics::default(),
             flush_latency: Default::default(),
-            sharing: Sharing::new(progress.clone()),
+            sharing: Sharing::default(),
             healing: Default::default(),
             space: Default::default(),
             is_paused: Cell::new(false),
@@ -220,7 +221,7 @@ impl Store {
             let _ = checkpoint::write(&self.shared).await;
         }
         // A late discard would destroy data written after the pool is reopened.
-        let is_quiet = || self.shared.discarding.get() == 0;
+        let is_quiet = || !self.shared.segments.is_discarding();
         self.shared.progress.until(is_quiet).await;
     }
 
@@ -315,8 +316,8 @@ impl Store {
             capacity_bytes: self.shared.usable_blocks() * BLOCK_SIZE as u64,
             used_bytes: contents.used_blocks() * BLOCK_SIZE as u64,
             snapshot_bytes: contents.map.total_held_blocks() * BLOCK_SIZE as u64,
-            free_segments: contents.segments.free_count() as u64,
-            segments: contents.segments.count_of(Tier::Capacity) as u64,
+            free_segments: self.shared.segments.table().free_count() as u64,
+            segments: self.shared.segments.table().count_of(Tier::Capacity) as u64,
         }
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, ArrayError, Location, MemberSet, SegmentIndex};
+use gemel_array::{Array, ArrayError, Location, MemberSet};
 use gemel_base::checksum::Crc32;
 use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -15,6 +15,7 @@ use gemel_message::message;
 
 use super::log::zero_block;
 use super::runs::{Run, Source};
+use super::segments::{SegmentPin, Segments};
 use super::shared::Shared;
 use super::statistics::add;
 use super::{degraded, narrow, read_ahead, tiering};
@@ -38,7 +39,7 @@ pub(super) async fn read(
     let runs = plan(shared, volume, at, address, count).await?;
     tiering::note_read(shared, volume, &runs, is_sequential || at.is_some());
     // Pin the segments right after the lookup, without yielding, so that none is reused during the read.
-    let held: Vec<SegmentPin> = runs.iter().filter_map(|run| SegmentPin::of(shared, run)).collect();
+    let pins: Vec<SegmentPin> = runs.iter().filter_map(|run| pin(&shared.segments, run)).collect();
     add(&shared.statistics.read_blocks, count);
     let pieces = match runs.as_slice() {
         runs if degraded::is_needed(&shared.array, runs) => {
@@ -47,7 +48,7 @@ pub(super) async fn read(
         [run] => vec![read_run(shared, volume, run).await],
         runs => join_all(runs.iter().map(|run| read_run(shared, volume, run))).await,
     };
-    drop(held);
+    drop(pins);
     let mut data = Vec::with_capacity(pieces.len());
     for piece in pieces {
         data.extend(piece?);
@@ -138,7 +139,7 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ve
         return Ok(vec![data]);
     }
     let array = &shared.array;
-    let members = || shared.contents.borrow().segments.get(place.segment()).members;
+    let members = || shared.segments.get(place.segment()).members;
     let expected: Arc<[Crc32]> = checksums[..].into();
     let is_good = move |rows: &[u8]| has_checksums(rows, &expected);
     let column = (place.segment(), place.slot());
@@ -221,34 +222,10 @@ pub(super) async fn read_verified(
     Some(block)
 }
 
-/// Pins a segment, so that it is not reused while it is read.
-pub(super) struct SegmentPin {
-    shared: Rc<Shared>,
-    segment: SegmentIndex,
-}
-
-impl SegmentPin {
-    fn of(shared: &Rc<Shared>, run: &Run) -> Option<Self> {
-        let Source::Rows { place, .. } = run.source else { return None };
-        (!mutant::is(Mutant::ReleaseUnderReaders)).then(|| Self::segment(shared, place.segment()))
-    }
-
-    /// Pins a segment. The caller must know that it is in use.
-    pub(super) fn segment(shared: &Rc<Shared>, segment: SegmentIndex) -> Self {
-        shared.contents.borrow_mut().segments.get_mut(segment).readers += 1;
-        Self { shared: shared.clone(), segment }
-    }
-}
-
-impl Drop for SegmentPin {
-    fn drop(&mut self) {
-        let mut contents = self.shared.contents.borrow_mut();
-        let info = contents.segments.get_mut(self.segment);
-        info.readers -= 1;
-        if info.readers == 0 && info.is_empty() {
-            self.shared.progress.notify(); // a checkpoint can free it now
-        }
-    }
+/// Pins the segment that a run is read from.
+fn pin<'a>(segments: &'a Segments, run: &Run) -> Option<SegmentPin<'a>> {
+    let Source::Rows { place, .. } = run.source else { return None };
+    (!mutant::is(Mutant::ReleaseUnderReaders)).then(|| segments.pin(place.segment()))
 }
 
 /// This many lost blocks are reported individually. After that, only each doubling of the count is reported.

@@ -217,7 +217,7 @@ async fn request(shared: Rc<Shared>, ((volume, at), began): (View, u64), blocks:
             Some(array.read_rows(first.segment(), first.slot(), first.row(), rows).await.ok()?.freeze())
         };
         let data = read.boxed_local().shared();
-        let generation = shared.contents.borrow().segments.get(first.segment()).generation;
+        let generation = shared.segments.get(first.segment()).generation;
         shared.runtime.spawn(Box::pin(data.clone().map(drop)));
         shared
             .read_ahead
@@ -227,8 +227,7 @@ async fn request(shared: Rc<Shared>, ((volume, at), began): (View, u64), blocks:
 
 /// The verified data of consecutive blocks, if they have been requested ahead.
 pub(super) async fn take(shared: &Shared, place: Location, checksums: &[Crc32]) -> Option<Bytes> {
-    let (rows, generation) =
-        (checksums.len() as u32, shared.contents.borrow().segments.get(place.segment()).generation);
+    let (rows, generation) = (checksums.len() as u32, shared.segments.get(place.segment()).generation);
     let (first, start, mut data, is_used_up) = {
         let mut all = shared.read_ahead.fetched.borrow_mut();
         let covers = |(first, fetched): &(&Location, &mut Fetched)| {

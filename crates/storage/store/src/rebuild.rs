@@ -38,7 +38,6 @@ use gemel_message::message;
 use gemel_store_api::pool::RebuildPriority;
 
 use super::batch::{BatchHeader, Content, Entry, HEADS};
-use super::cleaner::DeferredSegments;
 use super::image::SegmentImage;
 use super::map::{Map, MapEntry, MapValue};
 use super::pool::Store;
@@ -70,19 +69,8 @@ pub(super) struct RepairState {
     run: Cell<Option<Run>>,
     /// Blocks found to be unrecoverable from parity, to be fetched from the peer.
     pub(super) damaged: RefCell<BTreeSet<(VolumeId, BlockAddress)>>,
-    /// Segments that the cleaner has deferred.
-    pub(super) deferred: DeferredSegments,
-    /// Segments that the cleaner is cleaning.
-    pub(super) cleaned: RefCell<Vec<SegmentIndex>>,
     /// The cleaner has verified that no segment of a multi-disk pool is on a single disk.
     pub(super) is_none_on_one_disk: Cell<bool>,
-}
-
-impl RepairState {
-    /// Whether the cleaner is moving a segment's live blocks, and so may mark unreadable ones as lost.
-    pub(super) fn is_cleaned(&self, segment: SegmentIndex) -> bool {
-        self.cleaned.borrow().contains(&segment)
-    }
 }
 
 #[derive(Clone, Copy)]
@@ -120,14 +108,13 @@ impl Store {
         let _no_release = shared.checkpointing.lock().await;
         let durable = shared.log.borrow().durable;
         let has: Vec<bool> = {
-            let contents = shared.contents.borrow();
             let has = |(index, segment): (SegmentIndex, &Segment)| match segment.state {
                 SegmentState::Sealed => segment.last_batch <= durable,
                 SegmentState::Checkpoint => true,
                 SegmentState::Table => !shared.is_table_begun(index),
                 SegmentState::Open | SegmentState::Free => false,
             };
-            contents.segments.iter().map(has).collect()
+            shared.segments.table().iter().map(has).collect()
         };
         shared.array.retire(slot, reason, |segment| has[segment.index()]).await
     }
@@ -233,8 +220,7 @@ fn is_restart_at_risk(shared: &Shared) -> bool {
     }
     let rebuilding = array.rebuild().map(|rebuild| rebuild.slot);
     let replay_from = shared.root.borrow().replay.as_ref().map_or(0, |position| position.last_number);
-    let contents = shared.contents.borrow();
-    contents.segments.iter().any(|(index, segment)| {
+    shared.segments.table().iter().any(|(index, segment)| {
         let is_needed = match segment.state {
             SegmentState::Checkpoint => true,
             SegmentState::Open | SegmentState::Sealed => segment.last_batch > replay_from,
@@ -247,7 +233,6 @@ fn is_restart_at_risk(shared: &Shared) -> bool {
 }
 
 fn mark_unproven(shared: &Shared, rebuild: &RebuildRecord) {
-    let contents = shared.contents.borrow();
     // A head's next segment is still empty, and will be written to all disks.
     let next = shared.log.borrow().position().heads.map(|head| head.next.map(|next| next.segment));
     let before = if mutant::is(Mutant::RebuildForgetsGeneration) && rebuild.before_generation != u64::MAX {
@@ -256,7 +241,7 @@ fn mark_unproven(shared: &Shared, rebuild: &RebuildRecord) {
         rebuild.before_generation
     };
     shared.array.set_unproven(|index| {
-        let segment = contents.segments.get(index);
+        let segment = shared.segments.get(index);
         let is_on_disk = segment.state == SegmentState::Sealed
             && ((1..=rebuild.has_through_batch).contains(&segment.last_batch)
                 || (rebuild.has_through_batch > 0 && mutant::is(Mutant::MissedWritesSkipped)));
@@ -276,7 +261,7 @@ async fn rebuild_disk(shared: &Rc<Shared>, mut rebuild: RebuildRecord) {
     if rebuild.before_generation == u64::MAX {
         mark_unproven(shared, &rebuild);
         // Segments opened from now on include the disk.
-        rebuild.before_generation = shared.contents.borrow().segments.next_generation();
+        rebuild.before_generation = shared.segments.table().next_generation();
         if shared.array.commit_rebuild(disk, rebuild).await.is_err() {
             return;
         }
@@ -396,7 +381,7 @@ async fn rebuild_segment(
     if !is_there(shared, disk) {
         return Outcome::Ended;
     }
-    let info = *shared.contents.borrow().segments.get(index);
+    let info = shared.segments.get(index);
     let heads = shared.log.borrow().position().heads;
     let is_current = heads.iter().any(|head| head.current.is_some_and(|open| open.segment == index));
     match info.state {

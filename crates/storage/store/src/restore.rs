@@ -49,7 +49,7 @@ impl Store {
             self.submit(vec![Item { entry, payload: Some(data.clone()), new_blocks: 0 }]).await?;
             let Some(place) = place.filter(|_| !mutant::is(Mutant::RestoredGivenUp)) else { return Ok(true) };
             // A cleaner that read the segment earlier will mark the block as lost after this move.
-            while shared.healing.is_cleaned(place.segment()) {
+            while shared.segments.victims().contains(&place.segment()) {
                 shared.runtime.sleep(PAUSE).await;
             }
             let is_given_up = |(_, shown): &(VolumeId, MapEntry)| shown.value == MapValue::Lost;

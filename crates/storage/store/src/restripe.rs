@@ -94,8 +94,8 @@ fn is_due(shared: &Shared, segment: &Segment) -> bool {
 }
 
 fn due_blocks(shared: &Shared) -> u64 {
-    let contents = shared.contents.borrow();
-    let due = contents.segments.iter().filter(|(_, segment)| is_due(shared, segment));
+    let segments = shared.segments.table();
+    let due = segments.iter().filter(|(_, segment)| is_due(shared, segment));
     due.map(|(_, segment)| u64::from(segment.live_blocks)).sum()
 }
 
@@ -123,7 +123,7 @@ async fn run(shared: Rc<Shared>) {
 async fn leave_narrow_segments(shared: &Shared) {
     for head in 0..HEADS {
         let current = shared.log.borrow().position().heads[head].current;
-        let members = current.map(|open| shared.contents.borrow().segments.get(open.segment).members);
+        let members = current.map(|open| shared.segments.get(open.segment).members);
         if members.is_some_and(|members| is_outgrown(shared, members)) {
             background::advance_head(shared, head).await;
         }
@@ -132,12 +132,12 @@ async fn leave_narrow_segments(shared: &Shared) {
 
 /// Offers each segment that is due to the cleaner once. Returns whether there were any.
 async fn pass(shared: &Shared) -> bool {
-    let (mut is_any, count) = (false, shared.contents.borrow().segments.count() as u32);
+    let (mut is_any, count) = (false, shared.segments.table().count() as u32);
     for index in (0..count).map(SegmentIndex) {
         if index.0 % SEGMENTS_PER_SLICE == SEGMENTS_PER_SLICE - 1 {
             shared.runtime.give_way().await;
         }
-        if !is_due(shared, shared.contents.borrow().segments.get(index)) {
+        if !is_due(shared, &shared.segments.get(index)) {
             continue;
         }
         is_any = true;
@@ -147,7 +147,8 @@ async fn pass(shared: &Shared) -> bool {
         let began = shared.runtime.now();
         shared.restripe.victim.set(Some(index));
         shared.progress.notify();
-        let is_over = || shared.restripe.victim.get().is_none() && !shared.healing.is_cleaned(index);
+        let is_over =
+            || shared.restripe.victim.get().is_none() && !shared.segments.victims().contains(&index);
         while !is_over() && !shared.stopped.get() {
             // The cleaner does not signal a segment that it has passed over.
             select(shared.progress.wait(), shared.runtime.sleep(RETRY)).await;
@@ -164,10 +165,10 @@ async fn protect(shared: &Rc<Shared>) -> bool {
         return true;
     }
     let is_any = |wanted: fn(SegmentState) -> bool| {
-        let (contents, heads) = (shared.contents.borrow(), shared.log.borrow().position().heads);
+        let (segments, heads) = (shared.segments.table(), shared.log.borrow().position().heads);
         // A head's next segment gets its members when it is opened.
         let is_next = |index| heads.iter().any(|head| head.next.is_some_and(|next| next.segment == index));
-        let mut all = contents.segments.iter();
+        let mut all = segments.iter();
         all.any(|(index, segment)| wanted(segment.state) && segment.members.width() == 1 && !is_next(index))
     };
     let is_written = match is_any(|state| state == SegmentState::Table) {

@@ -24,7 +24,7 @@ use super::image::SegmentImage;
 use super::map::lsm::{TableId, is_intact};
 use super::map::{Map, MapValue};
 use super::pool::Store;
-use super::read::{SegmentPin, read_verified};
+use super::read::read_verified;
 use super::rebuild::{is_live, note_damaged, note_lost_blocks};
 use super::segments::{Segment, SegmentState};
 use super::shared::Shared;
@@ -90,7 +90,7 @@ pub(super) async fn scrub_segment(
 ) -> Result<ScrubReport, StoreError> {
     // While this lock is held, no segment is freed and no checkpoint changes.
     let no_release = shared.checkpointing.lock().await;
-    let info = *shared.contents.borrow().segments.get(index);
+    let info = shared.segments.get(index);
     let mut report = ScrubReport::default();
     if info.state == SegmentState::Free {
         return Ok(report);
@@ -145,7 +145,7 @@ pub(super) async fn scrub_segment(
     };
     if !is_checkpoint && is_missing {
         // Release the lock: scanning a large map takes longer than writes can go without a checkpoint.
-        let _held = SegmentPin::segment(shared, index);
+        let _held = shared.segments.pin(index);
         drop(no_release);
         scrub_by_map(shared, (&image, through), index, &info, &mut report).await?;
     }
@@ -216,7 +216,7 @@ async fn scrub_by_map(
     report: &mut ScrubReport,
 ) -> Result<(), StoreError> {
     // The image may lack batches that were in flight when it was read, or were written since.
-    let is_being_filled = || shared.contents.borrow().segments.get(index).last_batch > through;
+    let is_being_filled = || shared.segments.get(index).last_batch > through;
     let inside = shared.contents.borrow().map.entries_in(index);
     for (volume, address, live) in tolerate_map_damage(inside.await, report)? {
         let MapValue::Data { place, checksum } = live.value else { continue };

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use gemel_array::Array;
 use gemel_base::event::EventSink;
@@ -16,6 +17,7 @@ use super::contents::Contents;
 use super::log::Log;
 use super::options::StoreOptions;
 use super::root::Root;
+use super::segments::Segments;
 use super::sharing::Sharing;
 use super::statistics::Statistics;
 
@@ -57,8 +59,7 @@ pub(super) struct Shared {
     pub(super) is_narrow: Cell<bool>,
     /// The segments budgeted for the newest checkpoint. The next checkpoint frees that many.
     pub(super) last_checkpoint: Cell<usize>,
-    /// Freed segments that are waiting to be discarded.
-    pub(super) discarding: Cell<usize>,
+    pub(super) segments: Rc<Segments>,
     // Serializes checkpoints: each frees the segments that only the previous one needed.
     pub(super) checkpointing: futures::lock::Mutex<()>,
     /// Per volume, if it has been set: the version through which holes may be purged.

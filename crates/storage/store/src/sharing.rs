@@ -7,7 +7,7 @@
 //! do depend on sharing:
 //!
 //! - A segment's headers list only the original writers of its blocks. The shared ranges are listed with the segment
-//!   table ([`Sharers`]) and saved in checkpoints. Cleaning, scrubbing and rebuilding consult that list. A block that
+//!   table (`segments`) and saved in checkpoints. Cleaning, scrubbing and rebuilding consult that list. A block that
 //!   the cleaner moves is no longer shared.
 //! - From the lookup in the source until the entry has settled, the locations are *pinned*. Their segments are not
 //!   freed, and one that is cleaned in the meantime does not count as emptied. Only a few segments are pinned at a time
@@ -16,7 +16,7 @@
 //! `volume` blocks writes to the source during a copy, and `mirror` handles a replica whose source differs.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::{Rc, Weak};
 
@@ -28,119 +28,27 @@ use super::batch::{Content, Entry};
 use super::map::{Map, MapEntry, MapExtent, MapValue};
 use super::pool::Store;
 use super::runs::{Run, Runs, Source};
+use super::segments::{CopyPin, SharedRange};
 use super::shared::Shared;
 use gemel_array::geometry::MAX_ROWS;
-use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Location, SegmentIndex};
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::codec::{Reader, Writer};
-use gemel_base::signal::Signal;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_store_api::{BlockStore, MAX_SHARED_BLOCKS, Prepared, SharedBlocks, StoreError};
 
-/// A range of a volume's blocks, some of which are stored in a segment whose headers do not list them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SharedRange {
-    /// The volume.
-    pub volume: VolumeId,
-    /// First block.
-    pub address: BlockAddress,
-    /// The version of the copy.
-    pub version: Version,
-    /// Number of blocks.
-    pub count: u16,
-}
-
-/// The shared ranges of each segment.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Sharers {
-    ranges: BTreeMap<SegmentIndex, BTreeSet<SharedRange>>,
-    /// The total over all segments, cached because every batch needs it.
-    count: usize,
-}
-
-impl Sharers {
-    /// Records that some blocks of `range` are stored in `segment`.
-    pub(super) fn add(&mut self, segment: SegmentIndex, range: SharedRange) {
-        self.count += usize::from(self.ranges.entry(segment).or_default().insert(range));
-    }
-
-    /// Drops the ranges of a segment that was freed or reused.
-    pub(super) fn forget(&mut self, segment: SegmentIndex) {
-        self.count -= self.ranges.remove(&segment).map_or(0, |ranges| ranges.len());
-    }
-
-    /// Records that no block of `range` is stored in `segment` any more.
-    pub(super) fn remove(&mut self, segment: SegmentIndex, range: &SharedRange) {
-        let ranges = self.ranges.get_mut(&segment);
-        self.count -= usize::from(ranges.is_some_and(|ranges| ranges.remove(range)));
-    }
-
-    pub(super) fn of(&self, segment: SegmentIndex) -> impl Iterator<Item = SharedRange> {
-        self.ranges.get(&segment).into_iter().flatten().copied()
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (SegmentIndex, SharedRange)> {
-        self.ranges.iter().flat_map(|(segment, ranges)| ranges.iter().map(|range| (*segment, *range)))
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.count
-    }
-}
-
 /// The copies in flight.
+#[derive(Default)]
 pub(super) struct Sharing {
     found: RefCell<Vec<Weak<PinnedBlocks>>>,
-    pins: Rc<Pins>,
+
     /// Whether dead ranges are being pruned.
     is_sweeping: Cell<bool>,
     /// The number of ranges when the last full sweep began.
     looked_at: Cell<usize>,
 }
 
-struct Pins {
-    pinned: RefCell<BTreeMap<SegmentIndex, u32>>,
-    /// Segments that are being cleaned and have not been pinned since cleaning began.
-    cleaned: RefCell<BTreeSet<SegmentIndex>>,
-    /// The store's signal that a segment may be ready to be freed.
-    progress: Signal,
-}
-
 impl Sharing {
-    pub(super) fn new(progress: Signal) -> Self {
-        let (pinned, cleaned) = Default::default();
-        let pins = Rc::new(Pins { pinned, cleaned, progress });
-        Self { found: RefCell::default(), pins, is_sweeping: Cell::new(false), looked_at: Cell::new(0) }
-    }
-
-    /// Whether pinning `segments` stays within the limit, or nothing else is pinned.
-    fn may_pin(&self, segments: &BTreeSet<SegmentIndex>, most: usize) -> bool {
-        let pinned = self.pins.pinned.borrow();
-        let new = segments.iter().filter(|segment| !pinned.contains_key(segment)).count();
-        pinned.is_empty() || pinned.len() + new <= most || mutant::is(Mutant::AllPinned)
-    }
-
-    /// Whether an append in flight references a segment.
-    pub(super) fn is_pinned(&self, segment: SegmentIndex) -> bool {
-        self.pins.pinned.borrow().contains_key(&segment) && !mutant::is(Mutant::SharedPlacesNotPinned)
-    }
-
-    /// Records that the cleaner begins to move the live blocks of these segments.
-    pub(super) fn begin_cleaning(&self, segments: &[SegmentIndex]) {
-        self.pins.cleaned.borrow_mut().extend(segments);
-    }
-
-    /// Records that the cleaner is done with these segments.
-    pub(super) fn end_cleaning(&self, segments: &[SegmentIndex]) {
-        self.pins.cleaned.borrow_mut().retain(|segment| !segments.contains(segment));
-    }
-
-    /// Whether a segment has gained no references since its cleaning began.
-    pub(super) fn is_cleaned(&self, segment: SegmentIndex) -> bool {
-        self.pins.cleaned.borrow().contains(&segment) || mutant::is(Mutant::SharedWhileCleaned)
-    }
-
     /// The locations that were looked up for an append, if they are still pinned.
     pub(super) fn found(&self, blocks: &SharedBlocks) -> Option<Rc<PinnedBlocks>> {
         self.found.borrow().iter().filter_map(Weak::upgrade).find(|found| found.blocks == *blocks)
@@ -151,22 +59,7 @@ impl Sharing {
 pub(super) struct PinnedBlocks {
     pub(super) blocks: SharedBlocks,
     runs: Vec<Run>,
-    segments: BTreeSet<SegmentIndex>,
-    pins: Rc<Pins>,
-}
-
-impl Drop for PinnedBlocks {
-    fn drop(&mut self) {
-        let mut pinned = self.pins.pinned.borrow_mut();
-        for segment in &self.segments {
-            let left = pinned.remove(segment).unwrap_or(1) - 1;
-            if left > 0 {
-                pinned.insert(*segment, left);
-            }
-        }
-        drop(pinned);
-        self.pins.progress.notify();
-    }
+    pin: CopyPin,
 }
 
 /// The result of a lookup in the source.
@@ -221,7 +114,7 @@ async fn look_up_when_pinnable(
     loop {
         let found = look(shared, source, from, count).await?;
         let Some(found) = found.filter(&is_wanted) else { return Ok(None) };
-        let may_pin = || shared.sharing.may_pin(&found.segments, most);
+        let may_pin = || shared.segments.may_pin_for_copy(&found.segments, most);
         if may_pin() {
             return Ok(Some(found));
         }
@@ -235,7 +128,7 @@ async fn look_up_when_pinnable(
 /// Maximum number of pinned segments. A lookup that needs more must be the only one. The proof that cleaning always
 /// gains something (`super::shared`) relies on this limit.
 fn max_pinned(shared: &Shared) -> usize {
-    (shared.contents.borrow().segments.count_of(gemel_array::Tier::Capacity) / 16).max(3)
+    (shared.segments.table().count_of(gemel_array::Tier::Capacity) / 16).max(3)
 }
 
 /// A checksum of the checksums of all blocks.
@@ -258,12 +151,8 @@ fn digest(runs: &[Run]) -> Crc32 {
 
 /// Pins the result of a lookup. Call it right after the lookup, without yielding.
 fn pin(shared: &Shared, look: SourceLookup, blocks: SharedBlocks) -> Rc<PinnedBlocks> {
-    let (pins, segments) = (&shared.sharing.pins, look.segments);
-    for segment in &segments {
-        *pins.pinned.borrow_mut().entry(*segment).or_default() += 1;
-        pins.cleaned.borrow_mut().remove(segment);
-    }
-    let found = Rc::new(PinnedBlocks { blocks, runs: look.runs, segments, pins: pins.clone() });
+    let pin = shared.segments.pin_for_copy(look.segments);
+    let found = Rc::new(PinnedBlocks { blocks, runs: look.runs, pin });
     let mut all = shared.sharing.found.borrow_mut();
     all.retain(|found| found.strong_count() > 0);
     all.push(Rc::downgrade(&found));
@@ -280,10 +169,7 @@ pub(super) async fn find(
 ) -> Result<Option<Rc<PinnedBlocks>>, StoreError> {
     // This comes before the limit check: a sweep is needed most when there are too many ranges.
     sweep_if_many(shared);
-    if count == 0
-        || count > MAX_SHARED_BLOCKS
-        || shared.contents.borrow().segments.sharers().len() >= MAX_SHARERS
-    {
+    if count == 0 || count > MAX_SHARED_BLOCKS || shared.segments.table().sharers().len() >= MAX_SHARERS {
         return Ok(None);
     }
     let most = max_pinned(shared).min(2 + (count / MIN_IN_SEGMENT) as usize);
@@ -293,15 +179,14 @@ pub(super) async fn find(
     let through = shared.contents.borrow().volumes.get(&source).map_or(look.newest, |state| state.newest);
     let blocks = SharedBlocks { source, from, count, through, digest: look.digest };
     let found = pin(shared, look, blocks);
-    Ok(can_add_ranges(shared, &found.segments).await?.then_some(found))
+    Ok(can_add_ranges(shared, found.pin.segments()).await?.then_some(found))
 }
 
 impl Store {
     /// An upper bound on a segment's live blocks that its headers do not list, for tests and diagnosis.
     #[must_use]
     pub fn most_shared_blocks(&self, segment: SegmentIndex) -> u32 {
-        let contents = self.shared().contents.borrow();
-        contents.segments.sharers().of(segment).map(|range| u32::from(range.count)).sum()
+        self.shared().segments.table().sharers().of(segment).map(|range| u32::from(range.count)).sum()
     }
 
     /// Looks up and pins the blocks that another store found ([`find`]), if they are identical here.
@@ -319,10 +204,10 @@ impl Store {
                 // The primary has already decided to share. Here, exceeding the limit only triggers pruning of dead
                 // ranges.
                 let many = |segment: &SegmentIndex| {
-                    let contents = self.shared().contents.borrow();
-                    contents.segments.sharers().of(*segment).count() >= max_ranges_per_segment(self.shared())
+                    self.shared().segments.table().sharers().of(*segment).count()
+                        >= max_ranges_per_segment(self.shared())
                 };
-                sweep(self.shared(), found.segments.iter().copied().filter(many).collect());
+                sweep(self.shared(), found.pin.segments().iter().copied().filter(many).collect());
                 sweep_if_many(self.shared());
                 return Prepared::holding(found);
             }
@@ -427,7 +312,7 @@ pub(super) async fn live_in(
     shared: &Shared,
     segment: SegmentIndex,
 ) -> Result<Vec<(VolumeId, BlockAddress, MapEntry)>, StoreError> {
-    let ranges: Vec<SharedRange> = shared.contents.borrow().segments.sharers().of(segment).collect();
+    let ranges: Vec<SharedRange> = shared.segments.table().sharers().of(segment).collect();
     let mut live = Vec::new();
     for range in ranges {
         live.extend(live_of(shared, segment, range).await?);
@@ -491,7 +376,7 @@ async fn is_live(shared: &Shared, segment: SegmentIndex, range: SharedRange) -> 
 async fn can_add_ranges(shared: &Shared, segments: &BTreeSet<SegmentIndex>) -> Result<bool, StoreError> {
     let (most, mut has_room) = (max_ranges_per_segment(shared), true);
     for segment in segments {
-        let count = || shared.contents.borrow().segments.sharers().of(*segment).count();
+        let count = || shared.segments.table().sharers().of(*segment).count();
         if count() >= most {
             prune_dead_ranges(shared, *segment).await?;
             has_room = has_room && count() < most;
@@ -502,10 +387,10 @@ async fn can_add_ranges(shared: &Shared, segments: &BTreeSet<SegmentIndex>) -> R
 
 /// Prunes the ranges that have no live block in a segment.
 async fn prune_dead_ranges(shared: &Shared, segment: SegmentIndex) -> Result<(), StoreError> {
-    let all: Vec<SharedRange> = shared.contents.borrow().segments.sharers().of(segment).collect();
+    let all: Vec<SharedRange> = shared.segments.table().sharers().of(segment).collect();
     for range in all {
         if !is_live(shared, segment, range).await? {
-            shared.contents.borrow_mut().segments.unshare(segment, &range);
+            shared.segments.references().unshare(segment, &range);
         }
     }
     Ok(())
@@ -531,8 +416,8 @@ fn sweep(shared: &Rc<Shared>, segments: BTreeSet<SegmentIndex>) {
 /// Prunes all segments when there are many ranges. The ranges of deleted copies otherwise stay listed until their
 /// segments are cleaned.
 fn sweep_if_many(shared: &Rc<Shared>) {
-    let contents = shared.contents.borrow();
-    let sharers = contents.segments.sharers();
+    let segments = shared.segments.table();
+    let sharers = segments.sharers();
     let due = (shared.sharing.looked_at.get() + MAX_SHARERS / 16).clamp(MAX_SHARERS / 2, MAX_SHARERS);
     if sharers.len() >= due {
         shared.sharing.looked_at.set(sharers.len());
@@ -558,7 +443,8 @@ const RUN_HEAD_BYTES: usize = 8 + 2;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gemel_array::Slot;
+    use crate::segments::{SegmentTable, Segments};
+    use gemel_array::{Geometry, Slot};
 
     #[test]
     fn shared_entries_record_each_blocks_location() {
@@ -574,8 +460,9 @@ mod tests {
             through: Version::default(),
             digest: Crc32(0),
         };
-        let pins = Sharing::new(Signal::default()).pins;
-        let found = PinnedBlocks { blocks, runs, segments: BTreeSet::new(), pins };
+        let table = SegmentTable::new(&Geometry { disk_count: 4, rows: 32, segment_count: 32 });
+        let pin = Segments::new(table, Default::default(), Default::default()).pin_for_copy(BTreeSet::new());
+        let found = PinnedBlocks { blocks, runs, pin };
         let version = Version { epoch: 1, sequence: 7 };
         let statements = found.log_entries(VolumeId(2), BlockAddress(100), version);
         let mut next = 100;

@@ -310,7 +310,7 @@ impl PoolTables {
             true => (Tier::Fast, tiering::members(&shared)),
             false => (Tier::Capacity, shared.members_for_writing()),
         };
-        let taken = shared.contents.borrow_mut().segments.take_of(tier, SegmentState::Table, members);
+        let taken = shared.segments.allocate(tier, SegmentState::Table, members);
         Ok(TableSegment { at: taken.ok_or(StoreError::OutOfSpace)?, members })
     }
 
@@ -440,8 +440,7 @@ impl TableStorage for PoolTables {
     fn abandon(&self, table: TableId) {
         let Some(begun) = self.0.begun.borrow_mut().remove(&table) else { return };
         let Some(shared) = self.0.shared.borrow().upgrade() else { return };
-        let mut contents = shared.contents.borrow_mut();
-        begun.layout.parts.iter().for_each(|part| contents.segments.release(part.at.segment));
+        begun.layout.parts.iter().for_each(|part| shared.segments.abandon(part.at.segment));
     }
 
     fn finish(&self, table: TableId) -> impl Future<Output = Result<(), StoreError>> + 'static {

@@ -119,8 +119,7 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
     let (members, mut keep_free) = (shared.members_for_writing(), shared.keep_free());
     keep_free[FOREGROUND] += shared.move_reserve.get();
     let (now, fast) = (shared.runtime.now(), tiering::state(shared));
-    let may_bypass =
-        fast.is_writable && shared.contents.borrow().segments.free_count() > keep_free[FOREGROUND];
+    let may_bypass = fast.is_writable && shared.segments.table().free_count() > keep_free[FOREGROUND];
     let is_left = |head, segment, members| {
         // A disk that has joined lacks the segment's contents.
         shared.array.is_unproven(segment)
@@ -132,25 +131,21 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
     let has_short_moves = may_slow_down && cleaner::is_costly(shared);
     let mut by_tier = [members; 2];
     by_tier[Tier::Fast as usize] = tiering::members(shared);
-    let batch = {
-        let mut contents = shared.contents.borrow_mut();
-        let mut supply = BatchResources {
-            segments: &mut contents.segments,
-            rows: shared.array.geometry().rows,
-            members: by_tier,
-            live: shared.array.live(),
-            keep_free,
-            now,
-            is_left: &is_left,
-            has_fast_room: fast.has_room,
-            bypasses: &|volume| may_bypass && shared.tiering.is_kept_off(volume),
-            has_hard_disks: shared.options.has_hard_disks,
-            allows_narrow_stripes: shared.allows_narrow_stripes.get(),
-            has_short_moves,
-        };
-        shared.log.borrow_mut().build(queue, &mut supply)
+    let resources = BatchResources {
+        segments: &shared.segments,
+        rows: shared.array.geometry().rows,
+        members: by_tier,
+        live: shared.array.live(),
+        keep_free,
+        now,
+        is_left: &is_left,
+        has_fast_room: fast.has_room,
+        bypasses: &|volume| may_bypass && shared.tiering.is_kept_off(volume),
+        has_hard_disks: shared.options.has_hard_disks,
+        allows_narrow_stripes: shared.allows_narrow_stripes.get(),
+        has_short_moves,
     };
-    let Some(batch) = batch else { return false };
+    let Some(batch) = shared.log.borrow_mut().build(queue, &resources) else { return false };
     if queue == FOREGROUND {
         shared.pacing.spend(batch.blocks, now);
     }
@@ -210,7 +205,11 @@ async fn settle(shared: &Shared, through: u64) {
         while let Some(item) = items.get(index) {
             if let Some(extent) = extent_of(&items[index..]) {
                 let items = &items[index..][..extent.checksums.len()];
-                shared.contents.borrow_mut().apply_extent(&item.entry, extent);
+                shared.contents.borrow_mut().apply_extent(
+                    &item.entry,
+                    extent,
+                    &mut shared.segments.references(),
+                );
                 release_reservation(shared, items);
                 index += items.len();
                 continue;
@@ -220,10 +219,18 @@ async fn settle(shared: &Shared, through: u64) {
             if shared.contents.borrow_mut().drop_with_next(&item.entry, next) {
                 continue;
             }
-            let mut rest = shared.contents.borrow_mut().apply(&item.entry, item.place, item.payload.as_ref());
+            let apply = |entry: &Entry, payload| {
+                shared.contents.borrow_mut().apply(
+                    entry,
+                    item.place,
+                    payload,
+                    &mut shared.segments.references(),
+                )
+            };
+            let mut rest = apply(&item.entry, item.payload.as_ref());
             while let Some(entry) = rest {
                 yield_now().await;
-                rest = shared.contents.borrow_mut().apply(&entry, item.place, None);
+                rest = apply(&entry, None);
             }
             if let Content::Hole { count } = item.entry.content {
                 shared.contents.borrow_mut().hole_settled(item.entry.volume, item.entry.address, count);

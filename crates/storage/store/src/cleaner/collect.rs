@@ -46,7 +46,7 @@ pub(super) async fn collect(
     on_read: &dyn Fn(usize),
 ) -> Result<Collected, StoreError> {
     liveness::rebuild_for(shared, segment);
-    let info = *shared.contents.borrow().segments.get(segment);
+    let info = shared.segments.get(segment);
     let pace = background::pace(shared, segment, shared.pacing.is_on() || shared.stalled[FOREGROUND].get());
     let image = SegmentImage::read_paced(&shared.array, segment, pace, on_read).await;
     let image = Arc::new(image.map_err(|_| StoreError::Offline)?);
@@ -67,7 +67,7 @@ pub(super) async fn collect(
         // The live count is not exact here.
         true => has_all_headers,
         // Some may have been overwritten since they were found.
-        false => live.len() as u64 >= u64::from(shared.contents.borrow().segments.get(segment).live_blocks),
+        false => live.len() as u64 >= u64::from(shared.segments.get(segment).live_blocks),
     };
     if !is_all {
         // A header is unrecoverable, but the map still knows the contents of the segment.
@@ -101,8 +101,7 @@ fn list(image: &SegmentImage, segment: &Segment, live: MemberSet) -> (Vec<Block>
 
 /// Drops the blocks that are known to be dead. Returns those that can be moved without a lookup, and the others.
 fn sort_out(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> (Vec<Block>, Vec<Block>) {
-    let contents = shared.contents.borrow();
-    let segments = &contents.segments;
+    let (contents, segments) = (shared.contents.borrow(), shared.segments.table());
     let Some(bitmap) = segments.liveness.of(segment, segments.get(segment)) else {
         return (Vec::new(), blocks);
     };

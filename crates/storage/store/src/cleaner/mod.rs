@@ -4,7 +4,7 @@
 //! It works in rounds. While the moves of one round are written, the victims of the next are read.
 
 mod collect;
-mod deferred;
+
 mod round;
 mod victims;
 
@@ -25,7 +25,7 @@ use super::pacing;
 use super::segments::Segment;
 use super::shared::Shared;
 use super::tiering;
-pub(super) use deferred::DeferredSegments;
+
 pub(super) use round::Round;
 use victims::Shortlist;
 pub(super) use victims::may_clean;
@@ -80,7 +80,7 @@ enum Next<'a> {
 
 async fn collect_next<'a>(shared: &'a Rc<Shared>, shortlist: &mut Shortlist) -> Next<'a> {
     let (free, total) = {
-        let segments = &shared.contents.borrow().segments;
+        let segments = shared.segments.table();
         (segments.free_count(), segments.count_of(Tier::Capacity))
     };
     let (needed, wanted) = (min_free_segments(shared), target_free_segments(shared));
@@ -111,19 +111,17 @@ async fn collect_next<'a>(shared: &'a Rc<Shared>, shortlist: &mut Shortlist) -> 
 }
 
 fn victims_in_progress(shared: &Shared) -> usize {
-    let cleaned = shared.healing.cleaned.borrow();
-    cleaned.iter().filter(|segment| shared.array.tier_of(**segment) == Tier::Capacity).count()
+    shared
+        .segments
+        .victims()
+        .iter()
+        .filter(|segment| shared.array.tier_of(**segment) == Tier::Capacity)
+        .count()
 }
 
 /// Whether a victim that is being cleaned is [mostly live](is_mostly_live).
 pub(super) fn is_costly(shared: &Shared) -> bool {
-    let contents = shared.contents.borrow();
-    shared
-        .healing
-        .cleaned
-        .borrow()
-        .iter()
-        .any(|victim| is_mostly_live(shared, contents.segments.get(*victim)))
+    shared.segments.victims().iter().any(|victim| is_mostly_live(shared, &shared.segments.get(*victim)))
 }
 
 /// Cleaning costs u / (1 - u) moves per write if it moves the share u of each victim. Above one half, every wasted
@@ -141,8 +139,7 @@ pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<gemel_array::Segment
 /// After a fruitless ranking of all segments, this pause keeps a large pool from ranking them again for every batch.
 /// Writes can use a sixty-fourth of the pool before the pause would delay them.
 async fn rest(shared: &Shared) {
-    let pause =
-        Duration::from_millis((shared.contents.borrow().segments.count() / SEGMENTS_PER_PAUSE_MS) as u64);
+    let pause = Duration::from_millis((shared.segments.table().count() / SEGMENTS_PER_PAUSE_MS) as u64);
     if !pause.is_zero() {
         shared.runtime.sleep(pause).await;
     }
@@ -158,14 +155,12 @@ pub(super) fn report_if_stuck(shared: &Shared, head: usize) {
     if !is_in_need || will_merge() {
         return;
     }
-    let is_cleaning = head == FOREGROUND && !shared.healing.cleaned.borrow().is_empty();
+    let is_cleaning = head == FOREGROUND && !shared.segments.victims().is_empty();
     let waits = shared.log.borrow().in_flight.is_empty() && !is_cleaning;
-    let is_read = |(_, segment): (_, &Segment)| segment.is_empty() && segment.readers > 0;
-    let comes_free =
-        shared.contents.borrow().segments.reclaimable().any(is_read) || shared.discarding.get() > 0;
+    let may_become_free = shared.segments.may_become_free(shared.runtime.now());
     let serves = !shared.stopped.get() && !shared.array.is_offline();
-    let may_be_read = shared.healing.deferred.is_any_new(shared.runtime.now());
-    let is_stuck = waits && !has_room(shared, head) && !comes_free && !may_be_read && serves;
+
+    let is_stuck = waits && !has_room(shared, head) && !may_become_free && serves;
     if is_stuck && shared.merges.has_failed.get() {
         compaction::stop_pool(shared);
         return;
@@ -181,12 +176,12 @@ pub(super) fn report_if_stuck(shared: &Shared, head: usize) {
 
 /// Whether there is a free segment that this head may take.
 pub(super) fn has_room(shared: &Shared, head: usize) -> bool {
-    shared.contents.borrow().segments.free_count() > shared.keep_free()[head]
+    shared.segments.table().free_count() > shared.keep_free()[head]
 }
 
 /// Cleaning starts when fewer segments than this are free.
 pub(super) fn min_free_segments(shared: &Shared) -> usize {
-    let share = shared.contents.borrow().segments.count_of(Tier::Capacity) / 64;
+    let share = shared.segments.table().count_of(Tier::Capacity) / 64;
     shared.keep_free()[FOREGROUND] + CLEANER_SEGMENTS.max(tiering::demotion_segments(shared)) + share
 }
 
@@ -197,7 +192,7 @@ pub(super) fn target_free_segments(shared: &Shared) -> usize {
 
 /// The segments that the cleaner has yet to empty for writes.
 pub(super) fn debt_segments(shared: &Shared) -> usize {
-    let free = shared.contents.borrow().segments.free_count();
+    let free = shared.segments.table().free_count();
     min_free_segments(shared).saturating_sub(free + emptied_segments(shared))
 }
 

@@ -10,14 +10,14 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 
 use super::collect::collect;
-use super::deferred::should_defer;
+use crate::segments::Victims;
+
 use super::{has_room, report_if_stuck};
 use crate::background;
 use crate::batch::{Content, Entry};
 use crate::checkpointer;
 use crate::log::{CLEANING, Item, Pending, Tracker};
 use crate::pacing::Meter;
-use crate::read::SegmentPin;
 use crate::rebuild::note_damaged;
 use crate::shared::Shared;
 use crate::statistics::add;
@@ -29,7 +29,7 @@ use gemel_store_api::StoreError;
 /// A round in progress. Its victims count as being cleaned until it is dropped.
 pub(crate) struct Round<'a> {
     shared: &'a Rc<Shared>,
-    victims: Vec<SegmentIndex>,
+    victims: Victims<'a>,
     /// The victims that the moves empty, with their generations: an empty victim may be freed and reused meanwhile.
     collected: Vec<(SegmentIndex, u64)>,
     moves: Vec<Item>,
@@ -43,33 +43,32 @@ pub(crate) struct Round<'a> {
 }
 
 impl<'a> Round<'a> {
-    /// Collects the live blocks of `victims`; `None` if the pool is offline. `gain` is as for [`Meter::begin`].
+    /// Collects the live blocks of `segments`; `None` if the pool is offline. `gain` is as for [`Meter::begin`].
     pub(crate) async fn collect(
         shared: &'a Rc<Shared>,
-        victims: Vec<SegmentIndex>,
+        segments: Vec<SegmentIndex>,
         gain: Option<u64>,
     ) -> Option<Self> {
-        shared.sharing.begin_cleaning(&victims);
-        shared.healing.cleaned.borrow_mut().extend(&victims);
+        let victims = shared.segments.begin_cleaning(segments.clone());
         let (members, meter) = (shared.members_for_writing(), Meter::begin(shared, gain));
         let (collected, moves, not_looked_up, older) = Default::default();
         let mut round = Self { shared, victims, collected, moves, not_looked_up, older, members, meter };
         // Pin the victims: the data read and the map lookups must refer to the same generation, however slow the disks
         // are.
-        let _pins: Vec<_> = round.victims.iter().map(|victim| SegmentPin::segment(shared, *victim)).collect();
-        add(&shared.statistics.read_segments, round.victims.len() as u64);
+        let _pins: Vec<_> = segments.iter().map(|victim| shared.segments.pin(*victim)).collect();
+        add(&shared.statistics.read_segments, segments.len() as u64);
         let geometry = shared.array.geometry();
-        let (read, all) = (Cell::new(0), round.victims.len() * members.width() * geometry.rows as usize);
+        let (read, all) = (Cell::new(0), segments.len() * members.width() * geometry.rows as usize);
         let on_read = |blocks: usize| {
             read.set(all.min(read.get() + blocks));
             round.meter.reach(read.get(), 2 * all);
         };
-        for segment in round.victims.iter().copied() {
-            let victim = (segment, shared.contents.borrow().segments.get(segment).generation);
+        for segment in segments {
+            let victim = (segment, shared.segments.get(segment).generation);
             match collect(shared, segment, &on_read).await {
-                Ok(found) if found.may_be_more && should_defer(shared, victim).await => {}
+                Ok(found) if found.may_be_more && should_defer(shared, &round.victims, victim).await => {}
                 Ok(found) => {
-                    shared.healing.deferred.forget(segment);
+                    round.victims.mark_collected(segment);
                     round.collected.push(victim);
                     round.moves.extend(found.moves);
                     round.not_looked_up.extend(found.not_looked_up);
@@ -77,9 +76,9 @@ impl<'a> Round<'a> {
                     round.older.extend(older.map(|block| (block.volume, block.address, block.version)));
                 }
                 Err(StoreError::Offline) => return None,
-                Err(_) if should_defer(shared, victim).await => {}
+                Err(_) if should_defer(shared, &round.victims, victim).await => {}
                 // Part of the map is unreadable, so the blocks that it describes stay where they are.
-                Err(_) => shared.contents.borrow_mut().segments.get_mut(segment).is_unknown = true,
+                Err(_) => round.victims.mark_unknown(segment),
             }
         }
         Some(round)
@@ -137,18 +136,14 @@ impl<'a> Round<'a> {
     /// Whether the round must be abandoned: its moves may no longer fit, or they need lookups after all.
     fn is_outdated(&self) -> bool {
         let is_narrower = self.shared.members_for_writing().width() < self.members.width();
-        let contents = self.shared.contents.borrow();
-        is_narrower || !contents.segments.liveness.with_lost_blocks().is_disjoint(&self.not_looked_up)
+        is_narrower
+            || !self.shared.segments.table().liveness.with_lost_blocks().is_disjoint(&self.not_looked_up)
     }
 
     /// An on-disk map drops the old locations only later, during compaction.
     fn mark_emptied(&self) {
-        let (shared, mut contents) = (self.shared, self.shared.contents.borrow_mut());
-        for (victim, generation) in &self.collected {
-            let segment = contents.segments.get_mut(*victim);
-            let is_same = segment.generation == *generation;
-            // A victim whose blocks were shared in the meantime must be cleaned again.
-            segment.is_emptied |= is_same && shared.has_tree.get() && shared.sharing.is_cleaned(*victim);
+        if self.shared.has_tree.get() {
+            self.collected.iter().for_each(|victim| self.victims.mark_emptied(*victim));
         }
     }
 
@@ -173,9 +168,16 @@ impl<'a> Round<'a> {
     }
 }
 
-impl Drop for Round<'_> {
-    fn drop(&mut self) {
-        self.shared.sharing.end_cleaning(&self.victims);
-        self.shared.healing.cleaned.borrow_mut().retain(|segment| !self.victims.contains(segment));
-    }
+/// Decides whether to defer a segment that has unrecoverable read errors on a disk that is present. If so, schedules
+/// the retry.
+async fn should_defer(shared: &Shared, victims: &Victims<'_>, victim: (SegmentIndex, u64)) -> bool {
+    let is_silent = shared.array.is_silent().await;
+    let found = victims.defer(victim, is_silent, shared.runtime.now());
+    let Some(pause) = found else { return false };
+    let (progress, pause) = (shared.progress.clone(), shared.runtime.sleep(pause));
+    shared.runtime.spawn(Box::pin(async move {
+        pause.await;
+        progress.notify();
+    }));
+    true
 }

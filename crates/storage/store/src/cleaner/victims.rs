@@ -41,24 +41,21 @@ impl Shortlist {
     }
 
     async fn rank_all(shared: &Shared) -> Self {
-        let total = shared.contents.borrow().segments.count();
+        let total = shared.segments.table().count();
         let (length, mut best) = (VICTIM_SEGMENTS.max(total / SHORTLIST_DIVISOR), BinaryHeap::new());
         for first in (0..total).step_by(SEGMENTS_PER_SLICE) {
             if first > 0 {
                 shared.runtime.give_way().await;
             }
-            let (ranking, contents) = (Ranking::new(shared), shared.contents.borrow());
+            let (ranking, segments) = (Ranking::new(shared), shared.segments.table());
             for index in
                 (first..total.min(first + SEGMENTS_PER_SLICE)).map(|index| SegmentIndex(index as u32))
             {
-                let segment = contents.segments.get(index);
+                let segment = segments.get(index);
                 let Some(cost) = ranking.cost(segment) else { continue };
                 let is_better =
                     best.len() < length || best.peek().is_some_and(|worst| (cost, index) < *worst);
-                if is_better
-                    && contents.segments.tier_of(index) == Tier::Capacity
-                    && ranking.is_available(index, segment)
-                {
+                if is_better && segments.tier_of(index) == Tier::Capacity && ranking.is_available(index) {
                     best.push((cost, index));
                     if best.len() > length {
                         best.pop();
@@ -70,10 +67,10 @@ impl Shortlist {
     }
 
     fn best(&self, shared: &Shared, min_gain: u64) -> Option<(Vec<SegmentIndex>, u64)> {
-        let (ranking, contents) = (Ranking::new(shared), shared.contents.borrow());
+        let (ranking, segments) = (Ranking::new(shared), shared.segments.table());
         let ranked = self.segments.iter().filter_map(|index| {
-            let segment = contents.segments.get(*index);
-            let cost = ranking.cost(segment).filter(|_| ranking.is_available(*index, segment))?;
+            let segment = segments.get(*index);
+            let cost = ranking.cost(segment).filter(|_| ranking.is_available(*index))?;
             Some((cost, *index, u64::from(segment.live_blocks)))
         });
         let mut ranked: Vec<_> = ranked.collect();
@@ -136,17 +133,15 @@ impl<'a> Ranking<'a> {
         })
     }
 
-    fn is_available(&self, index: SegmentIndex, segment: &Segment) -> bool {
-        let Shared { healing, sharing, .. } = self.shared;
-        let is_deferred = healing.deferred.has((index, segment.generation), self.now);
-        !is_deferred && !sharing.is_pinned(index) && !healing.is_cleaned(index)
+    fn is_available(&self, index: SegmentIndex) -> bool {
+        self.shared.segments.may_clean(index, self.now)
     }
 }
 
 /// Whether a segment has live blocks, and nothing keeps them from being moved now.
 pub(crate) fn may_clean(shared: &Shared, index: SegmentIndex) -> bool {
-    let (ranking, segment) = (Ranking::new(shared), *shared.contents.borrow().segments.get(index));
-    ranking.cost(&segment).is_some() && ranking.is_available(index, &segment)
+    let (ranking, segment) = (Ranking::new(shared), shared.segments.get(index));
+    ranking.cost(&segment).is_some() && ranking.is_available(index)
 }
 
 /// Finds a segment that an earlier release wrote to the one surviving disk of a two-disk pool. Moving its blocks puts
@@ -161,11 +156,11 @@ pub(super) fn on_one_disk(shared: &Shared) -> Option<SegmentIndex> {
             && segment.members.width() == 1
             && !segment.is_empty()
     };
-    let (ranking, contents) = (Ranking::new(shared), shared.contents.borrow());
-    let mut found = contents.segments.iter().filter(is_on_one).peekable();
+    let (ranking, segments) = (Ranking::new(shared), shared.segments.table());
+    let mut found = segments.iter().filter(is_on_one).peekable();
     is_none.set(found.peek().is_none()); // there will be no new ones
-    let found = found
-        .find(|(index, segment)| ranking.cost(segment).is_some() && ranking.is_available(*index, segment));
+    let found =
+        found.find(|(index, segment)| ranking.cost(segment).is_some() && ranking.is_available(*index));
     found.map(|(index, _)| index)
 }
 

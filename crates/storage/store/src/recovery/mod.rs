@@ -104,6 +104,7 @@ impl ToMessage for RecoveryError {
 /// A recovered pool: its contents, and the position at which the log continues with a new incarnation.
 pub(crate) struct Recovered {
     pub(crate) contents: Contents,
+    pub(crate) segments: SegmentTable,
     pub(crate) root: Root,
     pub(crate) position: LogPosition,
     pub(crate) report: RecoveryReport,
@@ -121,7 +122,7 @@ pub(crate) async fn recover(
     let mut recovered = recover_contents(array, options).await?;
     let contents = &mut recovered.contents;
     if !array.is_read_only() {
-        expansion::convert_map_on_opening(contents, array, options);
+        expansion::convert_map_on_opening(contents, &mut recovered.segments, array, options);
     }
     if let Some(map) = contents.tree() {
         map.tree().number_tables_from(first_table(recovered.position.incarnation, runtime));
@@ -134,7 +135,7 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
         root.is_within(&array.geometry()) && (root.replay.is_some() || root.checkpoint.is_none())
     };
     let root = Root::decode(&array.root()).filter(is_sound).ok_or(RecoveryError::Root)?;
-    let mut contents = match &root.checkpoint {
+    let (mut contents, mut segments) = match &root.checkpoint {
         Some(reference) => {
             let mut rereads = 0;
             loop {
@@ -142,7 +143,7 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
                 let loading =
                     checkpoint::load(array, reference, &tables, &tree_options(array, options)).await;
                 match loading {
-                    Ok(contents) => break contents,
+                    Ok(loaded) => break loaded,
                     Err(LoadError::Damaged { .. }) => check_disks_readable(array).await?,
                     Err(LoadError::Offline) => return Err(RecoveryError::Offline),
                 }
@@ -152,17 +153,17 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
                 }
             }
         }
-        None => Contents::blank(SegmentTable::new(&array.geometry())),
+        None => (Contents::blank(), SegmentTable::new(&array.geometry())),
     };
-    contents.segments.grow(array.geometry().segment_count as usize, array.layout());
+    segments.grow(array.geometry().segment_count as usize, array.layout());
     if contents.tree().is_some() {
-        contents.segments.go_on_counting();
+        segments.go_on_counting();
     }
-    let Some(start) = root.replay else { return first_opening(array, contents, root) };
+    let Some(start) = root.replay else { return first_opening(array, contents, segments, root) };
     let mut walk = Walk::new(array, start, &root.joints);
-    walk.observe_heads(&mut contents.segments, &start);
+    walk.observe_heads(&mut segments, &start);
     let mut salvage = Salvage::default();
-    match walk.follow(&mut contents.segments).await {
+    match walk.follow(&mut segments).await {
         Err(RecoveryError::AcknowledgedBatchLost { .. } | RecoveryError::StaleSuperblock)
             if array.is_read_only() =>
         {
@@ -173,11 +174,11 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
     let KeptBatches { headers, records, position, report } = walk.keep_complete_batches().await?;
     let mut given_up = Vec::new();
     for header in headers {
-        apply(array, &mut contents, (&header, &records), &mut salvage).await?;
+        apply(array, &mut contents, &mut segments, (&header, &records), &mut salvage).await?;
         given_up.extend(header.entries.into_iter().filter(|entry| entry.content == Content::Lost));
     }
 
-    match finish(&mut contents, &position) {
+    match finish(&mut contents, &mut segments, &position) {
         Err(_) if array.is_read_only() => salvage.is_map_inconsistent = true,
         finished => finished?,
     }
@@ -185,42 +186,50 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
     if !mutant::is(Mutant::TailNotFlushed) {
         array.flush().await.map_err(offline)?;
     }
-    Ok(Recovered { contents, root, position, report, given_up, salvage })
+    Ok(Recovered { contents, segments, root, position, report, given_up, salvage })
 }
 
 /// Opens a new pool: allocates the segments of both heads.
-fn first_opening(array: &Array, mut contents: Contents, root: Root) -> Result<Recovered, RecoveryError> {
+fn first_opening(
+    array: &Array,
+    contents: Contents,
+    mut segments: SegmentTable,
+    root: Root,
+) -> Result<Recovered, RecoveryError> {
     let mut position =
         LogPosition { incarnation: 1, last_number: 0, last_checksum: Crc32(0), heads: Default::default() };
     for head in &mut position.heads {
         for segment in [&mut head.current, &mut head.next] {
-            *segment = contents
-                .segments
-                .take(SegmentState::Open, array.live().intersection(array.slots(Tier::Capacity)));
+            *segment =
+                segments.take(SegmentState::Open, array.live().intersection(array.slots(Tier::Capacity)));
             segment.ok_or(RecoveryError::TooSmall)?;
         }
     }
     let (report, given_up, salvage) = Default::default();
-    Ok(Recovered { contents, root, position, report, given_up, salvage })
+    Ok(Recovered { contents, segments, root, position, report, given_up, salvage })
 }
 
 /// Corrects the segments' states and counts after replay.
-fn finish(contents: &mut Contents, position: &LogPosition) -> Result<(), RecoveryError> {
+fn finish(
+    contents: &mut Contents,
+    segments: &mut SegmentTable,
+    position: &LogPosition,
+) -> Result<(), RecoveryError> {
     for head in &position.heads {
         for segment in [head.current, head.next].into_iter().flatten() {
-            contents.segments.get_mut(segment.segment).state = SegmentState::Open;
+            segments.get_mut(segment.segment).state = SegmentState::Open;
         }
     }
     // Discarded batches must not count. Otherwise their segment would seem to be ahead of the log, and would never be
     // freed while the log waits for space.
     if !mutant::is(Mutant::DiscardedBatchCounts) {
-        contents.segments.end_at(position.last_number);
+        segments.end_at(position.last_number);
     }
-    contents.release_unshown();
+    contents.release_unshown(segments);
     match &contents.map {
-        StoreMap::Tree(_) => contents.segments.end_replay(),
+        StoreMap::Tree(_) => segments.end_replay(),
         StoreMap::Memory(map) => {
-            if contents.segments.recount(map.places()).is_some() {
+            if segments.recount(map.places()).is_some() {
                 return Err(RecoveryError::Inconsistent);
             }
         }
@@ -232,6 +241,7 @@ fn finish(contents: &mut Contents, position: &LogPosition) -> Result<(), Recover
 async fn apply(
     array: &Array,
     contents: &mut Contents,
+    segments: &mut SegmentTable,
     (header, records): (&BatchHeader, &BTreeMap<Location, Bytes>),
     salvage: &mut Salvage,
 ) -> Result<(), RecoveryError> {
@@ -273,7 +283,7 @@ async fn apply(
         };
         let mut rest = (!forgotten).then(|| entry.clone());
         while let Some(entry) = rest {
-            rest = contents.apply(&entry, place, payload.as_ref());
+            rest = contents.apply(&entry, place, payload.as_ref(), segments);
         }
     }
     Ok(())

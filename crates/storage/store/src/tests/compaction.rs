@@ -42,7 +42,7 @@ pub(super) fn writes_resume_after_compaction_could_not_read() {
     let pool =
         pool_with_unreadable_map(200, async |shared| _ = checkpointer::write_if(shared, |_| true).await);
     let shared = pool.store.shared();
-    assert!(shared.contents.borrow().segments.table_count() < shared.table_segments());
+    assert!(shared.segments.table().table_count() < shared.table_segments());
     pool.write(VOLUME, 0..1000).unwrap();
     pool.read(0..1000);
 }
@@ -52,7 +52,7 @@ pub(super) fn writes_resume_after_compaction_could_not_read() {
 pub(super) fn a_map_that_is_over_its_budget_is_compacted() {
     let mut pool = pool_with_unreadable_map(60, async |shared| checkpoint::write(shared).await.unwrap());
     let shared = pool.store.shared();
-    assert!(shared.contents.borrow().segments.table_count() > shared.table_segments());
+    assert!(shared.segments.table().table_count() > shared.table_segments());
     pool.restart();
     pool.write(VOLUME, 0..1000).unwrap();
     pool.read(0..1000);

@@ -435,7 +435,7 @@ fn scrub(pool: &Pool) -> u64 {
 /// Moves the live blocks out of all full segments, and frees these.
 fn clean(pool: &Pool) {
     for segment in pool.full_segments() {
-        if pool.store.shared().contents.borrow().segments.get(segment).state == SegmentState::Sealed {
+        if pool.store.shared().segments.get(segment).state == SegmentState::Sealed {
             pool.block_on(cleaner::clean(pool.store.shared(), vec![segment]));
             pool.block_on(pool.store.renew_checkpoint()).unwrap();
         }

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use super::pool::{Pool, SCATTERED, options_with_tree};
 use crate::segments::SegmentState;
 use crate::{StoreOptions, cleaner};
-use gemel_array::{Geometry, MemberSet};
+use gemel_array::{Geometry, MemberSet, Tier};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_disk::Operation;
@@ -26,7 +26,7 @@ fn a_recovery_reads_no_more_than_the_tops_of_free_segments() {
     (0..24).for_each(|_| pool.write(VOLUME, 0..1024).unwrap());
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
     let shared = pool.store.shared().clone();
-    let take = || shared.contents.borrow_mut().segments.take(SegmentState::Open, MemberSet::first(4));
+    let take = || shared.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
     assert!(std::iter::from_fn(take).count() > 150);
     while shared.log.borrow().position().heads[0].next.is_some() {
         pool.write(VOLUME, 0..8).unwrap();
@@ -74,7 +74,7 @@ fn checkpoints_continue_during_a_map_scan_for_a_lost_header() {
         }
         if is_cleaned {
             // So that the cleaner's own task takes it.
-            shared.contents.borrow_mut().segments.get_mut(segment).live_blocks = 1;
+            shared.segments.references().get_mut(segment).live_blocks = 1;
             shared.defragment_target.set(200);
             shared.progress.notify();
         } else {

@@ -9,11 +9,10 @@ use futures::future::{Either, join, join_all, select};
 
 use super::pool::{OTHER, Pool, SCATTERED, VOLUME, block, options_with_tree};
 use crate::batch::BatchHeader;
-use crate::read::SegmentPin;
 use crate::segments::SegmentState;
 use crate::sharing;
 use crate::{IdleThreshold, StoreOptions, cleaner, compaction};
-use gemel_array::MemberSet;
+use gemel_array::{MemberSet, Tier};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_disk::Operation;
@@ -115,11 +114,11 @@ fn unmapped_space_is_reclaimed_after_a_failed_checkpoint() {
     pool.fill(VOLUME, 0);
     pool.append(VOLUME, vec![BlockWrite::Hole { address: BlockAddress(0), count: capacity / 2 }]).unwrap();
     let shared = pool.store.shared();
-    let take = || shared.contents.borrow_mut().segments.take(SegmentState::Open, MemberSet::first(4));
+    let take = || shared.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
     let taken: Vec<_> = std::iter::from_fn(take).collect();
     assert!(shared.want_full_merge(&shared.contents.borrow()));
     pool.block_on(compaction::begin_full_merge(shared));
-    taken.iter().for_each(|taken| shared.contents.borrow_mut().segments.release(taken.segment));
+    taken.iter().for_each(|taken| shared.segments.abandon(taken.segment));
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
     pool.wait(Duration::from_secs(60));
     let _ = pool.write(VOLUME, capacity * 3..capacity * 3 + 64);
@@ -195,7 +194,7 @@ fn the_end_of_the_last_read_in_an_emptied_segment_is_noticed() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     pool.write(VOLUME, 0..1024).unwrap();
     let (shared, full) = (pool.store.shared(), pool.full_segments());
-    let read = SegmentPin::segment(shared, full[0]);
+    let read = shared.segments.pin(full[0]);
     assert!(pool.block_on(cleaner::clean(shared, full)));
     let noticed = shared.progress.wait();
     drop(read);
@@ -209,7 +208,7 @@ fn a_pool_in_which_moves_lack_room_too_says_that_it_is_stuck() {
     pool.write(VOLUME, (0..4096).map(|n| n * 43 % 4096)).unwrap();
     pool.write(VOLUME, (0..4096).step_by(2)).unwrap();
     let shared = pool.store.shared();
-    let take = || shared.contents.borrow_mut().segments.take(SegmentState::Open, MemberSet::first(4));
+    let take = || shared.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
     let taken: Vec<_> = std::iter::from_fn(take).collect();
     let some = pool.full_segments().into_iter().take(6).collect();
     assert_eq!(pool.within(Duration::from_secs(1), cleaner::clean(shared, some)), None);
@@ -219,7 +218,7 @@ fn a_pool_in_which_moves_lack_room_too_says_that_it_is_stuck() {
     let waiting = pool.store.append(VOLUME, version, writes);
     assert_eq!(pool.within(Duration::from_secs(1), waiting), None);
     assert!(pool.was_reported("pool-stuck"));
-    taken.iter().for_each(|taken| shared.contents.borrow_mut().segments.release(taken.segment));
+    taken.iter().for_each(|taken| shared.segments.abandon(taken.segment));
     assert_eq!(pool.write(VOLUME, 0..4096), Ok(()));
 }
 

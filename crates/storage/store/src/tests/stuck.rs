@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::pool::{Pool, block, options_with_tree};
 use crate::StoreOptions;
 use crate::segments::SegmentState;
-use gemel_array::MemberSet;
+use gemel_array::{MemberSet, Tier};
 use gemel_base::units::VolumeId;
 use gemel_store_api::BlockStore;
 
@@ -20,7 +20,7 @@ fn a_pool_without_a_free_segment_says_that_it_is_stuck() {
             let pool = Pool::new(4, 32, 200, options.clone());
             (0..passes).for_each(|_| pool.write(VOLUME, 0..768).unwrap());
             let shared = pool.store.shared();
-            let take = || shared.contents.borrow_mut().segments.take(SegmentState::Open, MemberSet::first(4));
+            let take = || shared.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
             let taken: Vec<_> = std::iter::from_fn(take).collect();
             assert_eq!(pool.store.usage().free_segments, 0);
             pool.wait(Duration::from_secs(5));
@@ -33,7 +33,7 @@ fn a_pool_without_a_free_segment_says_that_it_is_stuck() {
             assert!(pool.was_reported("pool-stuck"), "{passes} passes, tree: {}", shared.has_tree.get());
             pool.read(0..768);
 
-            taken.iter().for_each(|taken| shared.contents.borrow_mut().segments.release(taken.segment));
+            taken.iter().for_each(|taken| shared.segments.abandon(taken.segment));
             assert_eq!(pool.write(VOLUME, 0..768), Ok(()));
             assert_eq!(pool.block_on(waiting), Ok(()));
             pool.read(0..1024);

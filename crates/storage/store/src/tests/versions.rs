@@ -54,6 +54,8 @@ pub(crate) struct Coverage {
 struct History {
     random: Random,
     contents: Contents,
+    segments: SegmentTable,
+
     /// The log records since the last complete checkpoint, with their locations.
     log: Vec<(Entry, Option<Location>)>,
     durable: Vec<u8>,
@@ -77,12 +79,13 @@ struct Checkpoint {
 
 impl History {
     fn new(random: Random) -> Self {
-        let segments = SegmentTable::new(&GEOMETRY);
-        let contents = Contents::blank(segments);
+        let (mut contents, mut segments) = (Contents::blank(), SegmentTable::new(&GEOMETRY));
+        end_replay(&mut contents, &mut segments);
         let (log, durable, checkpoint, written, snapshots) = Default::default();
         let mut history = Self {
             random,
-            contents: in_use(contents),
+            contents,
+            segments,
             log,
             durable,
             checkpoint,
@@ -177,7 +180,7 @@ impl History {
             let is_last = index + 1 == entries.len();
             assert_eq!(self.contents.drop_with_next(entry, entries.get(index + 1)), !is_last);
         }
-        apply(&mut self.contents, &entries[entries.len() - 1], None);
+        apply(&mut self.contents, &mut self.segments, &entries[entries.len() - 1], None);
         self.log.extend(entries.into_iter().map(|entry| (entry, None)));
     }
 
@@ -224,12 +227,12 @@ impl History {
 
     fn state(&mut self, version: Version, content: Content, address: u64, place: Option<Location>) {
         let entry = Entry { volume: VOLUME, address: BlockAddress(address), version, content };
-        apply(&mut self.contents, &entry, place);
+        apply(&mut self.contents, &mut self.segments, &entry, place);
         self.log.push((entry, place));
     }
 
     fn begin_checkpoint(&mut self) {
-        let bytes = CapturedTable::of(&self.contents, &[]).flatten().collect();
+        let bytes = CapturedTable::of(&self.contents, &self.segments, &[]).flatten().collect();
         let state = self.contents.volumes.get_mut(&VOLUME);
         let passed = state.map_or_else(Version::default, |state| {
             state.begin_checkpoint();
@@ -275,16 +278,16 @@ impl History {
         self.checkpoint = None;
         let mut decoder = Decoder::new(GEOMETRY, None);
         decoder.feed(&self.durable).unwrap();
-        self.contents = decoder.finish().unwrap();
+        (self.contents, self.segments) = decoder.finish().unwrap();
         // Earlier releases, which may have to read the checkpoint, scan the map for each deleted snapshot.
         let is_earlier = met.replayed % 2 == 1;
         for (entry, place) in &self.log {
             if is_earlier || !self.contents.drop_in_replay(entry, None) {
-                apply(&mut self.contents, entry, *place);
+                apply(&mut self.contents, &mut self.segments, entry, *place);
             }
         }
         met.replayed += u64::from(!self.log.is_empty());
-        self.contents = in_use(std::mem::replace(&mut self.contents, blank()));
+        end_replay(&mut self.contents, &mut self.segments);
         self.check();
     }
 
@@ -322,7 +325,7 @@ impl History {
         let map = &self.contents.map;
         assert_eq!((map.mapped_blocks(VOLUME), map.held_blocks(VOLUME)), (mapped, held));
         assert_eq!(map.memory().unwrap().places().map(Location::bits).collect::<BTreeSet<_>>(), places);
-        let live: u64 = self.contents.segments.iter().map(|(_, info)| u64::from(info.live_blocks)).sum();
+        let live: u64 = self.segments.iter().map(|(_, info)| u64::from(info.live_blocks)).sum();
         assert_eq!(live, mapped + held);
     }
 }
@@ -331,28 +334,22 @@ fn at(sequence: u64) -> Version {
     Version { epoch: 1, sequence }
 }
 
-fn blank() -> Contents {
-    let segments = SegmentTable::new(&GEOMETRY);
-    Contents::blank(segments)
-}
-
-fn apply(contents: &mut Contents, entry: &Entry, place: Option<Location>) {
+fn apply(contents: &mut Contents, segments: &mut SegmentTable, entry: &Entry, place: Option<Location>) {
     let mut rest = Some(entry.clone());
     while let Some(entry) = rest {
-        rest = contents.apply(&entry, place, Some(&Bytes::new()));
+        rest = contents.apply(&entry, place, Some(&Bytes::new()), segments);
     }
 }
 
 /// Ends replay, as if the log had been in every segment.
-fn in_use(mut contents: Contents) -> Contents {
+fn end_replay(contents: &mut Contents, segments: &mut SegmentTable) {
     for segment in 0..GEOMETRY.segment_count {
         let segment_use = SegmentUse { segment: SegmentIndex(segment), generation: 1 };
-        contents.segments.observe(segment_use, MemberSet::first(4), 1);
-        assert_eq!(contents.segments.get(SegmentIndex(segment)).state, SegmentState::Sealed);
+        segments.observe(segment_use, MemberSet::first(4), 1);
+        assert_eq!(segments.get(SegmentIndex(segment)).state, SegmentState::Sealed);
     }
-    contents.release_unshown();
-    assert_eq!(contents.segments.recount(contents.map.memory().unwrap().places()), None);
-    contents
+    contents.release_unshown(segments);
+    assert_eq!(segments.recount(contents.map.memory().unwrap().places()), None);
 }
 
 fn look_up(contents: &Contents, view: Version, address: u64) -> Option<MapEntry> {

@@ -17,7 +17,7 @@ use gemel_store_api::pool::TierPolicy;
 
 use super::{FastState, free_target, state, table_reserve};
 use crate::background::{self, MoveReservation};
-use crate::checkpointer::{self, emptied_of, retired_tables};
+use crate::checkpointer::{self, retired_tables};
 use crate::cleaner::{Round, may_clean};
 use crate::compaction;
 use crate::log::FOREGROUND;
@@ -81,19 +81,23 @@ async fn place_head(shared: &Shared, fast: FastState) -> bool {
 
 /// The fast segments that are free, that a checkpoint would free, and all.
 fn counts(shared: &Shared) -> (usize, usize, usize) {
-    let segments = &shared.contents.borrow().segments;
-    (segments.free_of(Tier::Fast), emptied_of(shared, Tier::Fast), segments.count_of(Tier::Fast))
+    let segments = shared.segments.table();
+    (
+        segments.free_of(Tier::Fast),
+        shared.segments.emptied(Tier::Fast, shared.log.borrow().durable),
+        segments.count_of(Tier::Fast),
+    )
 }
 
 fn is_short(shared: &Shared) -> bool {
-    let segments = &shared.contents.borrow().segments;
+    let segments = shared.segments.table();
     let all = segments.count_of(Tier::Fast);
     segments.free_of(Tier::Fast) < if state(shared).is_writable { free_target(all) } else { all }
 }
 
 fn is_checkpoint_due(shared: &Shared) -> bool {
     let has_many_tables = {
-        let segments = &shared.contents.borrow().segments;
+        let segments = shared.segments.table();
         segments.tables_of(Tier::Fast) * 8 > segments.count_of(Tier::Fast) * 3
     };
     if has_many_tables && retired_tables(shared) > 0 {
@@ -145,8 +149,8 @@ async fn demote(shared: &Rc<Shared>, recycled: &mut usize) -> bool {
 
 /// The oldest fast segments that can be cleaned, as many as fill one segment of the capacity tier, and their blocks.
 fn victims(shared: &Shared) -> (Vec<SegmentIndex>, usize) {
-    let (contents, geometry) = (shared.contents.borrow(), shared.array.geometry());
-    let sealed = contents.segments.of(Tier::Fast).filter(|(_, segment)| {
+    let (segments, geometry) = (shared.segments.table(), shared.array.geometry());
+    let sealed = segments.of(Tier::Fast).filter(|(_, segment)| {
         segment.state == SegmentState::Sealed && !segment.is_empty() && !segment.is_unknown
     });
     let mut oldest: Vec<_> =
@@ -157,7 +161,7 @@ fn victims(shared: &Shared) -> (Vec<SegmentIndex>, usize) {
     }
     oldest.sort_unstable();
     let max_blocks = geometry.data_blocks(shared.members_for_writing()) as usize;
-    let max_victims = (1 + contents.segments.count_of(Tier::Fast) / 16).min(MAX_VICTIMS);
+    let max_victims = (1 + segments.count_of(Tier::Fast) / 16).min(MAX_VICTIMS);
     let (mut victims, mut blocks) = (Vec::new(), 0);
     for (_, index, live) in
         oldest.into_iter().filter(|(_, index, _)| may_clean(shared, *index)).take(max_victims)
@@ -183,7 +187,7 @@ async fn record_use(shared: &Rc<Shared>) -> bool {
     if state(shared).is_writable {
         return false;
     }
-    let tables = shared.contents.borrow().segments.tables_of(Tier::Fast);
+    let tables = shared.segments.table().tables_of(Tier::Fast);
     if tables > 0 && victims(shared).0.is_empty() {
         let is_merged = compaction::merge_all(shared).await.is_ok();
         shared.runtime.sleep(RETRY).await;

@@ -125,9 +125,9 @@ impl Store {
     #[must_use]
     pub fn fast_tier(&self) -> Option<FastTierUsage> {
         let shared = self.shared();
-        let (tiering, contents) = (&shared.tiering, shared.contents.borrow());
+        let (tiering, segments) = (&shared.tiering, shared.segments.table());
         let blocks = |members| shared.array.geometry().data_blocks(members);
-        let used = contents.segments.of(Tier::Fast).map(|(_, segment)| match segment.state {
+        let used = segments.of(Tier::Fast).map(|(_, segment)| match segment.state {
             SegmentState::Table => blocks(segment.members),
             _ if segment.is_emptied => 0,
             _ => u64::from(segment.live_blocks).min(blocks(segment.members)),
@@ -169,7 +169,7 @@ pub(super) fn state(shared: &Shared) -> FastState {
     if !tiering.is_on() || shared.live(Tier::Fast).width() < 2 || is_closed() {
         return FastState::default();
     }
-    let segments = &shared.contents.borrow().segments;
+    let segments = shared.segments.table();
     let (free, all) = (segments.free_of(Tier::Fast), segments.count_of(Tier::Fast));
     FastState { is_writable: true, has_room: free > table_reserve(all), is_ample: free >= free_target(all) }
 }
@@ -192,7 +192,7 @@ pub(super) fn members(shared: &Shared) -> MemberSet {
 
 /// Whether the next segment of an SSTable goes to the fast tier. Tables take at most half of it.
 pub(super) fn has_room_for_table(shared: &Shared) -> bool {
-    let segments = &shared.contents.borrow().segments;
+    let segments = shared.segments.table();
     state(shared).is_writable
         && segments.free_of(Tier::Fast) > 0
         && segments.tables_of(Tier::Fast) < segments.count_of(Tier::Fast) / 2

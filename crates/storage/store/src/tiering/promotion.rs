@@ -118,7 +118,7 @@ pub(super) async fn promote_map(shared: Rc<Shared>) {
     let is_due = {
         let (contents, array) = (shared.contents.borrow(), &shared.array);
         let blocks = contents.tree().map_or(0, |map| map.tree().usage().table_blocks);
-        contents.segments.tables_of(Tier::Capacity) > 0
+        shared.segments.table().tables_of(Tier::Capacity) > 0
             && blocks * 4 <= super::fast_blocks(&shared)
             && array.is_whole()
     };

@@ -10,10 +10,10 @@ use gemel_array::layout::Layout;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Geometry, Location, MemberSet, SegmentIndex, Tier};
 
-use super::batch::{BatchHeader, SegmentUse};
-use super::liveness::Liveness;
-use super::map::{References, SegmentGenerations};
-use super::sharing::{SharedRange, Sharers};
+use super::sharers::{SharedRange, Sharers};
+use crate::batch::{BatchHeader, SegmentUse};
+use crate::liveness::Liveness;
+use crate::map::{References, SegmentGenerations};
 
 /// What a segment is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl Segment {
 
     /// Whether a header belongs to this use of the segment. The generation alone does not tell: it is used again if a
     /// crash discards the first batch, whose header may remain on a disk that is no member the second time.
-    pub(super) fn has_header(&self, header: &BatchHeader) -> bool {
+    pub(crate) fn has_header(&self, header: &BatchHeader) -> bool {
         header.place.generation == self.generation
             && (self.members.contains(header.layout().data_slot(0))
                 || mutant::is(Mutant::HeaderOfFormerMember))
@@ -106,7 +106,7 @@ pub struct SegmentTable {
     /// By tier: the number of segments that hold SSTables.
     tables: [usize; 2],
     sharers: Sharers,
-    pub(super) liveness: Liveness,
+    pub(crate) liveness: Liveness,
 }
 
 /// The free segments of a tier. They are allocated in ascending order, wrapping around, so that recovery knows where to
@@ -128,7 +128,7 @@ impl FreeList {
 }
 
 /// Consecutive segments: [`CHUNK_SEGMENTS`], or fewer at the end.
-pub(super) type Chunk = Rc<Vec<Segment>>;
+pub(crate) type Chunk = Rc<Vec<Segment>>;
 
 const CHUNK_SEGMENTS: usize = 256;
 
@@ -169,7 +169,7 @@ impl SegmentTable {
     }
 
     /// Adds free segments until there are `count`, and sets the tier of each segment.
-    pub(super) fn grow(&mut self, count: usize, layout: Layout) {
+    pub(crate) fn grow(&mut self, count: usize, layout: Layout) {
         let added = (self.count..count).map(|index| SegmentIndex(index as u32));
         let free = self.free.iter_mut().flat_map(|free| std::mem::take(&mut free.segments));
         let free: Vec<_> = free.chain(added).collect();
@@ -186,12 +186,12 @@ impl SegmentTable {
     }
 
     /// The tier of a segment.
-    pub(super) fn tier_of(&self, segment: SegmentIndex) -> Tier {
+    pub(crate) fn tier_of(&self, segment: SegmentIndex) -> Tier {
         self.layout.tier_of(segment)
     }
 
     /// The segments of a tier. It visits no others for the fast tier.
-    pub(super) fn of(&self, tier: Tier) -> impl Iterator<Item = (SegmentIndex, &Segment)> {
+    pub(crate) fn of(&self, tier: Tier) -> impl Iterator<Item = (SegmentIndex, &Segment)> {
         let all = (tier == Tier::Capacity).then_some(0..self.count as u32);
         let fast = self.layout.fast_segments.iter().filter(move |_| tier == Tier::Fast).cloned();
         let own = all.into_iter().chain(fast).flatten().map(SegmentIndex);
@@ -199,39 +199,39 @@ impl SegmentTable {
     }
 
     /// The number of segments of a tier.
-    pub(super) fn count_of(&self, tier: Tier) -> usize {
+    pub(crate) fn count_of(&self, tier: Tier) -> usize {
         let fast = self.layout.fast_segments_before(self.count as u32) as usize;
         if tier == Tier::Fast { fast } else { self.count - fast }
     }
 
     /// The number of segments of a tier that are available for allocation.
-    pub(super) fn free_of(&self, tier: Tier) -> usize {
+    pub(crate) fn free_of(&self, tier: Tier) -> usize {
         self.free[tier as usize].segments.len()
     }
 
     /// The number of segments of a tier that hold SSTables.
-    pub(super) fn tables_of(&self, tier: Tier) -> usize {
+    pub(crate) fn tables_of(&self, tier: Tier) -> usize {
         self.tables[tier as usize]
     }
 
     /// The shared ranges: blocks stored in segments whose headers do not list them.
-    pub(super) fn sharers(&self) -> &Sharers {
+    pub(crate) fn sharers(&self) -> &Sharers {
         &self.sharers
     }
 
     /// Records that some blocks of `range` are stored in `segment`, whose headers do not list them.
-    pub(super) fn share(&mut self, segment: SegmentIndex, range: SharedRange) {
+    pub(crate) fn share(&mut self, segment: SegmentIndex, range: SharedRange) {
         self.sharers.add(segment, range);
     }
 
     /// Records that no block of `range` is stored in `segment` any more.
-    pub(super) fn unshare(&mut self, segment: SegmentIndex, range: &SharedRange) {
+    pub(crate) fn unshare(&mut self, segment: SegmentIndex, range: &SharedRange) {
         self.sharers.remove(segment, range);
     }
 
     /// A live view of each segment's current generation.
     #[must_use]
-    pub(super) fn uses(&self) -> SegmentGenerations {
+    pub(crate) fn uses(&self) -> SegmentGenerations {
         self.uses.clone()
     }
 
@@ -301,7 +301,7 @@ impl SegmentTable {
     }
 
     /// The current contents of the table. Later changes do not affect them.
-    pub(super) fn capture(&self) -> Vec<Chunk> {
+    pub(crate) fn capture(&self) -> Vec<Chunk> {
         self.chunks.clone()
     }
 
@@ -313,7 +313,7 @@ impl SegmentTable {
     }
 
     /// An upper bound on the number of [`Self::reclaimable`] segments.
-    pub(super) fn max_reclaimable(&self) -> usize {
+    pub(crate) fn max_reclaimable(&self) -> usize {
         self.reclaimable.len() + 1
     }
 
@@ -350,7 +350,7 @@ impl SegmentTable {
     }
 
     /// Allocates no lower generation from now on.
-    pub(super) fn skip_to_generation(&mut self, generation: u64) {
+    pub(crate) fn skip_to_generation(&mut self, generation: u64) {
         self.next_generation = self.next_generation.max(generation);
     }
 

@@ -7,27 +7,12 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::shared::Shared;
 use gemel_array::SegmentIndex;
 use gemel_base::runtime::Instant;
 
-/// Decides whether to defer a segment that has unrecoverable read errors on a disk that is present. If so, schedules
-/// the retry.
-pub(super) async fn should_defer(shared: &Shared, (segment, generation): (SegmentIndex, u64)) -> bool {
-    let is_silent = shared.array.is_silent().await;
-    let found = shared.healing.deferred.note((segment, generation), is_silent, shared.runtime.now());
-    let Some(pause) = found else { return false };
-    let (progress, pause) = (shared.progress.clone(), shared.runtime.sleep(pause));
-    shared.runtime.spawn(Box::pin(async move {
-        pause.await;
-        progress.notify();
-    }));
-    true
-}
-
 /// Segments whose cleaning is deferred because of read errors.
 #[derive(Default)]
-pub(crate) struct DeferredSegments {
+pub(super) struct DeferredSegments {
     segments: RefCell<BTreeMap<SegmentIndex, Attempts>>,
 }
 
@@ -48,7 +33,7 @@ impl Attempts {
 
 impl DeferredSegments {
     /// Records a failed read of a segment generation. Returns how long to defer it; `None` if the failure is permanent.
-    fn note(
+    pub(super) fn note(
         &self,
         (segment, generation): (SegmentIndex, u64),
         is_silent: bool,
