@@ -1,9 +1,8 @@
 //! Figures that show what limits a pool's throughput.
 
-use super::cleaner;
+use super::checkpointer::emptied_segments;
 use super::pool::Store;
 use gemel_base::histogram::Histogram;
-use gemel_base::units::BLOCK_SIZE;
 
 /// The pool's current backlog, and counts since it was opened.
 #[derive(Clone, Debug, Default)]
@@ -24,13 +23,13 @@ impl Store {
     #[must_use]
     pub fn activity(&self) -> Activity {
         let shared = self.shared();
-        let segment_blocks = shared.array.geometry().data_blocks(shared.members_for_writing());
+
         let lookups = shared.contents.borrow().tree().map(|map| map.tree().cache_counts());
         let (map_cache_hits, map_cache_misses) = lookups.unwrap_or_default();
         Activity {
             map_cache_hits,
             map_cache_misses,
-            cleaner_debt_bytes: cleaner::debt_segments(shared) as u64 * segment_blocks * BLOCK_SIZE as u64,
+            cleaner_debt_bytes: shared.space.cleaner_debt_bytes(emptied_segments(shared)),
             flush_latency: shared.flush_latency.borrow().clone(),
         }
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::batch::{Content, Entry};
+use super::compaction;
 use super::contents::VolumeState;
 use super::log::{Item, Pending, Tracker};
 use super::map::Map;
@@ -101,7 +102,7 @@ impl Store {
             }
         };
         let all: u64 = writes.iter().map(blocks_of).map(|blocks| blocks.end - blocks.start).sum();
-        if all == 0 || self.shared().takes(&contents, volume, all) {
+        if all == 0 || self.shared().space.admits(volume, all) {
             return unknown;
         }
         let Some(state) = contents.volumes.get(&volume) else { return unknown };
@@ -114,7 +115,7 @@ impl Store {
             }
         }
         let blocks: u64 = unknown.iter().map(|blocks| blocks.end - blocks.start).sum();
-        if blocks == 0 || self.shared().takes(&contents, volume, blocks) { Vec::new() } else { unknown }
+        if blocks == 0 || self.shared().space.admits(volume, blocks) { Vec::new() } else { unknown }
     }
 
     /// Turns writes into log records, and reserves space for unallocated blocks.
@@ -124,8 +125,8 @@ impl Store {
         version: Version,
         writes: Vec<BlockWrite>,
     ) -> Result<(Vec<Item>, Vec<Rc<PinnedBlocks>>), StoreError> {
-        let mut contents = self.shared().contents.borrow_mut();
-        let contents = &mut *contents;
+        let mut borrowed = self.shared().contents.borrow_mut();
+        let contents = &mut *borrowed;
         if let [BlockWrite::SnapshotDropped { snapshot }] = writes[..]
             && let Some(clone) = contents.clone_of(volume, Some(snapshot))
             && !mutant::is(Mutant::OriginDropped)
@@ -137,7 +138,7 @@ impl Store {
         // A write into history always needs new space, because the existing data stays.
         let is_history = newest.is_some_and(|newest| version <= newest);
         let (mut items, mut shared) = (Vec::with_capacity(writes.len()), Vec::new());
-        let (mut new_blocks, mut promised, mut binder) = (0, 0, Binder::default());
+        let (mut new_blocks, mut reserved, mut binder) = (0, 0, Binder::default());
         // Whether a block's data needs new space, and whether space must be reserved for it.
         let needs = |state: &VolumeState, address: BlockAddress, has_space: bool| {
             let needs_space = mutant::is(Mutant::OverwriteNeedsSpace) || is_history || !has_space;
@@ -146,13 +147,13 @@ impl Store {
         };
         for write in writes {
             let mut entry = Entry { volume, address: BlockAddress(0), version, content: Content::Lost };
-            let (mut payload, mut is_promised) = (None, false);
+            let (mut payload, mut is_reserved) = (None, false);
             if let BlockWrite::Data { address, .. } | BlockWrite::Unreadable { address, .. } = write {
                 let needs_space;
                 let has_space = contents.map.has_space(volume, address, newest);
-                (needs_space, is_promised) = needs(state, address, has_space);
+                (needs_space, is_reserved) = needs(state, address, has_space);
                 new_blocks += u64::from(needs_space);
-                promised += u64::from(is_promised);
+                reserved += u64::from(is_reserved);
             }
             match write {
                 BlockWrite::Data { address, data, checksum } => {
@@ -175,12 +176,12 @@ impl Store {
                         if let Content::Shared { blocks, .. } = entry.content {
                             let blocks = entry.address.0..entry.address.0 + u64::from(blocks);
                             contents.map.have_space(volume, blocks, newest, |address, has_space| {
-                                let (needs_space, is_promised) = needs(state, address, has_space);
+                                let (needs_space, is_reserved) = needs(state, address, has_space);
                                 new_blocks += u64::from(needs_space);
-                                of_entry += u32::from(is_promised);
+                                of_entry += u32::from(is_reserved);
                             });
                         }
-                        promised += u64::from(of_entry);
+                        reserved += u64::from(of_entry);
                         // Recovery needs a separate read for each record.
                         add(&self.shared().log_bytes, if entry.has_record() { RECORD_COST_BYTES } else { 0 });
                         items.push(Item { entry, payload, new_blocks: of_entry });
@@ -204,19 +205,20 @@ impl Store {
                     entry.content = Content::SnapshotDropped { snapshot };
                 }
             }
-            items.push(Item { entry, payload, new_blocks: u32::from(is_promised) });
+            items.push(Item { entry, payload, new_blocks: u32::from(is_reserved) });
         }
-        if new_blocks > 0 && !self.shared().takes(contents, volume, new_blocks) {
+        drop(borrowed);
+        if new_blocks > 0 && !self.shared().space.admits(volume, new_blocks) {
             // Writes that failed because the pool is offline keep their reservations.
             if self.is_offline() {
                 return Err(StoreError::Offline);
             }
             // Overwritten blocks may still be counted as used.
-            self.shared().want_full_merge(contents);
+            compaction::request_full_merge(self.shared());
             return Err(StoreError::OutOfSpace);
         }
-        self.shared().promise(volume, promised);
-        contents.announce_holes(volume, items.iter().map(|item| &item.entry));
+        self.shared().space.reserve(volume, reserved);
+        self.shared().contents.borrow_mut().announce_holes(volume, items.iter().map(|item| &item.entry));
         let written = items.iter().filter(|item| matches!(item.entry.content, Content::Data { .. }));
         add(&self.shared().statistics.written_blocks, written.count() as u64);
         Ok((items, shared))

@@ -41,7 +41,7 @@ impl Store {
     /// As [`Store::audit`].
     pub async fn audit_exactly(&self) -> Result<(), String> {
         self.audit().await?;
-        if self.shared().has_tree.get() { self.audit_tree(true).await } else { Ok(()) }
+        if self.shared().has_tree() { self.audit_tree(true).await } else { Ok(()) }
     }
 
     /// Checks that the tree's entries point into segments in use, that no location is used twice, and that no segment's

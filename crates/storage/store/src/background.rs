@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures::future::{join_all, select};
 use futures::{StreamExt, stream};
 
-use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Location, SegmentIndex, Slot, Tier};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, VolumeId};
@@ -20,7 +19,7 @@ use gemel_store_api::StoreError;
 
 use super::batch::{Content, Entry};
 use super::image::Pace;
-use super::log::{CLEANING, FOREGROUND, Item, PROMOTION, Pending, Tracker};
+use super::log::{CLEANING, Item, PROMOTION, Pending, Tracker};
 use super::map::{Lineage, Map, MapEntry, MapValue};
 use super::runs::{Piece, pieces};
 use super::shared::Shared;
@@ -110,7 +109,7 @@ pub(super) async fn read(shared: &Shared, blocks: &[Block]) -> Vec<Item> {
 
 /// Writes moves to the capacity tier, if it has space to spare.
 pub(super) async fn move_down(shared: &Shared, items: Vec<Item>) -> Result<(), StoreError> {
-    let _room = MoveReservation::take(shared, items.len()).ok_or(StoreError::OutOfSpace)?;
+    let _reservation = shared.space.reserve_for_moves(items.len()).ok_or(StoreError::OutOfSpace)?;
     append_moves(shared, CLEANING, items).await
 }
 
@@ -135,43 +134,6 @@ async fn append_moves(shared: &Shared, queue: usize, items: Vec<Item>) -> Result
 pub(super) async fn advance_head(shared: &Shared, head: usize) {
     // The append may have to wait for space, and the caller must not wait for it.
     select(Box::pin(append_moves(shared, head, Vec::new())), shared.runtime.sleep(MAX_ADVANCE_WAIT)).await;
-}
-
-/// Reserves free segments against host writes, for moves that free none. Without it, hosts could take the segments that
-/// the moves need. The moves would then take the cleaner's reserve, and no segment could be freed again.
-pub(super) struct MoveReservation<'a> {
-    shared: &'a Shared,
-    segments: usize,
-}
-
-impl<'a> MoveReservation<'a> {
-    /// The free segments that moving `blocks` blocks needs. It allows for headers, a partly filled last segment, and the
-    /// next segment.
-    pub(super) fn segments_for(shared: &Shared, blocks: usize) -> usize {
-        let full =
-            blocks.div_ceil(shared.array.geometry().data_blocks(shared.members_for_writing()) as usize);
-        full + full / 8 + 2
-    }
-
-    /// `None` if there is no space for `blocks` blocks.
-    pub(super) fn take(shared: &'a Shared, blocks: usize) -> Option<Self> {
-        if mutant::is(Mutant::OrderTakesAllRoom) {
-            return Some(Self { shared, segments: 0 });
-        }
-        let (segments, reserve) = (Self::segments_for(shared, blocks), &shared.move_reserve);
-        let free = shared.segments.table().free_count();
-        (free >= shared.keep_free()[FOREGROUND] + reserve.get() + segments).then(|| {
-            reserve.set(reserve.get() + segments);
-            Self { shared, segments }
-        })
-    }
-}
-
-impl Drop for MoveReservation<'_> {
-    fn drop(&mut self) {
-        self.shared.move_reserve.set(self.shared.move_reserve.get() - self.segments);
-        self.shared.work.notify();
-    }
 }
 
 /// How long a background read waits for a hard disk that hosts keep busy. A piece of 2 MiB then gets a third of its time.

@@ -6,6 +6,7 @@
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
 use super::Store;
+use super::contents::Volumes;
 use super::map::Map;
 use super::shared::Shared;
 use gemel_store_api::{ChangeLog, ChangedRun, Changes, StoreError};
@@ -50,9 +51,11 @@ impl Store {
 }
 
 impl Shared {
-    /// Whether every replica of the volume has a hole of this version.
-    pub(super) fn may_forget_hole(&self, volume: VolumeId, hole: Version) -> bool {
-        let told = self.hole_floors.borrow().get(&volume).copied();
-        hole.is_covered_by(told.unwrap_or(self.options.forget_holes_through))
+    /// Whether a hole of this version can be purged: replay from the newest durable checkpoint reaches no older version
+    /// of these blocks, and every replica has the hole.
+    pub(super) fn may_forget_hole(&self, volumes: &Volumes, volume: VolumeId, hole: Version) -> bool {
+        let floor =
+            || self.hole_floors.borrow().get(&volume).copied().unwrap_or(self.options.forget_holes_through);
+        volumes.get(&volume).is_some_and(|state| state.is_passed(hole)) && hole.is_covered_by(floor())
     }
 }

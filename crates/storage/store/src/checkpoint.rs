@@ -24,7 +24,7 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
 use super::batch::{BatchHeader, BatchKind, Content, Entry, HEADS, HeadRecord, SegmentUse, height};
 use super::checkpoint_codec::{CapturedTable, Decoder, encode_end, encode_sharers, encode_volumes};
-pub(super) use super::checkpoint_codec::{SEGMENT_BYTES, SHARER_BYTES};
+
 use super::contents::Contents;
 use super::headers::memberships;
 use super::image::SegmentImage;
@@ -65,7 +65,7 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
         .then(|| CapturedTable::of(&shared.contents.borrow(), &shared.segments.table(), &releasable));
     flush_map(shared).await?;
     let (head, retired) = encode_head(shared, &releasable, early);
-    let segments = shared.checkpoint_segments();
+    let segments = shared.space.checkpoint_segments();
     let mut releasable = if mutant::is(Mutant::ReuseBeforeCheckpoint) {
         release(shared, releasable, &[]);
         Vec::new()
@@ -89,7 +89,7 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
     shared.array.commit(encoded).await.map_err(|_| StoreError::Offline)?;
     *shared.root.borrow_mut() = root;
     shared.log_bytes.set(shared.log_bytes.get() - log_bytes);
-    shared.last_checkpoint.set(segments);
+    shared.space.note_checkpoint(segments);
     for (volume, newest) in passed {
         if let Some(volume) = shared.contents.borrow_mut().volumes.get_mut(&volume) {
             volume.passed = newest;
@@ -147,11 +147,7 @@ fn save_piece(
     piece: &mut Vec<u8>,
 ) -> Option<SavePosition> {
     let Contents { map, volumes, .. } = contents;
-    let may_forget = |id: VolumeId, hole: Version| {
-        // Only holes that the previous checkpoint covered: replay then reaches no older version of these blocks.
-        volumes.get(&id).is_some_and(|volume| volume.is_passed(hole)) && shared.may_forget_hole(id, hole)
-    };
-    map.save(from, may_forget, piece)
+    map.save(from, |volume, hole| shared.may_forget_hole(volumes, volume, hole), piece)
 }
 
 async fn write_contents(
@@ -295,7 +291,7 @@ impl CheckpointWriter {
         {
             return Ok(current);
         }
-        let members = self.shared.members_for_writing();
+        let members = self.shared.space.members_for_writing();
         let mut take = || {
             let taken = self.shared.segments.allocate(Tier::Capacity, SegmentState::Checkpoint, members);
             let taken = taken.ok_or(StoreError::OutOfSpace)?;

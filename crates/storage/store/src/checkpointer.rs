@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::checkpoint;
-use super::cleaner::{has_room, report_if_stuck, target_free_segments};
+use super::checkpoint_codec::SEGMENT_BYTES;
+use super::cleaner::report_if_stuck;
 use super::log::{CLEANING, FOREGROUND};
 use super::map::TreeMap;
 use super::map::lsm::TreeOptions;
-use super::pacing;
 use super::shared::Shared;
 use gemel_array::Tier;
 use gemel_base::runtime::yield_now;
@@ -34,7 +34,7 @@ async fn run(shared: Rc<Shared>) {
 /// Writes a checkpoint if `is_wanted` holds, and still holds after any checkpoint in progress. Returns whether the
 /// caller should look for more work immediately.
 pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) -> bool) -> bool {
-    if !is_wanted(shared) || shared.checkpoint_waits_for_compaction() {
+    if !is_wanted(shared) || shared.space.checkpoint_waits_for_compaction() {
         return false;
     }
     if shared.checkpointing.try_lock().is_none() {
@@ -42,7 +42,7 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
         return true;
     }
     // The lock is not fair. Each checkpoint adds an SSTable, so keeping compaction waiting would fill the pool with them.
-    if shared.merges.awaits_checkpoint.get() && shared.is_map_behind() {
+    if shared.merges.awaits_checkpoint.get() && shared.contents.borrow().is_map_behind() {
         yield_now().await;
         return true;
     }
@@ -62,7 +62,9 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
 
 /// Whether a checkpoint is being written or about to be.
 pub(super) fn is_pending(shared: &Shared) -> bool {
-    shared.checkpointing.try_lock().is_none() || is_due(shared) || shared.checkpoint_waits_for_compaction()
+    shared.checkpointing.try_lock().is_none()
+        || is_due(shared)
+        || shared.space.checkpoint_waits_for_compaction()
 }
 
 fn is_due(shared: &Shared) -> bool {
@@ -74,10 +76,10 @@ fn is_due_for_log(shared: &Shared) -> bool {
     let contents = shared.contents.borrow();
     let is_due_for = |map: &TreeMap| {
         // Compaction is waiting for its retired SSTables to be freed.
-        let is_short = shared.segments.table().table_count() * 4 > shared.table_segments() * 3;
+        let is_short = shared.space.is_table_budget_short();
         // Copies fill a memtable with very little log, and each checkpoint lists all segments, which takes megabytes in
         // a large pool.
-        let list_bytes = (shared.segments.table().count() * checkpoint::SEGMENT_BYTES) as u64;
+        let list_bytes = (shared.segments.table().count() * SEGMENT_BYTES) as u64;
         let is_worth_it = shared.log_bytes.get() >= LOG_TO_TABLE_RATIO * list_bytes;
         let memtables = if is_worth_it { 1 } else { TreeOptions::PRESSING_MEMTABLES };
         map.tree().memtables() >= memtables || (is_short && map.tree().retired_tables() > 0)
@@ -87,41 +89,20 @@ fn is_due_for_log(shared: &Shared) -> bool {
 
 /// Whether free segments are short, and a checkpoint would free enough of them or hosts are about to run out.
 fn is_due_for_space(shared: &Shared) -> bool {
-    let (free, total, max_emptied) = {
-        let segments = shared.segments.table();
-        (segments.free_count(), segments.count_of(Tier::Capacity), segments.max_reclaimable())
-    };
-    if free >= target_free_segments(shared) {
+    let marks = shared.space.watermarks();
+    if marks.missing() == 0 {
         return false;
     }
-    let (retired, keep_free) = (retired_tables(shared), shared.keep_free()[FOREGROUND]);
-    // Hosts write into this margin while the checkpoint is in progress.
-    let margin = pacing::reserve_segments(total) / 2;
-    let is_due_with = |emptied: usize| {
-        // Segments freed from SSTables stay reserved for SSTables, so they do not help hosts.
-        let of_use = if has_room(shared, CLEANING) { emptied } else { emptied + retired };
-        emptied + retired >= worthwhile_segments(shared)
-            || (of_use > 0 && free <= keep_free)
-            || (emptied > margin && free <= keep_free + margin)
-    };
+    let (retired, max_emptied) =
+        (shared.contents.borrow().retired_tables(), shared.segments.table().max_reclaimable());
+    let is_due_with = |emptied| shared.space.is_checkpoint_due(&marks, emptied, retired);
     // This runs for every batch, so the segments are counted only if the upper bound says yes.
     is_due_with(max_emptied) && is_due_with(emptied_segments(shared))
-}
-
-/// A checkpoint frees the empty segments but writes the whole map, so it should free this many, unless nothing else is
-/// left to do. crates/testing/store-sim/tests/store/amplification.rs shows what the threshold costs.
-pub(super) fn worthwhile_segments(shared: &Shared) -> usize {
-    (shared.segments.table().count_of(Tier::Capacity) / 32).max(2 * shared.checkpoint_segments())
 }
 
 /// The empty log segments of the capacity tier that a checkpoint would free now.
 pub(super) fn emptied_segments(shared: &Shared) -> usize {
     shared.segments.emptied(Tier::Capacity, shared.log.borrow().durable)
-}
-
-/// The SSTables that a checkpoint would free now.
-pub(super) fn retired_tables(shared: &Shared) -> usize {
-    shared.contents.borrow().tree().map_or(0, |map| map.tree().retired_tables())
 }
 
 /// Delay before retrying a failed checkpoint.

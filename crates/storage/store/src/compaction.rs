@@ -17,8 +17,8 @@ use gemel_message::message;
 use gemel_store_api::pool::MapDamage;
 
 use super::checkpoint;
-use super::contents::Contents;
 use super::log::FOREGROUND;
+use super::map::TreeMap;
 use super::pool::Store;
 use super::segments::SegmentState;
 use super::shared::Shared;
@@ -52,7 +52,7 @@ pub(super) struct Merges {
 
 /// Starts the task if the map is on disk.
 pub(super) fn start(shared: &Rc<Shared>) {
-    if shared.has_tree.get() {
+    if shared.has_tree() {
         shared.runtime.spawn(Box::pin(run(shared.clone())));
     }
 }
@@ -70,36 +70,31 @@ impl Store {
     }
 }
 
-impl Shared {
-    /// Requests a full compaction because space seems exhausted, unless it would not change the counts. Returns whether
-    /// one will run or is running.
-    pub(super) fn want_full_merge(&self, contents: &Contents) -> bool {
-        let Some(map) = contents.tree().filter(|_| !self.merges.has_failed.get()) else { return false };
-        // Deletions from before the pool was opened are not tracked.
-        let is_wanted = !self.merges.has_merged_all.get() || !map.tree().is_nearly_exact();
-        let is_wanted = is_wanted && self.may_merge_all();
-        if is_wanted && !self.merges.is_full_wanted.replace(true) {
-            self.progress.notify();
-        }
-        self.merges.is_full_wanted.get() || map.tree().is_merging_oldest()
+/// Requests a full compaction because space seems exhausted, unless it would not change the counts. Returns whether one
+/// will run or is running.
+pub(super) fn request_full_merge(shared: &Shared) -> bool {
+    let (merges, contents) = (&shared.merges, shared.contents.borrow());
+    let Some(map) = contents.tree().filter(|_| !merges.has_failed.get()) else { return false };
+    // Deletions from before the pool was opened are not tracked.
+    let is_wanted = !merges.has_merged_all.get() || !map.tree().is_nearly_exact();
+    if is_wanted && may_merge_all(shared) && !merges.is_full_wanted.replace(true) {
+        shared.progress.notify();
     }
+    merges.is_full_wanted.get() || map.tree().is_merging_oldest()
+}
 
-    /// Whether a full compaction would include all records so far.
-    fn may_merge_all(&self) -> bool {
-        self.merges.lacks_checkpoint.get() != Some(self.statistics.checkpoints.get())
-    }
+/// Whether a full compaction would include all records so far.
+fn may_merge_all(shared: &Shared) -> bool {
+    shared.merges.lacks_checkpoint.get() != Some(shared.statistics.checkpoints.get())
+}
 
-    /// Whether to run a full compaction before any write is refused: space is low, and much was deleted that counts as
-    /// used until compaction reaches it.
-    fn is_full_merge_due(&self, contents: &Contents) -> bool {
-        let now = self.runtime.now();
-        let is_long_ago =
-            || self.merges.began_early.get().is_none_or(|began| now.since(began) >= EARLY_MERGE_INTERVAL);
-        let is_short = || contents.used_blocks() * 4 > self.usable_blocks() * 3;
-        let most_unmapped = self.usable_blocks() / UNMAPPED_DIVISOR;
-        let has_given_up = contents.tree().is_some_and(|map| map.tree().has_given_up(most_unmapped));
-        has_given_up && self.may_merge_all() && is_long_ago() && is_short()
-    }
+/// Whether to run a full compaction before any write is refused: space is low, and much was deleted that counts as used
+/// until compaction reaches it.
+fn is_full_merge_due(shared: &Shared, map: &TreeMap) -> bool {
+    let (now, began) = (shared.runtime.now(), shared.merges.began_early.get());
+    shared.space.max_unreleased_blocks().is_some_and(|blocks| map.tree().has_given_up(blocks))
+        && may_merge_all(shared)
+        && began.is_none_or(|began| now.since(began) >= EARLY_MERGE_INTERVAL)
 }
 
 async fn run(shared: Rc<Shared>) {
@@ -124,7 +119,7 @@ async fn run(shared: Rc<Shared>) {
             Ok(true) => {
                 shared.work.notify();
                 shared.progress.notify();
-                let is_urgent = shared.is_map_behind()
+                let is_urgent = shared.contents.borrow().is_map_behind()
                     || shared.stalled[FOREGROUND].get()
                     || shared.merges.is_full_wanted.get();
                 let worked = shared.runtime.now().since(began);
@@ -134,7 +129,7 @@ async fn run(shared: Rc<Shared>) {
             Ok(false) | Err(StoreError::OutOfSpace) => progress.await,
             Err(error) => {
                 report(&shared, &error);
-                if shared.is_map_behind() && error != StoreError::Offline {
+                if shared.contents.borrow().is_map_behind() && error != StoreError::Offline {
                     stop_pool(&shared);
                     return;
                 }
@@ -169,11 +164,13 @@ pub(super) fn stop_pool(shared: &Shared) {
 
 /// Runs one compaction step, which writes one SSTable. Returns false if there is nothing to do or no space.
 async fn step(shared: &Rc<Shared>) -> Result<bool, StoreError> {
-    if !shared.has_room_to_merge() {
+    if !shared.space.has_room_to_merge() {
         return Ok(false);
     }
     let for_holes = shared.clone();
-    let may_forget = move |volume: VolumeId, hole: Version| for_holes.may_forget(volume, hole);
+    let may_forget = move |volume: VolumeId, hole: Version| {
+        for_holes.may_forget_hole(&for_holes.contents.borrow().volumes, volume, hole)
+    };
     begin_full_merge(shared).await;
     let merging = {
         let contents = shared.contents.borrow();
@@ -190,7 +187,7 @@ pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
     let given_up = {
         let contents = shared.contents.borrow();
         let Some(map) = contents.tree() else { return };
-        let is_wanted = shared.merges.is_full_wanted.get() || shared.is_full_merge_due(&contents);
+        let is_wanted = shared.merges.is_full_wanted.get() || is_full_merge_due(shared, map);
         if !is_wanted || map.tree().has_merges() {
             return;
         }
@@ -217,7 +214,7 @@ pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
 /// Compacts the whole map into one run, and writes a checkpoint to free the replaced SSTables. All counts are exact
 /// afterwards.
 pub(super) async fn merge_all(shared: &Rc<Shared>) -> Result<(), StoreError> {
-    if !shared.has_tree.get() {
+    if !shared.has_tree() {
         return Ok(());
     }
     // A compaction that is just starting may miss the latest records. Request another only after this checkpoint.
@@ -274,8 +271,6 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
 
 /// Minimum interval between full compactions while no write is refused.
 const EARLY_MERGE_INTERVAL: Duration = Duration::from_secs(3600);
-/// Unmapped blocks justify a full compaction when they exceed the pool's capacity divided by this.
-const UNMAPPED_DIVISOR: u64 = 64;
 const MAX_PAUSE: Duration = Duration::from_millis(200);
 /// Read errors in the map that last this long count as permanent.
 const TRANSIENT_ERROR_LIMIT: Duration = Duration::from_secs(30);

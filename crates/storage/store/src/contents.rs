@@ -8,13 +8,13 @@ use bytes::Bytes;
 
 use super::batch::{Content, Entry};
 use super::map::Map;
-use super::map::lsm::MergeStep;
+use super::map::lsm::{MergeStep, TreeOptions};
 use super::map::{HoleContext, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View};
 use super::segments::{SegmentTable, SharedRange};
 use super::sharing;
 use super::snapshots::Snapshots;
-use gemel_array::Location;
 use gemel_array::mutant::{self, Mutant};
+use gemel_array::{Location, SegmentIndex};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_map::volume_map::{Summed, VolumeMap};
 
@@ -72,6 +72,28 @@ impl Contents {
     /// The map's LSM tree, if it has one.
     pub(super) fn tree(&self) -> Option<&TreeMap> {
         self.map.tree()
+    }
+
+    /// Whether writes must stall until flushes and compaction have caught up.
+    pub(super) fn is_map_behind(&self) -> bool {
+        self.tree().map(TreeMap::tree).is_some_and(|tree| {
+            tree.memtables() >= TreeOptions::MOST_MEMTABLES || tree.merges_behind() >= MAX_BEHIND
+        })
+    }
+
+    /// Whether writes are stalled for compaction, and it has replaced no SSTable that a checkpoint could free.
+    pub(super) fn needs_compaction(&self) -> bool {
+        self.tree().is_some_and(|map| map.tree().merges_behind() >= MAX_BEHIND) && self.retired_tables() == 0
+    }
+
+    /// The SSTables that a checkpoint would free now.
+    pub(super) fn retired_tables(&self) -> usize {
+        self.tree().map_or(0, |map| map.tree().retired_tables())
+    }
+
+    /// Whether an SSTable is being written to a segment.
+    pub(super) fn is_table_begun(&self, segment: SegmentIndex) -> bool {
+        self.tree().is_some_and(|map| map.tables().is_being_written(segment))
     }
 
     /// Updates the live counts for the locations that a flush or merge released.
@@ -347,3 +369,6 @@ impl VolumeState {
         may_go && hole <= self.passed && late.min().is_none_or(|late| hole < *late)
     }
 }
+
+/// Writes stall when the number of level 0 runs reaches this multiple of the number that is merged together.
+const MAX_BEHIND: usize = 2;

@@ -17,10 +17,10 @@ use gemel_array::geometry::data_columns;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
-use super::cleaner::min_free_segments;
 use super::log::MAX_BATCH_BLOCKS;
 use super::map::{Lineage, Map};
 use super::shared::Shared;
+use super::space::Space;
 use super::{background, tiering};
 use gemel_store_api::StoreError;
 
@@ -65,8 +65,9 @@ async fn run(mut sampler: WriteSampler, runtime: RuntimeHandle) {
         let is_quiet = sampler.look(&shared);
         let is_due = (is_quiet || sampler.is_overdue()) && order.needs_pass(&shared, sampler.written);
         // Once the log has wrapped around, the cleaner frees only as much as is requested.
-        shared.defragment_target.set(if is_due { window_segments(&shared) } else { 0 });
-        if is_due && !has_room(&shared) {
+        let target = if is_due { shared.space.segments_filled_by(WINDOW_BLOCKS) } else { 0 };
+        shared.space.set_defragment_target(target);
+        if is_due && !has_room(&shared.space) {
             shared.progress.notify();
         } else if is_due {
             let budget = Some(sampler.begin_turn()).filter(|_| !is_quiet);
@@ -155,7 +156,7 @@ async fn pass(
         let mut next = Some(first).filter(|_| since != through);
         while let Some(at) = next {
             let is_over = budget.map_or(sampler.is_over(shared), |left| left == 0 || shared.stopped.get());
-            if is_over || !has_room(shared) {
+            if is_over || !has_room(&shared.space) {
                 order.stopped_at.insert(volume, (at, through));
                 return Ok(false);
             }
@@ -190,14 +191,8 @@ async fn pass(
 }
 
 /// Whether enough segments are free for host writes, even after moving a window.
-fn has_room(shared: &Shared) -> bool {
-    shared.segments.table().free_count() >= min_free_segments(shared) + window_segments(shared)
-}
-
-/// Segments that the blocks of a window fill.
-fn window_segments(shared: &Shared) -> usize {
-    let blocks = shared.array.geometry().data_blocks(shared.members_for_writing());
-    WINDOW_BLOCKS.div_ceil(blocks.max(1)) as usize
+fn has_room(space: &Space) -> bool {
+    space.watermarks().can_spare(space.segments_filled_by(WINDOW_BLOCKS))
 }
 
 /// The number of contiguous runs that `blocks` blocks form after a move: each batch puts one run on each data disk.
@@ -228,7 +223,7 @@ async fn defragment_window(
         next == Location::of_row(place.segment(), place.slot(), place.row() + 1)
     };
     let breaks = entries.windows(2).filter(|pair| !is_next(pair[0].place, pair[1].place)).count();
-    let (rows, columns) = (shared.array.geometry().rows, data_columns(shared.members_for_writing()));
+    let (rows, columns) = (shared.array.geometry().rows, data_columns(shared.space.members_for_writing()));
     let at_best = runs_when_moved(entries.len(), rows as usize, columns);
     if breaks * SHORT_RUN_BLOCKS < entries.len() || breaks < MIN_IMPROVEMENT * at_best {
         return Ok(Outcome::Unchanged);

@@ -1,18 +1,17 @@
 //! Expands an open pool, and moves a map that has outgrown its memory to the disks.
 //!
-//! `array::expansion` commits the new geometry. The new space can be used at once (`capacity`), and `restripe` rewrites
+//! `array::expansion` commits the new geometry. The new space can be used at once (`space`), and `restripe` rewrites
 //! the existing data across all disks.
 
 use std::rc::Rc;
 
 use gemel_array::superblock::EXPANSION_FORMAT;
-use gemel_array::{Array, ExpandError, Geometry, MemberSet, NewDisks, Tier};
+use gemel_array::{Array, ExpandError, NewDisks, Tier};
 use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_disk::DiskProperties;
 use gemel_message::message;
 
-use super::capacity::{USABLE_PERCENT, usable_blocks};
 use super::contents::Contents;
 use super::map::lsm::TreeOptions;
 use super::map::{MapEntry, MapValue, MemoryMap, StoreMap, TreeMap};
@@ -20,6 +19,7 @@ use super::options::StoreOptions;
 use super::pool::Store;
 use super::segments::SegmentTable;
 use super::shared::Shared;
+use super::space::{PoolShape, raw_blocks};
 use super::tables::{PoolTables, first_table};
 use super::{compaction, liveness, restripe, tiering};
 
@@ -60,9 +60,9 @@ impl Store {
         let record = array.plan_expansion(tier, new, unused_bytes)?;
         let (geometry, slots) = (record.geometry, record.slots(Tier::Capacity));
         let segments = record.segment_count(Tier::Capacity);
-        let has_tree = shared.has_tree.get() || outgrows_memory(&geometry, slots, segments, &shared.options);
-        let fast_bytes =
-            |slots, segments: u32| geometry.data_blocks(slots) * u64::from(segments) * BLOCK_SIZE as u64;
+        let mut planned = PoolShape { geometry, slots, segments, has_tree: shared.has_tree() };
+        planned.has_tree |= planned.outgrows_memory(shared.options.map_memory_bytes);
+        let fast_bytes = |slots, segments| raw_blocks(&geometry, slots, segments) * BLOCK_SIZE as u64;
         let members = array.status().into_iter().map(|disk| (array.tier_of_slot(disk.slot), disk.size_bytes));
         let sizes: Vec<_> = members.chain(new.iter().map(|disk| (tier, disk.size_bytes))).collect();
         let smallest = |tier| sizes.iter().filter(|(own, _)| *own == tier).map(|(_, bytes)| *bytes).min();
@@ -70,17 +70,14 @@ impl Store {
         Ok(Expansion {
             disks,
             fast_disks: (array.slots(Tier::Fast).width(), record.slots(Tier::Fast).width()),
-            capacity_bytes: (
-                usage.capacity_bytes,
-                usable_blocks(&geometry, slots, segments, has_tree) * BLOCK_SIZE as u64,
-            ),
+            capacity_bytes: (usage.capacity_bytes, planned.usable_blocks() * BLOCK_SIZE as u64),
             fast_bytes: (
                 fast_bytes(array.slots(Tier::Fast), array.segment_count(Tier::Fast)),
                 fast_bytes(record.slots(Tier::Fast), record.segment_count(Tier::Fast)),
             ),
             restripe_bytes: if disks.1 > disks.0 { usage.used_bytes } else { 0 },
             unused_bytes: sizes.iter().map(|(tier, bytes)| bytes - smallest(*tier).unwrap_or(*bytes)).sum(),
-            moves_map: has_tree && !shared.has_tree.get(),
+            moves_map: planned.has_tree && !shared.has_tree(),
             raises_format: array.format_version() < record.format,
         })
     }
@@ -93,7 +90,7 @@ impl Store {
         let shared = self.shared();
         let _one_at_a_time = shared.expanding.lock().await;
         shared.array.expand(new, || adopt_geometry(shared)).await?;
-        if !shared.has_tree.get() && keeps_tree(&shared.array, &shared.options) {
+        if !shared.has_tree() && keeps_tree(&shared.array, &shared.options) {
             convert_map(shared).await;
         }
         (shared.events)(Event {
@@ -121,22 +118,14 @@ fn adopt_geometry(shared: &Rc<Shared>) {
 
 /// Whether a pool of this size keeps its map on its disks.
 fn keeps_tree(array: &Array, options: &StoreOptions) -> bool {
-    let (geometry, slots, segments) =
-        (array.geometry(), array.slots(Tier::Capacity), array.segment_count(Tier::Capacity));
+    let shape = PoolShape::of(array, false);
     match array.format_version() >= EXPANSION_FORMAT {
-        true => outgrows_memory(&geometry, slots, segments, options),
+        true => shape.outgrows_memory(options.map_memory_bytes),
         false => {
-            geometry.data_blocks(slots) * u64::from(segments) * MemoryMap::BLOCK_BYTES
+            raw_blocks(&shape.geometry, shape.slots, shape.segments) * MemoryMap::BLOCK_BYTES
                 > options.map_memory_bytes
         }
     }
-}
-
-/// The rule for a pool that may have been expanded. An on-disk map costs capacity, so the map stays in memory until the
-/// pool has more capacity with it than any pool has without. An expansion therefore never reduces the capacity.
-fn outgrows_memory(geometry: &Geometry, slots: MemberSet, segments: u32, options: &StoreOptions) -> bool {
-    let blocks = usable_blocks(geometry, slots, segments, true);
-    blocks * MemoryMap::BLOCK_BYTES > options.map_memory_bytes / 100 * USABLE_PERCENT
 }
 
 /// The options for the LSM tree, with SSTables limited to fit in one segment.
@@ -182,7 +171,7 @@ async fn convert_map(shared: &Rc<Shared>) {
     tree.tables().attach(shared);
     tree.tree().number_tables_from(first_table(shared.log.borrow().incarnation, &*shared.runtime));
     shared.contents.borrow_mut().map = StoreMap::Tree(tree);
-    shared.has_tree.set(true);
+
     liveness::enable(shared);
     compaction::start(shared);
 }

@@ -150,7 +150,7 @@ pub(super) fn enable(shared: &Shared) {
     let Some(map) = contents.map.tree() else { return };
     let words = (geometry.disk_count * geometry.rows as usize).div_ceil(64);
     let bitmap_bytes = words * 8 + size_of::<(SegmentIndex, Tracked)>();
-    let index_bytes = (shared.usable_blocks() / BLOCKS_PER_INDEX_BYTE) as usize;
+    let index_bytes = (shared.space.shape().usable_blocks() / BLOCKS_PER_INDEX_BYTE) as usize;
     let budget = shared.options.tree.cache_bytes.saturating_sub(index_bytes) / 4 * 3;
     let liveness = &mut shared.segments.references().liveness;
     liveness.shape = (geometry.rows, words);
@@ -204,7 +204,7 @@ async fn scan(shared: &Shared) -> bool {
         map.tree().scan_references()
     };
     // The scan keeps merged tables from being freed, so it gives up before they can block compaction.
-    while !shared.stopped.get() && shared.has_room_to_merge() {
+    while !shared.stopped.get() && shared.space.has_room_to_merge() {
         let found = match tables.next().await {
             Ok(Some(found)) => found,
             Ok(None) => return true,

@@ -35,6 +35,7 @@ use super::queue::{AppendQueue, SMALL_BLOCKS};
 use super::root::{HeadPosition, LogPosition};
 use super::segments::{SegmentState, SegmentTable, Segments};
 use super::sharing::PinnedBlocks;
+use super::space::HeadReserves;
 use super::stripe::NewStripe;
 use gemel_store_api::StoreError;
 
@@ -199,7 +200,7 @@ pub(super) struct BatchResources<'a> {
     /// Whether a batch of moves beside host writes is limited to [`SHORT_MOVE_BLOCKS`].
     pub(super) has_short_moves: bool,
     /// Free segments that each head has to leave for others.
-    pub(super) keep_free: [usize; HEADS],
+    pub(super) reserves: HeadReserves,
     pub(super) now: Instant,
 }
 
@@ -505,7 +506,7 @@ impl Log {
     fn name_next(&mut self, head: usize, resources: &BatchResources<'_>) {
         let is_fast = head == FOREGROUND && resources.has_fast_room;
         if self.heads[head].next.is_none()
-            && (is_fast || resources.segments.table().free_count() > resources.keep_free[head])
+            && (is_fast || resources.reserves.may_allocate(head, resources.segments.table().free_count()))
         {
             let tier = if is_fast { Tier::Fast } else { Tier::Capacity };
             self.heads[head].next =

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use gemel_array::geometry::data_columns;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, Geometry, OpenError, SegmentIndex, Tier};
+use gemel_array::{Array, Geometry, OpenError, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
@@ -31,6 +31,7 @@ use super::root::{LogPosition, MAX_RECOVERY_BOUNDARIES};
 use super::segments::{Segment, SegmentState, SegmentTable, Segments};
 use super::shared::Shared;
 use super::sharing::{self, Sharing};
+use super::space::{OpenPool, Space};
 use super::statistics::Statistics;
 use super::{checkpoint, checkpointer, cleaner, compaction, liveness, rebuild, restripe, tiering, writer};
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, StoreError};
@@ -59,21 +60,6 @@ impl ToMessage for PoolError {
             Self::Recovery(error) => error.to_message(),
         }
     }
-}
-
-/// Space in the pool, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PoolUsage {
-    /// The space that volumes may use.
-    pub capacity_bytes: u64,
-    /// The space used by volumes and their snapshots.
-    pub used_bytes: u64,
-    /// The part of the used space that only snapshots reference.
-    pub snapshot_bytes: u64,
-    /// Free segments.
-    pub free_segments: u64,
-    /// All segments.
-    pub segments: u64,
 }
 
 impl Store {
@@ -109,6 +95,10 @@ impl Store {
         let (work, progress) = (Signal::default(), Signal::default());
         let segments = recovered.segments.iter();
         let checkpoint_segments = segments.filter(|(_, s)| s.state == SegmentState::Checkpoint).count();
+        let contents = Rc::new(RefCell::new(recovered.contents));
+        let segments = Segments::new(recovered.segments, work.clone(), progress.clone());
+        let pool = OpenPool::new(array.clone(), contents.clone(), segments.clone());
+        let space = Space::new(pool, checkpoint_segments, work.clone());
         let shared = Rc::new(Shared {
             allows_narrow_stripes: Cell::new(options.has_narrow_stripes),
             array,
@@ -116,26 +106,23 @@ impl Store {
             options,
             events,
             merges: Merges::default(),
-            has_tree: Cell::new(recovered.contents.tree().is_some()),
-            contents: RefCell::new(recovered.contents),
+
+            contents,
             salvage: recovered.salvage,
             log: RefCell::new(log),
             root: RefCell::new(root.clone()),
-            reserved_blocks: Cell::new(0),
+
             // Counts the replayed log, because the next recovery would replay it again.
             log_bytes: Cell::new(due_bytes.max(replayed_blocks * BLOCK_SIZE as u64)),
-            segments: Segments::new(recovered.segments, work.clone(), progress.clone()),
+            segments,
             work,
             written: Default::default(),
             progress,
             stopped: Cell::new(false),
             stalled: Default::default(),
             reported_stuck: Cell::new(false),
-            defragment_target: Cell::new(0),
-            move_reserve: Cell::new(0),
+
             pacing: Default::default(),
-            is_narrow: Cell::new(false),
-            last_checkpoint: Cell::new(checkpoint_segments),
 
             checkpointing: Default::default(),
             hole_floors: Default::default(),
@@ -143,7 +130,7 @@ impl Store {
             flush_latency: Default::default(),
             sharing: Sharing::default(),
             healing: Default::default(),
-            space: Default::default(),
+            space,
             is_paused: Cell::new(false),
             expanding: Default::default(),
             restripe: Default::default(),
@@ -292,7 +279,7 @@ impl Store {
             content: Content::VolumeDropped,
         };
         self.submit(vec![Item { entry, payload: None, new_blocks: 0 }]).await?;
-        self.shared.space.peer.forget(volume);
+        self.shared.space.forget(volume);
         Ok(())
     }
 
@@ -306,19 +293,6 @@ impl Store {
     #[must_use]
     pub fn volume_snapshot_bytes(&self, volume: VolumeId) -> u64 {
         self.shared.contents.borrow().map.held_blocks(volume) * BLOCK_SIZE as u64
-    }
-
-    /// Space in the pool.
-    #[must_use]
-    pub fn usage(&self) -> PoolUsage {
-        let contents = self.shared.contents.borrow();
-        PoolUsage {
-            capacity_bytes: self.shared.usable_blocks() * BLOCK_SIZE as u64,
-            used_bytes: contents.used_blocks() * BLOCK_SIZE as u64,
-            snapshot_bytes: contents.map.total_held_blocks() * BLOCK_SIZE as u64,
-            free_segments: self.shared.segments.table().free_count() as u64,
-            segments: self.shared.segments.table().count_of(Tier::Capacity) as u64,
-        }
     }
 
     /// Compacts an on-disk map into one run, after which all counts are exact. This reads and writes the whole map.
@@ -370,7 +344,7 @@ impl BlockStore for Store {
 
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
         // The rare steps are boxed, because their state would enlarge the future of every write.
-        if self.shared.has_tree.get() && !self.unknown_space(volume, writes).is_empty() {
+        if self.shared.has_tree() && !self.unknown_space(volume, writes).is_empty() {
             Box::pin(self.learn_space(volume, writes)).await;
         }
         // A shared write is always alone in its append.
@@ -381,7 +355,8 @@ impl BlockStore for Store {
             _ => Prepared::NOTHING,
         };
         // This comes last, because other appends draw on the same free space.
-        self.await_space(volume, writes).await;
+        let lacking = || self.unknown_space(volume, writes).iter().map(|new| new.end - new.start).sum();
+        self.shared.space.wait_for(&self.shared.runtime, volume, lacking).await;
         prepared
     }
 

@@ -111,7 +111,7 @@ impl Store {
             let has = |(index, segment): (SegmentIndex, &Segment)| match segment.state {
                 SegmentState::Sealed => segment.last_batch <= durable,
                 SegmentState::Checkpoint => true,
-                SegmentState::Table => !shared.is_table_begun(index),
+                SegmentState::Table => !shared.contents.borrow().is_table_begun(index),
                 SegmentState::Open | SegmentState::Free => false,
             };
             shared.segments.table().iter().map(has).collect()
@@ -214,7 +214,7 @@ fn is_restart_at_risk(shared: &Shared) -> bool {
     // Until its exclusion is durable, a disk may return unchanged, together with all others that vanished.
     if array.is_whole()
         || !array.is_settled()
-        || shared.members_for_writing().difference(live) != MemberSet::EMPTY
+        || shared.space.members_for_writing().difference(live) != MemberSet::EMPTY
     {
         return false;
     }
@@ -394,7 +394,7 @@ async fn rebuild_segment(
         SegmentState::Open if !mutant::is(Mutant::RebuildFromUnproven) => return Outcome::NotYet,
         SegmentState::Sealed if info.last_batch > shared.log.borrow().durable => return Outcome::NotYet,
         SegmentState::Table if mutant::is(Mutant::TableNotRebuilt) => return Outcome::Done,
-        SegmentState::Table if shared.is_table_begun(index) => return Outcome::NotYet,
+        SegmentState::Table if shared.contents.borrow().is_table_begun(index) => return Outcome::NotYet,
         SegmentState::Open | SegmentState::Sealed | SegmentState::Checkpoint | SegmentState::Table => {}
     }
     let pace = background::pace(shared, index, shared.healing.priority.get() == RebuildPriority::High);

@@ -137,7 +137,7 @@ pub(super) async fn scrub_segment(
         }
     }
     let is_missing = match head {
-        _ if !shared.has_tree.get() => live_blocks < info.live_blocks,
+        _ if !shared.has_tree() => live_blocks < info.live_blocks,
         // The last settled batch in this segment is unknown. The next scrub will check it.
         _ if through < info.last_batch => false,
         Some(head) => rows < head.row,
@@ -281,8 +281,7 @@ impl Batch<'_> {
         let mut live_blocks = 0;
         for (entry, place) in self.header.entries_with_places() {
             // An on-disk map would need one read per block.
-            let Some(place) = place.filter(|place| !self.shared.has_tree.get() || lost.contains(place))
-            else {
+            let Some(place) = place.filter(|place| !self.shared.has_tree() || lost.contains(place)) else {
                 continue;
             };
             if is_live(self.shared, entry.volume, entry.address, entry.version, place).await {

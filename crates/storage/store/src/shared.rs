@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use gemel_array::Array;
+use gemel_array::{Array, MemberSet, Tier};
 use gemel_base::event::EventSink;
 use gemel_base::histogram::Histogram;
 use gemel_base::runtime::RuntimeHandle;
@@ -19,6 +19,7 @@ use super::options::StoreOptions;
 use super::root::Root;
 use super::segments::Segments;
 use super::sharing::Sharing;
+use super::space::Space;
 use super::statistics::Statistics;
 
 /// Everything that the store's tasks share.
@@ -27,16 +28,12 @@ pub(super) struct Shared {
     pub(super) runtime: RuntimeHandle,
     pub(super) options: StoreOptions,
     pub(super) events: EventSink,
-    pub(super) contents: RefCell<Contents>,
-    /// Whether the map is an LSM tree on disk.
-    pub(super) has_tree: Cell<bool>,
+    pub(super) contents: Rc<RefCell<Contents>>,
     /// The state of its compaction.
     pub(super) merges: Merges,
     pub(super) salvage: super::recovery::Salvage,
     pub(super) log: RefCell<Log>,
     pub(super) root: RefCell<Root>,
-    /// Blocks reserved for appends that have not settled.
-    pub(super) reserved_blocks: Cell<u64>,
     /// Log bytes since the last checkpoint.
     pub(super) log_bytes: Cell<u64>,
     /// Notified when there is something to write, or space for it.
@@ -50,15 +47,7 @@ pub(super) struct Shared {
     pub(super) stalled: [Cell<bool>; HEADS],
     /// Whether stuck writes have been reported.
     pub(super) reported_stuck: Cell<bool>,
-    /// Segments that the cleaner should free for defragmentation, beyond those that writes need.
-    pub(super) defragment_target: Cell<usize>,
-    /// Additional segments that hosts must leave free for moves in flight that free none.
-    pub(super) move_reserve: Cell<usize>,
     pub(super) pacing: super::pacing::Pacing,
-    /// A disk has failed, and new segments are striped across the remaining disks only.
-    pub(super) is_narrow: Cell<bool>,
-    /// The segments budgeted for the newest checkpoint. The next checkpoint frees that many.
-    pub(super) last_checkpoint: Cell<usize>,
     pub(super) segments: Rc<Segments>,
     // Serializes checkpoints: each frees the segments that only the previous one needed.
     pub(super) checkpointing: futures::lock::Mutex<()>,
@@ -70,8 +59,7 @@ pub(super) struct Shared {
     /// Copies that share blocks instead of moving data.
     pub(super) sharing: Sharing,
     pub(super) healing: super::rebuild::RepairState,
-    /// The volumes' quotas and reservations.
-    pub(super) space: super::space::SpaceRules,
+    pub(super) space: Space,
     /// Whether small batches may be written as narrow stripes.
     pub(super) allows_narrow_stripes: Cell<bool>,
     /// No batch may start, because the map is being converted.
@@ -81,4 +69,16 @@ pub(super) struct Shared {
     pub(super) restripe: super::restripe::Restripe,
     pub(super) tiering: super::tiering::Tiering,
     pub(super) read_ahead: super::read_ahead::ReadAhead,
+}
+
+impl Shared {
+    /// Whether the map is an LSM tree on disk.
+    pub(super) fn has_tree(&self) -> bool {
+        self.contents.borrow().tree().is_some()
+    }
+
+    /// The working disks of a tier.
+    pub(super) fn live(&self, tier: Tier) -> MemberSet {
+        self.array.live().intersection(self.array.slots(tier))
+    }
 }

@@ -101,8 +101,8 @@ async fn look(
     Ok((!is_damaged).then(|| SourceLookup { digest: digest(&runs), runs, segments, newest }))
 }
 
-/// Looks up blocks, and waits until their segments may be pinned. Returns `None` immediately if `is_wanted` rejects
-/// them.
+/// Looks up blocks, and waits until their segments may be pinned. A lookup that exceeds the limit on pins must be the
+/// only one. Returns `None` immediately if `is_wanted` rejects them.
 async fn look_up_when_pinnable(
     shared: &Rc<Shared>,
     source: VolumeId,
@@ -110,7 +110,7 @@ async fn look_up_when_pinnable(
     count: u64,
     is_wanted: impl Fn(&SourceLookup) -> bool,
 ) -> Result<Option<SourceLookup>, StoreError> {
-    let most = max_pinned(shared);
+    let most = shared.space.shape().max_pinned_segments();
     loop {
         let found = look(shared, source, from, count).await?;
         let Some(found) = found.filter(&is_wanted) else { return Ok(None) };
@@ -123,12 +123,6 @@ async fn look_up_when_pinnable(
             return Err(StoreError::Offline);
         }
     }
-}
-
-/// Maximum number of pinned segments. A lookup that needs more must be the only one. The proof that cleaning always
-/// gains something (`super::shared`) relies on this limit.
-fn max_pinned(shared: &Shared) -> usize {
-    (shared.segments.table().count_of(gemel_array::Tier::Capacity) / 16).max(3)
 }
 
 /// A checksum of the checksums of all blocks.
@@ -172,7 +166,7 @@ pub(super) async fn find(
     if count == 0 || count > MAX_SHARED_BLOCKS || shared.segments.table().sharers().len() >= MAX_SHARERS {
         return Ok(None);
     }
-    let most = max_pinned(shared).min(2 + (count / MIN_IN_SEGMENT) as usize);
+    let most = shared.space.shape().max_pinned_segments().min(2 + (count / MIN_IN_SEGMENT) as usize);
     let lies_together = |look: &SourceLookup| look.segments.len() <= most;
     let look = look_up_when_pinnable(shared, source, from, count, lies_together).await?;
     let Some(look) = look else { return Ok(None) };

@@ -4,10 +4,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
+use gemel_base::units::{Version, VolumeId};
 
 use super::Store;
-use super::space::SpaceVerdict;
 use gemel_array::mutant::{self, Mutant};
 use gemel_store_api::{
     MAX_RECOVERY_POINTS, MAX_SNAPSHOTS, SnapshotEntry, SnapshotSummary, kept_since, recovery_point_of,
@@ -20,15 +19,6 @@ impl Store {
     pub fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
         let contents = self.shared().contents.borrow();
         contents.volumes.get(&volume).map(|state| state.snapshots.summary()).unwrap_or_default()
-    }
-
-    /// Whether the pool's free space, quotas and reservations allow a volume to grow by `bytes`.
-    #[must_use]
-    pub fn has_room(&self, volume: VolumeId, bytes: u64) -> bool {
-        let shared = self.shared();
-        let (contents, blocks) = (shared.contents.borrow(), bytes.div_ceil(BLOCK_SIZE as u64));
-        shared.answer(&contents, volume, blocks) != SpaceVerdict::No
-            || shared.may_reclaim(&contents, volume, blocks)
     }
 }
 

@@ -308,7 +308,7 @@ impl PoolTables {
         }
         let (tier, members) = match tiering::has_room_for_table(&shared) {
             true => (Tier::Fast, tiering::members(&shared)),
-            false => (Tier::Capacity, shared.members_for_writing()),
+            false => (Tier::Capacity, shared.space.members_for_writing()),
         };
         let taken = shared.segments.allocate(tier, SegmentState::Table, members);
         Ok(TableSegment { at: taken.ok_or(StoreError::OutOfSpace)?, members })

@@ -16,6 +16,7 @@ use super::batch::{Content, Entry};
 use super::log::{Batch, BatchResources, CLEANING, FOREGROUND, PROMOTION, Settling};
 use super::map::MapExtent;
 use super::shared::Shared;
+use super::space::Space;
 use super::statistics::add;
 use super::{cleaner, restripe, tiering};
 use gemel_store_api::StoreError;
@@ -65,7 +66,7 @@ fn start_batch(shared: &Rc<Shared>, queue: usize) -> bool {
     if !shared.log.borrow().should_start(queue, max_in_flight) {
         return false;
     }
-    if queue == FOREGROUND && shared.is_map_behind() {
+    if queue == FOREGROUND && shared.contents.borrow().is_map_behind() {
         shared.progress.notify(); // compaction has to catch up
         return false;
     }
@@ -116,10 +117,10 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
     if shared.array.is_offline() {
         return false;
     }
-    let (members, mut keep_free) = (shared.members_for_writing(), shared.keep_free());
-    keep_free[FOREGROUND] += shared.move_reserve.get();
+    let (members, reserves) = (shared.space.members_for_writing(), shared.space.head_reserves());
     let (now, fast) = (shared.runtime.now(), tiering::state(shared));
-    let may_bypass = fast.is_writable && shared.segments.table().free_count() > keep_free[FOREGROUND];
+    let may_bypass =
+        fast.is_writable && reserves.may_allocate(FOREGROUND, shared.segments.table().free_count());
     let is_left = |head, segment, members| {
         // A disk that has joined lacks the segment's contents.
         shared.array.is_unproven(segment)
@@ -127,7 +128,7 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
             || (head == FOREGROUND && fast.is_misplaced(shared.array.tier_of(segment)))
     };
     // A slower cleaner needs more checkpoints, which are cheap only if the map is on disk.
-    let may_slow_down = queue == CLEANING && shared.has_tree.get() && !is_cleaning_urgent(shared);
+    let may_slow_down = queue == CLEANING && shared.has_tree() && !is_cleaning_urgent(shared);
     let has_short_moves = may_slow_down && cleaner::is_costly(shared);
     let mut by_tier = [members; 2];
     by_tier[Tier::Fast as usize] = tiering::members(shared);
@@ -136,7 +137,7 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
         rows: shared.array.geometry().rows,
         members: by_tier,
         live: shared.array.live(),
-        keep_free,
+        reserves,
         now,
         is_left: &is_left,
         has_fast_room: fast.has_room,
@@ -210,7 +211,7 @@ async fn settle(shared: &Shared, through: u64) {
                     extent,
                     &mut shared.segments.references(),
                 );
-                release_reservation(shared, items);
+                release_reservation(&shared.space, items);
                 index += items.len();
                 continue;
             }
@@ -235,7 +236,7 @@ async fn settle(shared: &Shared, through: u64) {
             if let Content::Hole { count } = item.entry.content {
                 shared.contents.borrow_mut().hole_settled(item.entry.volume, item.entry.address, count);
             }
-            release_reservation(shared, std::slice::from_ref(item));
+            release_reservation(&shared.space, std::slice::from_ref(item));
         }
         let trackers = shared.log.borrow_mut().finish_settling(shared.runtime.now());
         trackers.iter().for_each(|tracker| tracker.part_settled());
@@ -261,10 +262,10 @@ fn extent_of(items: &[Settling]) -> Option<MapExtent> {
 }
 
 /// Releases the space that was reserved for records of one volume.
-fn release_reservation(shared: &Shared, items: &[Settling]) {
+fn release_reservation(space: &Space, items: &[Settling]) {
     let blocks: u64 = items.iter().map(|item| u64::from(item.new_blocks)).sum();
     if blocks > 0 && !mutant::is(Mutant::ReservationLeaks) {
-        shared.promise_settled(items[0].entry.volume, blocks);
+        space.release(items[0].entry.volume, blocks);
     }
 }
 

@@ -63,7 +63,7 @@ pub(super) async fn collect(
     if !mutant::is(Mutant::SharersNotMoved) {
         live.extend(sharing::live_in(shared, segment).await?.into_iter().filter_map(Block::of_entry));
     }
-    let is_all = match shared.has_tree.get() {
+    let is_all = match shared.has_tree() {
         // The live count is not exact here.
         true => has_all_headers,
         // Some may have been overwritten since they were found.

@@ -17,14 +17,11 @@ use gemel_array::Tier;
 use gemel_base::event::{Event, Severity};
 use gemel_message::message;
 
-use super::capacity::CLEANER_SEGMENTS;
-use super::checkpointer::{self, emptied_segments, retired_tables, worthwhile_segments};
+use super::checkpointer::{self, emptied_segments};
 use super::compaction;
 use super::log::FOREGROUND;
-use super::pacing;
 use super::segments::Segment;
 use super::shared::Shared;
-use super::tiering;
 
 pub(super) use round::Round;
 use victims::Shortlist;
@@ -54,8 +51,9 @@ async fn run(shared: Rc<Shared>) {
             Next::NoVictims { min_releasable } => Some(min_releasable),
         };
         if let Some(min_releasable) = min_releasable {
-            let is_wanted =
-                |shared: &Shared| emptied_segments(shared) + retired_tables(shared) >= min_releasable;
+            let is_wanted = |shared: &Shared| {
+                emptied_segments(shared) + shared.contents.borrow().retired_tables() >= min_releasable
+            };
             if checkpointer::write_if(&shared, is_wanted).await {
                 continue;
             }
@@ -79,32 +77,27 @@ enum Next<'a> {
 }
 
 async fn collect_next<'a>(shared: &'a Rc<Shared>, shortlist: &mut Shortlist) -> Next<'a> {
-    let (free, total) = {
-        let segments = shared.segments.table();
-        (segments.free_count(), segments.count_of(Tier::Capacity))
-    };
-    let (needed, wanted) = (min_free_segments(shared), target_free_segments(shared));
-    let to_restripe = (free >= needed).then(|| shared.restripe.take_victim()).flatten();
+    let marks = shared.space.watermarks();
+    let to_restripe = marks.can_spare(0).then(|| shared.restripe.take_victim()).flatten();
     let (victims, gain) = if let Some(segment) = to_restripe.filter(|segment| may_clean(shared, *segment)) {
         (vec![segment], None)
-    } else if free >= wanted {
+    } else if marks.missing() == 0 {
         let Some(segment) = victims::on_one_disk(shared) else { return Next::Wait };
         (vec![segment], None)
     } else {
         let (emptied, moving) = (emptied_segments(shared), victims_in_progress(shared));
-        if free + emptied + moving >= wanted && emptied + moving >= worthwhile_segments(shared) {
+        if emptied + moving >= marks.missing() && emptied + moving >= shared.space.worthwhile_segments() {
             return Next::Wait;
         }
         // If only defragmentation needs the space, clean only cheap segments. Otherwise the whole pool would be moved
         // repeatedly.
         let (min_gain, min_releasable) =
-            if free >= needed { (MIN_DEFRAGMENT_GAIN, wanted - free) } else { (MIN_GAIN, 1) };
+            if marks.can_spare(0) { (MIN_DEFRAGMENT_GAIN, marks.missing()) } else { (MIN_GAIN, 1) };
         let Some((victims, gain)) = shortlist.choose(shared, min_gain).await else {
             return Next::NoVictims { min_releasable };
         };
         // The previous round's moves take up to one segment.
-        let is_behind = free + emptied + moving.saturating_sub(1)
-            < shared.keep_free()[FOREGROUND] + pacing::reserve_segments(total);
+        let is_behind = shared.space.is_cleaner_behind(&marks, emptied + moving.saturating_sub(1));
         (victims, is_behind.then_some(gain))
     };
     Round::collect(shared, victims, gain).await.map_or(Next::Wait, Next::Collected)
@@ -145,13 +138,13 @@ async fn rest(shared: &Shared) {
     }
 }
 
-/// Reports that writes are stuck, so that they never block silently. The space accounting (see `USABLE_PERCENT`) should
+/// Reports that writes are stuck, so that they never block silently. The space accounting (`space::capacity`) should
 /// make that impossible: while writes wait, cleaning can always reclaim something. It may first have to wait for
 /// discards, or for reads in emptied segments; no new reads start there, and the disk timeout bounds each. `head` is
 /// the log head that lacks space: the cleaner's if its moves are waiting.
 pub(super) fn report_if_stuck(shared: &Shared, head: usize) {
     let is_in_need = shared.stalled[FOREGROUND].get() && !shared.log.borrow().is_idle();
-    let will_merge = || shared.want_full_merge(&shared.contents.borrow()) && shared.has_room_to_merge();
+    let will_merge = || compaction::request_full_merge(shared) && shared.space.has_room_to_merge();
     if !is_in_need || will_merge() {
         return;
     }
@@ -160,7 +153,7 @@ pub(super) fn report_if_stuck(shared: &Shared, head: usize) {
     let may_become_free = shared.segments.may_become_free(shared.runtime.now());
     let serves = !shared.stopped.get() && !shared.array.is_offline();
 
-    let is_stuck = waits && !has_room(shared, head) && !may_become_free && serves;
+    let is_stuck = waits && !shared.space.has_free_segment(head) && !may_become_free && serves;
     if is_stuck && shared.merges.has_failed.get() {
         compaction::stop_pool(shared);
         return;
@@ -172,28 +165,6 @@ pub(super) fn report_if_stuck(shared: &Shared, head: usize) {
             message: message!("store-writes-stuck").into(),
         });
     }
-}
-
-/// Whether there is a free segment that this head may take.
-pub(super) fn has_room(shared: &Shared, head: usize) -> bool {
-    shared.segments.table().free_count() > shared.keep_free()[head]
-}
-
-/// Cleaning starts when fewer segments than this are free.
-pub(super) fn min_free_segments(shared: &Shared) -> usize {
-    let share = shared.segments.table().count_of(Tier::Capacity) / 64;
-    shared.keep_free()[FOREGROUND] + CLEANER_SEGMENTS.max(tiering::demotion_segments(shared)) + share
-}
-
-/// The free segments that writes and defragmentation need.
-pub(super) fn target_free_segments(shared: &Shared) -> usize {
-    min_free_segments(shared) + shared.defragment_target.get()
-}
-
-/// The segments that the cleaner has yet to empty for writes.
-pub(super) fn debt_segments(shared: &Shared) -> usize {
-    let free = shared.segments.table().free_count();
-    min_free_segments(shared).saturating_sub(free + emptied_segments(shared))
 }
 
 /// Minimum gain from cleaning, in percent of a segment.

@@ -12,7 +12,7 @@ use futures::future::{Either, select};
 use super::collect::collect;
 use crate::segments::Victims;
 
-use super::{has_room, report_if_stuck};
+use super::report_if_stuck;
 use crate::background;
 use crate::batch::{Content, Entry};
 use crate::checkpointer;
@@ -50,7 +50,7 @@ impl<'a> Round<'a> {
         gain: Option<u64>,
     ) -> Option<Self> {
         let victims = shared.segments.begin_cleaning(segments.clone());
-        let (members, meter) = (shared.members_for_writing(), Meter::begin(shared, gain));
+        let (members, meter) = (shared.space.members_for_writing(), Meter::begin(shared, gain));
         let (collected, moves, not_looked_up, older) = Default::default();
         let mut round = Self { shared, victims, collected, moves, not_looked_up, older, members, meter };
         // Pin the victims: the data read and the map lookups must refer to the same generation, however slow the disks
@@ -135,14 +135,14 @@ impl<'a> Round<'a> {
 
     /// Whether the round must be abandoned: its moves may no longer fit, or they need lookups after all.
     fn is_outdated(&self) -> bool {
-        let is_narrower = self.shared.members_for_writing().width() < self.members.width();
+        let is_narrower = self.shared.space.members_for_writing().width() < self.members.width();
         is_narrower
             || !self.shared.segments.table().liveness.with_lost_blocks().is_disjoint(&self.not_looked_up)
     }
 
     /// An on-disk map drops the old locations only later, during compaction.
     fn mark_emptied(&self) {
-        if self.shared.has_tree.get() {
+        if self.shared.has_tree() {
             self.collected.iter().for_each(|victim| self.victims.mark_emptied(*victim));
         }
     }
@@ -154,7 +154,7 @@ impl<'a> Round<'a> {
             let progress = shared.progress.wait();
             self.meter.reach(2 * count - shared.log.borrow().queued_moves().min(count), 2 * count);
             if shared.stalled[CLEANING].get() {
-                if has_room(shared, CLEANING) {
+                if shared.space.has_free_segment(CLEANING) {
                     shared.work.notify();
                 } else if !checkpointer::is_pending(shared) {
                     report_if_stuck(shared, CLEANING);

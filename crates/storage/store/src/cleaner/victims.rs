@@ -112,7 +112,7 @@ impl<'a> Ranking<'a> {
     fn new(shared: &'a Shared) -> Self {
         let members = match mutant::is(Mutant::CleanForWorkingDisks) {
             true => shared.live(Tier::Capacity),
-            false => shared.members_for_writing(),
+            false => shared.space.members_for_writing(),
         };
         let output = shared.array.geometry().data_blocks(members) * 95 / 100;
         Self { shared, members, output, durable: shared.log.borrow().durable, now: shared.runtime.now() }
@@ -148,7 +148,10 @@ pub(crate) fn may_clean(shared: &Shared, index: SegmentIndex) -> bool {
 /// them on both disks again.
 pub(super) fn on_one_disk(shared: &Shared) -> Option<SegmentIndex> {
     let is_none = &shared.healing.is_none_on_one_disk;
-    if is_none.get() || shared.members_for_writing().width() < 2 || shared.live(Tier::Capacity).width() < 2 {
+    if is_none.get()
+        || shared.space.members_for_writing().width() < 2
+        || shared.live(Tier::Capacity).width() < 2
+    {
         return None;
     }
     let is_on_one = |(_, segment): &(SegmentIndex, &Segment)| {

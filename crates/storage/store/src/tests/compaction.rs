@@ -8,7 +8,7 @@ use super::pool::{Pool, options_with_tree};
 use crate::log::{CLEANING, Pending, Tracker};
 use crate::map::Lineage;
 use crate::shared::Shared;
-use crate::{background, checkpoint, checkpointer};
+use crate::{background, checkpoint, checkpointer, compaction};
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_disk::{DiskErrorKind, Operation};
 use gemel_testkit::fault::{Effect, Fault};
@@ -29,7 +29,7 @@ fn back_to_back_checkpoints_do_not_starve_compaction() {
     };
     shared.runtime.spawn(Box::pin(checkpoints(shared.clone(), is_done.clone())));
     pool.write(VOLUME, 0..1).unwrap();
-    assert!(shared.want_full_merge(&shared.contents.borrow()));
+    assert!(compaction::request_full_merge(shared));
     // Each checkpoint adds an SSTable, so these writes stall unless compaction runs.
     (0..300).for_each(|address| pool.write(VOLUME, address..address + 1).unwrap());
     is_done.set(true);
@@ -42,7 +42,7 @@ pub(super) fn writes_resume_after_compaction_could_not_read() {
     let pool =
         pool_with_unreadable_map(200, async |shared| _ = checkpointer::write_if(shared, |_| true).await);
     let shared = pool.store.shared();
-    assert!(shared.segments.table().table_count() < shared.table_segments());
+    assert!(shared.segments.table().table_count() < shared.space.shape().table_budget());
     pool.write(VOLUME, 0..1000).unwrap();
     pool.read(0..1000);
 }
@@ -52,7 +52,7 @@ pub(super) fn writes_resume_after_compaction_could_not_read() {
 pub(super) fn a_map_that_is_over_its_budget_is_compacted() {
     let mut pool = pool_with_unreadable_map(60, async |shared| checkpoint::write(shared).await.unwrap());
     let shared = pool.store.shared();
-    assert!(shared.segments.table().table_count() > shared.table_segments());
+    assert!(shared.segments.table().table_count() > shared.space.shape().table_budget());
     pool.restart();
     pool.write(VOLUME, 0..1000).unwrap();
     pool.read(0..1000);
@@ -77,7 +77,7 @@ fn pool_with_unreadable_map(moves: u64, checkpoint: impl AsyncFn(&Rc<Shared>)) -
         assert_eq!(pool.within(Duration::from_secs(1), moved), Some(Ok(Ok(()))));
         pool.block_on(checkpoint(shared));
     }
-    assert!(shared.is_map_behind());
+    assert!(shared.contents.borrow().is_map_behind());
     pool.media.iter().for_each(|medium| medium.clear_faults());
     pool
 }

@@ -53,7 +53,7 @@ pub(crate) fn a_rebuild_does_not_overwrite_a_later_batch() {
     let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
     let shared = pool.store.shared();
     let head = || shared.log.borrow().position().heads[FOREGROUND];
-    shared.move_reserve.set(60);
+    shared.space.set_move_reserve(60);
     while head().next.is_some() {
         pool.write(VOLUME, 0..1).unwrap();
     }
@@ -64,7 +64,7 @@ pub(crate) fn a_rebuild_does_not_overwrite_a_later_batch() {
     let (later, store) = (pool.world.sleep(Duration::from_secs(2)), pool.store.clone());
     pool.world.spawn(Box::pin(async move {
         later.await;
-        store.shared().move_reserve.set(0);
+        store.shared().space.set_move_reserve(0);
         store.shared().work.notify();
     }));
     pool.wait(Duration::from_secs(1));

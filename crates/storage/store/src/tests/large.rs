@@ -75,7 +75,7 @@ fn checkpoints_continue_during_a_map_scan_for_a_lost_header() {
         if is_cleaned {
             // So that the cleaner's own task takes it.
             shared.segments.references().get_mut(segment).live_blocks = 1;
-            shared.defragment_target.set(200);
+            shared.space.set_defragment_target(200);
             shared.progress.notify();
         } else {
             let store = pool.store.clone();
@@ -151,7 +151,7 @@ fn tall_segments_are_scrubbed_cleaned_and_replayed_around_what_can_not_be_read()
 fn writes_go_on_in_a_pool_of_so_many_segments_that_its_cleaner_rests() {
     let pool = Pool::new(3, 16, 2100, StoreOptions::default());
     // As when defragmentation wants space, but no segment is worth cleaning for it.
-    pool.store.shared().defragment_target.set(2000);
+    pool.store.shared().space.set_defragment_target(2000);
     pool.write(VOLUME, 0..SCATTERED).unwrap();
     pool.overwrite(VOLUME, SCATTERED);
     pool.wait(Duration::from_secs(1));

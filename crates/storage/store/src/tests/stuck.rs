@@ -30,7 +30,7 @@ fn a_pool_without_a_free_segment_says_that_it_is_stuck() {
             let writes = (768..1024).map(|address| block(address, version)).collect();
             let mut waiting = Box::pin(pool.store.append(VOLUME, version, writes));
             assert_eq!(pool.within(Duration::from_secs(5), &mut waiting), None);
-            assert!(pool.was_reported("pool-stuck"), "{passes} passes, tree: {}", shared.has_tree.get());
+            assert!(pool.was_reported("pool-stuck"), "{passes} passes, tree: {}", shared.has_tree());
             pool.read(0..768);
 
             taken.iter().for_each(|taken| shared.segments.abandon(taken.segment));

@@ -15,14 +15,15 @@ use gemel_base::event::{Event, Severity};
 use gemel_message::message;
 use gemel_store_api::pool::TierPolicy;
 
-use super::{FastState, free_target, state, table_reserve};
-use crate::background::{self, MoveReservation};
-use crate::checkpointer::{self, retired_tables};
+use super::{FastState, segment_blocks, state};
+use crate::background;
+use crate::checkpointer;
 use crate::cleaner::{Round, may_clean};
 use crate::compaction;
 use crate::log::FOREGROUND;
 use crate::segments::SegmentState;
 use crate::shared::Shared;
+use crate::space::FastTierSpace;
 use crate::statistics::add;
 
 pub(super) async fn run(shared: Rc<Shared>) {
@@ -79,42 +80,26 @@ async fn place_head(shared: &Shared, fast: FastState) -> bool {
     has_moved
 }
 
-/// The fast segments that are free, that a checkpoint would free, and all.
-fn counts(shared: &Shared) -> (usize, usize, usize) {
-    let segments = shared.segments.table();
-    (
-        segments.free_of(Tier::Fast),
-        shared.segments.emptied(Tier::Fast, shared.log.borrow().durable),
-        segments.count_of(Tier::Fast),
-    )
+/// The fast segments that a checkpoint would free.
+fn emptied(shared: &Shared) -> usize {
+    shared.segments.emptied(Tier::Fast, shared.log.borrow().durable)
 }
 
 fn is_short(shared: &Shared) -> bool {
-    let segments = shared.segments.table();
-    let all = segments.count_of(Tier::Fast);
-    segments.free_of(Tier::Fast) < if state(shared).is_writable { free_target(all) } else { all }
+    let space = FastTierSpace::of(&shared.segments);
+    if state(shared).is_writable { !space.is_ample() } else { !space.is_empty() }
 }
 
 fn is_checkpoint_due(shared: &Shared) -> bool {
-    let has_many_tables = {
-        let segments = shared.segments.table();
-        segments.tables_of(Tier::Fast) * 8 > segments.count_of(Tier::Fast) * 3
-    };
-    if has_many_tables && retired_tables(shared) > 0 {
+    let space = FastTierSpace::of(&shared.segments);
+    if space.has_many_tables() && shared.contents.borrow().retired_tables() > 0 {
         return true;
     }
-    is_short(shared) && {
-        let (free, emptied, all) = counts(shared);
-        match state(shared).is_writable {
-            true => emptied >= batch_segments(all) || (emptied > 0 && free <= table_reserve(all) + 1),
-            false => emptied > 0 && victims(shared).0.is_empty(),
+    is_short(shared)
+        && match state(shared).is_writable {
+            true => space.is_checkpoint_due(emptied(shared)),
+            false => emptied(shared) > 0 && victims(shared).0.is_empty(),
         }
-    }
-}
-
-/// Of `all` fast segments, how many are freed together. A checkpoint costs the same for one as for many.
-fn batch_segments(all: usize) -> usize {
-    1 + all / 32
 }
 
 /// Runs one round if the fast tier is short of space. Returns whether it did. `recycled` counts the consecutive victims
@@ -123,12 +108,13 @@ async fn demote(shared: &Rc<Shared>, recycled: &mut usize) -> bool {
     if !is_short(shared) {
         return false;
     }
-    let (free, emptied, all) = counts(shared);
-    if state(shared).is_writable && free + emptied >= free_target(all) && emptied >= batch_segments(all) {
+    let all = shared.segments.table().count_of(Tier::Fast);
+    if state(shared).is_writable && FastTierSpace::of(&shared.segments).is_enough_emptied(emptied(shared)) {
         return false;
     }
     let (victims, blocks) = victims(shared);
-    let Some(_room) = (!victims.is_empty()).then(|| MoveReservation::take(shared, blocks)).flatten() else {
+    let Some(_reservation) = (!victims.is_empty()).then(|| shared.space.reserve_for_moves(blocks)).flatten()
+    else {
         return false;
     };
     let (count, tiering) = (victims.len(), &shared.tiering);
@@ -141,15 +127,15 @@ async fn demote(shared: &Rc<Shared>, recycled: &mut usize) -> bool {
             _ => false,
         })
         .await;
-    let room = count * shared.array.geometry().data_blocks(shared.array.slots(Tier::Fast)) as usize;
-    *recycled = if (live - round.blocks()) * 4 > room * 3 { *recycled + count } else { 0 };
+    let capacity = count * segment_blocks(&shared.array);
+    *recycled = if (live - round.blocks()) * 4 > capacity * 3 { *recycled + count } else { 0 };
     add(&tiering.demoted, round.blocks() as u64);
     round.finish().await
 }
 
 /// The oldest fast segments that can be cleaned, as many as fill one segment of the capacity tier, and their blocks.
 fn victims(shared: &Shared) -> (Vec<SegmentIndex>, usize) {
-    let (segments, geometry) = (shared.segments.table(), shared.array.geometry());
+    let segments = shared.segments.table();
     let sealed = segments.of(Tier::Fast).filter(|(_, segment)| {
         segment.state == SegmentState::Sealed && !segment.is_empty() && !segment.is_unknown
     });
@@ -160,7 +146,7 @@ fn victims(shared: &Shared) -> (Vec<SegmentIndex>, usize) {
         oldest.truncate(CANDIDATES);
     }
     oldest.sort_unstable();
-    let max_blocks = geometry.data_blocks(shared.members_for_writing()) as usize;
+    let max_blocks = shared.space.segment_blocks() as usize;
     let max_victims = (1 + segments.count_of(Tier::Fast) / 16).min(MAX_VICTIMS);
     let (mut victims, mut blocks) = (Vec::new(), 0);
     for (_, index, live) in
@@ -194,8 +180,7 @@ async fn record_use(shared: &Rc<Shared>) -> bool {
         return is_merged;
     }
     // A segment is free only once recovery no longer needs it.
-    let (free, _, all) = counts(shared);
-    if free < all && !mutant::is(Mutant::FastUnusedTooEarly) {
+    if !FastTierSpace::of(&shared.segments).is_empty() && !mutant::is(Mutant::FastUnusedTooEarly) {
         return false;
     }
     shared.tiering.is_closing.set(true);

@@ -2,7 +2,7 @@
 //!
 //! A block is on one tier only, with that tier's parity, and changes tiers by a move in the log. `demotion` frees space
 //! by cleaning the oldest fast segments into the capacity tier. `promotion` moves hot and pinned data up. While the fast
-//! tier has no space or no redundancy, writes go to the capacity tier, which can hold all data (`capacity`).
+//! tier has no space or no redundancy, writes go to the capacity tier, which can hold all data (`space`).
 
 mod demotion;
 mod heat;
@@ -12,16 +12,17 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use gemel_array::{MemberSet, Tier};
+use gemel_array::{Array, MemberSet, Tier};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_store_api::pool::TierPolicy;
 
-use super::background::{Block, MoveReservation};
+use super::background::Block;
 use super::pool::Store;
 use super::runs::{Run, Source};
 use super::segments::SegmentState;
 use super::shared::Shared;
+use super::space::{FastTierSpace, raw_blocks};
 use super::statistics::add;
 use heat::{Heat, REGION_BLOCKS, Region};
 
@@ -134,7 +135,7 @@ impl Store {
         });
         let bytes = |blocks: u64| blocks * BLOCK_SIZE as u64;
         tiering.is_on().then(|| FastTierUsage {
-            capacity_bytes: bytes(fast_blocks(shared)),
+            capacity_bytes: bytes(fast_blocks(&shared.array)),
             used_bytes: bytes(used.sum()),
             is_writable: state(shared).is_writable,
             fast_read_bytes: bytes(tiering.read[Tier::Fast as usize].get()),
@@ -147,10 +148,11 @@ impl Store {
 
 /// Starts the tasks if the pool has a fast tier. It is called again after each expansion.
 pub(super) fn start(shared: &Rc<Shared>) {
-    if fast_blocks(shared) == 0 {
+    if fast_blocks(&shared.array) == 0 {
         return;
     }
-    shared.tiering.heat.borrow_mut().resize(fast_blocks(shared) / REGION_BLOCKS);
+    shared.tiering.heat.borrow_mut().resize(fast_blocks(&shared.array) / REGION_BLOCKS);
+    shared.space.set_demotion_blocks(segment_blocks(&shared.array));
     if !shared.tiering.is_on.replace(true) {
         shared.runtime.spawn(Box::pin(demotion::run(shared.clone())));
         shared.runtime.spawn(Box::pin(promotion::run(shared.clone())));
@@ -158,9 +160,13 @@ pub(super) fn start(shared: &Rc<Shared>) {
     }
 }
 
-fn fast_blocks(shared: &Shared) -> u64 {
-    let array = &shared.array;
-    array.geometry().data_blocks(array.slots(Tier::Fast)) * u64::from(array.segment_count(Tier::Fast))
+fn fast_blocks(array: &Array) -> u64 {
+    raw_blocks(&array.geometry(), array.slots(Tier::Fast), array.segment_count(Tier::Fast))
+}
+
+/// The blocks that one segment of the fast tier holds.
+fn segment_blocks(array: &Array) -> usize {
+    array.geometry().data_blocks(array.slots(Tier::Fast)) as usize
 }
 
 pub(super) fn state(shared: &Shared) -> FastState {
@@ -169,19 +175,8 @@ pub(super) fn state(shared: &Shared) -> FastState {
     if !tiering.is_on() || shared.live(Tier::Fast).width() < 2 || is_closed() {
         return FastState::default();
     }
-    let segments = shared.segments.table();
-    let (free, all) = (segments.free_of(Tier::Fast), segments.count_of(Tier::Fast));
-    FastState { is_writable: true, has_room: free > table_reserve(all), is_ample: free >= free_target(all) }
-}
-
-/// Of `all` fast segments, the free ones that only the map's tables may take.
-fn table_reserve(all: usize) -> usize {
-    1 + all / 32
-}
-
-/// Of `all` fast segments, the free ones that demotion aims for. They absorb a burst of writes.
-fn free_target(all: usize) -> usize {
-    3 + all / 8
+    let space = FastTierSpace::of(&shared.segments);
+    FastState { is_writable: true, has_room: space.has_room_for_log(), is_ample: space.is_ample() }
 }
 
 /// The disks for a fast segment that is opened now. With one of two disks left, the log only passes through a segment
@@ -190,18 +185,9 @@ pub(super) fn members(shared: &Shared) -> MemberSet {
     Some(shared.live(Tier::Fast)).filter(|live| live.width() >= 2).unwrap_or(shared.array.slots(Tier::Fast))
 }
 
-/// Whether the next segment of an SSTable goes to the fast tier. Tables take at most half of it.
+/// Whether the next segment of an SSTable goes to the fast tier.
 pub(super) fn has_room_for_table(shared: &Shared) -> bool {
-    let segments = shared.segments.table();
-    state(shared).is_writable
-        && segments.free_of(Tier::Fast) > 0
-        && segments.tables_of(Tier::Fast) < segments.count_of(Tier::Fast) / 2
-}
-
-/// The free segments of the capacity tier that demoting one full segment needs.
-pub(super) fn demotion_segments(shared: &Shared) -> usize {
-    let blocks = || shared.array.geometry().data_blocks(shared.array.slots(Tier::Fast)) as usize;
-    if shared.tiering.is_on() { MoveReservation::segments_for(shared, blocks()) } else { 0 }
+    state(shared).is_writable && FastTierSpace::of(&shared.segments).has_room_for_table()
 }
 
 /// Whether defragmentation should leave these blocks alone, because they are on the fast tier or belong there.

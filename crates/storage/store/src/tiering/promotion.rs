@@ -119,7 +119,7 @@ pub(super) async fn promote_map(shared: Rc<Shared>) {
         let (contents, array) = (shared.contents.borrow(), &shared.array);
         let blocks = contents.tree().map_or(0, |map| map.tree().usage().table_blocks);
         shared.segments.table().tables_of(Tier::Capacity) > 0
-            && blocks * 4 <= super::fast_blocks(&shared)
+            && blocks * 4 <= super::fast_blocks(array)
             && array.is_whole()
     };
     if is_due {

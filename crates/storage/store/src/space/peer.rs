@@ -2,14 +2,15 @@
 //!
 //! The fuller of the two pools determines how much new space a mirrored volume gets. A replica that had to refuse a
 //! write would fall out of sync, and redundancy would be lost. The primary therefore refuses first. The peer regularly
-//! reports its free space ([`Store::set_peer_room`]).
+//! reports its free space (`Store::set_peer_room`).
 //!
 //! A report may predate the latest writes. Subtracting everything allocated here since the report before it gives a
 //! lower bound on the peer's free space. An append that fits the reported figure but not that bound waits for newer
-//! reports ([`Store::await_space`]), so no write is refused on an outdated figure.
+//! reports (`Space::wait_for`), so no write is refused on an outdated figure.
 //!
 //! The peer's free space says nothing about data that it has yet to receive. While it sends no reports, or lacks any
-//! volume, or has not reported since, the *resync reserve* therefore applies as well: all mirrored volumes together must fit what its pool can hold.
+//! volume, or has not reported since, the *resync reserve* therefore applies as well: all mirrored volumes
+//! together must fit what its pool can hold.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -17,9 +18,7 @@ use std::time::Duration;
 
 use futures::future::select;
 
-use super::Store;
-use super::contents::Contents;
-use super::space::blocks_of;
+use super::PoolState;
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
@@ -30,9 +29,9 @@ use gemel_store_api::space::Headroom;
 pub(super) struct PeerSpace {
     last_report: Cell<Option<Headroom>>,
     /// Blocks allocated here for mirrored volumes: since the last report, and between the two last reports.
-    taken: [Cell<u64>; 2],
+    allocated: [Cell<u64>; 2],
     /// The volumes that are in sync on both nodes.
-    volumes: RefCell<BTreeSet<VolumeId>>,
+    in_sync: RefCell<BTreeSet<VolumeId>>,
     /// The other mirrored volumes.
     out_of_sync: RefCell<BTreeSet<VolumeId>>,
     /// What the peer's pool can hold of mirrored volumes.
@@ -46,73 +45,55 @@ pub(super) struct PeerSpace {
     merged_at: Cell<Option<Instant>>,
 }
 
-impl Store {
+impl PeerSpace {
     /// Records the peer's report of its free space; `None` while it sends no reports.
-    pub fn set_peer_room(&self, room: Option<Headroom>) {
-        let peer = &self.shared().space.peer;
-        peer.last_report.set(room);
-        peer.reports_due.update(|due| due.saturating_sub(1));
-        peer.taken[1].set(peer.taken[0].take());
-        self.shared().space.reclaim.note_report();
-        peer.report_arrived.notify();
+    pub(super) fn note_report(&self, report: Option<Headroom>) {
+        self.last_report.set(report);
+        self.reports_due.update(|due| due.saturating_sub(1));
+        self.allocated[1].set(self.allocated[0].take());
+        self.report_arrived.notify();
     }
 
     /// Sets what the peer's pool can hold of mirrored volumes, and whether the resync reserve is enforced.
-    #[doc(hidden)]
-    pub fn set_peer_capacity(&self, capacity_bytes: Option<u64>, is_enforced: bool) {
-        let peer = &self.shared().space.peer;
-        peer.capacity_bytes.set(capacity_bytes);
-        peer.has_resync_reserve.set(is_enforced);
+    pub(super) fn set_capacity(&self, capacity_bytes: Option<u64>, is_enforced: bool) {
+        self.capacity_bytes.set(capacity_bytes);
+        self.has_resync_reserve.set(is_enforced);
     }
 
-    /// Marks a volume as mirrored, and sets whether the peer's replica is in sync and receives its writes.
-    pub fn set_on_both(&self, volume: VolumeId, is_on_both: bool) {
-        let peer = &self.shared().space.peer;
-        if is_on_both && peer.out_of_sync.borrow().contains(&volume) {
-            peer.reports_due.set(2);
+    /// Marks a volume as mirrored, and sets whether the peer's replica is in sync.
+    pub(super) fn set_mirrored(&self, volume: VolumeId, is_in_sync: bool) {
+        if is_in_sync && self.out_of_sync.borrow().contains(&volume) {
+            self.reports_due.set(2);
         }
-        peer.forget(volume);
-        if is_on_both { &peer.volumes } else { &peer.out_of_sync }.borrow_mut().insert(volume);
+        self.forget(volume);
+        if is_in_sync { &self.in_sync } else { &self.out_of_sync }.borrow_mut().insert(volume);
     }
 
-    /// The free space to report to the peer. `None` while the disks accept no writes, because refusing only allocating
-    /// writes would not help then.
-    #[must_use]
-    pub fn room(&self) -> Option<Headroom> {
-        let shared = self.shared();
-        if self.is_offline() || shared.array.is_starved() {
-            return None;
+    /// Whether to request a full compaction before reporting `headroom`. The peer refuses host writes based on that
+    /// figure, which may still include overwritten blocks.
+    pub(super) fn poll_full_merge(&self, headroom: Headroom, now: Instant) -> bool {
+        let is_due = headroom.is_nearly_full()
+            && self.merged_at.get().is_none_or(|at| now.since(at) >= MERGE_INTERVAL);
+        if is_due {
+            self.merged_at.set(Some(now));
         }
-        let contents = shared.contents.borrow();
-        let room = Headroom {
-            capacity_bytes: shared.usable_blocks() * BLOCK_SIZE as u64,
-            free_bytes: shared.free_blocks(&contents) * BLOCK_SIZE as u64,
-        };
-        let (now, merged_at) = (shared.runtime.now(), &shared.space.peer.merged_at);
-        if room.is_nearly_full() && merged_at.get().is_none_or(|at| now.since(at) >= MERGE_INTERVAL) {
-            // The peer refuses host writes based on this figure, which may still include overwritten blocks.
-            merged_at.set(Some(now));
-            shared.want_full_merge(&contents);
-        }
-        Some(room)
+        is_due
     }
-}
 
-impl PeerSpace {
     /// The peer's last report, if it applies to `volume`.
-    pub(super) fn room_for(&self, volume: VolumeId) -> Option<Headroom> {
-        self.last_report.get().filter(|_| self.volumes.borrow().contains(&volume))
+    pub(super) fn report_for(&self, volume: VolumeId) -> Option<Headroom> {
+        self.last_report.get().filter(|_| self.in_sync.borrow().contains(&volume))
     }
 
     pub(super) fn is_known(&self, volume: VolumeId) -> bool {
-        self.room_for(volume).is_some()
+        self.report_for(volume).is_some()
     }
 
     /// Lower and upper bounds on the peer's free blocks for a volume; `None` if the peer does not limit it.
     pub(super) fn free_blocks(&self, volume: VolumeId) -> Option<(u64, u64)> {
-        let most = self.room_for(volume)?.free_bytes / BLOCK_SIZE as u64;
-        let taken = self.taken[0].get() + self.taken[1].get();
-        Some((most.saturating_sub(taken), most))
+        let reported = self.report_for(volume)?.free_bytes / BLOCK_SIZE as u64;
+        let allocated = self.allocated[0].get() + self.allocated[1].get();
+        Some((reported.saturating_sub(allocated), reported))
     }
 
     /// Waits for the next report, or for a while if none comes.
@@ -125,7 +106,7 @@ impl PeerSpace {
     }
 
     pub(super) fn is_mirrored(&self, volume: VolumeId) -> bool {
-        self.volumes.borrow().contains(&volume) || self.out_of_sync.borrow().contains(&volume)
+        self.in_sync.borrow().contains(&volume) || self.out_of_sync.borrow().contains(&volume)
     }
 
     /// The blocks that all mirrored volumes may use, if the resync reserve limits `volume` now.
@@ -140,21 +121,21 @@ impl PeerSpace {
     }
 
     /// The blocks of all mirrored volumes and their snapshots.
-    pub(super) fn mirrored_blocks(&self, contents: &Contents) -> u64 {
-        let blocks = |volume: &VolumeId| blocks_of(contents, *volume);
-        self.volumes.borrow().iter().chain(self.out_of_sync.borrow().iter()).map(blocks).sum()
+    pub(super) fn mirrored_blocks(&self, pool: &impl PoolState) -> u64 {
+        let blocks = |volume: &VolumeId| pool.volume_blocks(*volume);
+        self.in_sync.borrow().iter().chain(self.out_of_sync.borrow().iter()).map(blocks).sum()
     }
 
     /// Stops counting a volume as mirrored.
     pub(super) fn forget(&self, volume: VolumeId) {
-        self.volumes.borrow_mut().remove(&volume);
+        self.in_sync.borrow_mut().remove(&volume);
         self.out_of_sync.borrow_mut().remove(&volume);
     }
 
     /// Records that a volume allocates `blocks` new blocks.
-    pub(super) fn take(&self, volume: VolumeId, blocks: u64) {
+    pub(super) fn note_allocation(&self, volume: VolumeId, blocks: u64) {
         if blocks > 0 && self.is_known(volume) {
-            self.taken[0].set(self.taken[0].get() + blocks);
+            self.allocated[0].set(self.allocated[0].get() + blocks);
         }
     }
 }

@@ -1,0 +1,183 @@
+//! Admission: whether a volume may allocate new blocks, and the headroom that it has left.
+//!
+//! Blocks that were reserved for an append count as used until it has settled. Quotas and the peer's limits apply only
+//! to the volumes that this node serves.
+
+use std::time::Duration;
+
+use gemel_base::runtime::RuntimeHandle;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_store_api::space::{Headroom, SpaceLimits};
+
+use super::{PoolState, Space, bytes};
+
+/// Whether a volume may allocate new space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Yes,
+    No,
+    /// It depends on newer reports from the peer.
+    Unknown,
+}
+
+/// The blocks that an allocation lacks.
+pub(super) struct Shortfall {
+    /// In this pool.
+    pub(super) here: u64,
+    /// In the peer's pool, by its last report.
+    pub(super) at_peer: u64,
+    /// Within the resync reserve.
+    pub(super) for_resync: u64,
+}
+
+impl<P: PoolState> Space<P> {
+    /// Whether a volume may certainly allocate `blocks` new blocks.
+    pub(crate) fn admits(&self, volume: VolumeId, blocks: u64) -> bool {
+        self.verdict(volume, blocks) == Verdict::Yes
+    }
+
+    /// Waits, for a bounded time, while only newer reports can tell whether the peer has space for an append, or while
+    /// it needs the space of deleted volumes. `lacking` gives its new blocks, or 0 once they are admitted. An append
+    /// that follows without yielding sees the same state.
+    pub(crate) async fn wait_for(
+        &self,
+        runtime: &RuntimeHandle,
+        volume: VolumeId,
+        lacking: impl Fn() -> u64,
+    ) {
+        let began = runtime.now();
+        let mut unsure_since = began;
+        while self.peer.is_known(volume) || self.reclaim.is_any() {
+            let blocks = lacking();
+            if blocks == 0 {
+                return;
+            }
+            match self.verdict(volume, blocks) {
+                Verdict::Unknown if runtime.now().since(unsure_since) < MAX_REPORT_WAIT => {
+                    self.peer.next_report(runtime).await;
+                }
+                Verdict::No
+                    if runtime.now().since(began) < MAX_RECLAIM_WAIT && self.may_reclaim(volume, blocks) =>
+                {
+                    self.reclaim.wait(runtime, volume, blocks).await;
+                    unsure_since = runtime.now();
+                }
+                _ => return,
+            }
+        }
+    }
+
+    /// Reserves `blocks` blocks for an append.
+    pub(crate) fn reserve(&self, volume: VolumeId, blocks: u64) {
+        self.pending_blocks.update(|pending| pending + blocks);
+        if self.quotas.is_enforced(volume) {
+            self.peer.note_allocation(volume, blocks);
+        }
+        self.quotas.update_pending(volume, |pending| pending + blocks);
+    }
+
+    /// Releases the reservation of blocks that have settled.
+    pub(crate) fn release(&self, volume: VolumeId, blocks: u64) {
+        self.pending_blocks.update(|pending| pending - blocks);
+        // Blocks reserved before the rule existed were not counted.
+        self.quotas.update_pending(volume, |pending| pending.saturating_sub(blocks));
+    }
+
+    /// Records that a volume was dropped.
+    pub(crate) fn forget(&self, volume: VolumeId) {
+        self.peer.forget(volume);
+    }
+
+    /// Whether a volume may allocate `blocks` new blocks.
+    pub(super) fn verdict(&self, volume: VolumeId, blocks: u64) -> Verdict {
+        let free = self.free_blocks().min(self.free_for_resync(volume, blocks));
+        if blocks > free || self.pool.is_starved() {
+            return Verdict::No;
+        }
+        let fits = |free: u64| blocks <= free && self.quotas.allow(&self.pool, volume, blocks, free);
+        let at_peer = self.peer.free_blocks(volume).filter(|_| self.quotas.is_enforced(volume));
+        let (min, max) = at_peer.unwrap_or((free, free));
+        if fits(free.min(min)) {
+            Verdict::Yes
+        } else if max > min && fits(free.min(max)) {
+            Verdict::Unknown
+        } else {
+            Verdict::No
+        }
+    }
+
+    /// Whether a volume may grow by `bytes`, if necessary after waiting.
+    pub(super) fn may_grow(&self, volume: VolumeId, bytes: u64) -> bool {
+        let blocks = bytes.div_ceil(BLOCK_SIZE as u64);
+        self.verdict(volume, blocks) != Verdict::No || self.may_reclaim(volume, blocks)
+    }
+
+    /// What a volume lacks to allocate `blocks`. `None` unless this node serves it and more free space would help.
+    pub(super) fn shortfall(&self, volume: VolumeId, blocks: u64) -> Option<Shortfall> {
+        let (quotas, pool) = (&self.quotas, &self.pool);
+        if !quotas.is_enforced(volume) || pool.is_starved() || !quotas.is_within_quota(pool, volume, blocks) {
+            return None;
+        }
+        let needed = blocks + quotas.reserved_for_others(pool, volume);
+        Some(Shortfall {
+            here: needed.saturating_sub(self.free_blocks()),
+            at_peer: self.peer.free_blocks(volume).map_or(0, |(_, max)| needed.saturating_sub(max)),
+            for_resync: needed.saturating_sub(self.free_for_resync(volume, blocks)),
+        })
+    }
+
+    /// The pool's capacity, and what is neither used nor reserved for appends.
+    pub(super) fn headroom(&self) -> Headroom {
+        Headroom {
+            capacity_bytes: bytes(self.shape().usable_blocks()),
+            free_bytes: bytes(self.free_blocks()),
+        }
+    }
+
+    /// The limits of a volume that this node serves. The space of deleted volumes counts as free.
+    pub(super) fn limits(&self, volume: VolumeId) -> SpaceLimits {
+        let headroom = |capacity_bytes: u64, used_bytes: u64, deleted_bytes: u64| Headroom {
+            capacity_bytes,
+            free_bytes: (capacity_bytes + deleted_bytes).saturating_sub(used_bytes).min(capacity_bytes),
+        };
+        let reported = self.peer.report_for(volume).map(|Headroom { capacity_bytes, free_bytes }| {
+            headroom(capacity_bytes, capacity_bytes.saturating_sub(free_bytes), self.reclaim.peer_bytes())
+        });
+        let reserve =
+            self.peer.resync_limit(volume).map(|limit| headroom(bytes(limit), self.live_mirrored_bytes(), 0));
+        let (usable, used) = (self.shape().usable_blocks(), self.pool.used_blocks());
+        SpaceLimits {
+            pool: headroom(bytes(usable), bytes(used), self.deleted_bytes()),
+            peer: reported.into_iter().chain(reserve).min_by_key(|headroom| headroom.free_bytes),
+            quota: self.quotas.headroom(&self.pool, volume),
+        }
+    }
+
+    /// Blocks that are used, or reserved for appends.
+    pub(super) fn committed_blocks(&self) -> u64 {
+        self.pool.used_blocks() + self.pending_blocks.get()
+    }
+
+    fn free_blocks(&self) -> u64 {
+        self.shape().usable_blocks().saturating_sub(self.committed_blocks())
+    }
+
+    /// The free blocks within the resync reserve, or a lower bound if that is plenty for `blocks`.
+    fn free_for_resync(&self, volume: VolumeId, blocks: u64) -> u64 {
+        let limit = self.peer.resync_limit(volume).filter(|_| self.quotas.is_enforced(volume));
+        let Some(limit) = limit.map(|limit| limit.saturating_sub(self.pending_blocks.get())) else {
+            return u64::MAX;
+        };
+        // The exact figure takes a lookup for each mirrored volume.
+        match limit.saturating_sub(self.pool.used_blocks()) {
+            min if min >= blocks + self.quotas.max_reserved_blocks() => min,
+            _ => limit.saturating_sub(self.peer.mirrored_blocks(&self.pool)),
+        }
+    }
+}
+
+/// Maximum time that an append waits for the peer's reports. Several arrive in that time.
+const MAX_REPORT_WAIT: Duration = Duration::from_secs(2);
+/// Maximum time that an append waits for deleted volumes to be purged, which needs a quorum. Hosts abort a command after
+/// 30 s.
+const MAX_RECLAIM_WAIT: Duration = Duration::from_secs(10);

@@ -1,0 +1,85 @@
+//! The capacity of a pool, as a function of its dimensions alone. It also holds for a pool that is only planned.
+
+use gemel_array::{Array, Geometry, MemberSet, Tier};
+
+use crate::map::MemoryMap;
+
+/// The dimensions of a pool's capacity tier.
+#[derive(Clone, Copy)]
+pub(crate) struct PoolShape {
+    pub(crate) geometry: Geometry,
+    /// Its disks, whether they work or not.
+    pub(crate) slots: MemberSet,
+    pub(crate) segments: u32,
+    /// Whether the map is an LSM tree on disk.
+    pub(crate) has_tree: bool,
+}
+
+impl PoolShape {
+    /// The current dimensions of `array`.
+    pub(crate) fn of(array: &Array, has_tree: bool) -> Self {
+        let (slots, segments) = (array.slots(Tier::Capacity), array.segment_count(Tier::Capacity));
+        Self { geometry: array.geometry(), slots, segments, has_tree }
+    }
+
+    /// The blocks that volumes may use: the capacity of the segments, less the space needed for cleaning, checkpoints
+    /// and open segments.
+    ///
+    /// After an expansion this holds at once, although older segments are narrower. Cleaning any segment frees a wide
+    /// one, so the argument at [`USABLE_PERCENT`] does not depend on the width of the sealed segments.
+    pub(crate) fn usable_blocks(&self) -> u64 {
+        let (reserved, percent) = match self.has_tree {
+            false => (RESERVED_SEGMENTS, USABLE_PERCENT),
+            true => (RESERVED_SEGMENTS + TREE_SEGMENTS, USABLE_PERCENT_WITH_TREE),
+        };
+        raw_blocks(&self.geometry, self.slots, self.segments.saturating_sub(reserved)) * percent / 100
+    }
+
+    /// The segments budgeted for SSTables, whether used or not.
+    pub(crate) fn table_budget(&self) -> usize {
+        if self.has_tree { (TREE_SEGMENTS + self.segments / TREE_SHARE) as usize } else { 0 }
+    }
+
+    /// Whether a pool that may have been expanded needs its map on disk. An on-disk map costs capacity, so the map
+    /// stays in memory until the pool has more capacity with it than any pool has without. An expansion therefore never
+    /// reduces the capacity.
+    pub(crate) fn outgrows_memory(&self, map_memory_bytes: u64) -> bool {
+        let blocks = Self { has_tree: true, ..*self }.usable_blocks();
+        blocks * MemoryMap::BLOCK_BYTES > map_memory_bytes / 100 * USABLE_PERCENT
+    }
+
+    /// The maximum number of segments that copies may pin. The argument at [`USABLE_PERCENT`] relies on this limit.
+    pub(crate) fn max_pinned_segments(&self) -> usize {
+        (self.segments as usize / 16).max(3)
+    }
+}
+
+/// The blocks of `segments` segments across `slots`, excluding parity.
+pub(crate) fn raw_blocks(geometry: &Geometry, slots: MemberSet, segments: u32) -> u64 {
+    u64::from(segments) * geometry.data_blocks(slots)
+}
+
+/// Segments excluded from the usable capacity: the heads, the cleaner's reserve, and the smallest checkpoint.
+const RESERVED_SEGMENTS: u32 = 14;
+/// The share of the other segments that volumes may use. The rest is overprovisioning, which keeps cleaning cheap and
+/// holds batch headers and checkpoints.
+///
+/// Cleaning always gains something while writes wait for space. Let S be the number of segments, and C those of a
+/// checkpoint. Writes wait when only C + `CLEANER_SEGMENTS` are free. The heads have 4, and C hold the last
+/// checkpoint (if it is smaller, the difference is left free), so S - 2C - 8 are sealed. The cleaner moves a segment's
+/// live blocks unless they fill more than 93 % of one (`cleaner::victims`). If all sealed segments were fuller, they
+/// would hold more than 0.93 (S - 2C - 8), but volumes hold at most 0.84 (S - 14). That is a contradiction when 0.09
+/// S > 1.86 C - 4.3. A checkpoint takes about one segment in a hundred, and at most 3 of 24.
+///
+/// Copies in flight pin at most S / 16 segments (`max_pinned_segments`), which fits the margin when C is S / 100. If volumes
+/// hold so little that one disk fewer would suffice, writes wait earlier. They wait by twice the extra size of a
+/// checkpoint across fewer disks, at most 2 C, which is less than the space that volumes leave unused in that case.
+const USABLE_PERCENT: u64 = 84;
+/// The share with an LSM tree. The tree counts overwritten blocks as live until compaction reaches them, up to a
+/// sixteenth of the volumes' data, and its SSTables need space too.
+const USABLE_PERCENT_WITH_TREE: u64 = 78;
+/// Segments for partly filled SSTables: those of the newest runs, and those waiting for a checkpoint to free them.
+const TREE_SEGMENTS: u32 = 48;
+/// One in this many segments is budgeted for full SSTables: a 15-byte row per block, and twice that while the oldest
+/// run is merged.
+const TREE_SHARE: u32 = 64;
