@@ -30,7 +30,7 @@ impl Store {
             map_cache_hits,
             map_cache_misses,
             cleaner_debt_bytes: shared.space.cleaner_debt_bytes(emptied_segments(shared)),
-            flush_latency: shared.flush_latency.borrow().clone(),
+            flush_latency: shared.log.flush_latency(),
         }
     }
 }

@@ -12,12 +12,12 @@ use futures::future::join_all;
 use super::batch::{Content, Entry};
 use super::compaction;
 use super::contents::VolumeState;
-use super::log::{Item, Pending, Tracker};
+use super::log::Item;
 use super::map::Map;
 use super::pool::Store;
-use super::shared::Shared;
 use super::sharing::PinnedBlocks;
 use super::statistics::add;
+use gemel_array::Array;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::buffer::{AlignedBuf, is_block_aligned};
 use gemel_base::checksum::{Binder, Crc32};
@@ -36,16 +36,9 @@ impl Store {
         items: Vec<Item>,
         shared: Vec<Rc<PinnedBlocks>>,
     ) -> impl Future<Output = Result<(), StoreError>> + use<> {
-        let (tracker, done) = Tracker::new();
-        tracker.hold(shared);
-        if self.is_offline() {
-            tracker.complete(Err(StoreError::Offline));
-        } else {
-            let volume = self.reorderable_volume(&items);
-            self.shared().log.borrow_mut().enqueue_append(volume, Pending { items: items.into(), tracker });
-            self.shared().work.notify();
-        }
-        async move { done.await.unwrap_or(Err(StoreError::Offline)) }
+        let done = (!self.is_offline())
+            .then(|| self.shared().log.append(self.reorderable_volume(&items), items, shared));
+        async move { done.ok_or(StoreError::Offline)?.await.unwrap_or(Err(StoreError::Offline)) }
     }
 
     /// The volume of an append that only changes that volume's current blocks. No other volume depends on such an
@@ -160,7 +153,7 @@ impl Store {
                     let identity = BlockIdentity { volume, address, version };
                     (entry.address, entry.content) =
                         (address, Content::Data { checksum: binder.bind(checksum, &identity) });
-                    payload = Some(aligned(self.shared(), data));
+                    payload = Some(aligned(self.array(), data));
                 }
                 BlockWrite::Hole { address, count } => {
                     (entry.address, entry.content) = (address, Content::Hole { count });
@@ -183,7 +176,9 @@ impl Store {
                         }
                         reserved += u64::from(of_entry);
                         // Recovery needs a separate read for each record.
-                        add(&self.shared().log_bytes, if entry.has_record() { RECORD_COST_BYTES } else { 0 });
+                        if entry.has_record() {
+                            self.shared().checkpoints.add_log_bytes(RECORD_COST_BYTES);
+                        }
                         items.push(Item { entry, payload, new_blocks: of_entry });
                     }
                     shared.push(found);
@@ -233,9 +228,9 @@ pub(super) fn record_block(record: &[u8]) -> Bytes {
 }
 
 /// The block, aligned for direct I/O. It is copied if it is not page-aligned.
-pub(super) fn aligned(shared: &Shared, data: Bytes) -> Bytes {
+pub(super) fn aligned(array: &Array, data: Bytes) -> Bytes {
     assert_eq!(data.len(), BLOCK_SIZE, "blocks are written whole");
-    if is_block_aligned(&data) { data } else { shared.array.buffers().copy_of(&data).freeze() }
+    if is_block_aligned(&data) { data } else { array.buffers().copy_of(&data).freeze() }
 }
 
 /// The recovery cost of one record, as an equivalent in log bytes.

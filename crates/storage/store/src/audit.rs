@@ -26,7 +26,7 @@ impl Store {
             audit_sums(&contents)?;
             contents.tree().is_some()
         };
-        let last_number = self.shared().log.borrow().position().last_number;
+        let last_number = self.shared().log.position().last_number;
         for (index, segment) in self.shared().segments.table().iter() {
             if segment.last_batch > last_number {
                 return Err(format!("{index:?} holds batch {} of {last_number}", segment.last_batch));
@@ -50,8 +50,7 @@ impl Store {
         // Blocks are counted as moved before the move, and segments as cleaned after it. Their batches settle in
         // between. A move that was already in flight at the start is therefore detected too.
         let (statistics, log) = (&self.shared().statistics, &self.shared().log);
-        let moved =
-            || (statistics.moved_blocks.get(), log.borrow().durable, statistics.cleaned_segments.get());
+        let moved = || (statistics.moved_blocks.get(), log.durable(), statistics.cleaned_segments.get());
         let moved_before = moved();
         let (mut live, mut places, mut lost) = (BTreeMap::new(), SeenLocations::default(), 0);
         let mut next = Some((VolumeId(0), 0));

@@ -18,8 +18,9 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, VolumeId};
 use gemel_store_api::StoreError;
 
 use super::batch::{Content, Entry};
+use super::contents::Contents;
 use super::image::Pace;
-use super::log::{CLEANING, Item, PROMOTION, Pending, Tracker};
+use super::log::{CLEANING, Item, PROMOTION};
 use super::map::{Lineage, Map, MapEntry, MapValue};
 use super::runs::{Piece, pieces};
 use super::shared::Shared;
@@ -60,7 +61,7 @@ fn is_on_hard_disks(shared: &Shared, tier: Tier) -> bool {
 
 /// The blocks with data among `count` blocks of `lineage`, in address order.
 pub(super) async fn find(
-    shared: &Shared,
+    contents: &RefCell<Contents>,
     lineage: Lineage,
     from: BlockAddress,
     count: u64,
@@ -70,7 +71,7 @@ pub(super) async fn find(
     let found = move |address, shown: Option<(VolumeId, MapEntry)>| {
         all.borrow_mut().extend(shown.and_then(|(owner, entry)| Block::of_entry((owner, address, entry))));
     };
-    let lookup = shared.contents.borrow().map.look_up(&lineage, from, count, found);
+    let lookup = contents.borrow().map.look_up(&lineage, from, count, found);
     lookup.await?;
     Ok(blocks.take())
 }
@@ -120,14 +121,11 @@ pub(super) async fn move_up(shared: &Shared, items: Vec<Item>) -> bool {
 
 async fn append_moves(shared: &Shared, queue: usize, items: Vec<Item>) -> Result<(), StoreError> {
     // Once the store has stopped, nothing that is enqueued is ever written.
-    if shared.stopped.get() {
+    if shared.is_stopped() {
         return Err(StoreError::Offline);
     }
     add(&shared.statistics.moved_blocks, items.len() as u64);
-    let (tracker, done) = Tracker::new();
-    shared.log.borrow_mut().enqueue(queue, Pending { items: items.into(), tracker });
-    shared.work.notify();
-    done.await.unwrap_or(Err(StoreError::Offline))
+    shared.log.append_moves(queue, items).await.unwrap_or(Err(StoreError::Offline))
 }
 
 /// Writes an empty batch to `head`, which makes it leave a segment that it should not stay in.

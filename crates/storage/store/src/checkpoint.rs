@@ -11,9 +11,11 @@
 //! A checkpoint takes effect when the superblock generation that names it is durable. Only then are segments freed:
 //! those that were empty at P and end before it, and those of the previous checkpoint.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures::lock::{Mutex, MutexLockFuture};
 
 use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
@@ -23,6 +25,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
 use super::batch::{BatchHeader, BatchKind, Content, Entry, HEADS, HeadRecord, SegmentUse, height};
+use super::changes::HoleRetention;
 use super::checkpoint_codec::{CapturedTable, Decoder, encode_end, encode_sharers, encode_volumes};
 
 use super::contents::Contents;
@@ -40,14 +43,60 @@ use super::stripe::{NewStripe, StoredStripe};
 use super::tables::PoolTables;
 use gemel_store_api::StoreError;
 
+/// The owner of the checkpoints' state: whether one is being written, and how much log follows the newest.
+pub(super) struct Checkpoints {
+    // Serializes checkpoints: each frees the segments that only the previous one needed.
+    writing: Mutex<()>,
+    /// The number of the batch after which replay starts.
+    replay_from: Cell<u64>,
+    /// Log bytes since then.
+    log_bytes: Cell<u64>,
+}
+
+impl Checkpoints {
+    /// The state of a pool whose replay would start after batch `replay_from` and read `log_bytes`.
+    pub(super) fn new(replay_from: u64, log_bytes: u64) -> Self {
+        Self {
+            writing: Mutex::default(),
+            replay_from: Cell::new(replay_from),
+            log_bytes: Cell::new(log_bytes),
+        }
+    }
+
+    /// Waits for the checkpoint in progress. While the guard exists, none is written and no segment is freed.
+    pub(super) fn lock(&self) -> MutexLockFuture<'_, ()> {
+        self.writing.lock()
+    }
+
+    /// Whether a checkpoint is being written, or is held off.
+    pub(super) fn is_locked(&self) -> bool {
+        self.writing.try_lock().is_none()
+    }
+
+    /// The number of the batch after which recovery would start to replay.
+    pub(super) fn replay_from(&self) -> u64 {
+        self.replay_from.get()
+    }
+
+    /// The cost of that replay, in log bytes.
+    pub(super) fn log_bytes(&self) -> u64 {
+        self.log_bytes.get()
+    }
+
+    /// Adds to the cost of replay.
+    pub(super) fn add_log_bytes(&self, bytes: u64) {
+        add(&self.log_bytes, bytes);
+    }
+}
+
 /// Writes a checkpoint of all settled batches, and frees the segments that only the previous checkpoint needed.
 pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
-    let _one_at_a_time = shared.checkpointing.lock().await;
-    let position = shared.log.borrow().position();
-    let log_bytes = shared.log_bytes.get();
-    let reached = || shared.log.borrow().durable >= position.last_number || shared.stopped.get();
+    let _one_at_a_time = shared.checkpoints.lock().await;
+    let position = shared.log.position();
+    let log_bytes = shared.checkpoints.log_bytes();
+    let reached = || shared.log.durable() >= position.last_number || shared.is_stopped();
     shared.progress.until(reached).await;
-    if shared.stopped.get() && shared.log.borrow().durable < position.last_number {
+    if shared.is_stopped() && shared.log.durable() < position.last_number {
         return Err(StoreError::Offline);
     }
     let releasable = shared.segments.releasable(position.last_number);
@@ -77,18 +126,18 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
     let reference = match written {
         Ok(reference) => reference,
         Err(error) => {
-            writer.give_back();
+            writer.abandon();
             return Err(error);
         }
     };
     shared.array.flush().await.map_err(|_| StoreError::Offline)?;
     let late = mutant::is(Mutant::CheckpointPositionAfterMap);
-    let position = if late { shared.log.borrow().position() } else { position };
+    let position = if late { shared.log.position() } else { position };
     let root = Root { checkpoint: Some(reference), replay: Some(position), joints: Vec::new() };
-    let encoded = shared.log.borrow().authenticator.encode_root(&root);
+    let encoded = shared.log.authenticator().encode_root(&root);
     shared.array.commit(encoded).await.map_err(|_| StoreError::Offline)?;
-    *shared.root.borrow_mut() = root;
-    shared.log_bytes.set(shared.log_bytes.get() - log_bytes);
+    shared.checkpoints.replay_from.set(position.last_number);
+    shared.checkpoints.log_bytes.update(|bytes| bytes - log_bytes);
     shared.space.note_checkpoint(segments);
     for (volume, newest) in passed {
         if let Some(volume) = shared.contents.borrow_mut().volumes.get_mut(&volume) {
@@ -129,7 +178,7 @@ fn encode_head(shared: &Shared, releasable: &[SegmentIndex], early: Option<Captu
         retired = map.tables().retire(map.tree().take_retired());
         map.tables().save(&map.tree().tables(), &mut bytes);
     }
-    let next = save_piece(shared, &mut contents, SavePosition::START, &mut bytes);
+    let next = save_piece(&shared.holes, &mut contents, SavePosition::START, &mut bytes);
     (Head { table, bytes, next }, retired)
 }
 
@@ -141,13 +190,13 @@ struct Head {
 }
 
 fn save_piece(
-    shared: &Shared,
+    holes: &HoleRetention,
     contents: &mut Contents,
     from: SavePosition,
     piece: &mut Vec<u8>,
 ) -> Option<SavePosition> {
     let Contents { map, volumes, .. } = contents;
-    map.save(from, |volume, hole| shared.may_forget_hole(volumes, volume, hole), piece)
+    map.save(from, |volume, hole| holes.may_forget(volumes, volume, hole), piece)
 }
 
 async fn write_contents(
@@ -162,7 +211,7 @@ async fn write_contents(
     let (mut next, mut piece) = (head.next, Vec::new());
     while let Some(from) = next {
         piece.clear();
-        next = save_piece(shared, &mut shared.contents.borrow_mut(), from, &mut piece);
+        next = save_piece(&shared.holes, &mut shared.contents.borrow_mut(), from, &mut piece);
         writer.put(&piece).await?;
     }
     piece.clear();
@@ -234,13 +283,13 @@ impl CheckpointWriter {
     }
 
     /// Frees the segments of a checkpoint that could not be completed.
-    fn give_back(&mut self) {
+    fn abandon(&mut self) {
         self.used.drain(..).for_each(|used| self.shared.segments.abandon(used.segment));
     }
 
     async fn write_batch(&mut self) -> Result<(), StoreError> {
         let rows = self.shared.array.geometry().rows;
-        let (place, members, first_row) = self.room(rows)?;
+        let (place, members, first_row) = self.next_rows(rows)?;
         let columns = data_columns(members);
         let mut count = self.pending.len().div_ceil(BLOCK_SIZE).min(MAX_BATCH_BLOCKS);
         while height(MAC_ENTRIES + count, count, columns) > (rows - first_row) as usize {
@@ -267,7 +316,7 @@ impl CheckpointWriter {
             heads,
             entries,
         };
-        let authenticator = self.shared.log.borrow().authenticator.clone();
+        let authenticator = self.shared.log.authenticator();
         let (stripe, checksum) = NewStripe::new(authenticator, &header, payloads);
         let stripe = stripe.into_columns(&*self.shared.runtime).await;
         let layout = StripeLayout::new(members, self.number);
@@ -281,7 +330,7 @@ impl CheckpointWriter {
     }
 
     /// Finds a segment with space for at least one block.
-    fn room(&mut self, rows: u32) -> Result<(SegmentUse, MemberSet, u32), StoreError> {
+    fn next_rows(&mut self, rows: u32) -> Result<(SegmentUse, MemberSet, u32), StoreError> {
         if self.shared.array.is_offline() {
             return Err(StoreError::Offline); // there may be no disks left to stripe across
         }

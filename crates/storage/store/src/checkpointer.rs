@@ -22,7 +22,7 @@ pub(super) fn start(shared: &Rc<Shared>) {
 async fn run(shared: Rc<Shared>) {
     loop {
         let progress = shared.progress.wait();
-        if shared.stopped.get() {
+        if shared.is_stopped() {
             return;
         }
         if !write_if(&shared, is_due).await {
@@ -37,12 +37,12 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
     if !is_wanted(shared) || shared.space.checkpoint_waits_for_compaction() {
         return false;
     }
-    if shared.checkpointing.try_lock().is_none() {
-        drop(shared.checkpointing.lock().await);
+    if shared.checkpoints.is_locked() {
+        drop(shared.checkpoints.lock().await);
         return true;
     }
     // The lock is not fair. Each checkpoint adds an SSTable, so keeping compaction waiting would fill the pool with them.
-    if shared.merges.awaits_checkpoint.get() && shared.contents.borrow().is_map_behind() {
+    if shared.compaction.awaits_checkpoint() && shared.contents.borrow().is_map_behind() {
         yield_now().await;
         return true;
     }
@@ -54,7 +54,7 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
         shared.runtime.sleep(RETRY).await;
         // With the segments whose discards have completed since, the next attempt may succeed.
         if free() <= before {
-            report_if_stuck(shared, if shared.stalled[CLEANING].get() { CLEANING } else { FOREGROUND });
+            report_if_stuck(shared, if shared.log.is_stalled(CLEANING) { CLEANING } else { FOREGROUND });
         }
     }
     is_written
@@ -62,9 +62,7 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
 
 /// Whether a checkpoint is being written or about to be.
 pub(super) fn is_pending(shared: &Shared) -> bool {
-    shared.checkpointing.try_lock().is_none()
-        || is_due(shared)
-        || shared.space.checkpoint_waits_for_compaction()
+    shared.checkpoints.is_locked() || is_due(shared) || shared.space.checkpoint_waits_for_compaction()
 }
 
 fn is_due(shared: &Shared) -> bool {
@@ -80,11 +78,12 @@ fn is_due_for_log(shared: &Shared) -> bool {
         // Copies fill a memtable with very little log, and each checkpoint lists all segments, which takes megabytes in
         // a large pool.
         let list_bytes = (shared.segments.table().count() * SEGMENT_BYTES) as u64;
-        let is_worth_it = shared.log_bytes.get() >= LOG_TO_TABLE_RATIO * list_bytes;
+        let is_worth_it = shared.checkpoints.log_bytes() >= LOG_TO_TABLE_RATIO * list_bytes;
         let memtables = if is_worth_it { 1 } else { TreeOptions::PRESSING_MEMTABLES };
         map.tree().memtables() >= memtables || (is_short && map.tree().retired_tables() > 0)
     };
-    shared.log_bytes.get() >= shared.options.checkpoint_log_bytes || contents.tree().is_some_and(is_due_for)
+    shared.checkpoints.log_bytes() >= shared.options.checkpoint_log_bytes
+        || contents.tree().is_some_and(is_due_for)
 }
 
 /// Whether free segments are short, and a checkpoint would free enough of them or hosts are about to run out.
@@ -102,7 +101,7 @@ fn is_due_for_space(shared: &Shared) -> bool {
 
 /// The empty log segments of the capacity tier that a checkpoint would free now.
 pub(super) fn emptied_segments(shared: &Shared) -> usize {
-    shared.segments.emptied(Tier::Capacity, shared.log.borrow().durable)
+    shared.segments.emptied(Tier::Capacity, shared.log.durable())
 }
 
 /// Delay before retrying a failed checkpoint.

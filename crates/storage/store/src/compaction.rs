@@ -26,7 +26,7 @@ use gemel_store_api::StoreError;
 
 /// The state of compaction.
 #[derive(Default)]
-pub(super) struct Merges {
+pub(super) struct Compaction {
     /// A full compaction is requested, to make the counts exact.
     is_full_wanted: Cell<bool>,
     /// A full compaction has been started since the pool was opened.
@@ -37,17 +37,35 @@ pub(super) struct Merges {
     /// records that it missed are compacted after the next checkpoint.
     lacks_checkpoint: Cell<Option<u64>>,
     /// A full compaction waits for the checkpoint that precedes it.
-    pub(super) awaits_checkpoint: Cell<bool>,
+    awaits_checkpoint: Cell<bool>,
     /// The last step failed because a block of the map is unreadable.
-    pub(super) has_failed: Cell<bool>,
+    has_failed: Cell<bool>,
     was_reported: Cell<bool>,
     /// SSTable segments in which a scrub found unrecoverable blocks.
-    pub(super) beyond_parity: RefCell<BTreeSet<SegmentIndex>>,
+    beyond_parity: RefCell<BTreeSet<SegmentIndex>>,
     /// Each volume's change count before the last full compaction for late snapshots, and whether one is in progress.
     merged_for_late: RefCell<BTreeMap<VolumeId, u64>>,
     is_merging_for_late: Cell<bool>,
     /// That compaction was reported as an event, and has not succeeded since.
     was_late_reported: Cell<bool>,
+}
+
+impl Compaction {
+    /// Whether a full compaction waits for the checkpoint that precedes it.
+    pub(super) fn awaits_checkpoint(&self) -> bool {
+        self.awaits_checkpoint.get()
+    }
+
+    /// Whether compaction cannot continue, because a block of the map is unreadable.
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.get()
+    }
+
+    /// Records whether a scrub has found unrecoverable blocks in an SSTable's segment.
+    pub(super) fn note_scrubbed(&self, segment: SegmentIndex, is_damaged: bool) {
+        let mut beyond_parity = self.beyond_parity.borrow_mut();
+        let _ = if is_damaged { beyond_parity.insert(segment) } else { beyond_parity.remove(&segment) };
+    }
 }
 
 /// Starts the task if the map is on disk.
@@ -61,37 +79,37 @@ impl Store {
     /// Known permanent damage to the map, if any.
     #[must_use]
     pub fn map_damage(&self) -> Option<MapDamage> {
-        let (merges, segments) = (&self.shared().merges, &self.shared().segments);
-        if merges.has_failed.get() {
+        let (compaction, segments) = (&self.shared().compaction, &self.shared().segments);
+        if compaction.has_failed.get() {
             return Some(MapDamage::StopsMerges);
         }
         let is_table = |index: &SegmentIndex| segments.get(*index).state == SegmentState::Table;
-        merges.beyond_parity.borrow().iter().any(is_table).then_some(MapDamage::Found)
+        compaction.beyond_parity.borrow().iter().any(is_table).then_some(MapDamage::Found)
     }
 }
 
 /// Requests a full compaction because space seems exhausted, unless it would not change the counts. Returns whether one
 /// will run or is running.
 pub(super) fn request_full_merge(shared: &Shared) -> bool {
-    let (merges, contents) = (&shared.merges, shared.contents.borrow());
-    let Some(map) = contents.tree().filter(|_| !merges.has_failed.get()) else { return false };
+    let (compaction, contents) = (&shared.compaction, shared.contents.borrow());
+    let Some(map) = contents.tree().filter(|_| !compaction.has_failed.get()) else { return false };
     // Deletions from before the pool was opened are not tracked.
-    let is_wanted = !merges.has_merged_all.get() || !map.tree().is_nearly_exact();
-    if is_wanted && may_merge_all(shared) && !merges.is_full_wanted.replace(true) {
+    let is_wanted = !compaction.has_merged_all.get() || !map.tree().is_nearly_exact();
+    if is_wanted && may_merge_all(shared) && !compaction.is_full_wanted.replace(true) {
         shared.progress.notify();
     }
-    merges.is_full_wanted.get() || map.tree().is_merging_oldest()
+    compaction.is_full_wanted.get() || map.tree().is_merging_oldest()
 }
 
 /// Whether a full compaction would include all records so far.
 fn may_merge_all(shared: &Shared) -> bool {
-    shared.merges.lacks_checkpoint.get() != Some(shared.statistics.checkpoints.get())
+    shared.compaction.lacks_checkpoint.get() != Some(shared.statistics.checkpoints.get())
 }
 
 /// Whether to run a full compaction before any write is refused: space is low, and much was deleted that counts as used
 /// until compaction reaches it.
 fn is_full_merge_due(shared: &Shared, map: &TreeMap) -> bool {
-    let (now, began) = (shared.runtime.now(), shared.merges.began_early.get());
+    let (now, began) = (shared.runtime.now(), shared.compaction.began_early.get());
     shared.space.max_unreleased_blocks().is_some_and(|blocks| map.tree().has_given_up(blocks))
         && may_merge_all(shared)
         && began.is_none_or(|began| now.since(began) >= EARLY_MERGE_INTERVAL)
@@ -101,7 +119,7 @@ async fn run(shared: Rc<Shared>) {
     let mut failing_since = None;
     loop {
         let progress = shared.progress.wait();
-        if shared.stopped.get() {
+        if shared.is_stopped() {
             return;
         }
         let began = shared.runtime.now();
@@ -114,14 +132,14 @@ async fn run(shared: Rc<Shared>) {
             shared.runtime.sleep(RETRY).await;
             continue;
         }
-        shared.merges.has_failed.set(has_failed);
+        shared.compaction.has_failed.set(has_failed);
         match turned {
             Ok(true) => {
-                shared.work.notify();
+                shared.log.work().notify();
                 shared.progress.notify();
                 let is_urgent = shared.contents.borrow().is_map_behind()
-                    || shared.stalled[FOREGROUND].get()
-                    || shared.merges.is_full_wanted.get();
+                    || shared.log.is_stalled(FOREGROUND)
+                    || shared.compaction.is_full_wanted.get();
                 let worked = shared.runtime.now().since(began);
                 let pause = if is_urgent { Duration::ZERO } else { worked.min(MAX_PAUSE) };
                 shared.runtime.sleep(pause).await;
@@ -141,7 +159,7 @@ async fn run(shared: Rc<Shared>) {
 }
 
 fn report(shared: &Shared, error: &StoreError) {
-    if *error == StoreError::Offline || shared.merges.was_reported.replace(true) {
+    if *error == StoreError::Offline || shared.compaction.was_reported.replace(true) {
         return;
     }
     (shared.events)(Event {
@@ -158,8 +176,7 @@ pub(super) fn stop_pool(shared: &Shared) {
         kind: "pool-map-lost",
         message: message!("store-map-lost").into(),
     });
-    shared.stopped.set(true);
-    shared.array.changed().notify();
+    shared.abort();
 }
 
 /// Runs one compaction step, which writes one SSTable. Returns false if there is nothing to do or no space.
@@ -169,7 +186,7 @@ async fn step(shared: &Rc<Shared>) -> Result<bool, StoreError> {
     }
     let for_holes = shared.clone();
     let may_forget = move |volume: VolumeId, hole: Version| {
-        for_holes.may_forget_hole(&for_holes.contents.borrow().volumes, volume, hole)
+        for_holes.holes.may_forget(&for_holes.contents.borrow().volumes, volume, hole)
     };
     begin_full_merge(shared).await;
     let merging = {
@@ -187,27 +204,27 @@ pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
     let given_up = {
         let contents = shared.contents.borrow();
         let Some(map) = contents.tree() else { return };
-        let is_wanted = shared.merges.is_full_wanted.get() || is_full_merge_due(shared, map);
+        let is_wanted = shared.compaction.is_full_wanted.get() || is_full_merge_due(shared, map);
         if !is_wanted || map.tree().has_merges() {
             return;
         }
-        if !shared.merges.is_full_wanted.replace(true) {
-            shared.merges.began_early.set(Some(shared.runtime.now()));
+        if !shared.compaction.is_full_wanted.replace(true) {
+            shared.compaction.began_early.set(Some(shared.runtime.now()));
         }
         map.tree().expect_full_merge()
     };
     // Compaction does not see the memtables. Without space for a checkpoint, it runs on the existing SSTables only.
-    shared.merges.awaits_checkpoint.set(true);
+    shared.compaction.awaits_checkpoint.set(true);
     let is_written = checkpoint::write(shared).await.is_ok();
-    shared.merges.awaits_checkpoint.set(false);
+    shared.compaction.awaits_checkpoint.set(false);
     let contents = shared.contents.borrow();
     if !is_written {
         contents.tree().into_iter().for_each(|map| map.tree().expect_no_full_merge(&given_up));
-        shared.merges.lacks_checkpoint.set(Some(shared.statistics.checkpoints.get()));
+        shared.compaction.lacks_checkpoint.set(Some(shared.statistics.checkpoints.get()));
     }
     if contents.tree().is_some_and(|map| map.tree().begin_full_merge()) {
-        shared.merges.has_merged_all.set(true);
-        shared.merges.is_full_wanted.set(false);
+        shared.compaction.has_merged_all.set(true);
+        shared.compaction.is_full_wanted.set(false);
     }
 }
 
@@ -219,18 +236,18 @@ pub(super) async fn merge_all(shared: &Rc<Shared>) -> Result<(), StoreError> {
     }
     // A compaction that is just starting may miss the latest records. Request another only after this checkpoint.
     checkpoint::write(shared).await?;
-    shared.merges.is_full_wanted.set(true);
+    shared.compaction.is_full_wanted.set(true);
     shared.progress.notify();
     let is_merging = || {
-        shared.merges.is_full_wanted.get()
+        shared.compaction.is_full_wanted.get()
             || shared.contents.borrow().tree().is_some_and(|map| map.tree().has_merges())
     };
-    let ended = || !is_merging() || shared.stopped.get() || shared.merges.has_failed.get();
+    let ended = || !is_merging() || shared.is_stopped() || shared.compaction.has_failed.get();
     shared.progress.until(ended).await;
-    if shared.stopped.get() {
+    if shared.is_stopped() {
         return Err(StoreError::Offline);
     }
-    if shared.merges.has_failed.get() {
+    if shared.compaction.has_failed.get() {
         return Err(StoreError::Medium { volume: VolumeId(0), address: BlockAddress(0) });
     }
     checkpoint::write(shared).await
@@ -244,14 +261,14 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
         Some(map) => map.tree().changes(),
         None => return true,
     };
-    let is_merged = shared.merges.merged_for_late.borrow().get(&volume) == changes.get(&volume);
+    let is_merged = shared.compaction.merged_for_late.borrow().get(&volume) == changes.get(&volume);
     if is_merged || mutant::is(Mutant::LateSnapshotUnprepared) {
         return true;
     }
-    if shared.merges.is_merging_for_late.replace(true) {
+    if shared.compaction.is_merging_for_late.replace(true) {
         return false;
     }
-    if !shared.merges.was_late_reported.replace(true) {
+    if !shared.compaction.was_late_reported.replace(true) {
         (shared.events)(Event {
             severity: Severity::Info,
             kind: "map-merging",
@@ -261,10 +278,10 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
     let merging = shared.clone();
     shared.runtime.spawn(Box::pin(async move {
         if merge_all(&merging).await.is_ok() {
-            *merging.merges.merged_for_late.borrow_mut() = changes;
-            merging.merges.was_late_reported.set(false);
+            *merging.compaction.merged_for_late.borrow_mut() = changes;
+            merging.compaction.was_late_reported.set(false);
         }
-        merging.merges.is_merging_for_late.set(false);
+        merging.compaction.is_merging_for_late.set(false);
     }));
     false
 }

@@ -17,10 +17,12 @@ use gemel_array::geometry::data_columns;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
+use super::contents::Contents;
 use super::log::MAX_BATCH_BLOCKS;
 use super::map::{Lineage, Map};
 use super::shared::Shared;
 use super::space::Space;
+use super::statistics::Statistics;
 use super::{background, tiering};
 use gemel_store_api::StoreError;
 
@@ -61,9 +63,10 @@ async fn run(mut sampler: WriteSampler, runtime: RuntimeHandle) {
     loop {
         // Hold no reference to the store while sleeping, or its disks would stay open after it is closed.
         runtime.sleep(sampler.quiet.look).await;
-        let Some(shared) = sampler.shared.upgrade().filter(|shared| !shared.stopped.get()) else { return };
-        let is_quiet = sampler.look(&shared);
-        let is_due = (is_quiet || sampler.is_overdue()) && order.needs_pass(&shared, sampler.written);
+        let Some(shared) = sampler.shared.upgrade().filter(|shared| !shared.is_stopped()) else { return };
+        let is_quiet = sampler.look(&shared.statistics);
+        let is_due = (is_quiet || sampler.is_overdue())
+            && order.needs_pass(&shared.contents.borrow(), sampler.written);
         // Once the log has wrapped around, the cleaner frees only as much as is requested.
         let target = if is_due { shared.space.segments_filled_by(WINDOW_BLOCKS) } else { 0 };
         shared.space.set_defragment_target(target);
@@ -92,8 +95,8 @@ struct Progress {
 
 impl Progress {
     /// Whether enough has been written to justify another pass, which reads the whole map.
-    fn needs_pass(&self, shared: &Shared, written: u64) -> bool {
-        let little = shared.contents.borrow().used_blocks() / NEW_DATA_DIVISOR;
+    fn needs_pass(&self, contents: &Contents, written: u64) -> bool {
+        let little = contents.used_blocks() / NEW_DATA_DIVISOR;
         self.written.is_none_or(|then| written - then > little)
     }
 }
@@ -111,8 +114,8 @@ struct WriteSampler {
 
 impl WriteSampler {
     /// Takes a sample, and returns whether hosts are idle.
-    fn look(&mut self, shared: &Shared) -> bool {
-        let written = shared.statistics.written_blocks.get();
+    fn look(&mut self, statistics: &Statistics) -> bool {
+        let written = statistics.written_blocks.get();
         let is_little = written - std::mem::replace(&mut self.written, written) <= self.quiet.most_blocks;
         self.quiet_looks = if is_little { self.quiet_looks.saturating_add(1) } else { 0 };
         self.busy_looks = self.busy_looks.saturating_add(1);
@@ -132,7 +135,7 @@ impl WriteSampler {
 
     fn is_over(&self, shared: &Shared) -> bool {
         let written = shared.statistics.written_blocks.get() - self.written;
-        written > self.quiet.most_blocks * u64::from(self.quiet.looks) || shared.stopped.get()
+        written > self.quiet.most_blocks * u64::from(self.quiet.looks) || shared.is_stopped()
     }
 }
 
@@ -155,7 +158,7 @@ async fn pass(
         let (first, through) = order.stopped_at.get(&volume).copied().unwrap_or((BlockAddress(0), newest));
         let mut next = Some(first).filter(|_| since != through);
         while let Some(at) = next {
-            let is_over = budget.map_or(sampler.is_over(shared), |left| left == 0 || shared.stopped.get());
+            let is_over = budget.map_or(sampler.is_over(shared), |left| left == 0 || shared.is_stopped());
             if is_over || !has_room(&shared.space) {
                 order.stopped_at.insert(volume, (at, through));
                 return Ok(false);
@@ -215,7 +218,7 @@ async fn defragment_window(
     volume: VolumeId,
     from: BlockAddress,
 ) -> Result<Outcome, StoreError> {
-    let entries = background::find(shared, Lineage::newest(volume), from, WINDOW_BLOCKS).await?;
+    let entries = background::find(&shared.contents, Lineage::newest(volume), from, WINDOW_BLOCKS).await?;
     if tiering::is_in_place(shared, &entries) {
         return Ok(Outcome::Unchanged);
     }

@@ -88,7 +88,7 @@ impl Store {
     /// As [`Array::expand`].
     pub async fn expand(&self, new: NewDisks) -> Result<(), ExpandError> {
         let shared = self.shared();
-        let _one_at_a_time = shared.expanding.lock().await;
+        let _one_at_a_time = self.lock_expansion().await;
         shared.array.expand(new, || adopt_geometry(shared)).await?;
         if !shared.has_tree() && keeps_tree(&shared.array, &shared.options) {
             convert_map(shared).await;
@@ -112,7 +112,7 @@ fn adopt_geometry(shared: &Rc<Shared>) {
     liveness::enable(shared);
     restripe::start(shared);
     tiering::start(shared);
-    shared.work.notify();
+    shared.log.work().notify();
     shared.progress.notify();
 }
 
@@ -152,9 +152,9 @@ pub(super) fn convert_map_on_opening(
 
 /// Converts the map of an open pool. Reads continue, and writes wait.
 async fn convert_map(shared: &Rc<Shared>) {
-    let _no_checkpoint = shared.checkpointing.lock().await;
-    let _paused = Pause::begin(shared);
-    shared.progress.until(|| shared.log.borrow().in_flight.is_empty() || shared.stopped.get()).await;
+    let _no_checkpoint = shared.checkpoints.lock().await;
+    let _paused = shared.log.pause(&shared.progress);
+    shared.progress.until(|| !shared.log.has_batches_in_flight() || shared.is_stopped()).await;
     let mut conversion = Conversion::begin(
         &shared.contents.borrow(),
         &mut shared.segments.references(),
@@ -164,34 +164,16 @@ async fn convert_map(shared: &Rc<Shared>) {
     while conversion.step(&shared.contents.borrow(), &mut shared.segments.references()) {
         shared.runtime.give_way().await;
     }
-    if shared.stopped.get() {
+    if shared.is_stopped() {
         return;
     }
     let tree = conversion.tree;
     tree.tables().attach(shared);
-    tree.tree().number_tables_from(first_table(shared.log.borrow().incarnation, &*shared.runtime));
+    tree.tree().number_tables_from(first_table(shared.log.position().incarnation, &*shared.runtime));
     shared.contents.borrow_mut().map = StoreMap::Tree(tree);
 
     liveness::enable(shared);
     compaction::start(shared);
-}
-
-/// Keeps batches from starting while it exists.
-struct Pause<'a>(&'a Shared);
-
-impl<'a> Pause<'a> {
-    fn begin(shared: &'a Shared) -> Self {
-        shared.is_paused.set(true);
-        Self(shared)
-    }
-}
-
-impl Drop for Pause<'_> {
-    fn drop(&mut self) {
-        self.0.is_paused.set(false);
-        self.0.work.notify();
-        self.0.progress.notify();
-    }
 }
 
 /// An LSM tree that is being filled with the entries of an in-memory map, which must not change meanwhile. Their

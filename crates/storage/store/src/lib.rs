@@ -7,7 +7,8 @@
 //! - Host data is never taken for the store's own structures, also not through parity or in a reused segment.
 //! - A segment is reused only when a durable checkpoint references nothing in it.
 //!
-//! Versions and locks belong to `volume`, and redundancy and disks to `array`.
+//! Versions and locks belong to `volume`, and redundancy and disks to `array`. `shared.rs` lists the parts of an open
+//! store and the state that each one owns.
 
 pub mod batch;
 pub mod fuzzing;
@@ -37,7 +38,6 @@ mod log;
 mod mac;
 mod narrow;
 mod options;
-mod pacing;
 mod pool;
 mod queue;
 mod read;
@@ -58,7 +58,6 @@ mod stripe;
 mod tables;
 mod tiering;
 mod views;
-mod writer;
 
 pub use activity::Activity;
 pub use defragment::IdleThreshold;

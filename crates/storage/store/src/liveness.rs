@@ -204,7 +204,7 @@ async fn scan(shared: &Shared) -> bool {
         map.tree().scan_references()
     };
     // The scan keeps merged tables from being freed, so it gives up before they can block compaction.
-    while !shared.stopped.get() && shared.space.has_room_to_merge() {
+    while !shared.is_stopped() && shared.space.has_room_to_merge() {
         let found = match tables.next().await {
             Ok(Some(found)) => found,
             Ok(None) => return true,

@@ -1,11 +1,11 @@
 //! The open store: a pool of blocks on an array, and its interface to volumes and the daemon.
 
-use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::lock::{Mutex, MutexLockFuture};
 
 use gemel_array::geometry::data_columns;
 use gemel_array::mutant::{self, Mutant};
@@ -13,13 +13,12 @@ use gemel_array::{Array, Geometry, OpenError, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
-use gemel_base::signal::Signal;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::{Message, ToMessage};
 
 use super::append::record_block;
 use super::batch::{Content, Entry};
-use super::compaction::Merges;
+use super::checkpoint::Checkpoints;
 use super::defragment;
 use super::log::{Item, Log};
 use super::mac::Authenticator;
@@ -28,18 +27,20 @@ use super::map::lsm::TreeUsage;
 use super::options::StoreOptions;
 use super::recovery::{self, RecoveryError, RecoveryReport, Salvage};
 use super::root::{LogPosition, MAX_RECOVERY_BOUNDARIES};
-use super::segments::{Segment, SegmentState, SegmentTable, Segments};
+use super::segments::{Segment, SegmentTable};
 use super::shared::Shared;
-use super::sharing::{self, Sharing};
-use super::space::{OpenPool, Space};
+use super::sharing;
 use super::statistics::Statistics;
-use super::{checkpoint, checkpointer, cleaner, compaction, liveness, rebuild, restripe, tiering, writer};
+use super::{checkpoint, checkpointer, cleaner, compaction, liveness, log, rebuild, restripe, tiering};
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, StoreError};
 
 /// An open pool. Cheap to clone; all clones refer to the same pool.
 #[derive(Clone)]
 pub struct Store {
     shared: Rc<Shared>,
+    salvage: Salvage,
+    // Serializes expansions: each is planned on the result of the previous one.
+    expanding: Rc<Mutex<()>>,
 }
 
 /// Why a pool can't be opened.
@@ -78,8 +79,7 @@ impl Store {
             || Authenticator::create(&array, &*runtime, recovered.position, segments.next_generation());
         let authenticator = Arc::new(Authenticator::of(&array).unwrap_or_else(create));
         segments.skip_to_generation(authenticator.first_generation());
-        let log =
-            Log::new((array.pool(), array.log_key()), authenticator.clone(), &recovered.position, segments);
+        let log = Log::new(&array, authenticator.clone(), &recovered.position, segments);
         let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES;
         let replayed_blocks = root.replay.map_or(0, |start| {
             blocks_between(&recovered.segments, &array.geometry(), &start, &recovered.position)
@@ -92,58 +92,20 @@ impl Store {
         } else if !must_checkpoint && !mutant::is(Mutant::ForgetJoint) {
             root.joints.push(recovered.position);
         }
-        let (work, progress) = (Signal::default(), Signal::default());
-        let segments = recovered.segments.iter();
-        let checkpoint_segments = segments.filter(|(_, s)| s.state == SegmentState::Checkpoint).count();
-        let contents = Rc::new(RefCell::new(recovered.contents));
-        let segments = Segments::new(recovered.segments, work.clone(), progress.clone());
-        let pool = OpenPool::new(array.clone(), contents.clone(), segments.clone());
-        let space = Space::new(pool, checkpoint_segments, work.clone());
-        let shared = Rc::new(Shared {
-            allows_narrow_stripes: Cell::new(options.has_narrow_stripes),
-            array,
-            runtime,
-            options,
-            events,
-            merges: Merges::default(),
-
-            contents,
-            salvage: recovered.salvage,
-            log: RefCell::new(log),
-            root: RefCell::new(root.clone()),
-
-            // Counts the replayed log, because the next recovery would replay it again.
-            log_bytes: Cell::new(due_bytes.max(replayed_blocks * BLOCK_SIZE as u64)),
-            segments,
-            work,
-            written: Default::default(),
-            progress,
-            stopped: Cell::new(false),
-            stalled: Default::default(),
-            reported_stuck: Cell::new(false),
-
-            pacing: Default::default(),
-
-            checkpointing: Default::default(),
-            hole_floors: Default::default(),
-            statistics: Statistics::default(),
-            flush_latency: Default::default(),
-            sharing: Sharing::default(),
-            healing: Default::default(),
-            space,
-            is_paused: Cell::new(false),
-            expanding: Default::default(),
-            restripe: Default::default(),
-            tiering: Default::default(),
-            read_ahead: Default::default(),
-        });
-        shared.contents.borrow_mut().map.allow_packing(shared.options.packs_map);
+        let replay_from = root.replay.map_or(0, |start| start.last_number);
+        // The replayed log counts, because the next recovery would replay it again.
+        let checkpoints = Checkpoints::new(replay_from, due_bytes.max(replayed_blocks * BLOCK_SIZE as u64));
+        log.allow_narrow_stripes(options.has_narrow_stripes);
+        recovered.contents.map.allow_packing(options.packs_map);
+        let state = (recovered.contents, recovered.segments);
+        let shared = Rc::new(Shared::new(array, runtime, options, events, state, log, checkpoints));
+        let store = Self { shared: shared.clone(), salvage: recovered.salvage, expanding: Rc::default() };
         if let Some(map) = shared.contents.borrow().tree() {
             map.tables().attach(&shared);
         }
         rebuild::resume(&shared);
         if shared.array.is_read_only() {
-            return Ok((Self { shared }, report));
+            return Ok((store, report));
         }
         liveness::enable(&shared);
         if must_checkpoint {
@@ -158,7 +120,7 @@ impl Store {
         }
         let (noting, given_up) = (shared.clone(), recovered.given_up);
         shared.runtime.spawn(Box::pin(async move { rebuild::note_lost_blocks(&noting, &given_up).await }));
-        writer::start(&shared);
+        log::start(&shared);
         checkpointer::start(&shared);
         cleaner::start(&shared);
         compaction::start(&shared);
@@ -166,13 +128,13 @@ impl Store {
         defragment::start(&shared);
         restripe::start(&shared);
         tiering::start(&shared);
-        Ok((Self { shared }, report))
+        Ok((store, report))
     }
 
     /// The damage that was passed over when a read-only array was opened.
     #[must_use]
     pub fn salvage(&self) -> Salvage {
-        self.shared.salvage
+        self.salvage
     }
 
     /// Sets whether future checkpoints may pack the map into a third of the space. Earlier releases cannot open such a
@@ -183,7 +145,7 @@ impl Store {
 
     /// Sets whether small batches may be written as narrow stripes. Earlier releases cannot open such a pool.
     pub fn allow_narrow_stripes(&self, is_allowed: bool) {
-        self.shared.allows_narrow_stripes.set(is_allowed);
+        self.shared.log.allow_narrow_stripes(is_allowed);
     }
 
     /// Whether the store treats the capacity tier as hard disks.
@@ -197,12 +159,9 @@ impl Store {
     pub async fn close(&self) {
         // An error means that the array went offline: nothing more can be done, and nothing is lost.
         let _ = self.flush().await;
-        let idle = || self.shared.log.borrow().is_idle() || self.shared.stopped.get();
+        let idle = || self.shared.log.is_idle() || self.shared.is_stopped();
         self.shared.progress.until(idle).await;
-        self.shared.stopped.set(true);
-        for signal in [&self.shared.work, &self.shared.written, &self.shared.progress] {
-            signal.notify();
-        }
+        self.shared.stop();
         self.shared.array.changed().notify();
         if !self.shared.array.is_offline() {
             let _ = checkpoint::write(&self.shared).await;
@@ -324,7 +283,12 @@ impl Store {
     /// Whether the pool has stopped serving.
     #[must_use]
     pub fn is_offline(&self) -> bool {
-        self.shared.array.is_offline() || self.shared.stopped.get()
+        self.shared.array.is_offline() || self.shared.is_stopped()
+    }
+
+    /// Waits for the expansion in progress. No other begins while the guard exists.
+    pub(super) fn lock_expansion(&self) -> MutexLockFuture<'_, ()> {
+        self.expanding.lock()
     }
 
     pub(super) fn shared(&self) -> &Rc<Shared> {
@@ -390,7 +354,7 @@ impl BlockStore for Store {
     }
 
     async fn flush(&self) -> Result<(), StoreError> {
-        if self.shared.log.borrow().is_idle() {
+        if self.shared.log.is_idle() {
             return if self.is_offline() { Err(StoreError::Offline) } else { Ok(()) };
         }
         self.submit(Vec::new()).await

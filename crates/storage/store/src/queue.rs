@@ -230,7 +230,8 @@ const RECENT_BATCHES: u64 = 32;
 pub(crate) mod tests {
     use super::*;
     use crate::batch::{Content, Entry};
-    use crate::log::{Item, Tracker, zero_block};
+    use crate::log::{Item, Tracker};
+    use crate::stripe::zero_block;
     use gemel_base::checksum::Crc32;
     use gemel_base::units::{BlockAddress, Version};
 

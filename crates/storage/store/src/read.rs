@@ -13,12 +13,12 @@ use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::message;
 
-use super::log::zero_block;
 use super::runs::{Run, Source};
 use super::segments::{SegmentPin, Segments};
 use super::shared::Shared;
 use super::statistics::add;
-use super::{degraded, narrow, read_ahead, tiering};
+use super::stripe::zero_block;
+use super::{degraded, narrow, read_ahead, tiering, views};
 use gemel_store_api::StoreError;
 
 /// Reads `count` blocks of a volume, either current or as of a snapshot.
@@ -97,7 +97,10 @@ pub(super) async fn plan(
     address: BlockAddress,
     count: u64,
 ) -> Result<Vec<Run>, StoreError> {
-    let mut runs = shared.query(volume, at, |map, lineage| map.runs(lineage, address, count)).await?.all;
+    let mut runs =
+        views::query(&shared.contents, volume, at, |map, lineage| map.runs(lineage, address, count))
+            .await?
+            .all;
     let geometry = shared.array.geometry();
     // The locations in a table are not checked when it is loaded.
     for run in &mut runs {

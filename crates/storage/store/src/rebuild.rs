@@ -31,13 +31,14 @@ use gemel_array::{ArrayError, MemberSet, ReplaceError, SegmentIndex, Slot, parit
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::event::{Event, Severity};
-use gemel_base::runtime::Instant;
+use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_disk::Disk;
 use gemel_message::message;
 use gemel_store_api::pool::RebuildPriority;
 
 use super::batch::{BatchHeader, Content, Entry, HEADS};
+use super::contents::Contents;
 use super::image::SegmentImage;
 use super::map::{Map, MapEntry, MapValue};
 use super::pool::Store;
@@ -64,13 +65,33 @@ pub struct RebuildProgress {
 
 /// The state of the rebuild, and the blocks that are known to be damaged.
 #[derive(Default)]
-pub(super) struct RepairState {
-    pub(super) priority: Cell<RebuildPriority>,
+pub(super) struct Repair {
+    priority: Cell<RebuildPriority>,
     run: Cell<Option<Run>>,
     /// Blocks found to be unrecoverable from parity, to be fetched from the peer.
-    pub(super) damaged: RefCell<BTreeSet<(VolumeId, BlockAddress)>>,
-    /// The cleaner has verified that no segment of a multi-disk pool is on a single disk.
-    pub(super) is_none_on_one_disk: Cell<bool>,
+    damaged: RefCell<BTreeSet<(VolumeId, BlockAddress)>>,
+}
+
+impl Repair {
+    /// Pauses after a step of a rebuild, or of other work at its priority.
+    pub(super) async fn pause(&self, runtime: &RuntimeHandle, worked: Duration) {
+        let pause = match self.priority.get() {
+            RebuildPriority::High => return,
+            RebuildPriority::Normal => worked / 2,
+            RebuildPriority::Low => worked * 4,
+        };
+        runtime.sleep(pause.min(MAX_PAUSE)).await;
+    }
+
+    /// Queues damaged blocks to be fetched from the peer. The next scrub finds any that exceed the limit again.
+    pub(super) fn note_damaged(&self, blocks: impl IntoIterator<Item = (VolumeId, BlockAddress)>) {
+        let mut damaged = self.damaged.borrow_mut();
+        for block in blocks {
+            if damaged.len() < MAX_DAMAGED {
+                damaged.insert(block);
+            }
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -100,13 +121,13 @@ impl Store {
     pub async fn retire_disk(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
         let shared = self.shared();
         // Open segments are not read from a retired disk, so repair any corruption in them first.
-        let heads = shared.log.borrow().position().heads;
+        let heads = shared.log.position().heads;
         for open in heads.iter().filter_map(|head| head.current) {
             scrub_segment(shared, open.segment).await.map_err(|_| ArrayError::Offline)?;
         }
         // With this lock, no checkpoint is half written and no segment is freed.
-        let _no_release = shared.checkpointing.lock().await;
-        let durable = shared.log.borrow().durable;
+        let _no_release = shared.checkpoints.lock().await;
+        let durable = shared.log.durable();
         let has: Vec<bool> = {
             let has = |(index, segment): (SegmentIndex, &Segment)| match segment.state {
                 SegmentState::Sealed => segment.last_batch <= durable,
@@ -135,7 +156,7 @@ impl Store {
     pub fn rebuild_progress(&self) -> Option<RebuildProgress> {
         let shared = self.shared();
         let rebuild = shared.array.rebuild()?;
-        let run = shared.healing.run.get().filter(|run| run.slot == rebuild.slot);
+        let run = shared.repair.run.get().filter(|run| run.slot == rebuild.slot);
         let left = shared.array.unproven_count() as u64;
         let Some(run) = run else {
             return Some(RebuildProgress {
@@ -155,13 +176,13 @@ impl Store {
 
     /// Sets the share of the disks' time that a rebuild takes.
     pub fn set_rebuild_priority(&self, priority: RebuildPriority) {
-        self.shared().healing.priority.set(priority);
+        self.shared().repair.priority.set(priority);
     }
 
     /// Takes the blocks that were found unrecoverable from parity since the last call.
     #[must_use]
     pub fn take_damaged(&self) -> Vec<(VolumeId, BlockAddress)> {
-        std::mem::take(&mut *self.shared().healing.damaged.borrow_mut()).into_iter().collect()
+        std::mem::take(&mut *self.shared().repair.damaged.borrow_mut()).into_iter().collect()
     }
 }
 
@@ -182,13 +203,13 @@ async fn run(shared: Rc<Shared>) {
     let changed = shared.array.changed().clone();
     loop {
         let change = changed.wait();
-        if shared.stopped.get() || shared.array.is_offline() {
+        if shared.is_stopped() || shared.array.is_offline() {
             return;
         }
         match shared.array.rebuild() {
             Some(rebuild) => {
                 rebuild_disk(&shared, rebuild).await;
-                shared.healing.run.set(None);
+                shared.repair.run.set(None);
                 shared.runtime.sleep(RETRY).await;
             }
             None => {
@@ -219,7 +240,7 @@ fn is_restart_at_risk(shared: &Shared) -> bool {
         return false;
     }
     let rebuilding = array.rebuild().map(|rebuild| rebuild.slot);
-    let replay_from = shared.root.borrow().replay.as_ref().map_or(0, |position| position.last_number);
+    let replay_from = shared.checkpoints.replay_from();
     shared.segments.table().iter().any(|(index, segment)| {
         let is_needed = match segment.state {
             SegmentState::Checkpoint => true,
@@ -234,7 +255,7 @@ fn is_restart_at_risk(shared: &Shared) -> bool {
 
 fn mark_unproven(shared: &Shared, rebuild: &RebuildRecord) {
     // A head's next segment is still empty, and will be written to all disks.
-    let next = shared.log.borrow().position().heads.map(|head| head.next.map(|next| next.segment));
+    let next = shared.log.position().heads.map(|head| head.next.map(|next| next.segment));
     let before = if mutant::is(Mutant::RebuildForgetsGeneration) && rebuild.before_generation != u64::MAX {
         0
     } else {
@@ -268,7 +289,7 @@ async fn rebuild_disk(shared: &Rc<Shared>, mut rebuild: RebuildRecord) {
     }
     protect_restart(shared).await;
     let total = shared.array.unproven_count() as u64;
-    shared.healing.run.set(Some(Run { slot, total, since: shared.runtime.now() }));
+    shared.repair.run.set(Some(Run { slot, total, since: shared.runtime.now() }));
     let (mut unsaved, mut unread) = (0, BTreeSet::new());
     while let Some(first) = shared.array.next_unproven(SegmentIndex(0)) {
         let (mut from, mut is_waiting, mut is_any_unread) = (first, false, false);
@@ -300,7 +321,7 @@ async fn rebuild_disk(shared: &Rc<Shared>, mut rebuild: RebuildRecord) {
                     return;
                 }
             }
-            pause(shared, shared.runtime.now().since(began)).await;
+            shared.repair.pause(&shared.runtime, shared.runtime.now().since(began)).await;
         }
         if is_waiting {
             leave_open_segments(shared, disk).await;
@@ -326,7 +347,7 @@ async fn rebuild_disk(shared: &Rc<Shared>, mut rebuild: RebuildRecord) {
 
 /// Whether this very disk is still being rebuilt. If it fails, another may take its slot immediately.
 fn is_there(shared: &Shared, disk: Uuid) -> bool {
-    !shared.stopped.get() && !shared.array.is_offline() && shared.array.rebuilding_disk() == Some(disk)
+    !shared.is_stopped() && !shared.array.is_offline() && shared.array.rebuilding_disk() == Some(disk)
 }
 
 /// Commits the progress so far.
@@ -342,20 +363,10 @@ async fn save(shared: &Shared, disk: Uuid, rebuild: &mut RebuildRecord) -> Resul
     shared.array.commit_rebuild(disk, *rebuild).await.map_err(drop)
 }
 
-/// Pauses after a step of a rebuild, or of other work at its priority.
-pub(super) async fn pause(shared: &Shared, worked: Duration) {
-    let pause = match shared.healing.priority.get() {
-        RebuildPriority::High => return,
-        RebuildPriority::Normal => worked / 2,
-        RebuildPriority::Low => worked * 4,
-    };
-    shared.runtime.sleep(pause.min(MAX_PAUSE)).await;
-}
-
 /// Makes the log heads continue in segments that were opened after the disk joined.
 async fn leave_open_segments(shared: &Rc<Shared>, disk: Uuid) {
     for head in 0..HEADS {
-        let current = shared.log.borrow().position().heads[head].current;
+        let current = shared.log.position().heads[head].current;
         let is_left = current.is_none_or(|open| !shared.array.is_unproven(open.segment));
         if is_left || !is_there(shared, disk) {
             continue;
@@ -377,12 +388,12 @@ async fn rebuild_segment(
         return Outcome::Ended;
     }
     // While this lock is held, no segment is freed and no checkpoint is written.
-    let _no_release = shared.checkpointing.lock().await;
+    let _no_release = shared.checkpoints.lock().await;
     if !is_there(shared, disk) {
         return Outcome::Ended;
     }
     let info = shared.segments.get(index);
-    let heads = shared.log.borrow().position().heads;
+    let heads = shared.log.position().heads;
     let is_current = heads.iter().any(|head| head.current.is_some_and(|open| open.segment == index));
     match info.state {
         SegmentState::Free => return Outcome::Done,
@@ -392,12 +403,12 @@ async fn rebuild_segment(
             return Outcome::Done;
         }
         SegmentState::Open if !mutant::is(Mutant::RebuildFromUnproven) => return Outcome::NotYet,
-        SegmentState::Sealed if info.last_batch > shared.log.borrow().durable => return Outcome::NotYet,
+        SegmentState::Sealed if info.last_batch > shared.log.durable() => return Outcome::NotYet,
         SegmentState::Table if mutant::is(Mutant::TableNotRebuilt) => return Outcome::Done,
         SegmentState::Table if shared.contents.borrow().is_table_begun(index) => return Outcome::NotYet,
         SegmentState::Open | SegmentState::Sealed | SegmentState::Checkpoint | SegmentState::Table => {}
     }
-    let pace = background::pace(shared, index, shared.healing.priority.get() == RebuildPriority::High);
+    let pace = background::pace(shared, index, shared.repair.priority.get() == RebuildPriority::High);
     let Ok(image) = SegmentImage::read_paced(&shared.array, index, pace, &|_| ()).await else {
         return Outcome::Ended;
     };
@@ -489,7 +500,7 @@ async fn report_damage(
             };
             if !is_good {
                 lost.push(place);
-                if is_live(shared, entry.volume, entry.address, entry.version, place).await {
+                if is_live(&shared.contents, entry.volume, entry.address, entry.version, place).await {
                     damaged.push((entry.volume, entry.address));
                 }
             }
@@ -520,30 +531,20 @@ async fn report_damage(
         )
         .into(),
     });
-    note_damaged(shared, damaged);
+    shared.repair.note_damaged(damaged);
 }
 
 /// Whether the map references this location.
 pub(super) async fn is_live(
-    shared: &Shared,
+    contents: &RefCell<Contents>,
     volume: VolumeId,
     address: BlockAddress,
     version: Version,
     place: gemel_array::Location,
 ) -> bool {
-    let lookup = shared.contents.borrow().map.look_up_version(volume, address, version);
+    let lookup = contents.borrow().map.look_up_version(volume, address, version);
     let live = lookup.await.ok().flatten();
     live.is_some_and(|live| matches!(live.value, MapValue::Data { place: at, .. } if at == place))
-}
-
-/// Queues damaged blocks to be fetched from the peer. The next scrub finds any that exceed the limit again.
-pub(super) fn note_damaged(shared: &Shared, blocks: impl IntoIterator<Item = (VolumeId, BlockAddress)>) {
-    let mut damaged = shared.healing.damaged.borrow_mut();
-    for block in blocks {
-        if damaged.len() < MAX_DAMAGED {
-            damaged.insert(block);
-        }
-    }
 }
 
 /// Queues the blocks that the log marks as lost and that have not been restored. A crash may have occurred before they
@@ -552,7 +553,7 @@ pub(super) async fn note_lost_blocks(shared: &Shared, entries: &[Entry]) {
     for entry in entries.iter().filter(|entry| entry.content == Content::Lost) {
         let lookup = shared.contents.borrow().map.look_up_version(entry.volume, entry.address, entry.version);
         if matches!(lookup.await, Ok(Some(MapEntry { value: MapValue::Lost, .. }))) {
-            note_damaged(shared, [(entry.volume, entry.address)]);
+            shared.repair.note_damaged([(entry.volume, entry.address)]);
         }
     }
 }

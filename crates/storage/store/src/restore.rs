@@ -17,6 +17,7 @@ use super::batch::{Content, Entry};
 use super::log::Item;
 use super::map::{Lineage, Map, MapEntry, MapValue, StoreMap};
 use super::pool::Store;
+use super::views;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
@@ -32,7 +33,7 @@ impl Store {
         data: Bytes,
     ) -> Result<bool, StoreError> {
         let shared = self.shared();
-        let (plain, data) = (Crc32::of(&data), aligned(shared, data));
+        let (plain, data) = (Crc32::of(&data), aligned(&shared.array, data));
         loop {
             let Some((owner, shown)) = self.shown(volume, at, address).await? else { return Ok(false) };
             let identity = BlockIdentity { volume: owner, address, version: shown.version };
@@ -69,7 +70,7 @@ impl Store {
         let shown = Cell::new(None);
         let look_up =
             |map: &StoreMap, lineage: &Lineage| map.look_up(lineage, address, 1, |_, found| shown.set(found));
-        self.shared().query(volume, Some(at), look_up).await?;
+        views::query(&self.shared().contents, volume, Some(at), look_up).await?;
         Ok(shown.get())
     }
 }

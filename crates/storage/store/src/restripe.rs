@@ -19,7 +19,7 @@ use super::batch::HEADS;
 use super::pool::Store;
 use super::segments::{Segment, SegmentState};
 use super::shared::Shared;
-use super::{background, checkpoint, compaction, rebuild};
+use super::{background, checkpoint, compaction};
 
 /// The progress of restriping, since it began or the pool was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,22 +87,22 @@ pub(super) fn is_outgrown(shared: &Shared, members: MemberSet) -> bool {
     members.is_within(shared.restripe.former.get()) && shared.array.is_whole()
 }
 
-fn is_due(shared: &Shared, segment: &Segment) -> bool {
+fn is_due(restripe: &Restripe, segment: &Segment) -> bool {
     let has_data = segment.state == SegmentState::Sealed && !segment.is_empty()
         || segment.state == SegmentState::Open && segment.last_batch > 0;
-    has_data && !segment.is_unknown && segment.members.is_within(shared.restripe.former.get())
+    has_data && !segment.is_unknown && segment.members.is_within(restripe.former.get())
 }
 
 fn due_blocks(shared: &Shared) -> u64 {
     let segments = shared.segments.table();
-    let due = segments.iter().filter(|(_, segment)| is_due(shared, segment));
+    let due = segments.iter().filter(|(_, segment)| is_due(&shared.restripe, segment));
     due.map(|(_, segment)| u64::from(segment.live_blocks)).sum()
 }
 
 async fn run(shared: Rc<Shared>) {
     loop {
-        shared.array.changed().until(|| shared.array.is_whole() || shared.stopped.get()).await;
-        if shared.stopped.get() {
+        shared.array.changed().until(|| shared.array.is_whole() || shared.is_stopped()).await;
+        if shared.is_stopped() {
             return;
         }
         let former = shared.restripe.former.get();
@@ -122,7 +122,7 @@ async fn run(shared: Rc<Shared>) {
 
 async fn leave_narrow_segments(shared: &Shared) {
     for head in 0..HEADS {
-        let current = shared.log.borrow().position().heads[head].current;
+        let current = shared.log.position().heads[head].current;
         let members = current.map(|open| shared.segments.get(open.segment).members);
         if members.is_some_and(|members| is_outgrown(shared, members)) {
             background::advance_head(shared, head).await;
@@ -137,11 +137,11 @@ async fn pass(shared: &Shared) -> bool {
         if index.0 % SEGMENTS_PER_SLICE == SEGMENTS_PER_SLICE - 1 {
             shared.runtime.give_way().await;
         }
-        if !is_due(shared, &shared.segments.get(index)) {
+        if !is_due(&shared.restripe, &shared.segments.get(index)) {
             continue;
         }
         is_any = true;
-        if shared.stopped.get() || !shared.array.is_whole() {
+        if shared.is_stopped() || !shared.array.is_whole() {
             break;
         }
         let began = shared.runtime.now();
@@ -149,11 +149,11 @@ async fn pass(shared: &Shared) -> bool {
         shared.progress.notify();
         let is_over =
             || shared.restripe.victim.get().is_none() && !shared.segments.victims().contains(&index);
-        while !is_over() && !shared.stopped.get() {
+        while !is_over() && !shared.is_stopped() {
             // The cleaner does not signal a segment that it has passed over.
             select(shared.progress.wait(), shared.runtime.sleep(RETRY)).await;
         }
-        rebuild::pause(shared, shared.runtime.now().since(began)).await;
+        shared.repair.pause(&shared.runtime, shared.runtime.now().since(began)).await;
     }
     is_any
 }
@@ -165,7 +165,7 @@ async fn protect(shared: &Rc<Shared>) -> bool {
         return true;
     }
     let is_any = |wanted: fn(SegmentState) -> bool| {
-        let (segments, heads) = (shared.segments.table(), shared.log.borrow().position().heads);
+        let (segments, heads) = (shared.segments.table(), shared.log.position().heads);
         // A head's next segment gets its members when it is opened.
         let is_next = |index| heads.iter().any(|head| head.next.is_some_and(|next| next.segment == index));
         let mut all = segments.iter();

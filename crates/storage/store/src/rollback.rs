@@ -10,45 +10,14 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::future::join_all;
 
+use super::contents::Contents;
 use super::map::{Lineage, Map, StoreMap};
 use super::shared::Shared;
 use super::snapshots::Rollback;
-use super::{Store, read};
+use super::{Store, read, views};
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_store_api::{BlockRun, StoreError};
-
-impl Shared {
-    fn rollback(&self, volume: VolumeId) -> Option<Rollback> {
-        self.contents.borrow().volumes.get(&volume)?.snapshots.rollback()
-    }
-
-    /// Splits `count` blocks into runs, each with its length and whether it is rolled back.
-    async fn returned(
-        &self,
-        volume: VolumeId,
-        rollback: Rollback,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<(u64, bool)>, StoreError> {
-        let runs = &RefCell::new(Vec::new());
-        let look_up = |map: &StoreMap, lineage: &Lineage| {
-            runs.borrow_mut().clear();
-            map.look_up(lineage, address, count, move |_, shown| {
-                // A block that a clone inherits from its origin was never written in the clone.
-                let is_returned =
-                    shown.is_some_and(|(owner, entry)| owner == volume && rollback.returns(entry.version));
-                let mut runs = runs.borrow_mut();
-                match runs.last_mut() {
-                    Some((length, alike)) if *alike == is_returned => *length += 1,
-                    _ => runs.push((1, is_returned)),
-                }
-            })
-        };
-        self.query(volume, None, look_up).await?;
-        Ok(runs.take())
-    }
-}
 
 /// Reads the current contents of blocks of a volume.
 pub(super) async fn read_now(
@@ -57,7 +26,7 @@ pub(super) async fn read_now(
     address: BlockAddress,
     count: u64,
 ) -> Result<Vec<Bytes>, StoreError> {
-    match shared.rollback(volume) {
+    match rollback_of(&shared.contents, volume) {
         None => read::read(shared, volume, None, address, count).await,
         // Boxed, because its state would enlarge the future of every read.
         Some(_) => Box::pin(read_during_rollback(shared, volume, address, count)).await,
@@ -71,7 +40,7 @@ async fn read_during_rollback(
     count: u64,
 ) -> Result<Vec<Bytes>, StoreError> {
     loop {
-        let Some(rollback) = shared.rollback(volume) else {
+        let Some(rollback) = rollback_of(&shared.contents, volume) else {
             return read::read(shared, volume, None, address, count).await;
         };
         let mut next = address;
@@ -80,9 +49,9 @@ async fn read_during_rollback(
             next = at.offset(length);
             read::read(shared, volume, is_returned.then_some(rollback.to), at, length)
         };
-        let runs = shared.returned(volume, rollback, address, count).await?;
+        let runs = rolled_back_runs(&shared.contents, volume, rollback, address, count).await?;
         let pieces: Result<Vec<_>, _> = join_all(runs.into_iter().map(read_run)).await.into_iter().collect();
-        if shared.rollback(volume) == Some(rollback) {
+        if rollback_of(&shared.contents, volume) == Some(rollback) {
             return Ok(pieces?.into_iter().flatten().collect());
         }
     }
@@ -98,7 +67,8 @@ pub(super) async fn runs_now(
 ) -> Result<Vec<BlockRun>, StoreError> {
     let shared = store.shared();
     'again: loop {
-        let rollback = shared.rollback(volume).filter(|_| !mutant::is(Mutant::RollbackAllocationNotShown));
+        let rollback =
+            rollback_of(&shared.contents, volume).filter(|_| !mutant::is(Mutant::RollbackAllocationNotShown));
         let Some(rollback) = rollback else {
             return store.runs(volume, None, address, count, limit).await;
         };
@@ -107,10 +77,12 @@ pub(super) async fn runs_now(
         while done < count {
             let window = WINDOW_BLOCKS.min(count - done);
             let mut at = address.offset(done);
-            for (length, is_returned) in shared.returned(volume, rollback, at, window).await? {
+            for (length, is_returned) in
+                rolled_back_runs(&shared.contents, volume, rollback, at, window).await?
+            {
                 let view = is_returned.then_some(rollback.to);
                 let found = store.runs(volume, view, at, length, usize::MAX).await;
-                if shared.rollback(volume) != Some(rollback) {
+                if rollback_of(&shared.contents, volume) != Some(rollback) {
                     continue 'again;
                 }
                 for run in found? {
@@ -127,6 +99,36 @@ pub(super) async fn runs_now(
         }
         return Ok(runs);
     }
+}
+
+fn rollback_of(contents: &RefCell<Contents>, volume: VolumeId) -> Option<Rollback> {
+    contents.borrow().volumes.get(&volume)?.snapshots.rollback()
+}
+
+/// Splits `count` blocks into runs, each with its length and whether it is rolled back.
+async fn rolled_back_runs(
+    contents: &RefCell<Contents>,
+    volume: VolumeId,
+    rollback: Rollback,
+    address: BlockAddress,
+    count: u64,
+) -> Result<Vec<(u64, bool)>, StoreError> {
+    let runs = &RefCell::new(Vec::new());
+    let look_up = |map: &StoreMap, lineage: &Lineage| {
+        runs.borrow_mut().clear();
+        map.look_up(lineage, address, count, move |_, shown| {
+            // A block that a clone inherits from its origin was never written in the clone.
+            let is_returned =
+                shown.is_some_and(|(owner, entry)| owner == volume && rollback.returns(entry.version));
+            let mut runs = runs.borrow_mut();
+            match runs.last_mut() {
+                Some((length, alike)) if *alike == is_returned => *length += 1,
+                _ => runs.push((1, is_returned)),
+            }
+        })
+    };
+    views::query(contents, volume, None, look_up).await?;
+    Ok(runs.take())
 }
 
 /// Blocks that are looked up together.

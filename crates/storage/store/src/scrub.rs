@@ -25,7 +25,7 @@ use super::map::lsm::{TableId, is_intact};
 use super::map::{Map, MapValue};
 use super::pool::Store;
 use super::read::read_verified;
-use super::rebuild::{is_live, note_damaged, note_lost_blocks};
+use super::rebuild::{is_live, note_lost_blocks};
 use super::segments::{Segment, SegmentState};
 use super::shared::Shared;
 use super::sharing;
@@ -89,14 +89,14 @@ pub(super) async fn scrub_segment(
     index: SegmentIndex,
 ) -> Result<ScrubReport, StoreError> {
     // While this lock is held, no segment is freed and no checkpoint changes.
-    let no_release = shared.checkpointing.lock().await;
+    let no_release = shared.checkpoints.lock().await;
     let info = shared.segments.get(index);
     let mut report = ScrubReport::default();
     if info.state == SegmentState::Free {
         return Ok(report);
     }
-    let through = shared.log.borrow().durable.min(info.last_batch);
-    let heads = shared.log.borrow().position().heads;
+    let through = shared.log.durable().min(info.last_batch);
+    let heads = shared.log.position().heads;
     let head = heads.iter().find(|head| head.current.is_some_and(|open| open.segment == index));
     // Determined before the segment is read: an SSTable that is finished in the meantime is incomplete in the image.
     let stripes = shared.contents.borrow().tree().and_then(|map| map.tables().stripes_in(index));
@@ -174,7 +174,7 @@ async fn finish(shared: &Shared, report: ScrubReport) -> Result<ScrubReport, Sto
         return Err(StoreError::Offline);
     }
     add(&shared.statistics.scrubbed_blocks, report.checked_blocks);
-    note_damaged(shared, report.unrecoverable.iter().copied());
+    shared.repair.note_damaged(report.unrecoverable.iter().copied());
     Ok(report)
 }
 
@@ -198,12 +198,7 @@ async fn scrub_table(
             rows.scrub(stripe.first_row + row, (is_right, |_| None), report, &mut lost).await;
         }
     }
-    let mut beyond_parity = shared.merges.beyond_parity.borrow_mut();
-    if lost.is_empty() {
-        beyond_parity.remove(&index)
-    } else {
-        beyond_parity.insert(index)
-    };
+    shared.compaction.note_scrubbed(index, !lost.is_empty());
 }
 
 /// Scrubs a segment with an unrecoverable header. The map still knows its contents. The batches up to `through` were
@@ -284,7 +279,7 @@ impl Batch<'_> {
             let Some(place) = place.filter(|place| !self.shared.has_tree() || lost.contains(place)) else {
                 continue;
             };
-            if is_live(self.shared, entry.volume, entry.address, entry.version, place).await {
+            if is_live(&self.shared.contents, entry.volume, entry.address, entry.version, place).await {
                 live_blocks += 1;
                 if lost.contains(&place) {
                     report.unrecoverable.push((entry.volume, entry.address));

@@ -1,77 +1,124 @@
-//! The store's state, shared by its tasks: writer, flusher, cleaner, checkpoints and reads.
+//! The parts of an open store, which its tasks share. Each part owns one concern and keeps its state private.
+//!
+//! | Owner | Owns |
+//! |---|---|
+//! | [`Space`] | Capacity, reserves, watermarks, admission, quotas, the peer's limit, and the disks for new segments |
+//! | [`Log`] | Queued appends, the heads, batch numbers, batches in flight, stalls and the throttling of hosts |
+//! | [`Segments`] | The segment table with its free lists, pins, the cleaner's victims, deferred segments and discards |
+//! | [`Checkpoints`] | The checkpoint lock, the start of replay and its cost |
+//! | [`Compaction`] | Requests for full compactions, and known damage to the map |
+//! | [`HoleRetention`] | The versions through which holes may be purged |
+//! | [`Sharing`] | The copies in flight, and the pruning of shared ranges |
+//! | [`Repair`] | The rebuild's progress and priority, and the damaged blocks |
+//! | [`Restripe`], [`Tiering`], [`ReadAhead`] | The state of these tasks |
+//!
+//! The map and the volumes ([`Contents`]) are plain data that every part may read. All of this lives on one thread, and
+//! no borrow is held across an await.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use gemel_array::{Array, MemberSet, Tier};
 use gemel_base::event::EventSink;
-use gemel_base::histogram::Histogram;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
-use gemel_base::units::{Version, VolumeId};
 
-use super::batch::HEADS;
-use super::compaction::Merges;
+use super::changes::HoleRetention;
+use super::checkpoint::Checkpoints;
+use super::compaction::Compaction;
 use super::contents::Contents;
 use super::log::Log;
 use super::options::StoreOptions;
-use super::root::Root;
-use super::segments::Segments;
+use super::read_ahead::ReadAhead;
+use super::rebuild::Repair;
+use super::restripe::Restripe;
+use super::segments::{SegmentState, SegmentTable, Segments};
 use super::sharing::Sharing;
-use super::space::Space;
+use super::space::{OpenPool, Space};
 use super::statistics::Statistics;
+use super::tiering::Tiering;
 
-/// Everything that the store's tasks share.
+/// The parts of an open store.
 pub(super) struct Shared {
     pub(super) array: Array,
     pub(super) runtime: RuntimeHandle,
     pub(super) options: StoreOptions,
     pub(super) events: EventSink,
-    pub(super) contents: Rc<RefCell<Contents>>,
-    /// The state of its compaction.
-    pub(super) merges: Merges,
-    pub(super) salvage: super::recovery::Salvage,
-    pub(super) log: RefCell<Log>,
-    pub(super) root: RefCell<Root>,
-    /// Log bytes since the last checkpoint.
-    pub(super) log_bytes: Cell<u64>,
-    /// Notified when there is something to write, or space for it.
-    pub(super) work: Signal,
-    /// A batch was written.
-    pub(super) written: Signal,
+    pub(super) statistics: Statistics,
     /// Notified when batches settle, segments are freed, or the store stops.
     pub(super) progress: Signal,
-    pub(super) stopped: Cell<bool>,
-    /// Per head: whether the last attempt to build a batch found no space.
-    pub(super) stalled: [Cell<bool>; HEADS],
-    /// Whether stuck writes have been reported.
-    pub(super) reported_stuck: Cell<bool>,
-    pub(super) pacing: super::pacing::Pacing,
-    pub(super) segments: Rc<Segments>,
-    // Serializes checkpoints: each frees the segments that only the previous one needed.
-    pub(super) checkpointing: futures::lock::Mutex<()>,
-    /// Per volume, if it has been set: the version through which holes may be purged.
-    pub(super) hole_floors: RefCell<BTreeMap<VolumeId, Version>>,
-    pub(super) statistics: Statistics,
-    /// In nanoseconds.
-    pub(super) flush_latency: RefCell<Histogram>,
-    /// Copies that share blocks instead of moving data.
-    pub(super) sharing: Sharing,
-    pub(super) healing: super::rebuild::RepairState,
+    is_stopped: Cell<bool>,
+
+    pub(super) contents: Rc<RefCell<Contents>>,
     pub(super) space: Space,
-    /// Whether small batches may be written as narrow stripes.
-    pub(super) allows_narrow_stripes: Cell<bool>,
-    /// No batch may start, because the map is being converted.
-    pub(super) is_paused: Cell<bool>,
-    // Serializes expansions: each is planned on the result of the previous one.
-    pub(super) expanding: futures::lock::Mutex<()>,
-    pub(super) restripe: super::restripe::Restripe,
-    pub(super) tiering: super::tiering::Tiering,
-    pub(super) read_ahead: super::read_ahead::ReadAhead,
+    pub(super) log: Log,
+    pub(super) segments: Rc<Segments>,
+    pub(super) checkpoints: Checkpoints,
+    pub(super) compaction: Compaction,
+    pub(super) holes: HoleRetention,
+    pub(super) sharing: Sharing,
+    pub(super) repair: Repair,
+    pub(super) restripe: Restripe,
+    pub(super) tiering: Tiering,
+    pub(super) read_ahead: ReadAhead,
 }
 
 impl Shared {
+    /// Connects the parts of a recovered pool. It starts no task.
+    pub(super) fn new(
+        array: Array,
+        runtime: RuntimeHandle,
+        options: StoreOptions,
+        events: EventSink,
+        (contents, table): (Contents, SegmentTable),
+        log: Log,
+        checkpoints: Checkpoints,
+    ) -> Self {
+        let last_checkpoint = table.iter().filter(|(_, info)| info.state == SegmentState::Checkpoint).count();
+        let (contents, progress) = (Rc::new(RefCell::new(contents)), Signal::default());
+        let segments = Segments::new(table, log.work().clone(), progress.clone());
+        let pool = OpenPool::new(array.clone(), contents.clone(), segments.clone());
+        Self {
+            space: Space::new(pool, last_checkpoint, log.work().clone()),
+            holes: HoleRetention::new(options.forget_holes_through),
+            array,
+            runtime,
+            options,
+            events,
+            statistics: Statistics::default(),
+            progress,
+            is_stopped: Cell::new(false),
+            contents,
+            log,
+            segments,
+            checkpoints,
+            compaction: Compaction::default(),
+            sharing: Sharing::default(),
+            repair: Repair::default(),
+            restripe: Restripe::default(),
+            tiering: Tiering::default(),
+            read_ahead: ReadAhead::default(),
+        }
+    }
+
+    /// Whether the tasks are to end. Nothing that is appended afterwards is ever written.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_stopped.get()
+    }
+
+    /// Stops the store, and wakes the log's tasks and those that wait for progress.
+    pub(super) fn stop(&self) {
+        self.is_stopped.set(true);
+        self.log.wake_tasks();
+        self.progress.notify();
+    }
+
+    /// Stops the store as if the array had gone offline. The log then fails all appends and calls [`Self::stop`].
+    pub(super) fn abort(&self) {
+        self.is_stopped.set(true);
+        self.array.changed().notify();
+    }
+
     /// Whether the map is an LSM tree on disk.
     pub(super) fn has_tree(&self) -> bool {
         self.contents.borrow().tree().is_some()

@@ -30,8 +30,9 @@ use super::pool::Store;
 use super::runs::{Run, Runs, Source};
 use super::segments::{CopyPin, SharedRange};
 use super::shared::Shared;
+use super::views;
 use gemel_array::geometry::MAX_ROWS;
-use gemel_array::{Location, SegmentIndex};
+use gemel_array::{Array, Location, SegmentIndex};
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::codec::{Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
@@ -88,7 +89,7 @@ async fn look(
         return Ok(None);
     }
     let Runs { all: runs, newest, .. } =
-        shared.query(source, None, |map, lineage| map.runs(lineage, from, count)).await?;
+        views::query(&shared.contents, source, None, |map, lineage| map.runs(lineage, from, count)).await?;
     if is_rolled_back()? {
         return Ok(None);
     }
@@ -118,8 +119,8 @@ async fn look_up_when_pinnable(
         if may_pin() {
             return Ok(Some(found));
         }
-        shared.progress.until(|| shared.stopped.get() || may_pin()).await;
-        if shared.stopped.get() {
+        shared.progress.until(|| shared.is_stopped() || may_pin()).await;
+        if shared.is_stopped() {
             return Err(StoreError::Offline);
         }
     }
@@ -199,7 +200,7 @@ impl Store {
                 // ranges.
                 let many = |segment: &SegmentIndex| {
                     self.shared().segments.table().sharers().of(*segment).count()
-                        >= max_ranges_per_segment(self.shared())
+                        >= max_ranges_per_segment(self.array())
                 };
                 sweep(self.shared(), found.pin.segments().iter().copied().filter(many).collect());
                 sweep_if_many(self.shared());
@@ -368,7 +369,7 @@ async fn is_live(shared: &Shared, segment: SegmentIndex, range: SharedRange) -> 
 /// Whether more ranges may share blocks in these segments. Each range slows down cleaning and scrubbing, so their
 /// number is limited. Dead ranges are pruned first.
 async fn can_add_ranges(shared: &Shared, segments: &BTreeSet<SegmentIndex>) -> Result<bool, StoreError> {
-    let (most, mut has_room) = (max_ranges_per_segment(shared), true);
+    let (most, mut has_room) = (max_ranges_per_segment(&shared.array), true);
     for segment in segments {
         let count = || shared.segments.table().sharers().of(*segment).count();
         if count() >= most {
@@ -399,7 +400,7 @@ fn sweep(shared: &Rc<Shared>, segments: BTreeSet<SegmentIndex>) {
     shared.runtime.spawn(Box::pin(async move {
         for segment in segments {
             // A range that cannot be looked up stays listed.
-            if swept.stopped.get() || prune_dead_ranges(&swept, segment).await == Err(StoreError::Offline) {
+            if swept.is_stopped() || prune_dead_ranges(&swept, segment).await == Err(StoreError::Offline) {
                 break;
             }
         }
@@ -420,8 +421,8 @@ fn sweep_if_many(shared: &Rc<Shared>) {
 }
 
 /// Maximum ranges per segment. It grows with the segment size.
-fn max_ranges_per_segment(shared: &Shared) -> usize {
-    let geometry = shared.array.geometry();
+fn max_ranges_per_segment(array: &Array) -> usize {
+    let geometry = array.geometry();
     MAX_IN_SEGMENT.max(geometry.data_blocks(geometry.all_slots()) as usize / 48)
 }
 

@@ -15,7 +15,6 @@ use gemel_base::runtime::{Runtime, compute};
 use gemel_base::units::BLOCK_SIZE;
 
 use super::batch::{BatchHeader, Entry};
-use super::log::zero_block;
 use super::mac::Authenticator;
 
 /// The block that a disk has in a row of one segment, or `None` if it cannot be read.
@@ -168,6 +167,15 @@ fn lay_out(header: &[u8], payload: Vec<Bytes>, columns: usize, height: usize) ->
     let mut blocks = header_blocks.chain(payload).chain(std::iter::repeat_with(zero_block));
     (0..columns).map(|_| blocks.by_ref().take(height).collect()).collect()
 }
+
+/// A block of zeros, shared.
+pub(super) fn zero_block() -> Bytes {
+    static ZEROS: ZeroBlock = ZeroBlock([0; BLOCK_SIZE]);
+    Bytes::from_static(&ZEROS.0)
+}
+
+#[repr(align(4096))]
+struct ZeroBlock([u8; BLOCK_SIZE]);
 
 /// Hashing fewer blocks takes a few microseconds, which is less than a hand-over to an I/O thread adds to a write.
 const MIN_OFFLOAD_BLOCKS: usize = 32;

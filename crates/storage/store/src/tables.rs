@@ -21,11 +21,11 @@ use gemel_base::runtime::{Runtime, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 
 use super::batch::{SegmentUse, put_segment_use, read_segment_use};
-use super::log::zero_block;
 use super::map::lsm::{TableId, TableStorage, is_intact};
 use super::segments::{SegmentState, SegmentTable};
 use super::shared::Shared;
 use super::statistics::add;
+use super::stripe::zero_block;
 use super::tiering;
 use gemel_store_api::StoreError;
 

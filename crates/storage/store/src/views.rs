@@ -1,5 +1,6 @@
 //! Views of volumes: their current contents, their snapshots, and clones, which start from a snapshot.
 
+use std::cell::RefCell;
 use std::future::Future;
 use std::rc::Rc;
 
@@ -14,7 +15,6 @@ use super::batch::Content;
 use super::compaction;
 use super::contents::{Contents, VolumeState};
 use super::map::{Lineage, Map, StoreMap, View};
-use super::shared::Shared;
 use gemel_store_api::{
     BlockRun, BlockWrite, Changes, MAX_ANCESTORS, SnapshotEntry, SnapshotStore, StoreError, set_aside_of,
 };
@@ -164,7 +164,10 @@ impl Store {
             return Err(StoreError::Offline);
         }
         let version = at.unwrap_or(Version::GREATEST);
-        self.shared().query(volume, at, |map, _| map.changed_since(volume, since, version, from, limit)).await
+        query(&self.shared().contents, volume, at, |map, _| {
+            map.changed_since(volume, since, version, from, limit)
+        })
+        .await
     }
 
     /// Runs of mapped and unmapped blocks in a view.
@@ -185,7 +188,7 @@ impl Store {
                 self.shared().runtime.give_way().await;
             }
             let block = address.offset(offset);
-            let run = self.shared().query(volume, at, |map, lineage| map.run_from(lineage, block));
+            let run = query(&self.shared().contents, volume, at, |map, lineage| map.run_from(lineage, block));
             let (length, mapped) = run.await?;
             if length == 0 {
                 return Err(StoreError::Medium { volume, address: block }); // a table's keys are out of order
@@ -203,24 +206,20 @@ impl Store {
     }
 }
 
-impl Shared {
-    /// Queries the map about a view. If a snapshot in its lineage is deleted while the query waits for the disks, the
-    /// query finds another snapshot's entries. It then fails, or is repeated if the view still exists.
-    pub(super) async fn query<T, F: Future<Output = Result<T, StoreError>>>(
-        &self,
-        volume: VolumeId,
-        at: Option<Version>,
-        query: impl Fn(&StoreMap, &Lineage) -> F,
-    ) -> Result<T, StoreError> {
-        loop {
-            let lineage = self.contents.borrow().lineage(volume, at)?;
-            let querying = query(&self.contents.borrow().map, &lineage);
-            let answer = querying.await?;
-            if mutant::is(Mutant::ViewNotCheckedAgain)
-                || self.contents.borrow().lineage(volume, at)? == lineage
-            {
-                return Ok(answer);
-            }
+/// Queries the map about a view. If a snapshot in its lineage is deleted while the query waits for the disks, the
+/// query finds another snapshot's entries. It then fails, or is repeated if the view still exists.
+pub(super) async fn query<T, F: Future<Output = Result<T, StoreError>>>(
+    contents: &RefCell<Contents>,
+    volume: VolumeId,
+    at: Option<Version>,
+    query: impl Fn(&StoreMap, &Lineage) -> F,
+) -> Result<T, StoreError> {
+    loop {
+        let lineage = contents.borrow().lineage(volume, at)?;
+        let querying = query(&contents.borrow().map, &lineage);
+        let answer = querying.await?;
+        if mutant::is(Mutant::ViewNotCheckedAgain) || contents.borrow().lineage(volume, at)? == lineage {
+            return Ok(answer);
         }
     }
 }

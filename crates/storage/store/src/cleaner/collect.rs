@@ -13,7 +13,7 @@ use crate::background::{self, Block};
 use crate::batch::{BatchHeader, BatchKind, Content};
 use crate::image::SegmentImage;
 use crate::liveness;
-use crate::log::{FOREGROUND, Item};
+use crate::log::Item;
 use crate::map::{Map, MapEntry, MapValue};
 use crate::segments::Segment;
 use crate::shared::Shared;
@@ -47,7 +47,7 @@ pub(super) async fn collect(
 ) -> Result<Collected, StoreError> {
     liveness::rebuild_for(shared, segment);
     let info = shared.segments.get(segment);
-    let pace = background::pace(shared, segment, shared.pacing.is_on() || shared.stalled[FOREGROUND].get());
+    let pace = background::pace(shared, segment, shared.log.is_cleaning_urgent());
     let image = SegmentImage::read_paced(&shared.array, segment, pace, on_read).await;
     let image = Arc::new(image.map_err(|_| StoreError::Offline)?);
     let (listing, live) = (image.clone(), shared.array.live());
@@ -56,7 +56,7 @@ pub(super) async fn collect(
         compute(&*shared.runtime, header_bytes, move || list(&listing, &info, live)).await;
     let (mut referenced, unknown) = sort_out(shared, segment, listed);
     // On hard disks, a lookup takes a seek, which costs more than the move that it may save.
-    if is_mostly_live(shared, &info) && !shared.options.has_hard_disks {
+    if is_mostly_live(&shared.array, &info) && !shared.options.has_hard_disks {
         referenced = without_overwritten(shared, &referenced).await;
     }
     let (mut live, older) = look_up(shared, &unknown).await?;

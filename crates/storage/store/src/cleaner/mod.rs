@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
 
-use gemel_array::Tier;
+use gemel_array::{Array, Tier};
 use gemel_base::event::{Event, Severity};
 use gemel_message::message;
 
@@ -33,14 +33,15 @@ pub(super) fn start(shared: &Rc<Shared>) {
 }
 
 async fn run(shared: Rc<Shared>) {
-    let (mut shortlist, mut collected) = (Shortlist::default(), None);
+    let (mut shortlist, mut collected, mut is_none_on_one_disk) = (Shortlist::default(), None, false);
     loop {
         let progress = shared.progress.wait();
-        if shared.stopped.get() {
+        if shared.is_stopped() {
             return;
         }
         let moving = OptionFuture::from(collected.take().map(Round::finish));
-        let (moved, next) = join(moving, collect_next(&shared, &mut shortlist)).await;
+        let (moved, next) =
+            join(moving, collect_next(&shared, &mut shortlist, &mut is_none_on_one_disk)).await;
         let min_releasable = match next {
             Next::Collected(round) => {
                 collected = Some(round);
@@ -76,13 +77,17 @@ enum Next<'a> {
     Wait,
 }
 
-async fn collect_next<'a>(shared: &'a Rc<Shared>, shortlist: &mut Shortlist) -> Next<'a> {
+async fn collect_next<'a>(
+    shared: &'a Rc<Shared>,
+    shortlist: &mut Shortlist,
+    is_none_on_one_disk: &mut bool,
+) -> Next<'a> {
     let marks = shared.space.watermarks();
     let to_restripe = marks.can_spare(0).then(|| shared.restripe.take_victim()).flatten();
     let (victims, gain) = if let Some(segment) = to_restripe.filter(|segment| may_clean(shared, *segment)) {
         (vec![segment], None)
     } else if marks.missing() == 0 {
-        let Some(segment) = victims::on_one_disk(shared) else { return Next::Wait };
+        let Some(segment) = victims::on_one_disk(shared, is_none_on_one_disk) else { return Next::Wait };
         (vec![segment], None)
     } else {
         let (emptied, moving) = (emptied_segments(shared), victims_in_progress(shared));
@@ -114,13 +119,17 @@ fn victims_in_progress(shared: &Shared) -> usize {
 
 /// Whether a victim that is being cleaned is [mostly live](is_mostly_live).
 pub(super) fn is_costly(shared: &Shared) -> bool {
-    shared.segments.victims().iter().any(|victim| is_mostly_live(shared, &shared.segments.get(*victim)))
+    shared
+        .segments
+        .victims()
+        .iter()
+        .any(|victim| is_mostly_live(&shared.array, &shared.segments.get(*victim)))
 }
 
 /// Cleaning costs u / (1 - u) moves per write if it moves the share u of each victim. Above one half, every wasted
 /// block causes several more writes, so it pays to avoid waste.
-fn is_mostly_live(shared: &Shared, segment: &Segment) -> bool {
-    u64::from(segment.live_blocks) * 2 > shared.array.geometry().data_blocks(segment.members)
+fn is_mostly_live(array: &Array, segment: &Segment) -> bool {
+    u64::from(segment.live_blocks) * 2 > array.geometry().data_blocks(segment.members)
 }
 
 /// Moves the live blocks of `victims`. Returns false if the pool has stopped.
@@ -143,22 +152,22 @@ async fn rest(shared: &Shared) {
 /// discards, or for reads in emptied segments; no new reads start there, and the disk timeout bounds each. `head` is
 /// the log head that lacks space: the cleaner's if its moves are waiting.
 pub(super) fn report_if_stuck(shared: &Shared, head: usize) {
-    let is_in_need = shared.stalled[FOREGROUND].get() && !shared.log.borrow().is_idle();
+    let is_in_need = shared.log.is_stalled(FOREGROUND) && !shared.log.is_idle();
     let will_merge = || compaction::request_full_merge(shared) && shared.space.has_room_to_merge();
     if !is_in_need || will_merge() {
         return;
     }
     let is_cleaning = head == FOREGROUND && !shared.segments.victims().is_empty();
-    let waits = shared.log.borrow().in_flight.is_empty() && !is_cleaning;
+    let waits = !shared.log.has_batches_in_flight() && !is_cleaning;
     let may_become_free = shared.segments.may_become_free(shared.runtime.now());
-    let serves = !shared.stopped.get() && !shared.array.is_offline();
+    let serves = !shared.is_stopped() && !shared.array.is_offline();
 
     let is_stuck = waits && !shared.space.has_free_segment(head) && !may_become_free && serves;
-    if is_stuck && shared.merges.has_failed.get() {
+    if is_stuck && shared.compaction.has_failed() {
         compaction::stop_pool(shared);
         return;
     }
-    if is_stuck && !shared.reported_stuck.replace(true) {
+    if is_stuck && shared.log.note_stuck() {
         (shared.events)(Event {
             severity: Severity::Critical,
             kind: "pool-stuck",

@@ -6,7 +6,6 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use futures::channel::oneshot;
 use futures::future::{Either, select};
 
 use super::collect::collect;
@@ -16,9 +15,7 @@ use super::report_if_stuck;
 use crate::background;
 use crate::batch::{Content, Entry};
 use crate::checkpointer;
-use crate::log::{CLEANING, Item, Pending, Tracker};
-use crate::pacing::Meter;
-use crate::rebuild::note_damaged;
+use crate::log::{CLEANING, Completion, Item, Meter};
 use crate::shared::Shared;
 use crate::statistics::add;
 use gemel_array::mutant::{self, Mutant};
@@ -50,7 +47,10 @@ impl<'a> Round<'a> {
         gain: Option<u64>,
     ) -> Option<Self> {
         let victims = shared.segments.begin_cleaning(segments.clone());
-        let (members, meter) = (shared.space.members_for_writing(), Meter::begin(shared, gain));
+        let (members, meter) = (
+            shared.space.members_for_writing(),
+            Meter::begin(&shared.log, &shared.array, gain, shared.runtime.now()),
+        );
         let (collected, moves, not_looked_up, older) = Default::default();
         let mut round = Self { shared, victims, collected, moves, not_looked_up, older, members, meter };
         // Pin the victims: the data read and the map lookups must refer to the same generation, however slow the disks
@@ -107,23 +107,22 @@ impl<'a> Round<'a> {
     pub(crate) async fn finish(mut self) -> bool {
         let shared = self.shared;
         // Once the store has stopped, nothing that is enqueued is ever written.
-        if shared.stopped.get() || self.collected.is_empty() || self.is_outdated() {
-            return !shared.stopped.get();
+        if shared.is_stopped() || self.collected.is_empty() || self.is_outdated() {
+            return !shared.is_stopped();
         }
         let mut moves = std::mem::take(&mut self.moves);
         let lost = moves.iter().filter(|item| item.entry.content == Content::Lost);
         let lost: Vec<_> = lost.map(|item| (item.entry.volume, item.entry.address)).collect();
         moves.sort_by_key(|item| (item.entry.volume, item.entry.address, item.entry.version));
-        let ((tracker, done), count) = (Tracker::new(), moves.len());
+        let count = moves.len();
         add(&shared.statistics.moved_blocks, count as u64);
-        shared.log.borrow_mut().enqueue(CLEANING, Pending { items: moves.into(), tracker });
-        shared.work.notify();
+        let done = shared.log.append_moves(CLEANING, moves);
         if mutant::is(Mutant::EmptiedBeforeMoved) {
             self.mark_emptied();
         }
         let is_moved = self.until_moved(done, count).await;
         // Only now: a repair of these blocks no longer has to wait for the moves.
-        note_damaged(shared, lost);
+        shared.repair.note_damaged(lost);
         if is_moved {
             self.mark_emptied();
             self.meter.reach(1, 1);
@@ -148,14 +147,14 @@ impl<'a> Round<'a> {
     }
 
     /// Waits for `count` moves, and returns whether they are durable.
-    async fn until_moved(&self, mut done: oneshot::Receiver<Result<(), StoreError>>, count: usize) -> bool {
+    async fn until_moved(&self, mut done: Completion, count: usize) -> bool {
         let shared = self.shared;
         loop {
             let progress = shared.progress.wait();
-            self.meter.reach(2 * count - shared.log.borrow().queued_moves().min(count), 2 * count);
-            if shared.stalled[CLEANING].get() {
+            self.meter.reach(2 * count - shared.log.queued_moves().min(count), 2 * count);
+            if shared.log.is_stalled(CLEANING) {
                 if shared.space.has_free_segment(CLEANING) {
-                    shared.work.notify();
+                    shared.log.work().notify();
                 } else if !checkpointer::is_pending(shared) {
                     report_if_stuck(shared, CLEANING);
                 }

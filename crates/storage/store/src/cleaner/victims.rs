@@ -88,7 +88,7 @@ impl Shortlist {
         let rows = victims.len() * shared.array.geometry().rows as usize;
         let is_sure = rows_to_move(live_sum as usize, data_columns(ranking.members)) < rows;
         let is_worth_it =
-            gain * 100 > ranking.output * min_gain && (is_sure || shared.stalled[FOREGROUND].get());
+            gain * 100 > ranking.output * min_gain && (is_sure || shared.log.is_stalled(FOREGROUND));
         // In this order, hard disks seek least.
         if shared.options.has_hard_disks {
             victims.sort_unstable();
@@ -115,7 +115,7 @@ impl<'a> Ranking<'a> {
             false => shared.space.members_for_writing(),
         };
         let output = shared.array.geometry().data_blocks(members) * 95 / 100;
-        Self { shared, members, output, durable: shared.log.borrow().durable, now: shared.runtime.now() }
+        Self { shared, members, output, durable: shared.log.durable(), now: shared.runtime.now() }
     }
 
     /// The cost of cleaning a segment, the lower the better; `None` if it has nothing to clean.
@@ -145,13 +145,9 @@ pub(crate) fn may_clean(shared: &Shared, index: SegmentIndex) -> bool {
 }
 
 /// Finds a segment that an earlier release wrote to the one surviving disk of a two-disk pool. Moving its blocks puts
-/// them on both disks again.
-pub(super) fn on_one_disk(shared: &Shared) -> Option<SegmentIndex> {
-    let is_none = &shared.healing.is_none_on_one_disk;
-    if is_none.get()
-        || shared.space.members_for_writing().width() < 2
-        || shared.live(Tier::Capacity).width() < 2
-    {
+/// them on both disks again. `is_none` is set once no such segment is left.
+pub(super) fn on_one_disk(shared: &Shared, is_none: &mut bool) -> Option<SegmentIndex> {
+    if *is_none || shared.space.members_for_writing().width() < 2 || shared.live(Tier::Capacity).width() < 2 {
         return None;
     }
     let is_on_one = |(_, segment): &(SegmentIndex, &Segment)| {
@@ -161,7 +157,7 @@ pub(super) fn on_one_disk(shared: &Shared) -> Option<SegmentIndex> {
     };
     let (ranking, segments) = (Ranking::new(shared), shared.segments.table());
     let mut found = segments.iter().filter(is_on_one).peekable();
-    is_none.set(found.peek().is_none()); // there will be no new ones
+    *is_none = found.peek().is_none(); // there will be no new ones
     let found =
         found.find(|(index, segment)| ranking.cost(segment).is_some() && ranking.is_available(*index));
     found.map(|(index, _)| index)

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::pool::{Pool, options_with_tree};
-use crate::log::{CLEANING, Pending, Tracker};
+use crate::log::CLEANING;
 use crate::map::Lineage;
 use crate::shared::Shared;
 use crate::{background, checkpoint, checkpointer, compaction};
@@ -66,14 +66,13 @@ fn pool_with_unreadable_map(moves: u64, checkpoint: impl AsyncFn(&Rc<Shared>)) -
     let pool = Pool::new(4, 32, 200, options);
     pool.write(VOLUME, 0..1000).unwrap();
     let shared = pool.store.shared();
-    let blocks = pool.block_on(background::find(shared, Lineage::newest(VOLUME), BlockAddress(0), moves));
+    let blocks =
+        pool.block_on(background::find(&shared.contents, Lineage::newest(VOLUME), BlockAddress(0), moves));
     let items = pool.block_on(background::read(shared, &blocks.unwrap()));
     let unreadable = Fault::always(Operation::Read, Effect::Fail(DiskErrorKind::Io(5)));
     pool.media.iter().for_each(|medium| medium.inject(unreadable.clone()));
     for item in items {
-        let (tracker, moved) = Tracker::new();
-        shared.log.borrow_mut().enqueue(CLEANING, Pending { items: vec![item].into(), tracker });
-        shared.work.notify();
+        let moved = shared.log.append_moves(CLEANING, vec![item]);
         assert_eq!(pool.within(Duration::from_secs(1), moved), Some(Ok(Ok(()))));
         pool.block_on(checkpoint(shared));
     }

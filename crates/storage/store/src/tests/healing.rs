@@ -52,7 +52,7 @@ pub(crate) fn what_the_log_is_writing_to_is_rebuilt_too() {
 pub(crate) fn a_rebuild_does_not_overwrite_a_later_batch() {
     let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
     let shared = pool.store.shared();
-    let head = || shared.log.borrow().position().heads[FOREGROUND];
+    let head = || shared.log.position().heads[FOREGROUND];
     shared.space.set_move_reserve(60);
     while head().next.is_some() {
         pool.write(VOLUME, 0..1).unwrap();
@@ -65,7 +65,7 @@ pub(crate) fn a_rebuild_does_not_overwrite_a_later_batch() {
     pool.world.spawn(Box::pin(async move {
         later.await;
         store.shared().space.set_move_reserve(0);
-        store.shared().work.notify();
+        store.shared().log.work().notify();
     }));
     pool.wait(Duration::from_secs(1));
     pool.write(VOLUME, 0..20).unwrap();

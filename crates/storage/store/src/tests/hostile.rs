@@ -180,7 +180,7 @@ pub(super) fn a_scrub_repairs_an_old_block_with_the_right_checksum() {
 fn a_rescue_prefers_parity_to_the_old_blocks_of_an_outdated_disk() {
     for outdated in (0..4).map(Slot) {
         let (pool, contents) = with_victim(4, StoreOptions::default());
-        let segment = pool.store.shared().log.borrow().position().heads[0].current.unwrap().segment;
+        let segment = pool.store.shared().log.position().heads[0].current.unwrap().segment;
         pool.block_on(pool.store.close());
         (0..16).for_each(|row| {
             change(&pool, Location::of_row(segment, outdated, row), &invisible_difference(1))
@@ -280,7 +280,7 @@ pub(super) fn a_table_is_not_read_from_old_blocks_made_for_it() {
         let [segment] = segments(&pool, SegmentState::Table)[..] else { panic!("not one table") };
         let shared = pool.store.shared().clone();
         let (_, stripes) = shared.contents.borrow().tree().unwrap().tables().stripes_in(segment).unwrap();
-        let (stripe, predicted) = (&stripes[0], shared.log.borrow().incarnation << 32);
+        let (stripe, predicted) = (&stripes[0], shared.log.position().incarnation << 32);
         for (column, row) in (0..3).flat_map(|column| (0..stripe.height).map(move |row| (column, row))) {
             let Some(number) = stripe.block_at(column, row) else { continue };
             let rest = [0; BLOCK_SIZE - 4];
@@ -360,7 +360,7 @@ fn forge_through_parity(pool: &Pool, forgery: Forgery, address: u64) {
 
 /// What a host can predict of the header of its next write of one block. Fields that it does not change may be wrong.
 fn next_header(pool: &Pool, address: u64) -> BatchHeader {
-    let position = pool.store.shared().log.borrow().position();
+    let position = pool.store.shared().log.position();
     let head = position.heads[0];
     let is_full = head.row == pool.store.array().geometry().rows;
     let (place, first_row) =
@@ -387,7 +387,7 @@ fn next_header(pool: &Pool, address: u64) -> BatchHeader {
 
 /// The header of the newest batch, which must be the foreground head's.
 pub(super) fn last_header(pool: &Pool) -> BatchHeader {
-    let position = pool.store.shared().log.borrow().position();
+    let position = pool.store.shared().log.position();
     let SegmentUse { segment, .. } = position.heads[0].current.unwrap();
     let image = pool.block_on(SegmentImage::read(pool.store.array(), segment)).unwrap();
     let is_last = |header: &BatchHeader| header.number == position.last_number;

@@ -28,7 +28,7 @@ fn a_recovery_reads_no_more_than_the_tops_of_free_segments() {
     let shared = pool.store.shared().clone();
     let take = || shared.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
     assert!(std::iter::from_fn(take).count() > 150);
-    while shared.log.borrow().position().heads[0].next.is_some() {
+    while shared.log.position().heads[0].next.is_some() {
         pool.write(VOLUME, 0..8).unwrap();
     }
     let read = bytes_read_by(&mut pool, Pool::restart);
@@ -56,7 +56,7 @@ fn a_scrub_of_the_segment_that_is_being_filled_does_not_go_through_the_map() {
     pool.media.iter().for_each(|medium| medium.inject(slow.clone()));
     let on_its_way = pool.store.put_volume(VOLUME, Version::default(), b"volume");
     assert_eq!(pool.within(Duration::from_millis(1), on_its_way), None);
-    let open = shared.log.borrow().position().heads[0].current.unwrap().segment;
+    let open = shared.log.position().heads[0].current.unwrap().segment;
     let reads = pool.store.map_usage().unwrap().block_reads;
     pool.block_on(pool.store.scrub_segment(open)).unwrap();
     assert_eq!(pool.store.map_usage().unwrap().block_reads, reads);

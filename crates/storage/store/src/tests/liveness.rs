@@ -84,7 +84,7 @@ pub(super) fn cleaning_does_not_replace_a_lost_block_with_earlier_data() {
     pool.write(VOLUME, 0..1000).unwrap();
     let data = AlignedBuf::copy_of(&[7; BLOCK_SIZE]).freeze();
     let version = pool.append(VOLUME, vec![BlockWrite::Data { address, checksum: Crc32::of(&data), data }]);
-    let segment = pool.store.shared().log.borrow().position().heads[0].current.unwrap().segment;
+    let segment = pool.store.shared().log.position().heads[0].current.unwrap().segment;
     pool.write(VOLUME, 1000..2000).unwrap();
     pool.block_on(pool.store.merge_map()).unwrap();
     let lost = vec![BlockWrite::Unreadable { address, checksum: None }];

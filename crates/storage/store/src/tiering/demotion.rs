@@ -28,7 +28,7 @@ use crate::statistics::add;
 
 pub(super) async fn run(shared: Rc<Shared>) {
     let (mut was_writable, mut recycled) = (true, 0);
-    while !shared.stopped.get() {
+    while !shared.is_stopped() {
         let (progress, changed) = (shared.progress.wait(), shared.array.changed().wait());
         let fast = state(&shared);
         if std::mem::replace(&mut was_writable, fast.is_writable) != fast.is_writable {
@@ -62,11 +62,11 @@ fn report(shared: &Shared, is_writable: bool) {
 
 /// Takes the foreground head to the tier where it belongs, even if no host writes. Returns whether it has moved.
 async fn place_head(shared: &Shared, fast: FastState) -> bool {
-    let head = || shared.log.borrow().position().heads[FOREGROUND];
+    let head = || shared.log.position().heads[FOREGROUND];
     let before = head();
     let is_misplaced = |segment: SegmentIndex| fast.is_misplaced(shared.array.tier_of(segment));
     let next = before.next.filter(|_| !fast.is_writable);
-    if shared.stalled[FOREGROUND].get()
+    if shared.log.is_stalled(FOREGROUND)
         || !before.current.into_iter().chain(next).any(|open| is_misplaced(open.segment))
     {
         return false;
@@ -82,7 +82,7 @@ async fn place_head(shared: &Shared, fast: FastState) -> bool {
 
 /// The fast segments that a checkpoint would free.
 fn emptied(shared: &Shared) -> usize {
-    shared.segments.emptied(Tier::Fast, shared.log.borrow().durable)
+    shared.segments.emptied(Tier::Fast, shared.log.durable())
 }
 
 fn is_short(shared: &Shared) -> bool {

@@ -20,7 +20,7 @@ use crate::statistics::add;
 
 pub(super) async fn run(shared: Rc<Shared>) {
     let tiering = &shared.tiering;
-    while !shared.stopped.get() {
+    while !shared.is_stopped() {
         let (wanted, changed) = (tiering.wanted.wait(), shared.array.changed().wait());
         let hot = tiering.hot.borrow().front().copied();
         if let Some(region) = hot {
@@ -46,8 +46,12 @@ pub(super) async fn run(shared: Rc<Shared>) {
 async fn promote(shared: &Shared, region: Region) -> Result<(), StoreError> {
     let lineage = shared.contents.borrow().lineage(region.volume, None)?;
     if state(shared).has_room {
-        move_to(shared, Tier::Fast, background::find(shared, lineage, region.first, REGION_BLOCKS).await?)
-            .await?;
+        move_to(
+            shared,
+            Tier::Fast,
+            background::find(&shared.contents, lineage, region.first, REGION_BLOCKS).await?,
+        )
+        .await?;
     }
     Ok(())
 }
@@ -94,7 +98,7 @@ async fn place_next_window(shared: &Shared, volume: VolumeId, from: BlockAddress
         move_to(
             shared,
             tier,
-            background::find(shared, Lineage::newest(volume), run.address, WINDOW_BLOCKS).await?,
+            background::find(&shared.contents, Lineage::newest(volume), run.address, WINDOW_BLOCKS).await?,
         )
         .await?;
         Ok(Some(run.address.offset(WINDOW_BLOCKS)))

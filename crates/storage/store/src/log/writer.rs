@@ -11,30 +11,32 @@ use futures::future::{Either, select};
 use gemel_array::Tier;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::runtime::yield_now;
+use gemel_base::units::BLOCK_SIZE;
 
-use super::batch::{Content, Entry};
-use super::log::{Batch, BatchResources, CLEANING, FOREGROUND, PROMOTION, Settling};
-use super::map::MapExtent;
-use super::shared::Shared;
-use super::space::Space;
-use super::statistics::add;
-use super::{cleaner, restripe, tiering};
+use super::chain::{Batch, BatchResources, Settling};
+use super::{CLEANING, FOREGROUND, PROMOTION};
+use crate::batch::{Content, Entry};
+use crate::map::MapExtent;
+use crate::shared::Shared;
+use crate::space::Space;
+use crate::statistics::add;
+use crate::{cleaner, restripe, tiering};
 use gemel_store_api::StoreError;
 
 /// Starts the tasks.
-pub(super) fn start(shared: &Rc<Shared>) {
+pub(crate) fn start(shared: &Rc<Shared>) {
     shared.runtime.spawn(Box::pin(run_writer(shared.clone())));
     shared.runtime.spawn(Box::pin(run_flusher(shared.clone())));
     shared.runtime.spawn(Box::pin(watch_array(shared.clone())));
 }
 
 async fn run_writer(shared: Rc<Shared>) {
-    while !shared.stopped.get() {
-        let work = shared.work.wait();
+    while !shared.is_stopped() {
+        let work = shared.log.work.wait();
         if shared.array.is_offline() {
             return;
         }
-        if shared.is_paused.get() {
+        if shared.log.is_paused.get() {
             work.await;
             continue;
         }
@@ -42,12 +44,12 @@ async fn run_writer(shared: Rc<Shared>) {
             continue;
         }
         // No batch was started: there is nothing to write, or no space until the cleaner is done.
-        if needs_seal(&shared) {
+        if shared.log.chain.borrow().needs_seal() {
             match select(work, shared.runtime.sleep(shared.options.seal_delay)).await {
                 Either::Left(_) => {}
                 Either::Right(_) => seal(&shared),
             }
-        } else if let Some(hold) = shared.pacing.hold(shared.runtime.now()) {
+        } else if let Some(hold) = shared.log.pacing.hold(shared.runtime.now()) {
             select(work, shared.runtime.sleep(hold)).await;
         } else {
             work.await;
@@ -58,26 +60,26 @@ async fn run_writer(shared: Rc<Shared>) {
 /// Starts the next batch of `queue` if one is due and there is space for it.
 fn start_batch(shared: &Rc<Shared>, queue: usize) -> bool {
     // Host batches settle behind batches of moves, so those overlap only while hosts depend on the cleaner.
-    let is_urgent = is_cleaning_urgent(shared);
+    let is_urgent = shared.log.is_cleaning_urgent();
     // On hard disks, fewer batches are taller.
     let limit = if shared.options.has_hard_disks && !shared.tiering.is_on() { 2 } else { usize::MAX };
     let max_in_flight =
         if queue == FOREGROUND || is_urgent { shared.options.max_in_flight.min(limit) } else { 1 };
-    if !shared.log.borrow().should_start(queue, max_in_flight) {
+    if !shared.log.chain.borrow().should_start(queue, max_in_flight) {
         return false;
     }
     if queue == FOREGROUND && shared.contents.borrow().is_map_behind() {
         shared.progress.notify(); // compaction has to catch up
         return false;
     }
-    if queue == FOREGROUND && shared.pacing.hold(shared.runtime.now()).is_some() {
+    if queue == FOREGROUND && shared.log.pacing.hold(shared.runtime.now()).is_some() {
         return false;
     }
     let started = build(shared, queue);
     if queue == PROMOTION {
         return started;
     }
-    shared.stalled[queue].set(!started);
+    shared.log.stalled[queue].set(!started);
     if !started {
         add(&shared.statistics.stalls, u64::from(queue == FOREGROUND));
         shared.progress.notify(); // the cleaner has to free space
@@ -85,24 +87,15 @@ fn start_batch(shared: &Rc<Shared>, queue: usize) -> bool {
     started
 }
 
-/// Whether hosts are throttled to the cleaner's rate, or wait for it.
-fn is_cleaning_urgent(shared: &Shared) -> bool {
-    shared.pacing.is_on() || shared.stalled[FOREGROUND].get()
-}
-
-/// Whether a seal is needed: a batch that proves that the last one was acknowledged. Any batch in flight will do that.
-fn needs_seal(shared: &Shared) -> bool {
-    let log = shared.log.borrow();
-    let quiet = log.in_flight.is_empty() && (log.is_idle() || !mutant::is(Mutant::SealNeedsRoom));
-    quiet && log.needs_seal()
-}
-
 /// Writes a seal if it is still needed; the batch is empty if nothing is queued. While writes wait for the cleaner, the
 /// cleaner's head has space for it.
 fn seal(shared: &Rc<Shared>) {
-    if needs_seal(shared) && !shared.is_paused.get() && !mutant::is(Mutant::SealOmitted) {
+    if shared.log.chain.borrow().needs_seal()
+        && !shared.log.is_paused.get()
+        && !mutant::is(Mutant::SealOmitted)
+    {
         // Throttled host writes must not bypass the throttle in this batch.
-        let heads = if shared.pacing.hold(shared.runtime.now()).is_some() {
+        let heads = if shared.log.pacing.hold(shared.runtime.now()).is_some() {
             [CLEANING, FOREGROUND]
         } else {
             [FOREGROUND, CLEANING]
@@ -128,7 +121,7 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
             || (head == FOREGROUND && fast.is_misplaced(shared.array.tier_of(segment)))
     };
     // A slower cleaner needs more checkpoints, which are cheap only if the map is on disk.
-    let may_slow_down = queue == CLEANING && shared.has_tree() && !is_cleaning_urgent(shared);
+    let may_slow_down = queue == CLEANING && shared.has_tree() && !shared.log.is_cleaning_urgent();
     let has_short_moves = may_slow_down && cleaner::is_costly(shared);
     let mut by_tier = [members; 2];
     by_tier[Tier::Fast as usize] = tiering::members(shared);
@@ -143,12 +136,12 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
         has_fast_room: fast.has_room,
         bypasses: &|volume| may_bypass && shared.tiering.is_kept_off(volume),
         has_hard_disks: shared.options.has_hard_disks,
-        allows_narrow_stripes: shared.allows_narrow_stripes.get(),
+        allows_narrow_stripes: shared.log.allows_narrow_stripes.get(),
         has_short_moves,
     };
-    let Some(batch) = shared.log.borrow_mut().build(queue, &resources) else { return false };
+    let Some(batch) = shared.log.chain.borrow_mut().build(queue, &resources) else { return false };
     if queue == FOREGROUND {
-        shared.pacing.spend(batch.blocks, now);
+        shared.log.pacing.spend(batch.blocks, now);
     }
     shared.runtime.spawn(Box::pin(write_batch(shared.clone(), batch)));
     true
@@ -158,7 +151,7 @@ async fn write_batch(shared: Rc<Shared>, batch: Batch) {
     let blocks = batch.blocks;
     add(&shared.statistics.batches, 1);
     add(&shared.statistics.log_blocks, blocks);
-    add(&shared.log_bytes, blocks * gemel_base::units::BLOCK_SIZE as u64);
+    shared.checkpoints.add_log_bytes(blocks * BLOCK_SIZE as u64);
     let columns = batch.stripe.into_columns(&*shared.runtime).await;
     let write = || shared.array.write_stripe(batch.segment, batch.first_row, batch.layout, columns);
     let written = match shared.array.require_format(batch.format).await {
@@ -166,25 +159,21 @@ async fn write_batch(shared: Rc<Shared>, batch: Batch) {
         Err(error) => Err(error),
     };
     if written.is_ok() {
-        let mut log = shared.log.borrow_mut();
-        if let Some(in_flight) = log.in_flight.iter_mut().find(|in_flight| in_flight.number == batch.number) {
-            in_flight.written = true;
-        }
-        drop(log);
-        shared.written.notify();
-        shared.work.notify();
+        shared.log.chain.borrow_mut().mark_written(batch.number);
+        shared.log.written.notify();
+        shared.log.work.notify();
     }
     // Otherwise the array is offline, and `watch_array` fails everything in flight.
 }
 
 async fn run_flusher(shared: Rc<Shared>) {
     loop {
-        let written = shared.written.wait();
-        if shared.stopped.get() {
+        let written = shared.log.written.wait();
+        if shared.is_stopped() {
             return;
         }
-        let through = shared.log.borrow().written_through();
-        if through == shared.log.borrow().durable {
+        let through = shared.log.chain.borrow().written_through();
+        if through == shared.log.durable() {
             written.await;
             continue;
         }
@@ -192,7 +181,7 @@ async fn run_flusher(shared: Rc<Shared>) {
         if !mutant::is(Mutant::AcknowledgeBeforeFlush) && shared.array.flush_written().await.is_err() {
             return;
         }
-        shared.flush_latency.borrow_mut().record(shared.runtime.now().since(began).as_nanos() as u64);
+        shared.log.flush_latency.borrow_mut().record(shared.runtime.now().since(began).as_nanos() as u64);
         settle(&shared, through).await;
     }
 }
@@ -201,7 +190,7 @@ async fn run_flusher(shared: Rc<Shared>) {
 /// been applied, so no checkpoint starts in the middle of one.
 async fn settle(shared: &Shared, through: u64) {
     loop {
-        let Some(items) = shared.log.borrow_mut().begin_settling(through) else { break };
+        let Some(items) = shared.log.chain.borrow_mut().begin_settling(through) else { break };
         let mut index = 0;
         while let Some(item) = items.get(index) {
             if let Some(extent) = extent_of(&items[index..]) {
@@ -238,11 +227,11 @@ async fn settle(shared: &Shared, through: u64) {
             }
             release_reservation(&shared.space, std::slice::from_ref(item));
         }
-        let trackers = shared.log.borrow_mut().finish_settling(shared.runtime.now());
+        let trackers = shared.log.chain.borrow_mut().finish_settling(shared.runtime.now());
         trackers.iter().for_each(|tracker| tracker.part_settled());
     }
     shared.progress.notify();
-    shared.work.notify();
+    shared.log.work.notify();
 }
 
 /// The extent that the first records form, if it is long enough to be worth applying as one.
@@ -274,10 +263,8 @@ const MIN_EXTENT_BLOCKS: usize = 8;
 /// Fails all pending appends when the array goes offline or the store stops.
 async fn watch_array(shared: Rc<Shared>) {
     let changed = shared.array.changed().clone();
-    changed.until(|| shared.array.is_offline() || shared.stopped.get()).await;
-    shared.stopped.set(true);
-    shared.log.borrow_mut().fail_everything(&StoreError::Offline);
-    for signal in [&shared.work, &shared.written, &shared.progress] {
-        signal.notify();
-    }
+    changed.until(|| shared.array.is_offline() || shared.is_stopped()).await;
+
+    shared.log.chain.borrow_mut().fail_everything(&StoreError::Offline);
+    shared.stop();
 }

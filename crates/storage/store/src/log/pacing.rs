@@ -12,9 +12,11 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use super::shared::Shared;
 use gemel_array::mutant::{self, Mutant};
+use gemel_array::{Array, Tier};
 use gemel_base::runtime::Instant;
+
+use super::Log;
 
 /// The hosts' write budget.
 #[derive(Default)]
@@ -49,8 +51,9 @@ impl Pacing {
 }
 
 /// Reports the progress of one round of cleaning. Hosts are paced by it until it is dropped.
-pub(super) struct Meter<'a> {
-    shared: &'a Shared,
+pub(crate) struct Meter<'a> {
+    log: &'a Log,
+    array: &'a Array,
     /// The credit that the whole round earns; `None` if it does not pace hosts.
     credit: Option<u64>,
     earned: Cell<u64>,
@@ -58,26 +61,24 @@ pub(super) struct Meter<'a> {
 
 impl<'a> Meter<'a> {
     /// Begins a round. If hosts must be throttled to its rate, `gain` is the number of blocks that it reclaims.
-    pub(super) fn begin(shared: &'a Shared, gain: Option<u64>) -> Self {
+    pub(crate) fn begin(log: &'a Log, array: &'a Array, gain: Option<u64>, now: Instant) -> Self {
         if gain.is_some() {
-            shared.pacing.rounds.set(shared.pacing.rounds.get() + 1);
-            shared.pacing.renewed.set(shared.runtime.now());
+            log.pacing.rounds.set(log.pacing.rounds.get() + 1);
+            log.pacing.renewed.set(now);
         }
-        Self { shared, credit: gain.map(|gain| (gain * 3).div_ceil(4)), earned: Cell::new(0) }
+        Self { log, array, credit: gain.map(|gain| (gain * 3).div_ceil(4)), earned: Cell::new(0) }
     }
 
     /// Records that the round has done `done` of `total` equal steps.
-    pub(super) fn reach(&self, done: usize, total: usize) {
+    pub(crate) fn reach(&self, done: usize, total: usize) {
         let Some(credit) = self.credit else { return };
         let earned = (credit * done as u64 / total.max(1) as u64).max(self.earned.get());
-        let (pacing, geometry) = (&self.shared.pacing, self.shared.array.geometry());
-        let (before, max) = (
-            pacing.credit.get(),
-            geometry.data_blocks(self.shared.array.slots(gemel_array::Tier::Capacity)) as i64,
-        );
+        let (pacing, geometry) = (&self.log.pacing, self.array.geometry());
+        let (before, max) =
+            (pacing.credit.get(), geometry.data_blocks(self.array.slots(Tier::Capacity)) as i64);
         pacing.credit.set((before + (earned - self.earned.replace(earned)) as i64).min(max));
         if before <= 0 && pacing.credit.get() > 0 {
-            self.shared.work.notify();
+            self.log.work.notify();
         }
     }
 }
@@ -85,8 +86,8 @@ impl<'a> Meter<'a> {
 impl Drop for Meter<'_> {
     fn drop(&mut self) {
         if self.credit.is_some() {
-            self.shared.pacing.rounds.set(self.shared.pacing.rounds.get() - 1);
-            self.shared.work.notify();
+            self.log.pacing.rounds.set(self.log.pacing.rounds.get() - 1);
+            self.log.work.notify();
         }
     }
 }

@@ -1,0 +1,151 @@
+//! Fills a batch with queued log records, as far as its height and its header allow.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use super::MAX_BATCH_BLOCKS;
+use super::pending::{Item, Pending, Tracker};
+use crate::batch::{MAX_ENTRIES, header_blocks, height};
+use crate::mac::MAC_ENTRIES;
+
+/// The contents of a batch that is being built.
+pub(crate) struct BatchContents {
+    pub(crate) items: Vec<Item>,
+    /// How many of them have a payload.
+    payloads: usize,
+    pub(super) trackers: Vec<Rc<Tracker>>,
+    /// The maximum height, and the data columns.
+    rows: usize,
+    columns: usize,
+    /// The maximum number of payload blocks.
+    pub(crate) max_blocks: usize,
+}
+
+impl BatchContents {
+    pub(crate) fn new(rows: usize, columns: usize) -> Self {
+        Self {
+            items: Vec::new(),
+            payloads: 0,
+            trackers: Vec::new(),
+            rows,
+            columns,
+            max_blocks: MAX_BATCH_BLOCKS,
+        }
+    }
+
+    pub(super) fn with_max_blocks(self, max_blocks: usize) -> Self {
+        Self { max_blocks, ..self }
+    }
+
+    pub(crate) fn records(&self) -> usize {
+        self.items.len()
+    }
+
+    /// The number of entries in its header.
+    pub(super) fn entries(&self) -> usize {
+        MAC_ENTRIES + self.items.len()
+    }
+
+    /// The number of payload blocks.
+    pub(crate) fn blocks(&self) -> usize {
+        self.payloads
+    }
+
+    /// Takes queued records while they fit, and while `may_go` accepts the remaining records of the first append.
+    pub(super) fn take(&mut self, queue: &mut VecDeque<Pending>, may_go: impl Fn(&VecDeque<Item>) -> bool) {
+        while let Some(pending) = queue.front_mut().filter(|pending| may_go(&pending.items))
+            && self.take_append(pending, self.max_blocks, &may_go)
+        {
+            queue.pop_front();
+        }
+    }
+
+    /// Fills the rest of the last row with moves.
+    pub(super) fn pad_with(&mut self, moves: &mut VecDeque<Pending>) {
+        if !self.items.is_empty() {
+            self.rows = height(self.entries(), self.payloads, self.columns);
+            self.take(moves, is_isolated_move);
+        }
+    }
+
+    /// Takes the records of one append while they fit, the batch has at most `max_blocks` blocks, and `may_go` accepts
+    /// the remaining ones. Returns whether it took all.
+    pub(crate) fn take_append(
+        &mut self,
+        pending: &mut Pending,
+        max_blocks: usize,
+        may_go: impl Fn(&VecDeque<Item>) -> bool,
+    ) -> bool {
+        let before = self.items.len();
+        self.items.reserve(pending.items.len().min(MAX_BATCH_BLOCKS));
+        while let Some(item) = pending.items.front().filter(|_| may_go(&pending.items)) {
+            let more = self.payloads + usize::from(item.payload.is_some());
+            let header = header_blocks(self.entries() + 1);
+            let fits = header <= self.rows && header + more <= self.rows * self.columns;
+            if !fits || more > max_blocks || self.entries() >= MAX_ENTRIES {
+                break;
+            }
+            self.payloads = more;
+            self.items.extend(pending.items.pop_front());
+        }
+        let is_complete = pending.items.is_empty();
+        if is_complete || self.items.len() > before {
+            if !is_complete {
+                pending.tracker.split_part();
+            }
+            self.trackers.push(pending.tracker.clone());
+        }
+        is_complete
+    }
+}
+
+/// Whether the first move is neither the last one nor followed by the adjacent block. Adjacent blocks must stay
+/// together.
+fn is_isolated_move(moves: &VecDeque<Item>) -> bool {
+    let name = |index: usize| moves.get(index).map(|item| (item.entry.volume, item.entry.address));
+    matches!((name(0), name(1)), (Some((volume, address)), Some(next)) if next != (volume, address.offset(1)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::batch::{Content, Entry};
+    use crate::log::Completion;
+    use crate::stripe::zero_block;
+    use gemel_base::checksum::Crc32;
+    use gemel_base::units::{BlockAddress, Version, VolumeId};
+
+    fn waiting(addresses: &[u64]) -> (VecDeque<Pending>, Completion) {
+        let item = |address: &u64| {
+            let (volume, address, version) = (VolumeId(1), BlockAddress(*address), Version::default());
+            let entry = Entry { volume, address, version, content: Content::Moved { checksum: Crc32(0) } };
+            Item { entry, payload: Some(zero_block()), new_blocks: 0 }
+        };
+        let (tracker, done) = Tracker::new();
+        ([Pending { items: addresses.iter().map(item).collect(), tracker }].into(), done)
+    }
+
+    #[test]
+    fn moves_fill_a_row_except_adjacent_ones_and_the_last() {
+        for (moves, taken) in
+            [(&[10, 20, 30, 40, 50][..], 3), (&[10, 20, 21, 40], 1), (&[10, 20], 1), (&[10], 0)]
+        {
+            let (mut load, (mut moves, mut done)) = (BatchContents::new(100, 5), waiting(moves));
+            load.take(&mut waiting(&[1]).0, |_| true);
+            load.pad_with(&mut moves);
+            assert_eq!(load.items.len(), 1 + taken);
+            load.trackers.iter().for_each(|tracker| tracker.part_settled());
+            assert_eq!(done.try_recv(), Ok(None), "the others are still to be moved");
+        }
+    }
+
+    /// A rebuild sends an empty append to make the cleaner's head leave its segment.
+    #[test]
+    fn an_empty_append_waits_for_a_batch_of_its_own_head() {
+        let (mut load, (mut moves, _done)) = (BatchContents::new(100, 5), waiting(&[]));
+        load.take(&mut moves, is_isolated_move);
+        assert_eq!((moves.len(), load.trackers.len()), (1, 0));
+        load.take(&mut moves, |_| true);
+        assert_eq!((moves.len(), load.trackers.len()), (0, 1));
+    }
+}

@@ -1,0 +1,76 @@
+//! Appends that have not settled: their log records, and the tracker that acknowledges them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+
+use gemel_store_api::StoreError;
+
+use crate::batch::Entry;
+use crate::sharing::PinnedBlocks;
+
+/// Queued log records that are acknowledged together.
+pub(crate) struct Pending {
+    pub(crate) items: VecDeque<Item>,
+    pub(crate) tracker: Rc<Tracker>,
+}
+
+/// One queued log record.
+#[derive(Clone)]
+pub(crate) struct Item {
+    pub(crate) entry: Entry,
+    /// The payload block, if the entry has one: [`BLOCK_SIZE`] bytes, block-aligned.
+    pub(crate) payload: Option<Bytes>,
+    /// The number of blocks for which new space was reserved.
+    pub(crate) new_blocks: u32,
+}
+
+/// The result of an append. It is cancelled only if the log is dropped.
+pub(crate) type Completion = oneshot::Receiver<Result<(), StoreError>>;
+
+/// Tracks an append until all batches that hold parts of it are durable.
+pub(crate) struct Tracker {
+    /// Parts that are queued or in flight.
+    parts: Cell<usize>,
+    /// Pins the locations of shared blocks against reuse until the append has settled.
+    shared: RefCell<Vec<Rc<PinnedBlocks>>>,
+    done: RefCell<Option<oneshot::Sender<Result<(), StoreError>>>>,
+}
+
+impl Tracker {
+    /// A tracker, and the receiver of the append's result.
+    pub(crate) fn new() -> (Rc<Self>, Completion) {
+        let (sender, receiver) = oneshot::channel();
+        let (parts, shared) = (Cell::new(1), RefCell::default());
+        (Rc::new(Self { parts, shared, done: RefCell::new(Some(sender)) }), receiver)
+    }
+
+    /// Keeps `shared` pinned until the append has settled.
+    pub(super) fn hold(&self, shared: Vec<Rc<PinnedBlocks>>) {
+        *self.shared.borrow_mut() = shared;
+    }
+
+    /// Records that a batch has taken only some of the queued records, which makes one more part.
+    pub(super) fn split_part(&self) {
+        self.parts.set(self.parts.get() + 1);
+    }
+
+    /// Records that one part has settled. The last part completes the append.
+    pub(super) fn part_settled(&self) {
+        self.parts.set(self.parts.get() - 1);
+        if self.parts.get() == 0 {
+            self.complete(Ok(()));
+        }
+    }
+
+    /// Completes the append with `result`, unless it was completed before.
+    pub(super) fn complete(&self, result: Result<(), StoreError>) {
+        if let Some(sender) = self.done.borrow_mut().take() {
+            // The caller may have dropped its future. The append takes effect regardless.
+            let _ = sender.send(result);
+        }
+    }
+}
