@@ -123,8 +123,8 @@ async fn run(shared: Rc<Shared>) {
             return;
         }
         let began = shared.runtime.now();
-        let turned = step(&shared).await;
-        let has_failed = matches!(turned, Err(StoreError::Medium { .. }));
+        let stepped = step(&shared).await;
+        let has_failed = matches!(stepped, Err(StoreError::Medium { .. }));
         if !has_failed {
             failing_since = None;
         } else if began.since(*failing_since.get_or_insert(began)) < TRANSIENT_ERROR_LIMIT {
@@ -133,7 +133,7 @@ async fn run(shared: Rc<Shared>) {
             continue;
         }
         shared.compaction.has_failed.set(has_failed);
-        match turned {
+        match stepped {
             Ok(true) => {
                 shared.log.work().notify();
                 shared.progress.notify();
@@ -201,7 +201,7 @@ async fn step(shared: &Rc<Shared>) -> Result<bool, StoreError> {
 
 /// Starts a full compaction if one is needed and no merge is in progress.
 pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
-    let given_up = {
+    let unreleased = {
         let contents = shared.contents.borrow();
         let Some(map) = contents.tree() else { return };
         let is_wanted = shared.compaction.is_full_wanted.get() || is_full_merge_due(shared, map);
@@ -219,7 +219,7 @@ pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
     shared.compaction.awaits_checkpoint.set(false);
     let contents = shared.contents.borrow();
     if !is_written {
-        contents.tree().into_iter().for_each(|map| map.tree().expect_no_full_merge(&given_up));
+        contents.tree().into_iter().for_each(|map| map.tree().expect_no_full_merge(&unreleased));
         shared.compaction.lacks_checkpoint.set(Some(shared.statistics.checkpoints.get()));
     }
     if contents.tree().is_some_and(|map| map.tree().begin_full_merge()) {

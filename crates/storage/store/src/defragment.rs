@@ -46,37 +46,37 @@ impl Default for IdleThreshold {
 
 /// Starts the task.
 pub(super) fn start(shared: &Rc<Shared>) {
-    let Some(quiet) = shared.options.defragment else { return };
+    let Some(threshold) = shared.options.defragment else { return };
     let sampler = WriteSampler {
         shared: Rc::downgrade(shared),
-        quiet,
+        threshold,
         written: 0,
-        quiet_looks: 0,
-        busy_looks: 0,
+        idle_samples: 0,
+        busy_samples: 0,
         written_at_turn: 0,
     };
     shared.runtime.spawn(Box::pin(run(sampler, shared.runtime.clone())));
 }
 
 async fn run(mut sampler: WriteSampler, runtime: RuntimeHandle) {
-    let mut order = Progress::default();
+    let mut progress = Progress::default();
     loop {
         // Hold no reference to the store while sleeping, or its disks would stay open after it is closed.
-        runtime.sleep(sampler.quiet.look).await;
+        runtime.sleep(sampler.threshold.look).await;
         let Some(shared) = sampler.shared.upgrade().filter(|shared| !shared.is_stopped()) else { return };
-        let is_quiet = sampler.look(&shared.statistics);
-        let is_due = (is_quiet || sampler.is_overdue())
-            && order.needs_pass(&shared.contents.borrow(), sampler.written);
+        let is_idle = sampler.sample(&shared.statistics);
+        let is_due = (is_idle || sampler.is_overdue())
+            && progress.needs_pass(&shared.contents.borrow(), sampler.written);
         // Once the log has wrapped around, the cleaner frees only as much as is requested.
         let target = if is_due { shared.space.segments_filled_by(WINDOW_BLOCKS) } else { 0 };
         shared.space.set_defragment_target(target);
         if is_due && !has_room(&shared.space) {
             shared.progress.notify();
         } else if is_due {
-            let budget = Some(sampler.begin_turn()).filter(|_| !is_quiet);
+            let budget = Some(sampler.begin_turn()).filter(|_| !is_idle);
             // After a read error, do not retry until new data has been written.
-            if pass(&shared, &sampler, &mut order, budget).await != Ok(false) {
-                order.written = Some(sampler.written);
+            if pass(&shared, &sampler, &mut progress, budget).await != Ok(false) {
+                progress.written = Some(sampler.written);
             }
         }
     }
@@ -104,38 +104,38 @@ impl Progress {
 /// Samples the hosts' write rate.
 struct WriteSampler {
     shared: Weak<Shared>,
-    quiet: IdleThreshold,
+    threshold: IdleThreshold,
     written: u64,
-    quiet_looks: u32,
+    idle_samples: u32,
     /// The samples since the last turn, and the count of written blocks at that time.
-    busy_looks: u32,
+    busy_samples: u32,
     written_at_turn: u64,
 }
 
 impl WriteSampler {
     /// Takes a sample, and returns whether hosts are idle.
-    fn look(&mut self, statistics: &Statistics) -> bool {
+    fn sample(&mut self, statistics: &Statistics) -> bool {
         let written = statistics.written_blocks.get();
-        let is_little = written - std::mem::replace(&mut self.written, written) <= self.quiet.most_blocks;
-        self.quiet_looks = if is_little { self.quiet_looks.saturating_add(1) } else { 0 };
-        self.busy_looks = self.busy_looks.saturating_add(1);
-        self.quiet_looks >= self.quiet.looks
+        let is_little = written - std::mem::replace(&mut self.written, written) <= self.threshold.most_blocks;
+        self.idle_samples = if is_little { self.idle_samples.saturating_add(1) } else { 0 };
+        self.busy_samples = self.busy_samples.saturating_add(1);
+        self.idle_samples >= self.threshold.looks
     }
 
     /// Whether hosts have left no pause for too long.
     fn is_overdue(&self) -> bool {
-        self.busy_looks >= self.quiet.looks.saturating_mul(PATIENCE_FACTOR)
+        self.busy_samples >= self.threshold.looks.saturating_mul(OVERDUE_FACTOR)
     }
 
     /// Returns the number of blocks that may be moved if hosts are busy.
     fn begin_turn(&mut self) -> u64 {
-        self.busy_looks = 0;
+        self.busy_samples = 0;
         (self.written - std::mem::replace(&mut self.written_at_turn, self.written)) / 2
     }
 
     fn is_over(&self, shared: &Shared) -> bool {
         let written = shared.statistics.written_blocks.get() - self.written;
-        written > self.quiet.most_blocks * u64::from(self.quiet.looks) || shared.is_stopped()
+        written > self.threshold.most_blocks * u64::from(self.threshold.looks) || shared.is_stopped()
     }
 }
 
@@ -144,23 +144,23 @@ impl WriteSampler {
 async fn pass(
     shared: &Rc<Shared>,
     sampler: &WriteSampler,
-    order: &mut Progress,
+    progress: &mut Progress,
     mut budget: Option<u64>,
 ) -> Result<bool, StoreError> {
     let volumes: BTreeMap<VolumeId, Version> = {
         let contents = shared.contents.borrow();
         contents.volumes.iter().map(|(volume, state)| (*volume, state.newest)).collect()
     };
-    order.through.retain(|volume, _| volumes.contains_key(volume));
-    order.stopped_at.retain(|volume, _| volumes.contains_key(volume));
+    progress.through.retain(|volume, _| volumes.contains_key(volume));
+    progress.stopped_at.retain(|volume, _| volumes.contains_key(volume));
     for (volume, newest) in volumes {
-        let since = order.through.get(&volume).copied().unwrap_or_default();
-        let (first, through) = order.stopped_at.get(&volume).copied().unwrap_or((BlockAddress(0), newest));
+        let since = progress.through.get(&volume).copied().unwrap_or_default();
+        let (first, through) = progress.stopped_at.get(&volume).copied().unwrap_or((BlockAddress(0), newest));
         let mut next = Some(first).filter(|_| since != through);
         while let Some(at) = next {
             let is_over = budget.map_or(sampler.is_over(shared), |left| left == 0 || shared.is_stopped());
             if is_over || !has_room(&shared.space) {
-                order.stopped_at.insert(volume, (at, through));
+                progress.stopped_at.insert(volume, (at, through));
                 return Ok(false);
             }
             let map_changes =
@@ -182,13 +182,13 @@ async fn pass(
                 }
                 Outcome::Unchanged => shared.runtime.give_way().await,
                 Outcome::NoSpace => {
-                    order.stopped_at.insert(volume, (window, through));
+                    progress.stopped_at.insert(volume, (window, through));
                     return Ok(false);
                 }
             }
         }
-        order.through.insert(volume, through);
-        order.stopped_at.remove(&volume);
+        progress.through.insert(volume, through);
+        progress.stopped_at.remove(&volume);
     }
     Ok(true)
 }
@@ -244,7 +244,7 @@ async fn defragment_window(
 }
 
 /// Without a pause in host writes, a turn is due after this many times the idle period.
-const PATIENCE_FACTOR: u32 = 30;
+const OVERDUE_FACTOR: u32 = 30;
 /// Blocks that are examined and moved together: 4 MiB.
 const WINDOW_BLOCKS: u64 = 1024;
 /// Blocks are scattered if their average run is shorter than this.

@@ -118,8 +118,10 @@ impl Store {
                 .await
                 .map_err(|_| RecoveryError::Offline)?;
         }
-        let (noting, given_up) = (shared.clone(), recovered.given_up);
-        shared.runtime.spawn(Box::pin(async move { rebuild::note_lost_blocks(&noting, &given_up).await }));
+        let (for_task, lost_entries) = (shared.clone(), recovered.lost_entries);
+        shared
+            .runtime
+            .spawn(Box::pin(async move { rebuild::note_lost_blocks(&for_task, &lost_entries).await }));
         log::start(&shared);
         checkpointer::start(&shared);
         cleaner::start(&shared);

@@ -330,13 +330,16 @@ async fn rebuild_disk(shared: &Rc<Shared>, mut rebuild: RebuildRecord) {
             shared.runtime.sleep(UNREAD_PAUSE).await;
         }
     }
-    if !is_there(shared, disk) {
+    if !is_being_rebuilt(shared, disk) {
         return;
     }
     // Data that recovery needs may have been unreadable on another disk. Its row was then rebuilt as zeros.
     let _ = checkpoint::write(shared).await;
     let flushed = shared.array.flush().await;
-    if flushed.is_ok() && is_there(shared, disk) && shared.array.finish_rebuild(slot, disk).await.is_ok() {
+    if flushed.is_ok()
+        && is_being_rebuilt(shared, disk)
+        && shared.array.finish_rebuild(slot, disk).await.is_ok()
+    {
         (shared.events)(Event {
             severity: Severity::Info,
             kind: "disk-rebuilt",
@@ -346,7 +349,7 @@ async fn rebuild_disk(shared: &Rc<Shared>, mut rebuild: RebuildRecord) {
 }
 
 /// Whether this very disk is still being rebuilt. If it fails, another may take its slot immediately.
-fn is_there(shared: &Shared, disk: Uuid) -> bool {
+fn is_being_rebuilt(shared: &Shared, disk: Uuid) -> bool {
     !shared.is_stopped() && !shared.array.is_offline() && shared.array.rebuilding_disk() == Some(disk)
 }
 
@@ -357,7 +360,7 @@ async fn save(shared: &Shared, disk: Uuid, rebuild: &mut RebuildRecord) -> Resul
     let cursor = shared.array.next_unproven(SegmentIndex(0)).map_or(count, |segment| segment.0);
     rebuild.cursor = (cursor + ahead).min(count);
     shared.array.flush().await.map_err(drop)?;
-    if !is_there(shared, disk) {
+    if !is_being_rebuilt(shared, disk) {
         return Err(());
     }
     shared.array.commit_rebuild(disk, *rebuild).await.map_err(drop)
@@ -368,7 +371,7 @@ async fn leave_open_segments(shared: &Rc<Shared>, disk: Uuid) {
     for head in 0..HEADS {
         let current = shared.log.position().heads[head].current;
         let is_left = current.is_none_or(|open| !shared.array.is_unproven(open.segment));
-        if is_left || !is_there(shared, disk) {
+        if is_left || !is_being_rebuilt(shared, disk) {
             continue;
         }
         background::advance_head(shared, head).await;
@@ -389,7 +392,7 @@ async fn rebuild_segment(
     }
     // While this lock is held, no segment is freed and no checkpoint is written.
     let _no_release = shared.checkpoints.lock().await;
-    if !is_there(shared, disk) {
+    if !is_being_rebuilt(shared, disk) {
         return Outcome::Ended;
     }
     let info = shared.segments.get(index);
@@ -413,13 +416,14 @@ async fn rebuild_segment(
         return Outcome::Ended;
     };
     // Unreadable rows would be rebuilt as zeros permanently.
-    let may_be_given = async || !shared.array.has_predecessor(slot, index) && shared.array.is_silent().await;
-    if image.is_partial() && (!was_unread || may_be_given().await) {
+    let may_become_readable =
+        async || !shared.array.has_predecessor(slot, index) && shared.array.is_silent().await;
+    if image.is_partial() && (!was_unread || may_become_readable().await) {
         return Outcome::Unread;
     }
     let mut column = reconstruct(&image, &info, slot);
     if shared.array.has_predecessor(slot, index) {
-        keep_what_was_there(&image, &info, slot, &mut column);
+        prefer_retired_blocks(&image, &info, slot, &mut column);
     }
     report_damage(shared, &image, index, &info, (slot, &column)).await;
     let data = column.freeze();
@@ -451,12 +455,12 @@ fn reconstruct(image: &SegmentImage, info: &Segment, slot: Slot) -> AlignedBuf {
 
 /// Uses the retired disk's block instead of the reconstructed one in each row where another disk is unreadable or
 /// corrupt.
-fn keep_what_was_there(image: &SegmentImage, info: &Segment, slot: Slot, column: &mut AlignedBuf) {
+fn prefer_retired_blocks(image: &SegmentImage, info: &Segment, slot: Slot, column: &mut AlignedBuf) {
     let block = |row: u32| row as usize * BLOCK_SIZE..(row as usize + 1) * BLOCK_SIZE;
     let others = info.members.without(slot);
     let rows = (column.len() / BLOCK_SIZE) as u32;
-    let is_given = |row: u32| others.iter().all(|other| image.raw(other, row).is_some());
-    let mut suspect: BTreeSet<u32> = (0..rows).filter(|row| !is_given(*row)).collect();
+    let is_readable = |row: u32| others.iter().all(|other| image.raw(other, row).is_some());
+    let mut suspect: BTreeSet<u32> = (0..rows).filter(|row| !is_readable(*row)).collect();
     let accept = |header: &BatchHeader| info.has_header(header) && header.number <= info.last_batch;
     let batches = image.batches(&[info.members], accept);
     for (entry, place) in batches.iter().flat_map(BatchHeader::entries_with_places) {

@@ -53,8 +53,8 @@ impl Store {
             while shared.segments.victims().contains(&place.segment()) {
                 shared.runtime.sleep(PAUSE).await;
             }
-            let is_given_up = |(_, shown): &(VolumeId, MapEntry)| shown.value == MapValue::Lost;
-            if !self.shown(volume, at, address).await?.as_ref().is_some_and(is_given_up) {
+            let is_lost = |(_, shown): &(VolumeId, MapEntry)| shown.value == MapValue::Lost;
+            if !self.shown(volume, at, address).await?.as_ref().is_some_and(is_lost) {
                 return Ok(true);
             }
         }

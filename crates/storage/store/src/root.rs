@@ -84,7 +84,7 @@ impl Root {
         bytes.put_u8(u8::from(self.replay.is_some()));
         self.replay.iter().for_each(|position| put_position(&mut bytes, position));
         bytes.put_u16(self.joints.len() as u16);
-        self.joints.iter().for_each(|joint| put_position(&mut bytes, joint));
+        self.joints.iter().for_each(|boundary| put_position(&mut bytes, boundary));
         bytes
     }
 
@@ -116,11 +116,11 @@ impl Root {
         if reader.u8()? == 1 {
             root.replay = Some(read_position(reader)?);
         }
-        let joints = usize::from(reader.u16()?);
-        if joints > MAX_RECOVERY_BOUNDARIES {
+        let boundaries = usize::from(reader.u16()?);
+        if boundaries > MAX_RECOVERY_BOUNDARIES {
             return Ok(None);
         }
-        for _ in 0..joints {
+        for _ in 0..boundaries {
             root.joints.push(read_position(reader)?);
         }
         Ok(Some(root))

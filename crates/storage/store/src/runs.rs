@@ -151,16 +151,16 @@ mod tests {
                 next = next.offset(1);
             }
         }
-        let told = |runs: &Runs| -> Vec<_> {
+        let summary = |runs: &Runs| -> Vec<_> {
             let rows = |run: &Run| match &run.source {
                 Source::Rows { place, checksums } => (run.first.0, run.count, place.row(), checksums.clone()),
                 Source::Zeros | Source::Lost => panic!("all is data"),
             };
             runs.all.iter().map(rows).collect()
         };
-        assert_eq!(told(&whole), told(&singly));
+        assert_eq!(summary(&whole), summary(&singly));
         let heads: Vec<_> =
-            told(&whole).into_iter().map(|(first, count, row, _)| (first, count, row)).collect();
+            summary(&whole).into_iter().map(|(first, count, row, _)| (first, count, row)).collect();
         assert_eq!(
             heads,
             [(1000, 256, 0), (1256, 256, 256), (1512, 256, 512), (1768, 32, 768), (1800, 4, 900)]

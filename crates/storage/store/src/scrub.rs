@@ -145,7 +145,7 @@ pub(super) async fn scrub_segment(
     };
     if !is_checkpoint && is_missing {
         // Release the lock: scanning a large map takes longer than writes can go without a checkpoint.
-        let _held = shared.segments.pin(index);
+        let _pin = shared.segments.pin(index);
         drop(no_release);
         scrub_by_map(shared, (&image, through), index, &info, &mut report).await?;
     }

@@ -46,7 +46,7 @@ pub(super) struct Sharing {
     /// Whether dead ranges are being pruned.
     is_sweeping: Cell<bool>,
     /// The number of ranges when the last full sweep began.
-    looked_at: Cell<usize>,
+    ranges_at_last_sweep: Cell<usize>,
 }
 
 impl Sharing {
@@ -73,7 +73,7 @@ struct SourceLookup {
 }
 
 /// Looks up blocks; `None` if they cannot be shared.
-async fn look(
+async fn look_up(
     shared: &Rc<Shared>,
     source: VolumeId,
     from: BlockAddress,
@@ -111,11 +111,11 @@ async fn look_up_when_pinnable(
     count: u64,
     is_wanted: impl Fn(&SourceLookup) -> bool,
 ) -> Result<Option<SourceLookup>, StoreError> {
-    let most = shared.space.shape().max_pinned_segments();
+    let limit = shared.space.shape().max_pinned_segments();
     loop {
-        let found = look(shared, source, from, count).await?;
+        let found = look_up(shared, source, from, count).await?;
         let Some(found) = found.filter(&is_wanted) else { return Ok(None) };
-        let may_pin = || shared.segments.may_pin_for_copy(&found.segments, most);
+        let may_pin = || shared.segments.may_pin_for_copy(&found.segments, limit);
         if may_pin() {
             return Ok(Some(found));
         }
@@ -145,9 +145,9 @@ fn digest(runs: &[Run]) -> Crc32 {
 }
 
 /// Pins the result of a lookup. Call it right after the lookup, without yielding.
-fn pin(shared: &Shared, look: SourceLookup, blocks: SharedBlocks) -> Rc<PinnedBlocks> {
-    let pin = shared.segments.pin_for_copy(look.segments);
-    let found = Rc::new(PinnedBlocks { blocks, runs: look.runs, pin });
+fn pin(shared: &Shared, lookup: SourceLookup, blocks: SharedBlocks) -> Rc<PinnedBlocks> {
+    let pin = shared.segments.pin_for_copy(lookup.segments);
+    let found = Rc::new(PinnedBlocks { blocks, runs: lookup.runs, pin });
     let mut all = shared.sharing.found.borrow_mut();
     all.retain(|found| found.strong_count() > 0);
     all.push(Rc::downgrade(&found));
@@ -167,13 +167,13 @@ pub(super) async fn find(
     if count == 0 || count > MAX_SHARED_BLOCKS || shared.segments.table().sharers().len() >= MAX_SHARERS {
         return Ok(None);
     }
-    let most = shared.space.shape().max_pinned_segments().min(2 + (count / MIN_IN_SEGMENT) as usize);
-    let lies_together = |look: &SourceLookup| look.segments.len() <= most;
-    let look = look_up_when_pinnable(shared, source, from, count, lies_together).await?;
-    let Some(look) = look else { return Ok(None) };
-    let through = shared.contents.borrow().volumes.get(&source).map_or(look.newest, |state| state.newest);
-    let blocks = SharedBlocks { source, from, count, through, digest: look.digest };
-    let found = pin(shared, look, blocks);
+    let limit = shared.space.shape().max_pinned_segments().min(2 + (count / MIN_IN_SEGMENT) as usize);
+    let is_contiguous = |lookup: &SourceLookup| lookup.segments.len() <= limit;
+    let lookup = look_up_when_pinnable(shared, source, from, count, is_contiguous).await?;
+    let Some(lookup) = lookup else { return Ok(None) };
+    let through = shared.contents.borrow().volumes.get(&source).map_or(lookup.newest, |state| state.newest);
+    let blocks = SharedBlocks { source, from, count, through, digest: lookup.digest };
+    let found = pin(shared, lookup, blocks);
     Ok(can_add_ranges(shared, found.pin.segments()).await?.then_some(found))
 }
 
@@ -186,16 +186,17 @@ impl Store {
 
     /// Looks up and pins the blocks that another store found ([`find`]), if they are identical here.
     pub(super) async fn find_again(&self, blocks: &SharedBlocks) -> Prepared {
-        let is_same = |look: &SourceLookup| look.digest == blocks.digest && look.newest <= blocks.through;
+        let is_same =
+            |lookup: &SourceLookup| lookup.digest == blocks.digest && lookup.newest <= blocks.through;
         for is_again in [false, true] {
             // Earlier writes may not have settled.
             if is_again && self.flush().await.is_err() {
                 break;
             }
-            let look =
+            let lookup =
                 look_up_when_pinnable(self.shared(), blocks.source, blocks.from, blocks.count, is_same).await;
-            if let Ok(Some(look)) = look {
-                let found = pin(self.shared(), look, *blocks);
+            if let Ok(Some(lookup)) = lookup {
+                let found = pin(self.shared(), lookup, *blocks);
                 // The primary has already decided to share. Here, exceeding the limit only triggers pruning of dead
                 // ranges.
                 let many = |segment: &SegmentIndex| {
@@ -253,12 +254,12 @@ impl Record {
     fn put(&mut self, mut place: Location, mut checksums: &[Crc32], all: &mut Vec<(Entry, Option<Bytes>)>) {
         let mut binder = Binder::default();
         while !checksums.is_empty() {
-            let room = BLOCK_SIZE.saturating_sub(self.bytes.len() + RUN_HEAD_BYTES) / 4;
-            if room == 0 {
+            let capacity = BLOCK_SIZE.saturating_sub(self.bytes.len() + RUN_HEAD_BYTES) / 4;
+            if capacity == 0 {
                 self.finish(all);
                 continue;
             }
-            let (now, rest) = checksums.split_at(room.min(checksums.len()));
+            let (now, rest) = checksums.split_at(capacity.min(checksums.len()));
             self.bytes.put_u64(place.bits());
             self.bytes.put_u16(now.len() as u16);
             for checksum in now {
@@ -369,12 +370,12 @@ async fn is_live(shared: &Shared, segment: SegmentIndex, range: SharedRange) -> 
 /// Whether more ranges may share blocks in these segments. Each range slows down cleaning and scrubbing, so their
 /// number is limited. Dead ranges are pruned first.
 async fn can_add_ranges(shared: &Shared, segments: &BTreeSet<SegmentIndex>) -> Result<bool, StoreError> {
-    let (most, mut has_room) = (max_ranges_per_segment(&shared.array), true);
+    let (limit, mut has_room) = (max_ranges_per_segment(&shared.array), true);
     for segment in segments {
         let count = || shared.segments.table().sharers().of(*segment).count();
-        if count() >= most {
+        if count() >= limit {
             prune_dead_ranges(shared, *segment).await?;
-            has_room = has_room && count() < most;
+            has_room = has_room && count() < limit;
         }
     }
     Ok(has_room)
@@ -413,9 +414,10 @@ fn sweep(shared: &Rc<Shared>, segments: BTreeSet<SegmentIndex>) {
 fn sweep_if_many(shared: &Rc<Shared>) {
     let segments = shared.segments.table();
     let sharers = segments.sharers();
-    let due = (shared.sharing.looked_at.get() + MAX_SHARERS / 16).clamp(MAX_SHARERS / 2, MAX_SHARERS);
+    let due =
+        (shared.sharing.ranges_at_last_sweep.get() + MAX_SHARERS / 16).clamp(MAX_SHARERS / 2, MAX_SHARERS);
     if sharers.len() >= due {
-        shared.sharing.looked_at.set(sharers.len());
+        shared.sharing.ranges_at_last_sweep.set(sharers.len());
         sweep(shared, sharers.iter().map(|(segment, _)| segment).collect());
     }
 }
@@ -459,10 +461,10 @@ mod tests {
         let pin = Segments::new(table, Default::default(), Default::default()).pin_for_copy(BTreeSet::new());
         let found = PinnedBlocks { blocks, runs, pin };
         let version = Version { epoch: 1, sequence: 7 };
-        let statements = found.log_entries(VolumeId(2), BlockAddress(100), version);
+        let entries = found.log_entries(VolumeId(2), BlockAddress(100), version);
         let mut next = 100;
-        let mut said = Vec::new();
-        for (entry, payload) in &statements {
+        let mut mapped = Vec::new();
+        for (entry, payload) in &entries {
             assert_eq!(
                 (entry.address, entry.volume, entry.version),
                 (BlockAddress(next), VolumeId(2), version)
@@ -472,19 +474,19 @@ mod tests {
                 Content::Shared { blocks, length, .. } => {
                     let record = &payload.as_ref().unwrap()[..usize::from(length)];
                     let extents = extents(record, blocks, version).unwrap();
-                    said.extend(extents.iter().flat_map(MapExtent::entries).map(|entry| entry.value));
+                    mapped.extend(extents.iter().flat_map(MapExtent::entries).map(|entry| entry.value));
                     assert_eq!(super::extents(&record[1..], blocks, version), None);
                     next += u64::from(blocks);
                 }
                 other => panic!("{other:?}"),
             }
         }
-        assert_eq!((next, said.len()), (1605, 1502));
+        assert_eq!((next, mapped.len()), (1605, 1502));
         let data = |place, checksum, address| {
             let identity = BlockIdentity { volume: VolumeId(2), address: BlockAddress(address), version };
             MapValue::Data { place, checksum: Crc32(checksum).bind(&identity) }
         };
-        assert_eq!(said[1499], data(place(1, 1508), 1499, 1599));
-        assert_eq!(said[1501], data(place(2, 1), 1, 1604));
+        assert_eq!(mapped[1499], data(place(1, 1508), 1499, 1599));
+        assert_eq!(mapped[1501], data(place(2, 1), 1, 1604));
     }
 }

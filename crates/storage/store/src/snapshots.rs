@@ -116,11 +116,11 @@ impl Snapshots {
         if self.contains(snapshot) {
             return true;
         }
-        let (count, most) = match recovery_point_of(record) {
+        let (count, limit) = match recovery_point_of(record) {
             Some(_) => (self.versions.len() - self.others.len(), MAX_RECOVERY_POINTS),
             None => (self.others.len(), MAX_SNAPSHOTS),
         };
-        count + self.pending.len() < most
+        count + self.pending.len() < limit
     }
 
     /// Records that a snapshot was appended. Later appends are accounted as if it existed.

@@ -195,9 +195,9 @@ impl PoolTables {
             };
             parts.push(TableSegment { at, members });
         }
-        let room: u64 = parts.iter().map(|part| u64::from(part.capacity(geometry))).sum();
+        let capacity: u64 = parts.iter().map(|part| u64::from(part.capacity(geometry))).sum();
         let is_used = |part: &TableSegment| segments.get(part.at.segment).state != SegmentState::Free;
-        if u64::from(blocks) > room || parts.iter().any(is_used) {
+        if u64::from(blocks) > capacity || parts.iter().any(is_used) {
             return Ok(false);
         }
         for part in &parts {

@@ -54,7 +54,7 @@ pub(super) async fn collect(
     let header_bytes = shared.array.geometry().data_blocks(info.members) as usize * ENTRY_COST_BYTES;
     let (listed, has_all_headers) =
         compute(&*shared.runtime, header_bytes, move || list(&listing, &info, live)).await;
-    let (mut referenced, unknown) = sort_out(shared, segment, listed);
+    let (mut referenced, unknown) = drop_dead(shared, segment, listed);
     // On hard disks, a lookup takes a seek, which costs more than the move that it may save.
     if is_mostly_live(&shared.array, &info) && !shared.options.has_hard_disks {
         referenced = without_overwritten(shared, &referenced).await;
@@ -100,7 +100,7 @@ fn list(image: &SegmentImage, segment: &Segment, live: MemberSet) -> (Vec<Block>
 }
 
 /// Drops the blocks that are known to be dead. Returns those that can be moved without a lookup, and the others.
-fn sort_out(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> (Vec<Block>, Vec<Block>) {
+fn drop_dead(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> (Vec<Block>, Vec<Block>) {
     let (contents, segments) = (shared.contents.borrow(), shared.segments.table());
     let Some(bitmap) = segments.liveness.of(segment, segments.get(segment)) else {
         return (Vec::new(), blocks);

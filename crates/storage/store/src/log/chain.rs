@@ -279,19 +279,19 @@ impl Chain {
             return None;
         }
         let (open, rows) = writable?;
-        let (mut load, mut bulk_blocks) = (self.empty_batch(queue, open, rows, resources), 0);
+        let (mut contents, mut bulk_blocks) = (self.empty_batch(queue, open, rows, resources), 0);
         match queue {
             FOREGROUND => {
                 bulk_blocks =
-                    self.appends.fill(&mut load, bulk_in_flight, &|volume| bypasses(volume) == is_bypass);
+                    self.appends.fill(&mut contents, bulk_in_flight, &|volume| bypasses(volume) == is_bypass);
                 if tier == Some(Tier::Capacity) {
-                    load.pad_with(&mut self.moves);
+                    contents.pad_with(&mut self.moves);
                 }
             }
-            CLEANING => load.take(&mut self.moves, |_| true),
-            _ => load.take(&mut self.promotions, |_| true),
+            CLEANING => contents.take(&mut self.moves, |_| true),
+            _ => contents.take(&mut self.promotions, |_| true),
         }
-        Some(self.append((queue, head), open, (load, bulk_blocks), resources))
+        Some(self.append((queue, head), open, (contents, bulk_blocks), resources))
     }
 
     /// The limits of a batch of `queue` that has up to `rows` rows in `open`.
@@ -322,19 +322,19 @@ impl Chain {
         &mut self,
         (queue, head): (usize, usize),
         open: OpenSegment,
-        (load, bulk_blocks): (BatchContents, usize),
+        (contents, bulk_blocks): (BatchContents, usize),
         resources: &BatchResources<'_>,
     ) -> Batch {
         let may_be_narrow =
             resources.allows_narrow_stripes && open.has_batch && open.members.is_within(resources.live);
-        let members = match may_be_narrow && header_blocks(load.entries()) == 1 {
-            true => narrow::members_for(open.members, open.row, 1 + load.blocks()),
+        let members = match may_be_narrow && header_blocks(contents.entries()) == 1 {
+            true => narrow::members_for(open.members, open.row, 1 + contents.blocks()),
             false => open.members,
         };
         let columns = data_columns(members);
-        let is_alone = self.in_flight.is_empty() && load.blocks() <= SMALL_BLOCKS;
+        let is_alone = self.in_flight.is_empty() && contents.blocks() <= SMALL_BLOCKS;
         self.in_flight.iter_mut().for_each(|batch| batch.is_alone = false);
-        let BatchContents { items, trackers, .. } = load;
+        let BatchContents { items, trackers, .. } = contents;
         let (entries, payloads, new_blocks) = split_items(items);
         let records = record_payloads(&entries, &payloads);
         let format = if members == open.members { MIN_FORMAT } else { EXPANSION_FORMAT };

@@ -130,11 +130,11 @@ mod tests {
         for (moves, taken) in
             [(&[10, 20, 30, 40, 50][..], 3), (&[10, 20, 21, 40], 1), (&[10, 20], 1), (&[10], 0)]
         {
-            let (mut load, (mut moves, mut done)) = (BatchContents::new(100, 5), waiting(moves));
-            load.take(&mut waiting(&[1]).0, |_| true);
-            load.pad_with(&mut moves);
-            assert_eq!(load.items.len(), 1 + taken);
-            load.trackers.iter().for_each(|tracker| tracker.part_settled());
+            let (mut contents, (mut moves, mut done)) = (BatchContents::new(100, 5), waiting(moves));
+            contents.take(&mut waiting(&[1]).0, |_| true);
+            contents.pad_with(&mut moves);
+            assert_eq!(contents.items.len(), 1 + taken);
+            contents.trackers.iter().for_each(|tracker| tracker.part_settled());
             assert_eq!(done.try_recv(), Ok(None), "the others are still to be moved");
         }
     }
@@ -142,10 +142,10 @@ mod tests {
     /// A rebuild sends an empty append to make the cleaner's head leave its segment.
     #[test]
     fn an_empty_append_waits_for_a_batch_of_its_own_head() {
-        let (mut load, (mut moves, _done)) = (BatchContents::new(100, 5), waiting(&[]));
-        load.take(&mut moves, is_isolated_move);
-        assert_eq!((moves.len(), load.trackers.len()), (1, 0));
-        load.take(&mut moves, |_| true);
-        assert_eq!((moves.len(), load.trackers.len()), (0, 1));
+        let (mut contents, (mut moves, _done)) = (BatchContents::new(100, 5), waiting(&[]));
+        contents.take(&mut moves, is_isolated_move);
+        assert_eq!((moves.len(), contents.trackers.len()), (1, 0));
+        contents.take(&mut moves, |_| true);
+        assert_eq!((moves.len(), contents.trackers.len()), (0, 1));
     }
 }

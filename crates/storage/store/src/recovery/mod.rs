@@ -109,7 +109,7 @@ pub(crate) struct Recovered {
     pub(crate) position: LogPosition,
     pub(crate) report: RecoveryReport,
     /// The replayed records in which the cleaner marked blocks as lost.
-    pub(crate) given_up: Vec<Entry>,
+    pub(crate) lost_entries: Vec<Entry>,
     pub(crate) salvage: Salvage,
 }
 
@@ -172,10 +172,10 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
         followed => followed?,
     }
     let KeptBatches { headers, records, position, report } = walk.keep_complete_batches().await?;
-    let mut given_up = Vec::new();
+    let mut lost_entries = Vec::new();
     for header in headers {
         apply(array, &mut contents, &mut segments, (&header, &records), &mut salvage).await?;
-        given_up.extend(header.entries.into_iter().filter(|entry| entry.content == Content::Lost));
+        lost_entries.extend(header.entries.into_iter().filter(|entry| entry.content == Content::Lost));
     }
 
     match finish(&mut contents, &mut segments, &position) {
@@ -186,7 +186,7 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
     if !mutant::is(Mutant::TailNotFlushed) {
         array.flush().await.map_err(offline)?;
     }
-    Ok(Recovered { contents, segments, root, position, report, given_up, salvage })
+    Ok(Recovered { contents, segments, root, position, report, lost_entries, salvage })
 }
 
 /// Opens a new pool: allocates the segments of both heads.
@@ -205,8 +205,8 @@ fn first_opening(
             segment.ok_or(RecoveryError::TooSmall)?;
         }
     }
-    let (report, given_up, salvage) = Default::default();
-    Ok(Recovered { contents, segments, root, position, report, given_up, salvage })
+    let (report, lost_entries, salvage) = Default::default();
+    Ok(Recovered { contents, segments, root, position, report, lost_entries, salvage })
 }
 
 /// Corrects the segments' states and counts after replay.

@@ -26,7 +26,7 @@ use crate::stripe::StoredStripe;
 /// Follows the chain of batches.
 pub(super) struct Walk<'a> {
     array: &'a Array,
-    joints: &'a [LogPosition],
+    boundaries: &'a [LogPosition],
     /// The batches in the chain, and the positions before the first and after each one.
     headers: Vec<BatchHeader>,
     positions: Vec<LogPosition>,
@@ -54,11 +54,11 @@ pub(super) struct KeptBatches {
 }
 
 impl<'a> Walk<'a> {
-    pub(super) fn new(array: &'a Array, start: LogPosition, joints: &'a [LogPosition]) -> Self {
-        let last_joint = joints.last().unwrap_or(&start);
+    pub(super) fn new(array: &'a Array, start: LogPosition, boundaries: &'a [LogPosition]) -> Self {
+        let last_boundary = boundaries.last().unwrap_or(&start);
         Self {
             array,
-            joints,
+            boundaries,
             headers: Vec::new(),
             positions: vec![start],
             damaged: Vec::new(),
@@ -67,8 +67,8 @@ impl<'a> Walk<'a> {
             images: Vec::new(),
             rereads: 0,
             // The previous recovery kept and flushed everything up to its boundary.
-            proven: last_joint.last_number,
-            newest_incarnation: last_joint.incarnation,
+            proven: last_boundary.last_number,
+            newest_incarnation: last_boundary.incarnation,
         }
     }
 
@@ -94,15 +94,17 @@ impl<'a> Walk<'a> {
 
     /// Collects the chain's headers to its end, and the highest acknowledged-through.
     pub(super) async fn follow(&mut self, segments: &mut SegmentTable) -> Result<(), RecoveryError> {
-        let mut joints = self.joints.iter().peekable();
+        let mut boundaries = self.boundaries.iter().peekable();
         loop {
-            while let Some(joint) = joints.next_if(|joint| joint.last_number == self.position().last_number) {
-                if joint.last_checksum != self.position().last_checksum {
-                    return Err(RecoveryError::AcknowledgedBatchLost { number: joint.last_number });
+            while let Some(boundary) =
+                boundaries.next_if(|boundary| boundary.last_number == self.position().last_number)
+            {
+                if boundary.last_checksum != self.position().last_checksum {
+                    return Err(RecoveryError::AcknowledgedBatchLost { number: boundary.last_number });
                 }
-                self.observe_heads(segments, joint);
+                self.observe_heads(segments, boundary);
                 let behind = self.positions.len() - 1;
-                self.positions[behind] = *joint;
+                self.positions[behind] = *boundary;
             }
             let Some(Found { header, checksum, .. }) = self.next_header(segments).await? else {
                 if self.should_reread().await? {
@@ -132,9 +134,9 @@ impl<'a> Walk<'a> {
             self.headers.push(header);
             self.positions.push(position);
         }
-        self.look_beyond(segments).await?;
+        self.search_beyond_end(segments).await?;
         let last = self.position().last_number;
-        if joints.peek().is_some() || self.proven > last {
+        if boundaries.peek().is_some() || self.proven > last {
             return Err(RecoveryError::AcknowledgedBatchLost { number: last + 1 });
         }
         Ok(())
@@ -192,7 +194,7 @@ impl<'a> Walk<'a> {
     /// Searches beyond the end of the chain for proof that more batches were acknowledged, or that the log continued in
     /// an incarnation unknown to the superblock. It checks the segments that the heads name, and then those named by
     /// any headers that it finds, and the start of segments that the missing batches may have named.
-    async fn look_beyond(&mut self, segments: &SegmentTable) -> Result<(), RecoveryError> {
+    async fn search_beyond_end(&mut self, segments: &SegmentTable) -> Result<(), RecoveryError> {
         let position = self.position();
         let mut named: Vec<SegmentUse> =
             position.heads.iter().flat_map(|head| [head.current, head.next]).flatten().collect();
@@ -211,9 +213,9 @@ impl<'a> Walk<'a> {
             let places = first.map_err(offline)?.into_iter().filter(is_beyond).map(|header| header.place);
             add_new(&mut named, places);
         }
-        let mut looked_at = 0;
-        while let Some(segment_use) = named.get(looked_at).copied() {
-            looked_at += 1;
+        let mut searched = 0;
+        while let Some(segment_use) = named.get(searched).copied() {
+            searched += 1;
             self.forget_images(&position);
             let image = image_of(self.array, &mut self.images, segment_use.segment.0).await?;
             for header in image.stray_headers() {
@@ -299,9 +301,9 @@ impl<'a> Walk<'a> {
             Some(column.slice(start..start + BLOCK_SIZE))
         };
         let Some(columns) = StoredStripe::new(header, &blocks).columns(self.authenticator.as_ref()) else {
-            let is_given =
+            let is_readable =
                 |(slot, found): &(Slot, Option<_>)| found.is_some() || !array.live().contains(*slot);
-            return Ok(raw.iter().all(is_given).then_some(false));
+            return Ok(raw.iter().all(is_readable).then_some(false));
         };
         let payload = columns.iter().flatten().skip(header.header_blocks());
         let places = header.entries_with_places().filter_map(|(entry, place)| Some((entry, place?)));

@@ -310,16 +310,16 @@ fn lost_blocks_are_reported_after_a_crash_until_restored() {
         let row = first_row(segment).start + 10 * BLOCK_SIZE as u64;
         pool.media.iter().for_each(|medium| medium.rot(row..row + BLOCK_SIZE as u64));
         assert!(pool.block_on(crate::cleaner::clean(pool.store.shared(), vec![segment])));
-        let given_up = pool.store.take_damaged();
-        assert_eq!(given_up.len(), 3);
+        let lost = pool.store.take_damaged();
+        assert_eq!(lost.len(), 3);
         pool.restart();
         pool.wait(Duration::from_millis(100));
-        assert_eq!(pool.store.take_damaged(), given_up, "by the replay");
-        pool.write(VOLUME, [given_up[0].1.0].into_iter()).unwrap();
+        assert_eq!(pool.store.take_damaged(), lost, "by the replay");
+        pool.write(VOLUME, [lost[0].1.0].into_iter()).unwrap();
         pool.block_on(pool.store.renew_checkpoint()).unwrap();
         pool.restart();
         (0..200).for_each(|index| drop(pool.block_on(pool.store.scrub_segment(SegmentIndex(index)))));
-        assert_eq!(pool.store.take_damaged(), given_up[1..], "by the scrub");
+        assert_eq!(pool.store.take_damaged(), lost[1..], "by the scrub");
     }
 }
 

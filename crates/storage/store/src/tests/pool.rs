@@ -83,8 +83,8 @@ impl Pool {
     }
 
     /// The future's result; `None` on a timeout.
-    pub(super) fn within<T>(&self, patience: Duration, future: impl Future<Output = T>) -> Option<T> {
-        match self.block_on(select(pin!(future), self.world.sleep(patience))) {
+    pub(super) fn within<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+        match self.block_on(select(pin!(future), self.world.sleep(timeout))) {
             Either::Left((done, _)) => Some(done),
             Either::Right(_) => None,
         }
@@ -204,8 +204,8 @@ async fn open(
     options: &StoreOptions,
     events: &Rc<RefCell<Vec<Event>>>,
 ) -> Result<Store, PoolError> {
-    let heard = events.clone();
-    let sink = Rc::new(move |event| heard.borrow_mut().push(event));
+    let recorded = events.clone();
+    let sink = Rc::new(move |event| recorded.borrow_mut().push(event));
     let (disks, buffers) = (disks_of(media, world), BufferPool::new(1 << 20));
     let (array, _) = Array::open(disks, world.clone(), buffers, sink.clone()).await?;
     Ok(Store::open(array, world.clone(), options.clone(), sink).await?.0)

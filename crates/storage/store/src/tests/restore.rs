@@ -86,12 +86,12 @@ fn lost_snapshot_data_is_restored() {
 /// The cleaner reads the segment before or during the restore, and marks unreadable blocks as lost.
 #[test]
 pub(crate) fn a_block_restored_during_cleaning_survives() {
-    for moment in 0..30 {
-        let options = if moment % 3 == 0 { options_with_tree() } else { StoreOptions::default() };
+    for delay in 0..30 {
+        let options = if delay % 3 == 0 { options_with_tree() } else { StoreOptions::default() };
         let (pool, at, was) = with_lost_history(options);
         let lost = lost_at(&pool, at, &was);
         let restoring = async {
-            pool.world.sleep(Duration::from_micros(moment * 100)).await;
+            pool.world.sleep(Duration::from_micros(delay * 100)).await;
             let restored = lost.iter().map(|address| {
                 pool.store.restore(VOLUME, at, BlockAddress(*address as u64), was[*address].clone())
             });
@@ -100,6 +100,6 @@ pub(crate) fn a_block_restored_during_cleaning_survives() {
         let cleaning = cleaner::clean(pool.store.shared(), full_segments(&pool));
         let (_, restored) = pool.block_on(join(cleaning, restoring));
         assert!(restored.iter().all(|outcome| *outcome == Ok(true)), "{restored:?}");
-        assert_eq!(lost_at(&pool, at, &was), [0; 0], "moment {moment}");
+        assert_eq!(lost_at(&pool, at, &was), [0; 0], "delay {delay}");
     }
 }

@@ -322,8 +322,8 @@ pub(crate) fn copies_in_flight_leave_the_cleaner_enough_victims() {
         pool.store.append(VOLUME, version, data).await
     });
     let all = async { join(join_all(copies), join_all(writes)).await };
-    let patience = pool.world.sleep(Duration::from_secs(600));
-    match pool.block_on(select(pin!(all), patience)) {
+    let timeout = pool.world.sleep(Duration::from_secs(600));
+    match pool.block_on(select(pin!(all), timeout)) {
         Either::Left(((copied, written), _)) => {
             assert!(copied.into_iter().chain(written).all(|outcome| outcome.is_ok()));
         }
