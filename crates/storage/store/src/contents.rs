@@ -7,9 +7,9 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::batch::{Content, Entry};
-use super::map::Map;
+
 use super::map::lsm::{MergeStep, TreeOptions};
-use super::map::{HoleContext, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View};
+use super::map::{HoleContext, Map, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View};
 use super::segments::{SegmentTable, SharedRange};
 use super::sharing;
 use super::snapshots::Snapshots;

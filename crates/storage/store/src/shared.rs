@@ -12,8 +12,8 @@
 //! | [`Repair`] | The rebuild's progress and priority, and the damaged blocks |
 //! | [`Restripe`], [`Tiering`], [`ReadAhead`] | The state of these tasks |
 //!
-//! The map and the volumes ([`Contents`]) are plain data that every part may read. All of this lives on one thread, and
-//! no borrow is held across an await.
+//! The map and the volumes ([`Contents`]) are plain data that every part may read. All of this belongs to one thread,
+//! and no borrow is held across an await.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

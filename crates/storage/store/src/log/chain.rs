@@ -198,7 +198,7 @@ impl Chain {
             && self.promotions.is_empty()
     }
 
-    /// Whether a seal is needed: a batch that proves that the last one was acknowledged. Any batch in flight will do that.
+    /// Whether a seal is needed: a batch that proves that the last one was acknowledged. Any batch in flight does that.
     pub(super) fn needs_seal(&self) -> bool {
         let is_quiet = self.in_flight.is_empty() && (self.is_idle() || !mutant::is(Mutant::SealNeedsRoom));
         is_quiet && self.proven < self.acknowledged

@@ -168,7 +168,7 @@ impl Log {
         Pause { log: self, progress }
     }
 
-    /// The signal that makes the writer try again. Notify it when something that kept a batch from starting has changed.
+    /// The signal that makes the writer try again. Notify it when what kept a batch from starting has changed.
     pub(crate) fn work(&self) -> &Signal {
         &self.work
     }

@@ -27,16 +27,16 @@ use gemel_base::runtime::Runtime;
 use gemel_message::{Message, ToMessage, message};
 
 use super::batch::{BatchHeader, Content, Entry};
-use super::checkpoint::LoadError;
+use super::checkpoint::{self, LoadError};
 use super::contents::Contents;
 use super::map::StoreMap;
 use super::options::StoreOptions;
 use super::root::{LogPosition, Root};
 use super::segments::{SegmentState, SegmentTable};
-use super::tables::PoolTables;
-use crate::checkpoint;
-use crate::expansion::{self, tree_options};
-use crate::tables::first_table;
+use super::tables::{PoolTables, first_table};
+
+use super::expansion::{self, tree_options};
+
 use walk::{KeptBatches, Walk};
 
 /// What recovery found.

@@ -71,7 +71,7 @@ const RESERVED_SEGMENTS: u32 = 14;
 /// would hold more than 0.93 (S - 2C - 8), but volumes hold at most 0.84 (S - 14). That is a contradiction when 0.09
 /// S > 1.86 C - 4.3. A checkpoint takes about one segment in a hundred, and at most 3 of 24.
 ///
-/// Copies in flight pin at most S / 16 segments (`max_pinned_segments`), which fits the margin when C is S / 100. If volumes
+/// Copies in flight pin at most S / 16 segments (see above), which fits the margin when C is S / 100. If volumes
 /// hold so little that one disk fewer would suffice, writes wait earlier. They wait by twice the extra size of a
 /// checkpoint across fewer disks, at most 2 C, which is less than the space that volumes leave unused in that case.
 const USABLE_PERCENT: u64 = 84;
