@@ -11,11 +11,11 @@
 //! A checkpoint takes effect when the superblock generation that names it is durable. Only then are segments freed:
 //! those that were empty at P and end before it, and those of the previous checkpoint.
 
+use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::lock::{Mutex, MutexLockFuture};
 
 use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
@@ -25,8 +25,10 @@ use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
 use super::batch::{BatchHeader, BatchKind, Content, Entry, HEADS, HeadRecord, SegmentUse, height};
+use super::changes::HoleRetention;
 use super::checkpoint_codec::{CapturedTable, Decoder, encode_end, encode_sharers, encode_volumes};
-pub(super) use super::checkpoint_codec::{SEGMENT_BYTES, SHARER_BYTES};
+
+use super::contents::Contents;
 use super::headers::memberships;
 use super::image::SegmentImage;
 use super::log::MAX_BATCH_BLOCKS;
@@ -34,38 +36,85 @@ use super::mac::{self, MAC_ENTRIES};
 use super::map::lsm::TreeOptions;
 use super::map::{Map, SavePosition};
 use super::root::{CheckpointReference, Root};
-use super::segments::{Segment, SegmentState};
-use super::shared::{Contents, Shared, add};
+use super::segments::{SegmentState, SegmentTable};
+use super::shared::Shared;
+use super::statistics::add;
 use super::stripe::{NewStripe, StoredStripe};
 use super::tables::PoolTables;
 use gemel_store_api::StoreError;
 
+/// The owner of the checkpoints' state: whether one is being written, and how much log follows the newest.
+pub(super) struct Checkpoints {
+    // Serializes checkpoints: each frees the segments that only the previous one needed.
+    writing: Mutex<()>,
+    /// The number of the batch after which replay starts.
+    replay_from: Cell<u64>,
+    /// Log bytes since then.
+    log_bytes: Cell<u64>,
+}
+
+impl Checkpoints {
+    /// The state of a pool whose replay would start after batch `replay_from` and read `log_bytes`.
+    pub(super) fn new(replay_from: u64, log_bytes: u64) -> Self {
+        Self {
+            writing: Mutex::default(),
+            replay_from: Cell::new(replay_from),
+            log_bytes: Cell::new(log_bytes),
+        }
+    }
+
+    /// Waits for the checkpoint in progress. While the guard exists, none is written and no segment is freed.
+    pub(super) fn lock(&self) -> MutexLockFuture<'_, ()> {
+        self.writing.lock()
+    }
+
+    /// Whether a checkpoint is being written, or is held off.
+    pub(super) fn is_locked(&self) -> bool {
+        self.writing.try_lock().is_none()
+    }
+
+    /// The number of the batch after which recovery would start to replay.
+    pub(super) fn replay_from(&self) -> u64 {
+        self.replay_from.get()
+    }
+
+    /// The cost of that replay, in log bytes.
+    pub(super) fn log_bytes(&self) -> u64 {
+        self.log_bytes.get()
+    }
+
+    /// Adds to the cost of replay.
+    pub(super) fn add_log_bytes(&self, bytes: u64) {
+        add(&self.log_bytes, bytes);
+    }
+}
+
 /// Writes a checkpoint of all settled batches, and frees the segments that only the previous checkpoint needed.
 pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
-    let _one_at_a_time = shared.checkpointing.lock().await;
-    let position = shared.log.borrow().position();
-    let log_bytes = shared.log_bytes.get();
-    let reached = || shared.log.borrow().durable >= position.last_number || shared.stopped.get();
+    let _one_at_a_time = shared.checkpoints.lock().await;
+    let position = shared.log.position();
+    let log_bytes = shared.checkpoints.log_bytes();
+    let reached = || shared.log.durable() >= position.last_number || shared.is_stopped();
     shared.progress.until(reached).await;
-    if shared.stopped.get() && shared.log.borrow().durable < position.last_number {
+    if shared.is_stopped() && shared.log.durable() < position.last_number {
         return Err(StoreError::Offline);
     }
-    let (releasable, passed) = {
+    let releasable = shared.segments.releasable(position.last_number);
+    let passed = {
         let mut contents = shared.contents.borrow_mut();
-        let mut releasable = releasable_segments(&contents, position.last_number);
-        releasable.retain(|segment| !shared.sharing.is_pinned(*segment));
+
         contents.volumes.for_each_mut(|_, volume| volume.begin_checkpoint());
         let passed: Vec<_> = contents.volumes.iter().map(|(id, volume)| (*id, volume.newest)).collect();
         if let Some(map) = contents.tree() {
             map.tree().freeze();
         }
-        (releasable, passed)
+        passed
     };
     let early = mutant::is(Mutant::SegmentsBeforeTablesInCheckpoint)
-        .then(|| CapturedTable::of(&shared.contents.borrow(), &releasable));
+        .then(|| CapturedTable::of(&shared.contents.borrow(), &shared.segments.table(), &releasable));
     flush_map(shared).await?;
     let (head, retired) = encode_head(shared, &releasable, early);
-    let segments = shared.checkpoint_segments();
+    let segments = shared.space.checkpoint_segments();
     let mut releasable = if mutant::is(Mutant::ReuseBeforeCheckpoint) {
         release(shared, releasable, &[]);
         Vec::new()
@@ -77,19 +126,19 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
     let reference = match written {
         Ok(reference) => reference,
         Err(error) => {
-            writer.give_back();
+            writer.abandon();
             return Err(error);
         }
     };
     shared.array.flush().await.map_err(|_| StoreError::Offline)?;
     let late = mutant::is(Mutant::CheckpointPositionAfterMap);
-    let position = if late { shared.log.borrow().position() } else { position };
+    let position = if late { shared.log.position() } else { position };
     let root = Root { checkpoint: Some(reference), replay: Some(position), joints: Vec::new() };
-    let encoded = shared.log.borrow().authenticator.encode_root(&root);
+    let encoded = shared.log.authenticator().encode_root(&root);
     shared.array.commit(encoded).await.map_err(|_| StoreError::Offline)?;
-    *shared.root.borrow_mut() = root;
-    shared.log_bytes.set(shared.log_bytes.get() - log_bytes);
-    shared.last_checkpoint.set(segments);
+    shared.checkpoints.replay_from.set(position.last_number);
+    shared.checkpoints.log_bytes.update(|bytes| bytes - log_bytes);
+    shared.space.note_checkpoint(segments);
     for (volume, newest) in passed {
         if let Some(volume) = shared.contents.borrow_mut().volumes.get_mut(&volume) {
             volume.passed = newest;
@@ -107,16 +156,6 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The segments that have no references and end before the start of replay, and those of the checkpoint that is being
-/// replaced.
-fn releasable_segments(contents: &Contents, replay_from: u64) -> Vec<SegmentIndex> {
-    let is_releasable = |segment: &Segment| !segment.is_empty() || segment.last_batch <= replay_from;
-    let releasable = contents.segments.reclaimable().filter(|(_, segment)| is_releasable(segment));
-    let mut releasable: Vec<SegmentIndex> = releasable.map(|(index, _)| index).collect();
-    releasable.sort_unstable();
-    releasable
-}
-
 /// Flushes the frozen memtables of an on-disk map to SSTables.
 async fn flush_map(shared: &Rc<Shared>) -> Result<(), StoreError> {
     loop {
@@ -124,8 +163,8 @@ async fn flush_map(shared: &Rc<Shared>) -> Result<(), StoreError> {
             Some(map) => map.tree().flush(),
             None => return Ok(()),
         };
-        let Some(turn) = flushing.await? else { return Ok(()) };
-        shared.contents.borrow_mut().apply_merge_step(&turn);
+        let Some(step) = flushing.await? else { return Ok(()) };
+        shared.contents.borrow_mut().apply_merge_step(&step, &mut shared.segments.references());
     }
 }
 
@@ -133,13 +172,13 @@ async fn flush_map(shared: &Rc<Shared>) -> Result<(), StoreError> {
 /// SSTables. Also returns how many SSTables the map had retired by then.
 fn encode_head(shared: &Shared, releasable: &[SegmentIndex], early: Option<CapturedTable>) -> (Head, usize) {
     let mut contents = shared.contents.borrow_mut();
-    let table = early.unwrap_or_else(|| CapturedTable::of(&contents, releasable));
+    let table = early.unwrap_or_else(|| CapturedTable::of(&contents, &shared.segments.table(), releasable));
     let (mut bytes, mut retired) = (Vec::new(), 0);
     if let Some(map) = contents.tree() {
         retired = map.tables().retire(map.tree().take_retired());
         map.tables().save(&map.tree().tables(), &mut bytes);
     }
-    let next = save_piece(shared, &mut contents, SavePosition::START, &mut bytes);
+    let next = save_piece(&shared.holes, &mut contents, SavePosition::START, &mut bytes);
     (Head { table, bytes, next }, retired)
 }
 
@@ -151,17 +190,13 @@ struct Head {
 }
 
 fn save_piece(
-    shared: &Shared,
+    holes: &HoleRetention,
     contents: &mut Contents,
     from: SavePosition,
     piece: &mut Vec<u8>,
 ) -> Option<SavePosition> {
     let Contents { map, volumes, .. } = contents;
-    let may_forget = |id: VolumeId, hole: Version| {
-        // Only holes that the previous checkpoint covered: replay then reaches no older version of these blocks.
-        volumes.get(&id).is_some_and(|volume| volume.is_passed(hole)) && shared.may_forget_hole(id, hole)
-    };
-    map.save(from, may_forget, piece)
+    map.save(from, |volume, hole| holes.may_forget(volumes, volume, hole), piece)
 }
 
 async fn write_contents(
@@ -176,75 +211,22 @@ async fn write_contents(
     let (mut next, mut piece) = (head.next, Vec::new());
     while let Some(from) = next {
         piece.clear();
-        next = save_piece(shared, &mut shared.contents.borrow_mut(), from, &mut piece);
+        next = save_piece(&shared.holes, &mut shared.contents.borrow_mut(), from, &mut piece);
         writer.put(&piece).await?;
     }
     piece.clear();
     encode_volumes(&mut piece, &shared.contents.borrow());
-    encode_sharers(&mut piece, &shared.contents.borrow());
+    encode_sharers(&mut piece, &shared.segments.table());
     encode_end(&mut piece);
     writer.put(&piece).await?;
     writer.finish().await
 }
 
-/// Frees segments, discarding them first if that is enabled. Only a writer that needs these very segments waits for the
-/// discards.
-fn release(shared: &Rc<Shared>, mut releasable: Vec<SegmentIndex>, used: &[SegmentUse]) {
-    {
-        let mut contents = shared.contents.borrow_mut();
-        releasable.retain(|segment| {
-            let is_new = used.iter().any(|used| used.segment == *segment);
-            // If a read has it pinned, the next checkpoint frees it.
-            let is_free = contents.segments.get(*segment).readers == 0 && !is_new;
-            if is_free {
-                contents.segments.end_use(*segment);
-                shared.array.proven(*segment);
-            }
-            is_free
-        });
-    }
-    // While earlier discards are still running, skip discarding these segments.
-    if shared.options.discard && shared.discarding.get() == 0 {
-        shared.discarding.set(shared.discarding.get() + releasable.len());
-        shared.runtime.spawn(Box::pin(discard(shared.clone(), releasable)));
-    } else {
-        make_available(shared, &releasable);
-        shared.progress.notify();
-    }
+/// Frees the `releasable` segments, except those that the new checkpoint has `used`.
+fn release(shared: &Shared, mut releasable: Vec<SegmentIndex>, used: &[SegmentUse]) {
+    releasable.retain(|segment| used.iter().all(|used| used.segment != *segment));
+    shared.segments.free(releasable, &shared.array, shared.options.discard.then_some(&shared.runtime));
 }
-
-fn make_available(shared: &Shared, segments: &[SegmentIndex]) {
-    let segment_table = &mut shared.contents.borrow_mut().segments;
-    segments.iter().for_each(|segment| segment_table.may_be_taken(*segment));
-    shared.work.notify();
-}
-
-/// Discards segments one by one. Each becomes available only when its discard is complete, because a late discard would
-/// destroy new data. After a timeout, the remaining segments become available without being discarded.
-async fn discard(shared: Rc<Shared>, segments: Vec<SegmentIndex>) {
-    let mut patience = shared.runtime.sleep(DISCARD_TIMEOUT);
-    let done = |segments: &[SegmentIndex]| {
-        make_available(&shared, segments);
-        shared.discarding.set(shared.discarding.get() - segments.len());
-    };
-    for (index, segment) in segments.iter().enumerate() {
-        match select(Box::pin(shared.array.discard_segment(*segment)), patience).await {
-            Either::Left(((), left)) => patience = left,
-            Either::Right(((), discarding)) => {
-                done(&segments[index + 1..]);
-                shared.progress.notify();
-                discarding.await;
-                done(&[*segment]);
-                break;
-            }
-        }
-        done(&[*segment]);
-    }
-    shared.progress.notify();
-}
-
-/// Time limit for the discards after one checkpoint.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Splits the byte stream of a checkpoint into batches.
 struct CheckpointWriter {
@@ -294,21 +276,20 @@ impl CheckpointWriter {
         }
         if let Some(unused) = self.next.take() {
             self.used.retain(|used| *used != unused);
-            self.shared.contents.borrow_mut().segments.release(unused.segment);
+            self.shared.segments.abandon(unused.segment);
         }
         let Some(first) = self.first else { return Err(StoreError::Offline) };
         Ok(CheckpointReference { identity: self.identity, first, batches: self.number })
     }
 
     /// Frees the segments of a checkpoint that could not be completed.
-    fn give_back(&mut self) {
-        let mut contents = self.shared.contents.borrow_mut();
-        self.used.drain(..).for_each(|used| contents.segments.release(used.segment));
+    fn abandon(&mut self) {
+        self.used.drain(..).for_each(|used| self.shared.segments.abandon(used.segment));
     }
 
     async fn write_batch(&mut self) -> Result<(), StoreError> {
         let rows = self.shared.array.geometry().rows;
-        let (place, members, first_row) = self.room(rows)?;
+        let (place, members, first_row) = self.next_rows(rows)?;
         let columns = data_columns(members);
         let mut count = self.pending.len().div_ceil(BLOCK_SIZE).min(MAX_BATCH_BLOCKS);
         while height(MAC_ENTRIES + count, count, columns) > (rows - first_row) as usize {
@@ -335,7 +316,7 @@ impl CheckpointWriter {
             heads,
             entries,
         };
-        let authenticator = self.shared.log.borrow().authenticator.clone();
+        let authenticator = self.shared.log.authenticator();
         let (stripe, checksum) = NewStripe::new(authenticator, &header, payloads);
         let stripe = stripe.into_columns(&*self.shared.runtime).await;
         let layout = StripeLayout::new(members, self.number);
@@ -349,7 +330,7 @@ impl CheckpointWriter {
     }
 
     /// Finds a segment with space for at least one block.
-    fn room(&mut self, rows: u32) -> Result<(SegmentUse, MemberSet, u32), StoreError> {
+    fn next_rows(&mut self, rows: u32) -> Result<(SegmentUse, MemberSet, u32), StoreError> {
         if self.shared.array.is_offline() {
             return Err(StoreError::Offline); // there may be no disks left to stripe across
         }
@@ -359,11 +340,10 @@ impl CheckpointWriter {
         {
             return Ok(current);
         }
-        let members = self.shared.members_for_writing();
+        let members = self.shared.space.members_for_writing();
         let mut take = || {
-            let mut contents = self.shared.contents.borrow_mut();
-            let taken =
-                contents.segments.take(SegmentState::Checkpoint, members).ok_or(StoreError::OutOfSpace)?;
+            let taken = self.shared.segments.allocate(Tier::Capacity, SegmentState::Checkpoint, members);
+            let taken = taken.ok_or(StoreError::OutOfSpace)?;
             self.used.push(taken);
             Ok::<_, StoreError>(taken)
         };
@@ -372,7 +352,7 @@ impl CheckpointWriter {
             None => take()?,
         };
         self.next = Some(take()?);
-        self.shared.contents.borrow_mut().segments.get_mut(place.segment).members = members;
+        self.shared.segments.open(place.segment, members);
         self.first.get_or_insert(place);
         Ok((place, members, 0))
     }
@@ -409,7 +389,7 @@ pub(super) async fn load(
     reference: &CheckpointReference,
     tables: &PoolTables,
     options: &TreeOptions,
-) -> Result<Contents, LoadError> {
+) -> Result<(Contents, SegmentTable), LoadError> {
     let tree = Some((tables.clone(), options.clone()));
     let mut decoder = Decoder::new(array.geometry(), tree);
     let mut used = Vec::new();
@@ -445,10 +425,10 @@ pub(super) async fn load(
             return Err(LoadError::Damaged { batch: number });
         }
     }
-    let mut contents = decoder.finish().ok_or(LoadError::Damaged { batch: number })?;
+    let (contents, mut segments) = decoder.finish().ok_or(LoadError::Damaged { batch: number })?;
     for (place, members) in used {
-        contents.segments.observe(place, members, 0);
-        contents.segments.get_mut(place.segment).state = SegmentState::Checkpoint;
+        segments.observe(place, members, 0);
+        segments.get_mut(place.segment).state = SegmentState::Checkpoint;
     }
-    Ok(contents)
+    Ok((contents, segments))
 }

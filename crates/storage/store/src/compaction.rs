@@ -18,14 +18,15 @@ use gemel_store_api::pool::MapDamage;
 
 use super::checkpoint;
 use super::log::FOREGROUND;
+use super::map::TreeMap;
 use super::pool::Store;
 use super::segments::SegmentState;
-use super::shared::{Contents, Shared};
+use super::shared::Shared;
 use gemel_store_api::StoreError;
 
 /// The state of compaction.
 #[derive(Default)]
-pub(super) struct Merges {
+pub(super) struct Compaction {
     /// A full compaction is requested, to make the counts exact.
     is_full_wanted: Cell<bool>,
     /// A full compaction has been started since the pool was opened.
@@ -36,12 +37,12 @@ pub(super) struct Merges {
     /// records that it missed are compacted after the next checkpoint.
     lacks_checkpoint: Cell<Option<u64>>,
     /// A full compaction waits for the checkpoint that precedes it.
-    pub(super) awaits_checkpoint: Cell<bool>,
+    awaits_checkpoint: Cell<bool>,
     /// The last step failed because a block of the map is unreadable.
-    pub(super) has_failed: Cell<bool>,
+    has_failed: Cell<bool>,
     was_reported: Cell<bool>,
     /// SSTable segments in which a scrub found unrecoverable blocks.
-    pub(super) beyond_parity: RefCell<BTreeSet<SegmentIndex>>,
+    beyond_parity: RefCell<BTreeSet<SegmentIndex>>,
     /// Each volume's change count before the last full compaction for late snapshots, and whether one is in progress.
     merged_for_late: RefCell<BTreeMap<VolumeId, u64>>,
     is_merging_for_late: Cell<bool>,
@@ -49,9 +50,27 @@ pub(super) struct Merges {
     was_late_reported: Cell<bool>,
 }
 
+impl Compaction {
+    /// Whether a full compaction waits for the checkpoint that precedes it.
+    pub(super) fn awaits_checkpoint(&self) -> bool {
+        self.awaits_checkpoint.get()
+    }
+
+    /// Whether compaction cannot continue, because a block of the map is unreadable.
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.get()
+    }
+
+    /// Records whether a scrub has found unrecoverable blocks in an SSTable's segment.
+    pub(super) fn note_scrubbed(&self, segment: SegmentIndex, is_damaged: bool) {
+        let mut beyond_parity = self.beyond_parity.borrow_mut();
+        let _ = if is_damaged { beyond_parity.insert(segment) } else { beyond_parity.remove(&segment) };
+    }
+}
+
 /// Starts the task if the map is on disk.
 pub(super) fn start(shared: &Rc<Shared>) {
-    if shared.has_tree.get() {
+    if shared.has_tree() {
         shared.runtime.spawn(Box::pin(run(shared.clone())));
     }
 }
@@ -60,57 +79,52 @@ impl Store {
     /// Known permanent damage to the map, if any.
     #[must_use]
     pub fn map_damage(&self) -> Option<MapDamage> {
-        let (merges, contents) = (&self.shared().merges, self.shared().contents.borrow());
-        if merges.has_failed.get() {
+        let (compaction, segments) = (&self.shared().compaction, &self.shared().segments);
+        if compaction.has_failed.get() {
             return Some(MapDamage::StopsMerges);
         }
-        let is_table = |index: &SegmentIndex| contents.segments.get(*index).state == SegmentState::Table;
-        merges.beyond_parity.borrow().iter().any(is_table).then_some(MapDamage::Found)
+        let is_table = |index: &SegmentIndex| segments.get(*index).state == SegmentState::Table;
+        compaction.beyond_parity.borrow().iter().any(is_table).then_some(MapDamage::Found)
     }
 }
 
-impl Shared {
-    /// Requests a full compaction because space seems exhausted, unless it would not change the counts. Returns whether
-    /// one will run or is running.
-    pub(super) fn want_full_merge(&self, contents: &Contents) -> bool {
-        let Some(map) = contents.tree().filter(|_| !self.merges.has_failed.get()) else { return false };
-        // Deletions from before the pool was opened are not tracked.
-        let is_wanted = !self.merges.has_merged_all.get() || !map.tree().is_nearly_exact();
-        let is_wanted = is_wanted && self.may_merge_all();
-        if is_wanted && !self.merges.is_full_wanted.replace(true) {
-            self.progress.notify();
-        }
-        self.merges.is_full_wanted.get() || map.tree().is_merging_oldest()
+/// Requests a full compaction because space seems exhausted, unless it would not change the counts. Returns whether one
+/// will run or is running.
+pub(super) fn request_full_merge(shared: &Shared) -> bool {
+    let (compaction, contents) = (&shared.compaction, shared.contents.borrow());
+    let Some(map) = contents.tree().filter(|_| !compaction.has_failed.get()) else { return false };
+    // Deletions from before the pool was opened are not tracked.
+    let is_wanted = !compaction.has_merged_all.get() || !map.tree().is_nearly_exact();
+    if is_wanted && may_merge_all(shared) && !compaction.is_full_wanted.replace(true) {
+        shared.progress.notify();
     }
+    compaction.is_full_wanted.get() || map.tree().is_merging_oldest()
+}
 
-    /// Whether a full compaction would include all records so far.
-    fn may_merge_all(&self) -> bool {
-        self.merges.lacks_checkpoint.get() != Some(self.statistics.checkpoints.get())
-    }
+/// Whether a full compaction would include all records so far.
+fn may_merge_all(shared: &Shared) -> bool {
+    shared.compaction.lacks_checkpoint.get() != Some(shared.statistics.checkpoints.get())
+}
 
-    /// Whether to run a full compaction before any write is refused: space is low, and much was deleted that counts as
-    /// used until compaction reaches it.
-    fn is_full_merge_due(&self, contents: &Contents) -> bool {
-        let now = self.runtime.now();
-        let is_long_ago =
-            || self.merges.began_early.get().is_none_or(|began| now.since(began) >= EARLY_MERGE_INTERVAL);
-        let is_short = || contents.used_blocks() * 4 > self.usable_blocks() * 3;
-        let most_unmapped = self.usable_blocks() / UNMAPPED_DIVISOR;
-        let has_given_up = contents.tree().is_some_and(|map| map.tree().has_given_up(most_unmapped));
-        has_given_up && self.may_merge_all() && is_long_ago() && is_short()
-    }
+/// Whether to run a full compaction before any write is refused: space is low, and much was deleted that counts as used
+/// until compaction reaches it.
+fn is_full_merge_due(shared: &Shared, map: &TreeMap) -> bool {
+    let (now, began) = (shared.runtime.now(), shared.compaction.began_early.get());
+    shared.space.max_unreleased_blocks().is_some_and(|blocks| map.tree().has_given_up(blocks))
+        && may_merge_all(shared)
+        && began.is_none_or(|began| now.since(began) >= EARLY_MERGE_INTERVAL)
 }
 
 async fn run(shared: Rc<Shared>) {
     let mut failing_since = None;
     loop {
         let progress = shared.progress.wait();
-        if shared.stopped.get() {
+        if shared.is_stopped() {
             return;
         }
         let began = shared.runtime.now();
-        let turned = step(&shared).await;
-        let has_failed = matches!(turned, Err(StoreError::Medium { .. }));
+        let stepped = step(&shared).await;
+        let has_failed = matches!(stepped, Err(StoreError::Medium { .. }));
         if !has_failed {
             failing_since = None;
         } else if began.since(*failing_since.get_or_insert(began)) < TRANSIENT_ERROR_LIMIT {
@@ -118,14 +132,14 @@ async fn run(shared: Rc<Shared>) {
             shared.runtime.sleep(RETRY).await;
             continue;
         }
-        shared.merges.has_failed.set(has_failed);
-        match turned {
+        shared.compaction.has_failed.set(has_failed);
+        match stepped {
             Ok(true) => {
-                shared.work.notify();
+                shared.log.work().notify();
                 shared.progress.notify();
-                let is_urgent = shared.is_map_behind()
-                    || shared.stalled[FOREGROUND].get()
-                    || shared.merges.is_full_wanted.get();
+                let is_urgent = shared.contents.borrow().is_map_behind()
+                    || shared.log.is_stalled(FOREGROUND)
+                    || shared.compaction.is_full_wanted.get();
                 let worked = shared.runtime.now().since(began);
                 let pause = if is_urgent { Duration::ZERO } else { worked.min(MAX_PAUSE) };
                 shared.runtime.sleep(pause).await;
@@ -133,7 +147,7 @@ async fn run(shared: Rc<Shared>) {
             Ok(false) | Err(StoreError::OutOfSpace) => progress.await,
             Err(error) => {
                 report(&shared, &error);
-                if shared.is_map_behind() && error != StoreError::Offline {
+                if shared.contents.borrow().is_map_behind() && error != StoreError::Offline {
                     stop_pool(&shared);
                     return;
                 }
@@ -145,7 +159,7 @@ async fn run(shared: Rc<Shared>) {
 }
 
 fn report(shared: &Shared, error: &StoreError) {
-    if *error == StoreError::Offline || shared.merges.was_reported.replace(true) {
+    if *error == StoreError::Offline || shared.compaction.was_reported.replace(true) {
         return;
     }
     (shared.events)(Event {
@@ -162,77 +176,78 @@ pub(super) fn stop_pool(shared: &Shared) {
         kind: "pool-map-lost",
         message: message!("store-map-lost").into(),
     });
-    shared.stopped.set(true);
-    shared.array.changed().notify();
+    shared.abort();
 }
 
 /// Runs one compaction step, which writes one SSTable. Returns false if there is nothing to do or no space.
 async fn step(shared: &Rc<Shared>) -> Result<bool, StoreError> {
-    if !shared.has_room_to_merge() {
+    if !shared.space.has_room_to_merge() {
         return Ok(false);
     }
     let for_holes = shared.clone();
-    let may_forget = move |volume: VolumeId, hole: Version| for_holes.may_forget(volume, hole);
+    let may_forget = move |volume: VolumeId, hole: Version| {
+        for_holes.holes.may_forget(&for_holes.contents.borrow().volumes, volume, hole)
+    };
     begin_full_merge(shared).await;
     let merging = {
         let contents = shared.contents.borrow();
         let Some(map) = contents.tree() else { return Ok(false) };
         map.tree().merge(may_forget)
     };
-    let Some(turn) = merging.await? else { return Ok(false) };
-    shared.contents.borrow_mut().apply_merge_step(&turn);
+    let Some(step) = merging.await? else { return Ok(false) };
+    shared.contents.borrow_mut().apply_merge_step(&step, &mut shared.segments.references());
     Ok(true)
 }
 
 /// Starts a full compaction if one is needed and no merge is in progress.
 pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
-    let given_up = {
+    let unreleased = {
         let contents = shared.contents.borrow();
         let Some(map) = contents.tree() else { return };
-        let is_wanted = shared.merges.is_full_wanted.get() || shared.is_full_merge_due(&contents);
+        let is_wanted = shared.compaction.is_full_wanted.get() || is_full_merge_due(shared, map);
         if !is_wanted || map.tree().has_merges() {
             return;
         }
-        if !shared.merges.is_full_wanted.replace(true) {
-            shared.merges.began_early.set(Some(shared.runtime.now()));
+        if !shared.compaction.is_full_wanted.replace(true) {
+            shared.compaction.began_early.set(Some(shared.runtime.now()));
         }
         map.tree().expect_full_merge()
     };
     // Compaction does not see the memtables. Without space for a checkpoint, it runs on the existing SSTables only.
-    shared.merges.awaits_checkpoint.set(true);
+    shared.compaction.awaits_checkpoint.set(true);
     let is_written = checkpoint::write(shared).await.is_ok();
-    shared.merges.awaits_checkpoint.set(false);
+    shared.compaction.awaits_checkpoint.set(false);
     let contents = shared.contents.borrow();
     if !is_written {
-        contents.tree().into_iter().for_each(|map| map.tree().expect_no_full_merge(&given_up));
-        shared.merges.lacks_checkpoint.set(Some(shared.statistics.checkpoints.get()));
+        contents.tree().into_iter().for_each(|map| map.tree().expect_no_full_merge(&unreleased));
+        shared.compaction.lacks_checkpoint.set(Some(shared.statistics.checkpoints.get()));
     }
     if contents.tree().is_some_and(|map| map.tree().begin_full_merge()) {
-        shared.merges.has_merged_all.set(true);
-        shared.merges.is_full_wanted.set(false);
+        shared.compaction.has_merged_all.set(true);
+        shared.compaction.is_full_wanted.set(false);
     }
 }
 
 /// Compacts the whole map into one run, and writes a checkpoint to free the replaced SSTables. All counts are exact
 /// afterwards.
 pub(super) async fn merge_all(shared: &Rc<Shared>) -> Result<(), StoreError> {
-    if !shared.has_tree.get() {
+    if !shared.has_tree() {
         return Ok(());
     }
     // A compaction that is just starting may miss the latest records. Request another only after this checkpoint.
     checkpoint::write(shared).await?;
-    shared.merges.is_full_wanted.set(true);
+    shared.compaction.is_full_wanted.set(true);
     shared.progress.notify();
     let is_merging = || {
-        shared.merges.is_full_wanted.get()
+        shared.compaction.is_full_wanted.get()
             || shared.contents.borrow().tree().is_some_and(|map| map.tree().has_merges())
     };
-    let ended = || !is_merging() || shared.stopped.get() || shared.merges.has_failed.get();
+    let ended = || !is_merging() || shared.is_stopped() || shared.compaction.has_failed.get();
     shared.progress.until(ended).await;
-    if shared.stopped.get() {
+    if shared.is_stopped() {
         return Err(StoreError::Offline);
     }
-    if shared.merges.has_failed.get() {
+    if shared.compaction.has_failed.get() {
         return Err(StoreError::Medium { volume: VolumeId(0), address: BlockAddress(0) });
     }
     checkpoint::write(shared).await
@@ -246,14 +261,14 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
         Some(map) => map.tree().changes(),
         None => return true,
     };
-    let is_merged = shared.merges.merged_for_late.borrow().get(&volume) == changes.get(&volume);
+    let is_merged = shared.compaction.merged_for_late.borrow().get(&volume) == changes.get(&volume);
     if is_merged || mutant::is(Mutant::LateSnapshotUnprepared) {
         return true;
     }
-    if shared.merges.is_merging_for_late.replace(true) {
+    if shared.compaction.is_merging_for_late.replace(true) {
         return false;
     }
-    if !shared.merges.was_late_reported.replace(true) {
+    if !shared.compaction.was_late_reported.replace(true) {
         (shared.events)(Event {
             severity: Severity::Info,
             kind: "map-merging",
@@ -263,18 +278,16 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
     let merging = shared.clone();
     shared.runtime.spawn(Box::pin(async move {
         if merge_all(&merging).await.is_ok() {
-            *merging.merges.merged_for_late.borrow_mut() = changes;
-            merging.merges.was_late_reported.set(false);
+            *merging.compaction.merged_for_late.borrow_mut() = changes;
+            merging.compaction.was_late_reported.set(false);
         }
-        merging.merges.is_merging_for_late.set(false);
+        merging.compaction.is_merging_for_late.set(false);
     }));
     false
 }
 
 /// Minimum interval between full compactions while no write is refused.
 const EARLY_MERGE_INTERVAL: Duration = Duration::from_secs(3600);
-/// Unmapped blocks justify a full compaction when they exceed the pool's capacity divided by this.
-const UNMAPPED_DIVISOR: u64 = 64;
 const MAX_PAUSE: Duration = Duration::from_millis(200);
 /// Read errors in the map that last this long count as permanent.
 const TRANSIENT_ERROR_LIMIT: Duration = Duration::from_secs(30);

@@ -12,7 +12,8 @@ use futures::future::join_all;
 use super::narrow;
 use super::read::has_checksums;
 use super::runs::{Run, Source};
-use super::shared::{Shared, add};
+use super::shared::Shared;
+use super::statistics::add;
 use gemel_array::superblock::LogKey;
 use gemel_array::{Array, Location, MemberSet, SegmentIndex, Slot, parity};
 use gemel_base::buffer::BufferPool;
@@ -36,7 +37,7 @@ pub(super) async fn read(shared: &Shared, runs: &[Run]) -> Vec<Option<Bytes>> {
     let plan = |run: &Run| {
         let Source::Rows { place, checksums } = &run.source else { return None };
         let inputs = match lacks(array, *place) {
-            true => shared.contents.borrow().segments.get(place.segment()).members.without(place.slot()),
+            true => shared.segments.get(place.segment()).members.without(place.slot()),
             false => MemberSet::EMPTY.with(place.slot()),
         };
         let narrow_key = narrow::are_possible(array, inputs.with(place.slot())).then(|| array.log_key());

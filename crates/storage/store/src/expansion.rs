@@ -1,22 +1,25 @@
 //! Expands an open pool, and moves a map that has outgrown its memory to the disks.
 //!
-//! `array::expansion` commits the new geometry. The new space can be used at once (`capacity`), and `restripe` rewrites
+//! `array::expansion` commits the new geometry. The new space can be used at once (`space`), and `restripe` rewrites
 //! the existing data across all disks.
 
 use std::rc::Rc;
 
 use gemel_array::superblock::EXPANSION_FORMAT;
-use gemel_array::{Array, ExpandError, Geometry, MemberSet, NewDisks, Tier};
+use gemel_array::{Array, ExpandError, NewDisks, Tier};
 use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_disk::DiskProperties;
 use gemel_message::message;
 
-use super::capacity::{USABLE_PERCENT, usable_blocks};
+use super::contents::Contents;
 use super::map::lsm::TreeOptions;
 use super::map::{MapEntry, MapValue, MemoryMap, StoreMap, TreeMap};
+use super::options::StoreOptions;
 use super::pool::Store;
-use super::shared::{Contents, Shared, StoreOptions};
+use super::segments::SegmentTable;
+use super::shared::Shared;
+use super::space::{PoolShape, raw_blocks};
 use super::tables::{PoolTables, first_table};
 use super::{compaction, liveness, restripe, tiering};
 
@@ -57,9 +60,9 @@ impl Store {
         let record = array.plan_expansion(tier, new, unused_bytes)?;
         let (geometry, slots) = (record.geometry, record.slots(Tier::Capacity));
         let segments = record.segment_count(Tier::Capacity);
-        let has_tree = shared.has_tree.get() || outgrows_memory(&geometry, slots, segments, &shared.options);
-        let fast_bytes =
-            |slots, segments: u32| geometry.data_blocks(slots) * u64::from(segments) * BLOCK_SIZE as u64;
+        let mut planned = PoolShape { geometry, slots, segments, has_tree: shared.has_tree() };
+        planned.has_tree |= planned.outgrows_memory(shared.options.map_memory_bytes);
+        let fast_bytes = |slots, segments| raw_blocks(&geometry, slots, segments) * BLOCK_SIZE as u64;
         let members = array.status().into_iter().map(|disk| (array.tier_of_slot(disk.slot), disk.size_bytes));
         let sizes: Vec<_> = members.chain(new.iter().map(|disk| (tier, disk.size_bytes))).collect();
         let smallest = |tier| sizes.iter().filter(|(own, _)| *own == tier).map(|(_, bytes)| *bytes).min();
@@ -67,17 +70,14 @@ impl Store {
         Ok(Expansion {
             disks,
             fast_disks: (array.slots(Tier::Fast).width(), record.slots(Tier::Fast).width()),
-            capacity_bytes: (
-                usage.capacity_bytes,
-                usable_blocks(&geometry, slots, segments, has_tree) * BLOCK_SIZE as u64,
-            ),
+            capacity_bytes: (usage.capacity_bytes, planned.usable_blocks() * BLOCK_SIZE as u64),
             fast_bytes: (
                 fast_bytes(array.slots(Tier::Fast), array.segment_count(Tier::Fast)),
                 fast_bytes(record.slots(Tier::Fast), record.segment_count(Tier::Fast)),
             ),
             restripe_bytes: if disks.1 > disks.0 { usage.used_bytes } else { 0 },
             unused_bytes: sizes.iter().map(|(tier, bytes)| bytes - smallest(*tier).unwrap_or(*bytes)).sum(),
-            moves_map: has_tree && !shared.has_tree.get(),
+            moves_map: planned.has_tree && !shared.has_tree(),
             raises_format: array.format_version() < record.format,
         })
     }
@@ -88,9 +88,9 @@ impl Store {
     /// As [`Array::expand`].
     pub async fn expand(&self, new: NewDisks) -> Result<(), ExpandError> {
         let shared = self.shared();
-        let _one_at_a_time = shared.expanding.lock().await;
+        let _one_at_a_time = self.lock_expansion().await;
         shared.array.expand(new, || adopt_geometry(shared)).await?;
-        if !shared.has_tree.get() && keeps_tree(&shared.array, &shared.options) {
+        if !shared.has_tree() && keeps_tree(&shared.array, &shared.options) {
             convert_map(shared).await;
         }
         (shared.events)(Event {
@@ -105,35 +105,27 @@ impl Store {
 /// Brings the store in line with the array's new geometry.
 fn adopt_geometry(shared: &Rc<Shared>) {
     let array = &shared.array;
-    shared.contents.borrow_mut().segments.grow(array.geometry().segment_count as usize, array.layout());
+    shared.segments.grow(array);
     if let Some(map) = shared.contents.borrow().tree() {
         map.tree().set_table_blocks(tree_options(array, &shared.options).table_blocks);
     }
     liveness::enable(shared);
     restripe::start(shared);
     tiering::start(shared);
-    shared.work.notify();
+    shared.log.work().notify();
     shared.progress.notify();
 }
 
 /// Whether a pool of this size keeps its map on its disks.
 fn keeps_tree(array: &Array, options: &StoreOptions) -> bool {
-    let (geometry, slots, segments) =
-        (array.geometry(), array.slots(Tier::Capacity), array.segment_count(Tier::Capacity));
+    let shape = PoolShape::of(array, false);
     match array.format_version() >= EXPANSION_FORMAT {
-        true => outgrows_memory(&geometry, slots, segments, options),
+        true => shape.outgrows_memory(options.map_memory_bytes),
         false => {
-            geometry.data_blocks(slots) * u64::from(segments) * MemoryMap::BLOCK_BYTES
+            raw_blocks(&shape.geometry, shape.slots, shape.segments) * MemoryMap::BLOCK_BYTES
                 > options.map_memory_bytes
         }
     }
-}
-
-/// The rule for a pool that may have been expanded. An on-disk map costs capacity, so the map stays in memory until the
-/// pool has more capacity with it than any pool has without. An expansion therefore never reduces the capacity.
-fn outgrows_memory(geometry: &Geometry, slots: MemberSet, segments: u32, options: &StoreOptions) -> bool {
-    let blocks = usable_blocks(geometry, slots, segments, true);
-    blocks * MemoryMap::BLOCK_BYTES > options.map_memory_bytes / 100 * USABLE_PERCENT
 }
 
 /// The options for the LSM tree, with SSTables limited to fit in one segment.
@@ -145,51 +137,43 @@ pub(super) fn tree_options(array: &Array, options: &StoreOptions) -> TreeOptions
 }
 
 /// Converts the in-memory map of a pool that is being opened, if it is too large.
-pub(super) fn convert_map_on_opening(contents: &mut Contents, array: &Array, options: &StoreOptions) {
+pub(super) fn convert_map_on_opening(
+    contents: &mut Contents,
+    segments: &mut SegmentTable,
+    array: &Array,
+    options: &StoreOptions,
+) {
     if contents.tree().is_none() && keeps_tree(array, options) {
-        let mut conversion = Conversion::begin(contents, array, options);
-        while conversion.step(contents) {}
+        let mut conversion = Conversion::begin(contents, segments, array, options);
+        while conversion.step(contents, segments) {}
         contents.map = StoreMap::Tree(conversion.tree);
     }
 }
 
 /// Converts the map of an open pool. Reads continue, and writes wait.
 async fn convert_map(shared: &Rc<Shared>) {
-    let _no_checkpoint = shared.checkpointing.lock().await;
-    let _paused = Pause::begin(shared);
-    shared.progress.until(|| shared.log.borrow().in_flight.is_empty() || shared.stopped.get()).await;
-    let mut conversion = Conversion::begin(&mut shared.contents.borrow_mut(), &shared.array, &shared.options);
-    while conversion.step(&mut shared.contents.borrow_mut()) {
+    let _no_checkpoint = shared.checkpoints.lock().await;
+    let _paused = shared.log.pause(&shared.progress);
+    shared.progress.until(|| !shared.log.has_batches_in_flight() || shared.is_stopped()).await;
+    let mut conversion = Conversion::begin(
+        &shared.contents.borrow(),
+        &mut shared.segments.references(),
+        &shared.array,
+        &shared.options,
+    );
+    while conversion.step(&shared.contents.borrow(), &mut shared.segments.references()) {
         shared.runtime.give_way().await;
     }
-    if shared.stopped.get() {
+    if shared.is_stopped() {
         return;
     }
     let tree = conversion.tree;
     tree.tables().attach(shared);
-    tree.tree().number_tables_from(first_table(shared.log.borrow().incarnation, &*shared.runtime));
+    tree.tree().number_tables_from(first_table(shared.log.position().incarnation, &*shared.runtime));
     shared.contents.borrow_mut().map = StoreMap::Tree(tree);
-    shared.has_tree.set(true);
+
     liveness::enable(shared);
     compaction::start(shared);
-}
-
-/// Keeps batches from starting while it exists.
-struct Pause<'a>(&'a Shared);
-
-impl<'a> Pause<'a> {
-    fn begin(shared: &'a Shared) -> Self {
-        shared.is_paused.set(true);
-        Self(shared)
-    }
-}
-
-impl Drop for Pause<'_> {
-    fn drop(&mut self) {
-        self.0.is_paused.set(false);
-        self.0.work.notify();
-        self.0.progress.notify();
-    }
 }
 
 /// An LSM tree that is being filled with the entries of an in-memory map, which must not change meanwhile. Their
@@ -203,38 +187,48 @@ struct Conversion {
 
 impl Conversion {
     /// Inserts the older versions first, as in the log.
-    fn begin(contents: &mut Contents, array: &Array, options: &StoreOptions) -> Self {
+    fn begin(
+        contents: &Contents,
+        segments: &mut SegmentTable,
+        array: &Array,
+        options: &StoreOptions,
+    ) -> Self {
         let options = tree_options(array, options);
         // Use large memtables: each SSTable takes whole segments, however little of them it fills.
         let memtable_entries = options.table_blocks as usize * ROWS_PER_BLOCK;
-        let mut tree = TreeMap::new(PoolTables::new(array.clone()), options, contents.segments.uses());
+        let mut tree = TreeMap::new(PoolTables::new(array.clone()), options, segments.uses());
         for (volume, state) in contents.volumes.iter() {
             tree.set_snapshots(*volume, state.snapshots.versions());
         }
         let mut conversion =
             Self { tree, next: (VolumeId(0), BlockAddress(0)), entries: 0, memtable_entries };
         let older: Vec<_> = contents.map.memory().into_iter().flat_map(MemoryMap::older_entries).collect();
-        conversion.insert(contents, &older);
+        conversion.insert(contents, segments, &older);
         conversion
     }
 
     /// Inserts the next of the newest versions. Returns whether there were any.
-    fn step(&mut self, contents: &mut Contents) -> bool {
+    fn step(&mut self, contents: &Contents, segments: &mut SegmentTable) -> bool {
         let rest = contents
             .map
             .memory()
             .into_iter()
             .flat_map(|map| map.newest_entries_from(self.next.0, self.next.1));
         let some: Vec<_> = rest.take(ENTRIES_PER_STEP).collect();
-        self.insert(contents, &some);
+        self.insert(contents, segments, &some);
         some.last().inspect(|(volume, address, _)| self.next = (*volume, address.offset(1))).is_some()
     }
 
-    fn insert(&mut self, contents: &mut Contents, entries: &[(VolumeId, BlockAddress, MapEntry)]) {
+    fn insert(
+        &mut self,
+        contents: &Contents,
+        segments: &mut SegmentTable,
+        entries: &[(VolumeId, BlockAddress, MapEntry)],
+    ) {
         for (volume, address, entry) in entries.iter().copied() {
             let snapshots = contents.volumes.get(&volume).map_or(&[][..], |state| state.snapshots.versions());
             if entry.value == MapValue::Lost {
-                contents.segments.liveness.note_lost_block(volume);
+                segments.liveness.note_lost_block(volume);
             }
             self.tree.take_over(volume, address, entry, snapshots);
             self.entries += 1;

@@ -7,7 +7,8 @@
 //! - Host data is never taken for the store's own structures, also not through parity or in a reused segment.
 //! - A segment is reused only when a durable checkpoint references nothing in it.
 //!
-//! Versions and locks belong to `volume`, and redundancy and disks to `array`.
+//! Versions and locks belong to `volume`, and redundancy and disks to `array`. `shared.rs` lists the parts of an open
+//! store and the state that each one owns.
 
 pub mod batch;
 pub mod fuzzing;
@@ -16,15 +17,16 @@ pub mod root;
 pub mod segments;
 
 mod activity;
+mod append;
 mod audit;
 mod background;
-mod capacity;
 mod changes;
 mod checkpoint;
 mod checkpoint_codec;
 mod checkpointer;
 mod cleaner;
 mod compaction;
+mod contents;
 mod defragment;
 mod degraded;
 mod detach;
@@ -35,14 +37,12 @@ mod liveness;
 mod log;
 mod mac;
 mod narrow;
-mod pacing;
-mod peer_space;
+mod options;
 mod pool;
 mod queue;
 mod read;
 mod read_ahead;
 mod rebuild;
-mod reclaim;
 mod recovery;
 mod restore;
 mod restripe;
@@ -53,21 +53,23 @@ mod shared;
 mod sharing;
 mod snapshots;
 mod space;
+mod statistics;
 mod stripe;
 mod tables;
 mod tiering;
 mod views;
-mod writer;
 
 pub use activity::Activity;
 pub use defragment::IdleThreshold;
 pub use expansion::Expansion;
-pub use pool::{PoolError, PoolUsage, Store};
+pub use options::StoreOptions;
+pub use pool::{PoolError, Store};
 pub use rebuild::RebuildProgress;
 pub use recovery::{RecoveryError, RecoveryReport, Salvage};
 pub use restripe::RestripeProgress;
 pub use scrub::ScrubReport;
-pub use shared::{Statistics, StoreOptions};
+pub use space::PoolUsage;
+pub use statistics::Statistics;
 pub use tiering::FastTierUsage;
 
 gemel_message::catalog!("store");

@@ -1,46 +1,46 @@
 //! The open store: a pool of blocks on an array, and its interface to volumes and the daemon.
 
-use std::cell::{Cell, RefCell};
 use std::future::Future;
-use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::lock::{Mutex, MutexLockFuture};
 
 use gemel_array::geometry::data_columns;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, Geometry, OpenError, SegmentIndex, Tier};
-use gemel_base::buffer::{AlignedBuf, is_block_aligned};
-use gemel_base::checksum::{Binder, Crc32};
+use gemel_array::{Array, Geometry, OpenError, SegmentIndex};
+use gemel_base::checksum::Crc32;
 use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
-use gemel_base::signal::Signal;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::{Message, ToMessage};
 
+use super::append::record_block;
 use super::batch::{Content, Entry};
-use super::compaction::Merges;
+use super::checkpoint::Checkpoints;
 use super::defragment;
-use super::log::{Item, Log, Pending, Tracker};
+use super::log::{Item, Log};
 use super::mac::Authenticator;
 use super::map::Map;
 use super::map::lsm::TreeUsage;
+use super::options::StoreOptions;
 use super::recovery::{self, RecoveryError, RecoveryReport, Salvage};
 use super::root::{LogPosition, MAX_RECOVERY_BOUNDARIES};
-use super::segments::{Segment, SegmentState, SegmentTable};
-use super::shared::{Shared, Statistics, StoreOptions, VolumeState, add};
-use super::sharing::{self, PinnedBlocks, Sharing};
-use super::{checkpoint, checkpointer, cleaner, compaction, liveness, rebuild, restripe, tiering, writer};
-use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, MAX_SNAPSHOT_RECORD_BYTES, Prepared, SharedBlocks, StoreError,
-};
+use super::segments::{Segment, SegmentTable};
+use super::shared::Shared;
+use super::sharing;
+use super::statistics::Statistics;
+use super::{checkpoint, checkpointer, cleaner, compaction, liveness, log, rebuild, restripe, tiering};
+use gemel_store_api::{BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, StoreError};
 
 /// An open pool. Cheap to clone; all clones refer to the same pool.
 #[derive(Clone)]
 pub struct Store {
     shared: Rc<Shared>,
+    salvage: Salvage,
+    // Serializes expansions: each is planned on the result of the previous one.
+    expanding: Rc<Mutex<()>>,
 }
 
 /// Why a pool can't be opened.
@@ -63,21 +63,6 @@ impl ToMessage for PoolError {
     }
 }
 
-/// Space in the pool, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PoolUsage {
-    /// The space that volumes may use.
-    pub capacity_bytes: u64,
-    /// The space used by volumes and their snapshots.
-    pub used_bytes: u64,
-    /// The part of the used space that only snapshots reference.
-    pub snapshot_bytes: u64,
-    /// Free segments.
-    pub free_segments: u64,
-    /// All segments.
-    pub segments: u64,
-}
-
 impl Store {
     /// Recovers the pool on an open array and starts its tasks. On a read-only array it starts none and writes nothing,
     /// and the store may only be read.
@@ -89,16 +74,15 @@ impl Store {
     ) -> Result<(Self, RecoveryReport), PoolError> {
         let mut recovered = recovery::recover(&array, &*runtime, &options).await?;
         let (report, mut root) = (recovered.report, recovered.root);
-        let segments = &mut recovered.contents.segments;
+        let segments = &mut recovered.segments;
         let create =
             || Authenticator::create(&array, &*runtime, recovered.position, segments.next_generation());
         let authenticator = Arc::new(Authenticator::of(&array).unwrap_or_else(create));
         segments.skip_to_generation(authenticator.first_generation());
-        let log =
-            Log::new((array.pool(), array.log_key()), authenticator.clone(), &recovered.position, segments);
+        let log = Log::new(&array, authenticator.clone(), &recovered.position, segments);
         let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES;
         let replayed_blocks = root.replay.map_or(0, |start| {
-            blocks_between(&recovered.contents.segments, &array.geometry(), &start, &recovered.position)
+            blocks_between(&recovered.segments, &array.geometry(), &start, &recovered.position)
         });
         // A checkpoint is due at once if the next recovery would replay headers without MACs.
         let has_legacy_log = root.replay.is_some_and(|start| authenticator.begins_after(&start));
@@ -108,56 +92,20 @@ impl Store {
         } else if !must_checkpoint && !mutant::is(Mutant::ForgetJoint) {
             root.joints.push(recovered.position);
         }
-        let progress = Signal::default();
-        let segments = recovered.contents.segments.iter();
-        let checkpoint_segments = segments.filter(|(_, s)| s.state == SegmentState::Checkpoint).count();
-        let shared = Rc::new(Shared {
-            allows_narrow_stripes: Cell::new(options.has_narrow_stripes),
-            array,
-            runtime,
-            options,
-            events,
-            merges: Merges::default(),
-            has_tree: Cell::new(recovered.contents.tree().is_some()),
-            contents: RefCell::new(recovered.contents),
-            salvage: recovered.salvage,
-            log: RefCell::new(log),
-            root: RefCell::new(root.clone()),
-            reserved_blocks: Cell::new(0),
-            // Counts the replayed log, because the next recovery would replay it again.
-            log_bytes: Cell::new(due_bytes.max(replayed_blocks * BLOCK_SIZE as u64)),
-            work: Default::default(),
-            written: Default::default(),
-            progress: progress.clone(),
-            stopped: Cell::new(false),
-            stalled: Default::default(),
-            reported_stuck: Cell::new(false),
-            defragment_target: Cell::new(0),
-            move_reserve: Cell::new(0),
-            pacing: Default::default(),
-            is_narrow: Cell::new(false),
-            last_checkpoint: Cell::new(checkpoint_segments),
-            discarding: Cell::new(0),
-            checkpointing: Default::default(),
-            hole_floors: Default::default(),
-            statistics: Statistics::default(),
-            flush_latency: Default::default(),
-            sharing: Sharing::new(progress.clone()),
-            healing: Default::default(),
-            space: Default::default(),
-            is_paused: Cell::new(false),
-            expanding: Default::default(),
-            restripe: Default::default(),
-            tiering: Default::default(),
-            read_ahead: Default::default(),
-        });
-        shared.contents.borrow_mut().map.allow_packing(shared.options.packs_map);
+        let replay_from = root.replay.map_or(0, |start| start.last_number);
+        // The replayed log counts, because the next recovery would replay it again.
+        let checkpoints = Checkpoints::new(replay_from, due_bytes.max(replayed_blocks * BLOCK_SIZE as u64));
+        log.allow_narrow_stripes(options.has_narrow_stripes);
+        recovered.contents.map.allow_packing(options.packs_map);
+        let state = (recovered.contents, recovered.segments);
+        let shared = Rc::new(Shared::new(array, runtime, options, events, state, log, checkpoints));
+        let store = Self { shared: shared.clone(), salvage: recovered.salvage, expanding: Rc::default() };
         if let Some(map) = shared.contents.borrow().tree() {
             map.tables().attach(&shared);
         }
         rebuild::resume(&shared);
         if shared.array.is_read_only() {
-            return Ok((Self { shared }, report));
+            return Ok((store, report));
         }
         liveness::enable(&shared);
         if must_checkpoint {
@@ -170,9 +118,11 @@ impl Store {
                 .await
                 .map_err(|_| RecoveryError::Offline)?;
         }
-        let (noting, given_up) = (shared.clone(), recovered.given_up);
-        shared.runtime.spawn(Box::pin(async move { rebuild::note_lost_blocks(&noting, &given_up).await }));
-        writer::start(&shared);
+        let (for_task, lost_entries) = (shared.clone(), recovered.lost_entries);
+        shared
+            .runtime
+            .spawn(Box::pin(async move { rebuild::note_lost_blocks(&for_task, &lost_entries).await }));
+        log::start(&shared);
         checkpointer::start(&shared);
         cleaner::start(&shared);
         compaction::start(&shared);
@@ -180,13 +130,13 @@ impl Store {
         defragment::start(&shared);
         restripe::start(&shared);
         tiering::start(&shared);
-        Ok((Self { shared }, report))
+        Ok((store, report))
     }
 
     /// The damage that was passed over when a read-only array was opened.
     #[must_use]
     pub fn salvage(&self) -> Salvage {
-        self.shared.salvage
+        self.salvage
     }
 
     /// Sets whether future checkpoints may pack the map into a third of the space. Earlier releases cannot open such a
@@ -197,7 +147,7 @@ impl Store {
 
     /// Sets whether small batches may be written as narrow stripes. Earlier releases cannot open such a pool.
     pub fn allow_narrow_stripes(&self, is_allowed: bool) {
-        self.shared.allows_narrow_stripes.set(is_allowed);
+        self.shared.log.allow_narrow_stripes(is_allowed);
     }
 
     /// Whether the store treats the capacity tier as hard disks.
@@ -211,18 +161,15 @@ impl Store {
     pub async fn close(&self) {
         // An error means that the array went offline: nothing more can be done, and nothing is lost.
         let _ = self.flush().await;
-        let idle = || self.shared.log.borrow().is_idle() || self.shared.stopped.get();
+        let idle = || self.shared.log.is_idle() || self.shared.is_stopped();
         self.shared.progress.until(idle).await;
-        self.shared.stopped.set(true);
-        for signal in [&self.shared.work, &self.shared.written, &self.shared.progress] {
-            signal.notify();
-        }
+        self.shared.stop();
         self.shared.array.changed().notify();
         if !self.shared.array.is_offline() {
             let _ = checkpoint::write(&self.shared).await;
         }
         // A late discard would destroy data written after the pool is reopened.
-        let is_quiet = || self.shared.discarding.get() == 0;
+        let is_quiet = || !self.shared.segments.is_discarding();
         self.shared.progress.until(is_quiet).await;
     }
 
@@ -293,7 +240,7 @@ impl Store {
             content: Content::VolumeDropped,
         };
         self.submit(vec![Item { entry, payload: None, new_blocks: 0 }]).await?;
-        self.shared.space.peer.forget(volume);
+        self.shared.space.forget(volume);
         Ok(())
     }
 
@@ -307,19 +254,6 @@ impl Store {
     #[must_use]
     pub fn volume_snapshot_bytes(&self, volume: VolumeId) -> u64 {
         self.shared.contents.borrow().map.held_blocks(volume) * BLOCK_SIZE as u64
-    }
-
-    /// Space in the pool.
-    #[must_use]
-    pub fn usage(&self) -> PoolUsage {
-        let contents = self.shared.contents.borrow();
-        PoolUsage {
-            capacity_bytes: self.shared.usable_blocks() * BLOCK_SIZE as u64,
-            used_bytes: contents.used_blocks() * BLOCK_SIZE as u64,
-            snapshot_bytes: contents.map.total_held_blocks() * BLOCK_SIZE as u64,
-            free_segments: contents.segments.free_count() as u64,
-            segments: contents.segments.count_of(Tier::Capacity) as u64,
-        }
     }
 
     /// Compacts an on-disk map into one run, after which all counts are exact. This reads and writes the whole map.
@@ -351,213 +285,16 @@ impl Store {
     /// Whether the pool has stopped serving.
     #[must_use]
     pub fn is_offline(&self) -> bool {
-        self.shared.array.is_offline() || self.shared.stopped.get()
+        self.shared.array.is_offline() || self.shared.is_stopped()
+    }
+
+    /// Waits for the expansion in progress. No other begins while the guard exists.
+    pub(super) fn lock_expansion(&self) -> MutexLockFuture<'_, ()> {
+        self.expanding.lock()
     }
 
     pub(super) fn shared(&self) -> &Rc<Shared> {
         &self.shared
-    }
-
-    pub(super) fn shared_handle(&self) -> &Rc<Shared> {
-        &self.shared
-    }
-
-    /// Appends log records.
-    pub(super) fn submit(&self, items: Vec<Item>) -> impl Future<Output = Result<(), StoreError>> + use<> {
-        self.submit_holding(items, Vec::new())
-    }
-
-    /// Appends log records, and keeps the shared blocks that they reference pinned until they have settled.
-    fn submit_holding(
-        &self,
-        items: Vec<Item>,
-        shared: Vec<Rc<PinnedBlocks>>,
-    ) -> impl Future<Output = Result<(), StoreError>> + use<> {
-        let (tracker, done) = Tracker::new();
-        tracker.hold(shared);
-        if self.is_offline() {
-            tracker.complete(Err(StoreError::Offline));
-        } else {
-            let volume = self.reorderable_volume(&items);
-            self.shared.log.borrow_mut().enqueue_append(volume, Pending { items: items.into(), tracker });
-            self.shared.work.notify();
-        }
-        async move { done.await.unwrap_or(Err(StoreError::Offline)) }
-    }
-
-    /// The volume of an append that only changes that volume's current blocks. No other volume depends on such an
-    /// append, whereas clones read their origin's history.
-    fn reorderable_volume(&self, items: &[Item]) -> Option<VolumeId> {
-        let Entry { volume, version, .. } = items.first()?.entry;
-        let is_current =
-            self.shared.contents.borrow().volumes.get(&volume)?.snapshots.newest() < Some(version);
-        let is_write =
-            |item: &Item| matches!(item.entry.content, Content::Data { .. } | Content::Hole { .. });
-        (is_current && items.iter().all(is_write)).then_some(volume)
-    }
-
-    /// Admits and queues an append.
-    pub(super) fn start(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Vec<BlockWrite>,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + use<>, StoreError> {
-        let (items, shared) = self.admit(volume, version, writes)?;
-        Ok(self.submit_holding(items, shared))
-    }
-
-    /// Looks up which blocks are already allocated, if that may decide whether there is enough space.
-    async fn learn_space(&self, volume: VolumeId, writes: &[BlockWrite]) {
-        // Loading one region may evict another.
-        for _ in 0..MAX_SPACE_LOOKUPS {
-            let unknown = self.unknown_space(volume, writes);
-            if unknown.is_empty() {
-                return;
-            }
-            let learn = |blocks: Range<u64>| {
-                let contents = self.shared.contents.borrow();
-                let map = contents.tree()?.tree();
-                Some(map.learn_space(volume, BlockAddress(blocks.start), blocks.end - blocks.start))
-            };
-            // A block whose lookup fails counts as new.
-            let _ = join_all(unknown.into_iter().filter_map(learn)).await;
-        }
-    }
-
-    /// The blocks that may need new space, if there is not enough for all of them.
-    pub(super) fn unknown_space(&self, volume: VolumeId, writes: &[BlockWrite]) -> Vec<Range<u64>> {
-        let mut unknown: Vec<Range<u64>> = Vec::new();
-        let contents = self.shared.contents.borrow();
-        let blocks_of = |write: &BlockWrite| match write {
-            BlockWrite::Data { .. } | BlockWrite::Unreadable { .. } | BlockWrite::Shared { .. } => {
-                write.blocks()
-            }
-            // These take no space.
-            BlockWrite::Hole { .. } | BlockWrite::Snapshot { .. } | BlockWrite::SnapshotDropped { .. } => {
-                0..0
-            }
-        };
-        let all: u64 = writes.iter().map(blocks_of).map(|blocks| blocks.end - blocks.start).sum();
-        if all == 0 || self.shared.takes(&contents, volume, all) {
-            return unknown;
-        }
-        let Some(state) = contents.volumes.get(&volume) else { return unknown };
-        let newest = state.snapshots.newest();
-        for address in writes.iter().flat_map(blocks_of) {
-            match unknown.last_mut() {
-                _ if contents.map.has_space(volume, BlockAddress(address), newest) => {}
-                Some(last) if last.end == address => last.end += 1,
-                _ => unknown.push(address..address + 1),
-            }
-        }
-        let blocks: u64 = unknown.iter().map(|blocks| blocks.end - blocks.start).sum();
-        if blocks == 0 || self.shared.takes(&contents, volume, blocks) { Vec::new() } else { unknown }
-    }
-
-    /// Turns writes into log records, and reserves space for unallocated blocks.
-    fn admit(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Vec<BlockWrite>,
-    ) -> Result<(Vec<Item>, Vec<Rc<PinnedBlocks>>), StoreError> {
-        let mut contents = self.shared.contents.borrow_mut();
-        let contents = &mut *contents;
-        if let [BlockWrite::SnapshotDropped { snapshot }] = writes[..]
-            && let Some(clone) = contents.clone_of(volume, Some(snapshot))
-            && !mutant::is(Mutant::OriginDropped)
-        {
-            return Err(StoreError::HasClones { volume, clone });
-        }
-        let state = contents.volumes.get_mut(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
-        let newest = state.snapshots.newest();
-        // A write into history always needs new space, because the existing data stays.
-        let is_history = newest.is_some_and(|newest| version <= newest);
-        let (mut items, mut shared) = (Vec::with_capacity(writes.len()), Vec::new());
-        let (mut new_blocks, mut promised, mut binder) = (0, 0, Binder::default());
-        // Whether a block's data needs new space, and whether space must be reserved for it.
-        let needs = |state: &VolumeState, address: BlockAddress, has_space: bool| {
-            let needs_space = mutant::is(Mutant::OverwriteNeedsSpace) || is_history || !has_space;
-            // The block's space counts as used until the hole settles, and must then pass to this write.
-            (needs_space, needs_space || state.is_becoming_hole(address))
-        };
-        for write in writes {
-            let mut entry = Entry { volume, address: BlockAddress(0), version, content: Content::Lost };
-            let (mut payload, mut is_promised) = (None, false);
-            if let BlockWrite::Data { address, .. } | BlockWrite::Unreadable { address, .. } = write {
-                let needs_space;
-                let has_space = contents.map.has_space(volume, address, newest);
-                (needs_space, is_promised) = needs(state, address, has_space);
-                new_blocks += u64::from(needs_space);
-                promised += u64::from(is_promised);
-            }
-            match write {
-                BlockWrite::Data { address, data, checksum } => {
-                    let identity = BlockIdentity { volume, address, version };
-                    (entry.address, entry.content) =
-                        (address, Content::Data { checksum: binder.bind(checksum, &identity) });
-                    payload = Some(aligned(&self.shared, data));
-                }
-                BlockWrite::Hole { address, count } => {
-                    (entry.address, entry.content) = (address, Content::Hole { count });
-                }
-                BlockWrite::Unreadable { address, .. } => {
-                    (entry.address, entry.content) = (address, Content::Unreadable);
-                }
-                BlockWrite::Shared { address, blocks } => {
-                    let found = self.shared.sharing.found(&blocks);
-                    let found = found.ok_or(StoreError::NotShared(blocks.source))?;
-                    for (entry, payload) in found.log_entries(volume, address, version) {
-                        let mut of_entry = 0;
-                        if let Content::Shared { blocks, .. } = entry.content {
-                            let blocks = entry.address.0..entry.address.0 + u64::from(blocks);
-                            contents.map.have_space(volume, blocks, newest, |address, has_space| {
-                                let (needs_space, is_promised) = needs(state, address, has_space);
-                                new_blocks += u64::from(needs_space);
-                                of_entry += u32::from(is_promised);
-                            });
-                        }
-                        promised += u64::from(of_entry);
-                        // Recovery needs a separate read for each record.
-                        add(&self.shared.log_bytes, if entry.has_record() { RECORD_COST_BYTES } else { 0 });
-                        items.push(Item { entry, payload, new_blocks: of_entry });
-                    }
-                    shared.push(found);
-                    continue;
-                }
-                BlockWrite::Snapshot { record } => {
-                    if !state.snapshots.has_room(version, &record) {
-                        return Err(StoreError::TooManySnapshots(volume));
-                    }
-                    assert!(record.len() <= MAX_SNAPSHOT_RECORD_BYTES, "a snapshot's record fits a block");
-                    state.snapshots.announce(version);
-                    let block = record_block(&record);
-                    entry.content =
-                        Content::Snapshot { length: record.len() as u16, checksum: Crc32::of(&block) };
-                    payload = Some(block);
-                }
-                BlockWrite::SnapshotDropped { snapshot } => {
-                    state.snapshots.announce_drop(snapshot);
-                    entry.content = Content::SnapshotDropped { snapshot };
-                }
-            }
-            items.push(Item { entry, payload, new_blocks: u32::from(is_promised) });
-        }
-        if new_blocks > 0 && !self.shared.takes(contents, volume, new_blocks) {
-            // Writes that failed because the pool is offline keep their reservations.
-            if self.is_offline() {
-                return Err(StoreError::Offline);
-            }
-            // Overwritten blocks may still be counted as used.
-            self.shared.want_full_merge(contents);
-            return Err(StoreError::OutOfSpace);
-        }
-        self.shared.promise(volume, promised);
-        contents.announce_holes(volume, items.iter().map(|item| &item.entry));
-        let written = items.iter().filter(|item| matches!(item.entry.content, Content::Data { .. }));
-        add(&self.shared.statistics.written_blocks, written.count() as u64);
-        Ok((items, shared))
     }
 }
 
@@ -573,7 +310,7 @@ impl BlockStore for Store {
 
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
         // The rare steps are boxed, because their state would enlarge the future of every write.
-        if self.shared.has_tree.get() && !self.unknown_space(volume, writes).is_empty() {
+        if self.shared.has_tree() && !self.unknown_space(volume, writes).is_empty() {
             Box::pin(self.learn_space(volume, writes)).await;
         }
         // A shared write is always alone in its append.
@@ -584,7 +321,8 @@ impl BlockStore for Store {
             _ => Prepared::NOTHING,
         };
         // This comes last, because other appends draw on the same free space.
-        self.await_space(volume, writes).await;
+        let lacking = || self.unknown_space(volume, writes).iter().map(|new| new.end - new.start).sum();
+        self.shared.space.wait_for(&self.shared.runtime, volume, lacking).await;
         prepared
     }
 
@@ -618,7 +356,7 @@ impl BlockStore for Store {
     }
 
     async fn flush(&self) -> Result<(), StoreError> {
-        if self.shared.log.borrow().is_idle() {
+        if self.shared.log.is_idle() {
             return if self.is_offline() { Err(StoreError::Offline) } else { Ok(()) };
         }
         self.submit(Vec::new()).await
@@ -644,21 +382,3 @@ fn blocks_between(
     };
     segments.iter().filter(|(_, segment)| segment.last_batch > start.last_number).map(written).sum()
 }
-
-/// A record, padded to a block.
-pub(super) fn record_block(record: &[u8]) -> Bytes {
-    let mut block = AlignedBuf::zeroed(BLOCK_SIZE);
-    block[..record.len()].copy_from_slice(record);
-    block.freeze()
-}
-
-/// The block, aligned for direct I/O. It is copied if it is not page-aligned.
-pub(super) fn aligned(shared: &Shared, data: Bytes) -> Bytes {
-    assert_eq!(data.len(), BLOCK_SIZE, "blocks are written whole");
-    if is_block_aligned(&data) { data } else { shared.array.buffers().copy_of(&data).freeze() }
-}
-
-/// The recovery cost of one record, as an equivalent in log bytes.
-const RECORD_COST_BYTES: u64 = 64 << 10;
-/// Maximum rounds of lookups to find out which blocks of an append are allocated.
-const MAX_SPACE_LOOKUPS: usize = 3;

@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::append::aligned;
 use super::batch::{Content, Entry};
 use super::log::Item;
 use super::map::{Lineage, Map, MapEntry, MapValue, StoreMap};
-use super::pool::{Store, aligned};
+use super::pool::Store;
+use super::views;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
@@ -31,7 +33,7 @@ impl Store {
         data: Bytes,
     ) -> Result<bool, StoreError> {
         let shared = self.shared();
-        let (plain, data) = (Crc32::of(&data), aligned(shared, data));
+        let (plain, data) = (Crc32::of(&data), aligned(&shared.array, data));
         loop {
             let Some((owner, shown)) = self.shown(volume, at, address).await? else { return Ok(false) };
             let identity = BlockIdentity { volume: owner, address, version: shown.version };
@@ -48,11 +50,11 @@ impl Store {
             self.submit(vec![Item { entry, payload: Some(data.clone()), new_blocks: 0 }]).await?;
             let Some(place) = place.filter(|_| !mutant::is(Mutant::RestoredGivenUp)) else { return Ok(true) };
             // A cleaner that read the segment earlier will mark the block as lost after this move.
-            while shared.healing.is_cleaned(place.segment()) {
+            while shared.segments.victims().contains(&place.segment()) {
                 shared.runtime.sleep(PAUSE).await;
             }
-            let is_given_up = |(_, shown): &(VolumeId, MapEntry)| shown.value == MapValue::Lost;
-            if !self.shown(volume, at, address).await?.as_ref().is_some_and(is_given_up) {
+            let is_lost = |(_, shown): &(VolumeId, MapEntry)| shown.value == MapValue::Lost;
+            if !self.shown(volume, at, address).await?.as_ref().is_some_and(is_lost) {
                 return Ok(true);
             }
         }
@@ -68,7 +70,7 @@ impl Store {
         let shown = Cell::new(None);
         let look_up =
             |map: &StoreMap, lineage: &Lineage| map.look_up(lineage, address, 1, |_, found| shown.set(found));
-        self.shared().query(volume, Some(at), look_up).await?;
+        views::query(&self.shared().contents, volume, Some(at), look_up).await?;
         Ok(shown.get())
     }
 }

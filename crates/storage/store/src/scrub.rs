@@ -24,11 +24,12 @@ use super::image::SegmentImage;
 use super::map::lsm::{TableId, is_intact};
 use super::map::{Map, MapValue};
 use super::pool::Store;
-use super::read::{SegmentPin, read_verified};
-use super::rebuild::{is_live, note_damaged, note_lost_blocks};
+use super::read::read_verified;
+use super::rebuild::{is_live, note_lost_blocks};
 use super::segments::{Segment, SegmentState};
-use super::shared::{Shared, add};
+use super::shared::Shared;
 use super::sharing;
+use super::statistics::add;
 use super::stripe::StoredStripe;
 use super::tables::TableStripe;
 use gemel_store_api::StoreError;
@@ -62,7 +63,7 @@ impl Store {
     /// # Errors
     /// If the pool is offline.
     pub async fn scrub_segment(&self, segment: SegmentIndex) -> Result<ScrubReport, StoreError> {
-        scrub_segment(self.shared_handle(), segment).await
+        scrub_segment(self.shared(), segment).await
     }
 
     /// Writes a checkpoint, so that recovery does not depend on the earlier log.
@@ -70,7 +71,7 @@ impl Store {
     /// # Errors
     /// If the pool is offline or has too little space.
     pub async fn renew_checkpoint(&self) -> Result<(), StoreError> {
-        super::checkpoint::write(self.shared_handle()).await
+        super::checkpoint::write(self.shared()).await
     }
 }
 
@@ -88,14 +89,14 @@ pub(super) async fn scrub_segment(
     index: SegmentIndex,
 ) -> Result<ScrubReport, StoreError> {
     // While this lock is held, no segment is freed and no checkpoint changes.
-    let no_release = shared.checkpointing.lock().await;
-    let info = *shared.contents.borrow().segments.get(index);
+    let no_release = shared.checkpoints.lock().await;
+    let info = shared.segments.get(index);
     let mut report = ScrubReport::default();
     if info.state == SegmentState::Free {
         return Ok(report);
     }
-    let through = shared.log.borrow().durable.min(info.last_batch);
-    let heads = shared.log.borrow().position().heads;
+    let through = shared.log.durable().min(info.last_batch);
+    let heads = shared.log.position().heads;
     let head = heads.iter().find(|head| head.current.is_some_and(|open| open.segment == index));
     // Determined before the segment is read: an SSTable that is finished in the meantime is incomplete in the image.
     let stripes = shared.contents.borrow().tree().and_then(|map| map.tables().stripes_in(index));
@@ -136,7 +137,7 @@ pub(super) async fn scrub_segment(
         }
     }
     let is_missing = match head {
-        _ if !shared.has_tree.get() => live_blocks < info.live_blocks,
+        _ if !shared.has_tree() => live_blocks < info.live_blocks,
         // The last settled batch in this segment is unknown. The next scrub will check it.
         _ if through < info.last_batch => false,
         Some(head) => rows < head.row,
@@ -144,7 +145,7 @@ pub(super) async fn scrub_segment(
     };
     if !is_checkpoint && is_missing {
         // Release the lock: scanning a large map takes longer than writes can go without a checkpoint.
-        let _held = SegmentPin::segment(shared, index);
+        let _pin = shared.segments.pin(index);
         drop(no_release);
         scrub_by_map(shared, (&image, through), index, &info, &mut report).await?;
     }
@@ -173,7 +174,7 @@ async fn finish(shared: &Shared, report: ScrubReport) -> Result<ScrubReport, Sto
         return Err(StoreError::Offline);
     }
     add(&shared.statistics.scrubbed_blocks, report.checked_blocks);
-    note_damaged(shared, report.unrecoverable.iter().copied());
+    shared.repair.note_damaged(report.unrecoverable.iter().copied());
     Ok(report)
 }
 
@@ -197,12 +198,7 @@ async fn scrub_table(
             rows.scrub(stripe.first_row + row, (is_right, |_| None), report, &mut lost).await;
         }
     }
-    let mut beyond_parity = shared.merges.beyond_parity.borrow_mut();
-    if lost.is_empty() {
-        beyond_parity.remove(&index)
-    } else {
-        beyond_parity.insert(index)
-    };
+    shared.compaction.note_scrubbed(index, !lost.is_empty());
 }
 
 /// Scrubs a segment with an unrecoverable header. The map still knows its contents. The batches up to `through` were
@@ -215,7 +211,7 @@ async fn scrub_by_map(
     report: &mut ScrubReport,
 ) -> Result<(), StoreError> {
     // The image may lack batches that were in flight when it was read, or were written since.
-    let is_being_filled = || shared.contents.borrow().segments.get(index).last_batch > through;
+    let is_being_filled = || shared.segments.get(index).last_batch > through;
     let inside = shared.contents.borrow().map.entries_in(index);
     for (volume, address, live) in tolerate_map_damage(inside.await, report)? {
         let MapValue::Data { place, checksum } = live.value else { continue };
@@ -280,11 +276,10 @@ impl Batch<'_> {
         let mut live_blocks = 0;
         for (entry, place) in self.header.entries_with_places() {
             // An on-disk map would need one read per block.
-            let Some(place) = place.filter(|place| !self.shared.has_tree.get() || lost.contains(place))
-            else {
+            let Some(place) = place.filter(|place| !self.shared.has_tree() || lost.contains(place)) else {
                 continue;
             };
-            if is_live(self.shared, entry.volume, entry.address, entry.version, place).await {
+            if is_live(&self.shared.contents, entry.volume, entry.address, entry.version, place).await {
                 live_blocks += 1;
                 if lost.contains(&place) {
                     report.unrecoverable.push((entry.volume, entry.address));

@@ -21,10 +21,11 @@ use gemel_base::runtime::{Runtime, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 
 use super::batch::{SegmentUse, put_segment_use, read_segment_use};
-use super::log::zero_block;
 use super::map::lsm::{TableId, TableStorage, is_intact};
 use super::segments::{SegmentState, SegmentTable};
-use super::shared::{Shared, add};
+use super::shared::Shared;
+use super::statistics::add;
+use super::stripe::zero_block;
 use super::tiering;
 use gemel_store_api::StoreError;
 
@@ -194,9 +195,9 @@ impl PoolTables {
             };
             parts.push(TableSegment { at, members });
         }
-        let room: u64 = parts.iter().map(|part| u64::from(part.capacity(geometry))).sum();
+        let capacity: u64 = parts.iter().map(|part| u64::from(part.capacity(geometry))).sum();
         let is_used = |part: &TableSegment| segments.get(part.at.segment).state != SegmentState::Free;
-        if u64::from(blocks) > room || parts.iter().any(is_used) {
+        if u64::from(blocks) > capacity || parts.iter().any(is_used) {
             return Ok(false);
         }
         for part in &parts {
@@ -307,9 +308,9 @@ impl PoolTables {
         }
         let (tier, members) = match tiering::has_room_for_table(&shared) {
             true => (Tier::Fast, tiering::members(&shared)),
-            false => (Tier::Capacity, shared.members_for_writing()),
+            false => (Tier::Capacity, shared.space.members_for_writing()),
         };
-        let taken = shared.contents.borrow_mut().segments.take_of(tier, SegmentState::Table, members);
+        let taken = shared.segments.allocate(tier, SegmentState::Table, members);
         Ok(TableSegment { at: taken.ok_or(StoreError::OutOfSpace)?, members })
     }
 
@@ -439,8 +440,7 @@ impl TableStorage for PoolTables {
     fn abandon(&self, table: TableId) {
         let Some(begun) = self.0.begun.borrow_mut().remove(&table) else { return };
         let Some(shared) = self.0.shared.borrow().upgrade() else { return };
-        let mut contents = shared.contents.borrow_mut();
-        begun.layout.parts.iter().for_each(|part| contents.segments.release(part.at.segment));
+        begun.layout.parts.iter().for_each(|part| shared.segments.abandon(part.at.segment));
     }
 
     fn finish(&self, table: TableId) -> impl Future<Output = Result<(), StoreError>> + 'static {

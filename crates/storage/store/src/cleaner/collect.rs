@@ -13,11 +13,12 @@ use crate::background::{self, Block};
 use crate::batch::{BatchHeader, BatchKind, Content};
 use crate::image::SegmentImage;
 use crate::liveness;
-use crate::log::{FOREGROUND, Item};
+use crate::log::Item;
 use crate::map::{Map, MapEntry, MapValue};
 use crate::segments::Segment;
-use crate::shared::{Shared, add};
+use crate::shared::Shared;
 use crate::sharing;
+use crate::statistics::add;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::buffer::BufferPool;
@@ -45,28 +46,28 @@ pub(super) async fn collect(
     on_read: &dyn Fn(usize),
 ) -> Result<Collected, StoreError> {
     liveness::rebuild_for(shared, segment);
-    let info = *shared.contents.borrow().segments.get(segment);
-    let pace = background::pace(shared, segment, shared.pacing.is_on() || shared.stalled[FOREGROUND].get());
+    let info = shared.segments.get(segment);
+    let pace = background::pace(shared, segment, shared.log.is_cleaning_urgent());
     let image = SegmentImage::read_paced(&shared.array, segment, pace, on_read).await;
     let image = Arc::new(image.map_err(|_| StoreError::Offline)?);
     let (listing, live) = (image.clone(), shared.array.live());
     let header_bytes = shared.array.geometry().data_blocks(info.members) as usize * ENTRY_COST_BYTES;
     let (listed, has_all_headers) =
         compute(&*shared.runtime, header_bytes, move || list(&listing, &info, live)).await;
-    let (mut referenced, unknown) = sort_out(shared, segment, listed);
+    let (mut referenced, unknown) = drop_dead(shared, segment, listed);
     // On hard disks, a lookup takes a seek, which costs more than the move that it may save.
-    if is_mostly_live(shared, &info) && !shared.options.has_hard_disks {
+    if is_mostly_live(&shared.array, &info) && !shared.options.has_hard_disks {
         referenced = without_overwritten(shared, &referenced).await;
     }
     let (mut live, older) = look_up(shared, &unknown).await?;
     if !mutant::is(Mutant::SharersNotMoved) {
         live.extend(sharing::live_in(shared, segment).await?.into_iter().filter_map(Block::of_entry));
     }
-    let is_all = match shared.has_tree.get() {
+    let is_all = match shared.has_tree() {
         // The live count is not exact here.
         true => has_all_headers,
         // Some may have been overwritten since they were found.
-        false => live.len() as u64 >= u64::from(shared.contents.borrow().segments.get(segment).live_blocks),
+        false => live.len() as u64 >= u64::from(shared.segments.get(segment).live_blocks),
     };
     if !is_all {
         // A header is unrecoverable, but the map still knows the contents of the segment.
@@ -99,9 +100,8 @@ fn list(image: &SegmentImage, segment: &Segment, live: MemberSet) -> (Vec<Block>
 }
 
 /// Drops the blocks that are known to be dead. Returns those that can be moved without a lookup, and the others.
-fn sort_out(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> (Vec<Block>, Vec<Block>) {
-    let contents = shared.contents.borrow();
-    let segments = &contents.segments;
+fn drop_dead(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> (Vec<Block>, Vec<Block>) {
+    let (contents, segments) = (shared.contents.borrow(), shared.segments.table());
     let Some(bitmap) = segments.liveness.of(segment, segments.get(segment)) else {
         return (Vec::new(), blocks);
     };

@@ -4,7 +4,7 @@
 //! It works in rounds. While the moves of one round are written, the victims of the next are read.
 
 mod collect;
-mod deferred;
+
 mod round;
 mod victims;
 
@@ -13,19 +13,16 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
 
-use gemel_array::Tier;
+use gemel_array::{Array, Tier};
 use gemel_base::event::{Event, Severity};
 use gemel_message::message;
 
-use super::capacity::CLEANER_SEGMENTS;
-use super::checkpointer::{self, emptied_segments, retired_tables, worthwhile_segments};
+use super::checkpointer::{self, emptied_segments};
 use super::compaction;
 use super::log::FOREGROUND;
-use super::pacing;
 use super::segments::Segment;
 use super::shared::Shared;
-use super::tiering;
-pub(super) use deferred::DeferredSegments;
+
 pub(super) use round::Round;
 use victims::Shortlist;
 pub(super) use victims::may_clean;
@@ -36,14 +33,15 @@ pub(super) fn start(shared: &Rc<Shared>) {
 }
 
 async fn run(shared: Rc<Shared>) {
-    let (mut shortlist, mut collected) = (Shortlist::default(), None);
+    let (mut shortlist, mut collected, mut is_none_on_one_disk) = (Shortlist::default(), None, false);
     loop {
         let progress = shared.progress.wait();
-        if shared.stopped.get() {
+        if shared.is_stopped() {
             return;
         }
         let moving = OptionFuture::from(collected.take().map(Round::finish));
-        let (moved, next) = join(moving, collect_next(&shared, &mut shortlist)).await;
+        let (moved, next) =
+            join(moving, collect_next(&shared, &mut shortlist, &mut is_none_on_one_disk)).await;
         let min_releasable = match next {
             Next::Collected(round) => {
                 collected = Some(round);
@@ -54,8 +52,9 @@ async fn run(shared: Rc<Shared>) {
             Next::NoVictims { min_releasable } => Some(min_releasable),
         };
         if let Some(min_releasable) = min_releasable {
-            let is_wanted =
-                |shared: &Shared| emptied_segments(shared) + retired_tables(shared) >= min_releasable;
+            let is_wanted = |shared: &Shared| {
+                emptied_segments(shared) + shared.contents.borrow().retired_tables() >= min_releasable
+            };
             if checkpointer::write_if(&shared, is_wanted).await {
                 continue;
             }
@@ -78,58 +77,59 @@ enum Next<'a> {
     Wait,
 }
 
-async fn collect_next<'a>(shared: &'a Rc<Shared>, shortlist: &mut Shortlist) -> Next<'a> {
-    let (free, total) = {
-        let segments = &shared.contents.borrow().segments;
-        (segments.free_count(), segments.count_of(Tier::Capacity))
-    };
-    let (needed, wanted) = (min_free_segments(shared), target_free_segments(shared));
-    let to_restripe = (free >= needed).then(|| shared.restripe.take_victim()).flatten();
+async fn collect_next<'a>(
+    shared: &'a Rc<Shared>,
+    shortlist: &mut Shortlist,
+    is_none_on_one_disk: &mut bool,
+) -> Next<'a> {
+    let marks = shared.space.watermarks();
+    let to_restripe = marks.can_spare(0).then(|| shared.restripe.take_victim()).flatten();
     let (victims, gain) = if let Some(segment) = to_restripe.filter(|segment| may_clean(shared, *segment)) {
         (vec![segment], None)
-    } else if free >= wanted {
-        let Some(segment) = victims::on_one_disk(shared) else { return Next::Wait };
+    } else if marks.missing() == 0 {
+        let Some(segment) = victims::on_one_disk(shared, is_none_on_one_disk) else { return Next::Wait };
         (vec![segment], None)
     } else {
         let (emptied, moving) = (emptied_segments(shared), victims_in_progress(shared));
-        if free + emptied + moving >= wanted && emptied + moving >= worthwhile_segments(shared) {
+        if emptied + moving >= marks.missing() && emptied + moving >= shared.space.worthwhile_segments() {
             return Next::Wait;
         }
         // If only defragmentation needs the space, clean only cheap segments. Otherwise the whole pool would be moved
         // repeatedly.
         let (min_gain, min_releasable) =
-            if free >= needed { (MIN_DEFRAGMENT_GAIN, wanted - free) } else { (MIN_GAIN, 1) };
+            if marks.can_spare(0) { (MIN_DEFRAGMENT_GAIN, marks.missing()) } else { (MIN_GAIN, 1) };
         let Some((victims, gain)) = shortlist.choose(shared, min_gain).await else {
             return Next::NoVictims { min_releasable };
         };
         // The previous round's moves take up to one segment.
-        let is_behind = free + emptied + moving.saturating_sub(1)
-            < shared.keep_free()[FOREGROUND] + pacing::reserve_segments(total);
+        let is_behind = shared.space.is_cleaner_behind(&marks, emptied + moving.saturating_sub(1));
         (victims, is_behind.then_some(gain))
     };
     Round::collect(shared, victims, gain).await.map_or(Next::Wait, Next::Collected)
 }
 
 fn victims_in_progress(shared: &Shared) -> usize {
-    let cleaned = shared.healing.cleaned.borrow();
-    cleaned.iter().filter(|segment| shared.array.tier_of(**segment) == Tier::Capacity).count()
+    shared
+        .segments
+        .victims()
+        .iter()
+        .filter(|segment| shared.array.tier_of(**segment) == Tier::Capacity)
+        .count()
 }
 
 /// Whether a victim that is being cleaned is [mostly live](is_mostly_live).
 pub(super) fn is_costly(shared: &Shared) -> bool {
-    let contents = shared.contents.borrow();
     shared
-        .healing
-        .cleaned
-        .borrow()
+        .segments
+        .victims()
         .iter()
-        .any(|victim| is_mostly_live(shared, contents.segments.get(*victim)))
+        .any(|victim| is_mostly_live(&shared.array, &shared.segments.get(*victim)))
 }
 
 /// Cleaning costs u / (1 - u) moves per write if it moves the share u of each victim. Above one half, every wasted
 /// block causes several more writes, so it pays to avoid waste.
-fn is_mostly_live(shared: &Shared, segment: &Segment) -> bool {
-    u64::from(segment.live_blocks) * 2 > shared.array.geometry().data_blocks(segment.members)
+fn is_mostly_live(array: &Array, segment: &Segment) -> bool {
+    u64::from(segment.live_blocks) * 2 > array.geometry().data_blocks(segment.members)
 }
 
 /// Moves the live blocks of `victims`. Returns false if the pool has stopped.
@@ -141,64 +141,39 @@ pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<gemel_array::Segment
 /// After a fruitless ranking of all segments, this pause keeps a large pool from ranking them again for every batch.
 /// Writes can use a sixty-fourth of the pool before the pause would delay them.
 async fn rest(shared: &Shared) {
-    let pause =
-        Duration::from_millis((shared.contents.borrow().segments.count() / SEGMENTS_PER_PAUSE_MS) as u64);
+    let pause = Duration::from_millis((shared.segments.table().count() / SEGMENTS_PER_PAUSE_MS) as u64);
     if !pause.is_zero() {
         shared.runtime.sleep(pause).await;
     }
 }
 
-/// Reports that writes are stuck, so that they never block silently. The space accounting (see `USABLE_PERCENT`) should
+/// Reports that writes are stuck, so that they never block silently. The space accounting (`space::capacity`) should
 /// make that impossible: while writes wait, cleaning can always reclaim something. It may first have to wait for
 /// discards, or for reads in emptied segments; no new reads start there, and the disk timeout bounds each. `head` is
 /// the log head that lacks space: the cleaner's if its moves are waiting.
 pub(super) fn report_if_stuck(shared: &Shared, head: usize) {
-    let is_in_need = shared.stalled[FOREGROUND].get() && !shared.log.borrow().is_idle();
-    let will_merge = || shared.want_full_merge(&shared.contents.borrow()) && shared.has_room_to_merge();
+    let is_in_need = shared.log.is_stalled(FOREGROUND) && !shared.log.is_idle();
+    let will_merge = || compaction::request_full_merge(shared) && shared.space.has_room_to_merge();
     if !is_in_need || will_merge() {
         return;
     }
-    let is_cleaning = head == FOREGROUND && !shared.healing.cleaned.borrow().is_empty();
-    let waits = shared.log.borrow().in_flight.is_empty() && !is_cleaning;
-    let is_read = |(_, segment): (_, &Segment)| segment.is_empty() && segment.readers > 0;
-    let comes_free =
-        shared.contents.borrow().segments.reclaimable().any(is_read) || shared.discarding.get() > 0;
-    let serves = !shared.stopped.get() && !shared.array.is_offline();
-    let may_be_read = shared.healing.deferred.is_any_new(shared.runtime.now());
-    let is_stuck = waits && !has_room(shared, head) && !comes_free && !may_be_read && serves;
-    if is_stuck && shared.merges.has_failed.get() {
+    let is_cleaning = head == FOREGROUND && !shared.segments.victims().is_empty();
+    let waits = !shared.log.has_batches_in_flight() && !is_cleaning;
+    let may_become_free = shared.segments.may_become_free(shared.runtime.now());
+    let serves = !shared.is_stopped() && !shared.array.is_offline();
+
+    let is_stuck = waits && !shared.space.has_free_segment(head) && !may_become_free && serves;
+    if is_stuck && shared.compaction.has_failed() {
         compaction::stop_pool(shared);
         return;
     }
-    if is_stuck && !shared.reported_stuck.replace(true) {
+    if is_stuck && shared.log.note_stuck() {
         (shared.events)(Event {
             severity: Severity::Critical,
             kind: "pool-stuck",
             message: message!("store-writes-stuck").into(),
         });
     }
-}
-
-/// Whether there is a free segment that this head may take.
-pub(super) fn has_room(shared: &Shared, head: usize) -> bool {
-    shared.contents.borrow().segments.free_count() > shared.keep_free()[head]
-}
-
-/// Cleaning starts when fewer segments than this are free.
-pub(super) fn min_free_segments(shared: &Shared) -> usize {
-    let share = shared.contents.borrow().segments.count_of(Tier::Capacity) / 64;
-    shared.keep_free()[FOREGROUND] + CLEANER_SEGMENTS.max(tiering::demotion_segments(shared)) + share
-}
-
-/// The free segments that writes and defragmentation need.
-pub(super) fn target_free_segments(shared: &Shared) -> usize {
-    min_free_segments(shared) + shared.defragment_target.get()
-}
-
-/// The segments that the cleaner has yet to empty for writes.
-pub(super) fn debt_segments(shared: &Shared) -> usize {
-    let free = shared.contents.borrow().segments.free_count();
-    min_free_segments(shared).saturating_sub(free + emptied_segments(shared))
 }
 
 /// Minimum gain from cleaning, in percent of a segment.

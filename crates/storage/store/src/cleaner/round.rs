@@ -6,20 +6,18 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use futures::channel::oneshot;
 use futures::future::{Either, select};
 
 use super::collect::collect;
-use super::deferred::should_defer;
-use super::{has_room, report_if_stuck};
+use crate::segments::Victims;
+
+use super::report_if_stuck;
 use crate::background;
 use crate::batch::{Content, Entry};
 use crate::checkpointer;
-use crate::log::{CLEANING, Item, Pending, Tracker};
-use crate::pacing::Meter;
-use crate::read::SegmentPin;
-use crate::rebuild::note_damaged;
-use crate::shared::{Shared, add};
+use crate::log::{CLEANING, Completion, Item, Meter};
+use crate::shared::Shared;
+use crate::statistics::add;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{MemberSet, SegmentIndex};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -28,7 +26,7 @@ use gemel_store_api::StoreError;
 /// A round in progress. Its victims count as being cleaned until it is dropped.
 pub(crate) struct Round<'a> {
     shared: &'a Rc<Shared>,
-    victims: Vec<SegmentIndex>,
+    victims: Victims<'a>,
     /// The victims that the moves empty, with their generations: an empty victim may be freed and reused meanwhile.
     collected: Vec<(SegmentIndex, u64)>,
     moves: Vec<Item>,
@@ -42,33 +40,35 @@ pub(crate) struct Round<'a> {
 }
 
 impl<'a> Round<'a> {
-    /// Collects the live blocks of `victims`; `None` if the pool is offline. `gain` is as for [`Meter::begin`].
+    /// Collects the live blocks of `segments`; `None` if the pool is offline. `gain` is as for [`Meter::begin`].
     pub(crate) async fn collect(
         shared: &'a Rc<Shared>,
-        victims: Vec<SegmentIndex>,
+        segments: Vec<SegmentIndex>,
         gain: Option<u64>,
     ) -> Option<Self> {
-        shared.sharing.begin_cleaning(&victims);
-        shared.healing.cleaned.borrow_mut().extend(&victims);
-        let (members, meter) = (shared.members_for_writing(), Meter::begin(shared, gain));
+        let victims = shared.segments.begin_cleaning(segments.clone());
+        let (members, meter) = (
+            shared.space.members_for_writing(),
+            Meter::begin(&shared.log, &shared.array, gain, shared.runtime.now()),
+        );
         let (collected, moves, not_looked_up, older) = Default::default();
         let mut round = Self { shared, victims, collected, moves, not_looked_up, older, members, meter };
         // Pin the victims: the data read and the map lookups must refer to the same generation, however slow the disks
         // are.
-        let _pins: Vec<_> = round.victims.iter().map(|victim| SegmentPin::segment(shared, *victim)).collect();
-        add(&shared.statistics.read_segments, round.victims.len() as u64);
+        let _pins: Vec<_> = segments.iter().map(|victim| shared.segments.pin(*victim)).collect();
+        add(&shared.statistics.read_segments, segments.len() as u64);
         let geometry = shared.array.geometry();
-        let (read, all) = (Cell::new(0), round.victims.len() * members.width() * geometry.rows as usize);
+        let (read, all) = (Cell::new(0), segments.len() * members.width() * geometry.rows as usize);
         let on_read = |blocks: usize| {
             read.set(all.min(read.get() + blocks));
             round.meter.reach(read.get(), 2 * all);
         };
-        for segment in round.victims.iter().copied() {
-            let victim = (segment, shared.contents.borrow().segments.get(segment).generation);
+        for segment in segments {
+            let victim = (segment, shared.segments.get(segment).generation);
             match collect(shared, segment, &on_read).await {
-                Ok(found) if found.may_be_more && should_defer(shared, victim).await => {}
+                Ok(found) if found.may_be_more && should_defer(shared, &round.victims, victim).await => {}
                 Ok(found) => {
-                    shared.healing.deferred.forget(segment);
+                    round.victims.mark_collected(segment);
                     round.collected.push(victim);
                     round.moves.extend(found.moves);
                     round.not_looked_up.extend(found.not_looked_up);
@@ -76,9 +76,9 @@ impl<'a> Round<'a> {
                     round.older.extend(older.map(|block| (block.volume, block.address, block.version)));
                 }
                 Err(StoreError::Offline) => return None,
-                Err(_) if should_defer(shared, victim).await => {}
+                Err(_) if should_defer(shared, &round.victims, victim).await => {}
                 // Part of the map is unreadable, so the blocks that it describes stay where they are.
-                Err(_) => shared.contents.borrow_mut().segments.get_mut(segment).is_unknown = true,
+                Err(_) => round.victims.mark_unknown(segment),
             }
         }
         Some(round)
@@ -107,23 +107,22 @@ impl<'a> Round<'a> {
     pub(crate) async fn finish(mut self) -> bool {
         let shared = self.shared;
         // Once the store has stopped, nothing that is enqueued is ever written.
-        if shared.stopped.get() || self.collected.is_empty() || self.is_outdated() {
-            return !shared.stopped.get();
+        if shared.is_stopped() || self.collected.is_empty() || self.is_outdated() {
+            return !shared.is_stopped();
         }
         let mut moves = std::mem::take(&mut self.moves);
         let lost = moves.iter().filter(|item| item.entry.content == Content::Lost);
         let lost: Vec<_> = lost.map(|item| (item.entry.volume, item.entry.address)).collect();
         moves.sort_by_key(|item| (item.entry.volume, item.entry.address, item.entry.version));
-        let ((tracker, done), count) = (Tracker::new(), moves.len());
+        let count = moves.len();
         add(&shared.statistics.moved_blocks, count as u64);
-        shared.log.borrow_mut().enqueue(CLEANING, Pending { items: moves.into(), tracker });
-        shared.work.notify();
+        let done = shared.log.append_moves(CLEANING, moves);
         if mutant::is(Mutant::EmptiedBeforeMoved) {
             self.mark_emptied();
         }
         let is_moved = self.until_moved(done, count).await;
         // Only now: a repair of these blocks no longer has to wait for the moves.
-        note_damaged(shared, lost);
+        shared.repair.note_damaged(lost);
         if is_moved {
             self.mark_emptied();
             self.meter.reach(1, 1);
@@ -135,31 +134,27 @@ impl<'a> Round<'a> {
 
     /// Whether the round must be abandoned: its moves may no longer fit, or they need lookups after all.
     fn is_outdated(&self) -> bool {
-        let is_narrower = self.shared.members_for_writing().width() < self.members.width();
-        let contents = self.shared.contents.borrow();
-        is_narrower || !contents.segments.liveness.with_lost_blocks().is_disjoint(&self.not_looked_up)
+        let is_narrower = self.shared.space.members_for_writing().width() < self.members.width();
+        is_narrower
+            || !self.shared.segments.table().liveness.with_lost_blocks().is_disjoint(&self.not_looked_up)
     }
 
     /// An on-disk map drops the old locations only later, during compaction.
     fn mark_emptied(&self) {
-        let (shared, mut contents) = (self.shared, self.shared.contents.borrow_mut());
-        for (victim, generation) in &self.collected {
-            let segment = contents.segments.get_mut(*victim);
-            let is_same = segment.generation == *generation;
-            // A victim whose blocks were shared in the meantime must be cleaned again.
-            segment.is_emptied |= is_same && shared.has_tree.get() && shared.sharing.is_cleaned(*victim);
+        if self.shared.has_tree() {
+            self.collected.iter().for_each(|victim| self.victims.mark_emptied(*victim));
         }
     }
 
     /// Waits for `count` moves, and returns whether they are durable.
-    async fn until_moved(&self, mut done: oneshot::Receiver<Result<(), StoreError>>, count: usize) -> bool {
+    async fn until_moved(&self, mut done: Completion, count: usize) -> bool {
         let shared = self.shared;
         loop {
             let progress = shared.progress.wait();
-            self.meter.reach(2 * count - shared.log.borrow().queued_moves().min(count), 2 * count);
-            if shared.stalled[CLEANING].get() {
-                if has_room(shared, CLEANING) {
-                    shared.work.notify();
+            self.meter.reach(2 * count - shared.log.queued_moves().min(count), 2 * count);
+            if shared.log.is_stalled(CLEANING) {
+                if shared.space.has_free_segment(CLEANING) {
+                    shared.log.work().notify();
                 } else if !checkpointer::is_pending(shared) {
                     report_if_stuck(shared, CLEANING);
                 }
@@ -172,9 +167,16 @@ impl<'a> Round<'a> {
     }
 }
 
-impl Drop for Round<'_> {
-    fn drop(&mut self) {
-        self.shared.sharing.end_cleaning(&self.victims);
-        self.shared.healing.cleaned.borrow_mut().retain(|segment| !self.victims.contains(segment));
-    }
+/// Decides whether to defer a segment that has unrecoverable read errors on a disk that is present. If so, schedules
+/// the retry.
+async fn should_defer(shared: &Shared, victims: &Victims<'_>, victim: (SegmentIndex, u64)) -> bool {
+    let is_silent = shared.array.is_silent().await;
+    let found = victims.defer(victim, is_silent, shared.runtime.now());
+    let Some(pause) = found else { return false };
+    let (progress, pause) = (shared.progress.clone(), shared.runtime.sleep(pause));
+    shared.runtime.spawn(Box::pin(async move {
+        pause.await;
+        progress.notify();
+    }));
+    true
 }

@@ -15,11 +15,12 @@ use super::state;
 use crate::background::{self, Block};
 use crate::compaction;
 use crate::map::{Lineage, Map};
-use crate::shared::{Shared, add};
+use crate::shared::Shared;
+use crate::statistics::add;
 
 pub(super) async fn run(shared: Rc<Shared>) {
     let tiering = &shared.tiering;
-    while !shared.stopped.get() {
+    while !shared.is_stopped() {
         let (wanted, changed) = (tiering.wanted.wait(), shared.array.changed().wait());
         let hot = tiering.hot.borrow().front().copied();
         if let Some(region) = hot {
@@ -45,8 +46,12 @@ pub(super) async fn run(shared: Rc<Shared>) {
 async fn promote(shared: &Shared, region: Region) -> Result<(), StoreError> {
     let lineage = shared.contents.borrow().lineage(region.volume, None)?;
     if state(shared).has_room {
-        move_to(shared, Tier::Fast, background::find(shared, lineage, region.first, REGION_BLOCKS).await?)
-            .await?;
+        move_to(
+            shared,
+            Tier::Fast,
+            background::find(&shared.contents, lineage, region.first, REGION_BLOCKS).await?,
+        )
+        .await?;
     }
     Ok(())
 }
@@ -93,7 +98,7 @@ async fn place_next_window(shared: &Shared, volume: VolumeId, from: BlockAddress
         move_to(
             shared,
             tier,
-            background::find(shared, Lineage::newest(volume), run.address, WINDOW_BLOCKS).await?,
+            background::find(&shared.contents, Lineage::newest(volume), run.address, WINDOW_BLOCKS).await?,
         )
         .await?;
         Ok(Some(run.address.offset(WINDOW_BLOCKS)))
@@ -117,8 +122,8 @@ pub(super) async fn promote_map(shared: Rc<Shared>) {
     let is_due = {
         let (contents, array) = (shared.contents.borrow(), &shared.array);
         let blocks = contents.tree().map_or(0, |map| map.tree().usage().table_blocks);
-        contents.segments.tables_of(Tier::Capacity) > 0
-            && blocks * 4 <= super::fast_blocks(&shared)
+        shared.segments.table().tables_of(Tier::Capacity) > 0
+            && blocks * 4 <= super::fast_blocks(array)
             && array.is_whole()
     };
     if is_due {

@@ -1,0 +1,425 @@
+//! The chain of batches: queued appends, the batches in flight, and how the next batch is built.
+//!
+//! This module does no I/O; `writer` does. Batches are numbered without gaps, and are settled in that order.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use gemel_array::geometry::{MAX_SLOTS, StripeLayout, data_columns};
+use gemel_array::mutant::{self, Mutant};
+use gemel_array::superblock::{EXPANSION_FORMAT, LogKey, MIN_FORMAT, Uuid};
+use gemel_array::{Location, MemberSet, SegmentIndex, Tier};
+use gemel_base::checksum::Crc32;
+use gemel_base::runtime::Instant;
+use gemel_base::units::VolumeId;
+
+use super::filling::BatchContents;
+use super::heads::{Heads, OpenSegment};
+use super::pending::{Item, Pending, Tracker};
+use super::{CLEANING, FOREGROUND, MAX_BATCH_BLOCKS, PROMOTION};
+use crate::batch::{
+    BatchHeader, BatchKind, ENTRIES_IN_FIRST_BLOCK, Entry, block_place, header_blocks, height,
+};
+use crate::mac::{self, Authenticator, MAC_ENTRIES};
+use crate::narrow;
+use crate::queue::{AppendQueue, SMALL_BLOCKS};
+use crate::root::LogPosition;
+use crate::segments::{SegmentTable, Segments};
+use crate::space::HeadReserves;
+use crate::stripe::NewStripe;
+use gemel_store_api::StoreError;
+
+/// The sequence of batches, and what waits to join it.
+pub(super) struct Chain {
+    /// The pool's identity and log key.
+    identity: (Uuid, LogKey),
+    authenticator: Arc<Authenticator>,
+    incarnation: u64,
+    next_number: u64,
+    previous: Crc32,
+    /// Every batch through this one is durable and settled.
+    durable: u64,
+    /// Acknowledged-through of the newest batch built.
+    proven: u64,
+    /// The highest number of a batch that holds an acknowledged record.
+    acknowledged: u64,
+    /// The last foreground batch.
+    last_foreground: u64,
+    heads: Heads,
+    appends: AppendQueue,
+    moves: VecDeque<Pending>,
+    promotions: VecDeque<Pending>,
+    in_flight: VecDeque<InFlight>,
+}
+
+/// A batch that has been built but has not settled.
+struct InFlight {
+    number: u64,
+    written: bool,
+    items: Vec<Settling>,
+    trackers: Vec<Rc<Tracker>>,
+    queue: usize,
+    began: Instant,
+    /// Its blocks of large writes.
+    bulk_blocks: usize,
+    /// It is small, and no other batch has been in flight with it.
+    is_alone: bool,
+}
+
+/// A log record that takes effect when its batch is durable.
+pub(super) struct Settling {
+    pub(super) entry: Entry,
+    pub(super) place: Option<Location>,
+    /// The payload of a metadata record. Data payloads are no longer needed.
+    pub(super) payload: Option<Bytes>,
+    pub(super) new_blocks: u32,
+}
+
+/// A batch to be written.
+pub(super) struct Batch {
+    /// The format version that a release must support to read it.
+    pub(super) format: u32,
+    pub(super) number: u64,
+    pub(super) segment: SegmentIndex,
+    pub(super) first_row: u32,
+    pub(super) layout: StripeLayout,
+    pub(super) stripe: NewStripe,
+    /// The space that it takes: its rows times the segment's data columns.
+    pub(super) blocks: u64,
+}
+
+/// The pool's resources and limits for building a batch.
+pub(super) struct BatchResources<'a> {
+    pub(super) segments: &'a Segments,
+    pub(super) rows: u32,
+    /// By tier: the disks for newly opened segments.
+    pub(super) members: [MemberSet; 2],
+    /// The working disks. A segment that is striped across others is sealed.
+    pub(super) live: MemberSet,
+    /// Selects the segments to seal as soon as their successor is named, by head, number and members.
+    pub(super) is_left: &'a dyn Fn(usize, SegmentIndex, MemberSet) -> bool,
+    /// Whether the foreground head may take a segment of the fast tier.
+    pub(super) has_fast_room: bool,
+    /// Selects the volumes whose writes bypass the fast tier.
+    pub(super) bypasses: &'a dyn Fn(VolumeId) -> bool,
+    pub(super) has_hard_disks: bool,
+    pub(super) allows_narrow_stripes: bool,
+    /// Whether a batch of moves beside host writes is limited to [`SHORT_MOVE_BLOCKS`].
+    pub(super) has_short_moves: bool,
+    /// Free segments that each head has to leave for others.
+    pub(super) reserves: HeadReserves,
+    pub(super) now: Instant,
+}
+
+impl Chain {
+    /// A chain that continues at `position`.
+    pub(super) fn new(
+        identity: (Uuid, LogKey),
+        authenticator: Arc<Authenticator>,
+        position: &LogPosition,
+        segments: &SegmentTable,
+    ) -> Self {
+        Self {
+            identity,
+            authenticator,
+            incarnation: position.incarnation,
+            next_number: position.last_number + 1,
+            previous: position.last_checksum,
+            durable: position.last_number,
+            proven: position.last_number,
+            acknowledged: 0,
+            last_foreground: 0,
+            heads: Heads::new(&position.heads, segments),
+            appends: AppendQueue::default(),
+            moves: VecDeque::new(),
+            promotions: VecDeque::new(),
+            in_flight: VecDeque::new(),
+        }
+    }
+
+    /// The position after the last batch built.
+    pub(super) fn position(&self) -> LogPosition {
+        LogPosition {
+            incarnation: self.incarnation,
+            last_number: self.next_number - 1,
+            last_checksum: self.previous,
+            heads: self.heads.positions(),
+        }
+    }
+
+    /// The last batch that is durable and settled.
+    pub(super) fn durable(&self) -> u64 {
+        self.durable
+    }
+
+    pub(super) fn authenticator(&self) -> Arc<Authenticator> {
+        self.authenticator.clone()
+    }
+
+    /// Whether any batch has been built but has not settled.
+    pub(super) fn has_batches_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
+    /// Records that a batch has been written, unless all appends have failed in the meantime.
+    pub(super) fn mark_written(&mut self, number: u64) {
+        if let Some(batch) = self.in_flight.iter_mut().find(|batch| batch.number == number) {
+            batch.written = true;
+        }
+    }
+
+    /// Queues records that keep their order with all others of their queue.
+    pub(super) fn enqueue(&mut self, queue: usize, pending: Pending) {
+        match queue {
+            FOREGROUND => self.appends.push(None, pending),
+            CLEANING => self.moves.push_back(pending),
+            _ => self.promotions.push_back(pending),
+        }
+    }
+
+    /// Queues a foreground append. With `volume`, it may be reordered with the writes of other volumes.
+    pub(super) fn enqueue_append(&mut self, volume: Option<VolumeId>, pending: Pending) {
+        self.appends.push(volume, pending);
+    }
+
+    /// The number of moves that are in no batch yet.
+    pub(super) fn queued_moves(&self) -> usize {
+        self.moves.iter().map(|pending| pending.items.len()).sum()
+    }
+
+    /// Whether nothing is queued or in flight.
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
+            && self.appends.is_empty()
+            && self.moves.is_empty()
+            && self.promotions.is_empty()
+    }
+
+    /// Whether a seal is needed: a batch that proves that the last one was acknowledged. Any batch in flight does that.
+    pub(super) fn needs_seal(&self) -> bool {
+        let is_quiet = self.in_flight.is_empty() && (self.is_idle() || !mutant::is(Mutant::SealNeedsRoom));
+        is_quiet && self.proven < self.acknowledged
+    }
+
+    /// Whether the next batch of `queue` should start now. A foreground batch starts immediately if none is being
+    /// written, otherwise once enough is queued to justify overlapping.
+    pub(super) fn should_start(&self, queue: usize, max_in_flight: usize) -> bool {
+        let own = self.in_flight.iter().filter(|batch| batch.queue == queue);
+        if queue != FOREGROUND {
+            let moves = if queue == CLEANING { &self.moves } else { &self.promotions };
+            return !moves.is_empty() && own.count() < max_in_flight;
+        }
+        // A seal has no trackers, and nothing waits for it.
+        let is_writing = own.clone().any(|batch| !batch.written && !batch.trackers.is_empty());
+        let may_overlap = own.count() < max_in_flight && self.appends.records() >= OVERLAP_BLOCKS;
+        (!is_writing || may_overlap) && self.appends.is_ready(self.bulk_in_flight())
+    }
+
+    fn bulk_in_flight(&self) -> usize {
+        self.in_flight.iter().map(|batch| batch.bulk_blocks).sum()
+    }
+
+    /// Fails all appends that are queued or in flight.
+    pub(super) fn fail_everything(&mut self, error: &StoreError) {
+        let moves = self.moves.drain(..).chain(self.promotions.drain(..));
+        let waiting = self.appends.drain().into_iter().chain(moves).map(|pending| pending.tracker);
+        let flying = self.in_flight.drain(..).flat_map(|batch| batch.trackers);
+        waiting.chain(flying).for_each(|tracker| tracker.complete(Err(error.clone())));
+    }
+
+    /// Takes the records of the oldest batch in flight, if its number is at most `through`. The caller applies them and
+    /// then calls [`Self::finish_settling`].
+    pub(super) fn begin_settling(&mut self, through: u64) -> Option<Vec<Settling>> {
+        let oldest = self.in_flight.front_mut().filter(|batch| batch.number <= through)?;
+        Some(std::mem::take(&mut oldest.items))
+    }
+
+    /// Marks the oldest batch as durable, and returns the trackers to notify. There are none if all appends have failed
+    /// in the meantime.
+    pub(super) fn finish_settling(&mut self, now: Instant) -> Vec<Rc<Tracker>> {
+        let Some(batch) = self.in_flight.pop_front() else { return Vec::new() };
+        assert_eq!(batch.number, self.durable + 1, "batches settle in order");
+        self.durable = batch.number;
+        if batch.bulk_blocks > 0 {
+            self.appends.window.note_bulk_batch(now.since(batch.began));
+        } else if batch.is_alone {
+            self.appends.window.note_small_batch(now.since(batch.began));
+        }
+        if !batch.trackers.is_empty() {
+            self.acknowledged = batch.number;
+        }
+        batch.trackers
+    }
+
+    /// The last batch through which all batches have been written.
+    pub(super) fn written_through(&self) -> u64 {
+        let mut unbroken = self.in_flight.iter().take_while(|batch| batch.written);
+        if mutant::is(Mutant::AcknowledgeOutOfOrder) {
+            let newest = self.in_flight.iter().rfind(|batch| batch.written);
+            return newest.map_or(self.durable, |batch| batch.number);
+        }
+        unbroken.by_ref().last().map_or(self.durable, |batch| batch.number)
+    }
+
+    /// Builds the next batch of `queue`. If the queue is empty, builds an empty batch, which only proves that earlier
+    /// ones were acknowledged. `None` if no segment is available; promotions then fail.
+    pub(super) fn build(&mut self, queue: usize, resources: &BatchResources<'_>) -> Option<Batch> {
+        let (bulk_in_flight, bypasses) = (self.bulk_in_flight(), resources.bypasses);
+        let is_bypass = queue == FOREGROUND && self.appends.next_volume(bulk_in_flight).is_some_and(bypasses);
+        let head = if queue == CLEANING || is_bypass { CLEANING } else { FOREGROUND };
+        let writable = self.heads.writable_rows(head, resources);
+        let tier = writable.map(|(open, _)| resources.segments.table().tier_of(open.segment_use.segment));
+        if queue == PROMOTION && !(tier == Some(Tier::Fast) && resources.has_fast_room) {
+            self.promotions
+                .drain(..)
+                .for_each(|pending| pending.tracker.complete(Err(StoreError::OutOfSpace)));
+            return None;
+        }
+        let (open, rows) = writable?;
+        let (mut contents, mut bulk_blocks) = (self.empty_batch(queue, open, rows, resources), 0);
+        match queue {
+            FOREGROUND => {
+                bulk_blocks =
+                    self.appends.fill(&mut contents, bulk_in_flight, &|volume| bypasses(volume) == is_bypass);
+                if tier == Some(Tier::Capacity) {
+                    contents.pad_with(&mut self.moves);
+                }
+            }
+            CLEANING => contents.take(&mut self.moves, |_| true),
+            _ => contents.take(&mut self.promotions, |_| true),
+        }
+        Some(self.append((queue, head), open, (contents, bulk_blocks), resources))
+    }
+
+    /// The limits of a batch of `queue` that has up to `rows` rows in `open`.
+    fn empty_batch(
+        &self,
+        queue: usize,
+        open: OpenSegment,
+        rows: u32,
+        resources: &BatchResources<'_>,
+    ) -> BatchContents {
+        let tier = resources.segments.table().tier_of(open.segment_use.segment);
+        let is_on_hard_disks = resources.has_hard_disks && tier == Tier::Capacity;
+        let columns = data_columns(open.members);
+        let is_beside_hosts =
+            queue != FOREGROUND && self.next_number <= self.last_foreground + RECENT_BATCHES;
+        let max_rows = match (is_beside_hosts, is_on_hard_disks) {
+            (true, true) => TALL_ROWS / 2,
+            (true, false) if resources.has_short_moves => SHORT_MOVE_BLOCKS / columns,
+            (true, false) => CONCURRENT_MOVE_BLOCKS.div_ceil(columns),
+            (false, _) => usize::MAX,
+        };
+        let max_blocks = if is_on_hard_disks { TALL_ROWS * columns } else { MAX_BATCH_BLOCKS };
+        BatchContents::new(max_rows.min(rows as usize), columns).with_max_blocks(max_blocks)
+    }
+
+    /// Appends a batch to the chain, in the segment `open` of `head`.
+    fn append(
+        &mut self,
+        (queue, head): (usize, usize),
+        open: OpenSegment,
+        (contents, bulk_blocks): (BatchContents, usize),
+        resources: &BatchResources<'_>,
+    ) -> Batch {
+        let may_be_narrow =
+            resources.allows_narrow_stripes && open.has_batch && open.members.is_within(resources.live);
+        let members = match may_be_narrow && header_blocks(contents.entries()) == 1 {
+            true => narrow::members_for(open.members, open.row, 1 + contents.blocks()),
+            false => open.members,
+        };
+        let columns = data_columns(members);
+        let is_alone = self.in_flight.is_empty() && contents.blocks() <= SMALL_BLOCKS;
+        self.in_flight.iter_mut().for_each(|batch| batch.is_alone = false);
+        let BatchContents { items, trackers, .. } = contents;
+        let (entries, payloads, new_blocks) = split_items(items);
+        let records = record_payloads(&entries, &payloads);
+        let format = if members == open.members { MIN_FORMAT } else { EXPANSION_FORMAT };
+        let format = entries.iter().map(|entry| entry.content.format()).fold(format, u32::max);
+        let payload: Vec<Bytes> = payloads.into_iter().flatten().collect();
+        let batch_height = height(entries.len(), payload.len(), columns) as u32;
+        let number = self.next_number;
+        let layout = StripeLayout::new(members, number);
+        let header = BatchHeader {
+            kind: BatchKind::Log,
+            pool: self.identity.0,
+            key: self.identity.1,
+            incarnation: self.incarnation,
+            number,
+            place: open.segment_use,
+            first_row: open.row,
+            height: batch_height,
+            members,
+            previous: self.previous,
+            acknowledged_through: self.durable,
+            heads: self.heads.records(),
+            entries,
+        };
+        let (stripe, checksum) = NewStripe::new(self.authenticator.clone(), &header, payload);
+        let segment = open.segment_use.segment;
+        let items = place_items(header, new_blocks, records);
+        self.in_flight.push_back(InFlight {
+            number,
+            written: false,
+            items,
+            trackers,
+            queue,
+            began: resources.now,
+            bulk_blocks,
+            is_alone,
+        });
+        if queue == FOREGROUND {
+            self.last_foreground = number;
+        }
+        self.next_number += 1;
+        self.previous = checksum;
+        self.proven = self.durable;
+        self.heads.advance(head, open, batch_height);
+        resources.segments.note_batch(segment, number);
+        let blocks = u64::from(batch_height) * data_columns(open.members) as u64;
+        Batch { format, number, segment, first_row: open.row, layout, stripe, blocks }
+    }
+}
+
+/// The header's entries, and the payload and reservation of each.
+fn split_items(items: Vec<Item>) -> (Vec<Entry>, Vec<Option<Bytes>>, Vec<u32>) {
+    let macs = Item { entry: mac::blank_entry(), payload: None, new_blocks: 0 };
+    [macs].into_iter().chain(items).map(|item| (item.entry, item.payload, item.new_blocks)).collect()
+}
+
+/// The payloads of metadata records, by entry position. They are needed to apply the batch.
+fn record_payloads(entries: &[Entry], payloads: &[Option<Bytes>]) -> Vec<(usize, Bytes)> {
+    let records = entries.iter().zip(payloads).enumerate().filter(|(_, (entry, _))| entry.has_record());
+    records.filter_map(|(position, (_, payload))| Some((position, payload.clone()?))).collect()
+}
+
+fn place_items(header: BatchHeader, new_blocks: Vec<u32>, mut records: Vec<(usize, Bytes)>) -> Vec<Settling> {
+    let (layout, segment) = (header.layout(), header.place.segment);
+    let (first_row, height) = (header.first_row, header.height);
+    let mut position = header.header_blocks();
+    let settle = |(index, (entry, new_blocks)): (usize, (Entry, u32))| {
+        let place = entry.has_payload().then(|| block_place(layout, segment, first_row, height, position));
+        position += usize::from(place.is_some());
+        let record = records.iter().position(|(at, _)| *at == index);
+        let payload = record.map(|record| records.swap_remove(record).1);
+        Settling { entry, place, payload, new_blocks }
+    };
+    header.entries.into_iter().zip(new_blocks).enumerate().skip(MAC_ENTRIES).map(settle).collect()
+}
+
+/// The number of queued blocks that justifies starting a batch while another is being written.
+const OVERLAP_BLOCKS: usize = 64;
+/// Maximum blocks, including the header, in a batch of moves while hosts write. Batches settle in order, so host
+/// batches wait behind it.
+const CONCURRENT_MOVE_BLOCKS: usize = 96;
+/// The same where saving space matters more than the cleaner's speed: one header block and the moves that it can list.
+/// Moves also stay queued longer, and replace more of the padding in host batches.
+const SHORT_MOVE_BLOCKS: usize = 1 + ENTRIES_IN_FIRST_BLOCK - MAC_ENTRIES;
+const _: () = assert!(SHORT_MOVE_BLOCKS >= MAX_SLOTS);
+/// The height of a batch on hard disks, if enough is queued: 1 MiB takes about as long to transfer as to seek to.
+const TALL_ROWS: usize = 256;
+/// Hosts count as writing if one of this many latest batches was a foreground batch.
+const RECENT_BATCHES: u64 = 4;
