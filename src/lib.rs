@@ -1,12 +1,15 @@
 //! gemel: two ordinary servers as one iSCSI storage array that survives the loss of either room.
 //!
-//! The code is in the crates under `crates/`, one for each layer (ARCHITECTURE.md). This library re-exports them under
-//! stable paths. The three programs do not use it: each links only the crates that it needs.
+//! **This library is frozen.** It keeps the items of release 0.2.0 for the programs that use them, and gains no new ones.
+//! The interface for programs is the REST API, which every node describes at `/api/v1/openapi.json`.
+//!
+//! The code is in the crates under `crates/` (ARCHITECTURE.md), whose own paths may change in any release. The three
+//! programs do not use this library: each links only the crates that it needs.
 
-mod compat;
-mod deprecated;
-
-pub use deprecated::*;
+pub use gemel_library::{
+    array, base, cli, cluster, daemon, disk, iscsi, message, mirror, pair, peer, rescue, rpc, scsi, sim,
+    store, volume, witness,
+};
 
 // Cargo builds this library with every program and benchmark of the package, from the same features.
 #[cfg(not(debug_assertions))]

@@ -21,6 +21,7 @@ const LAYERS: &[&[&str]] = &[
     &["data-plane", "control", "cli"],
     &["console", "rescue"],
     &["daemon", "setup", "rescue-sim", "project-checks"],
+    &["library"],
     &["gemel"],
 ];
 

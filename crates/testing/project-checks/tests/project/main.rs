@@ -1,9 +1,10 @@
-//! Tests of the project as a whole: its structure, its documents, its messages and the set-up scripts.
+//! Tests of the project as a whole: its structure, its library, its documents, its messages and the set-up scripts.
 
 #![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
 
 mod dependencies;
 mod documents;
 mod layering;
+mod library;
 mod messages;
 mod setup_scripts;

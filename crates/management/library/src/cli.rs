@@ -1,0 +1,3 @@
+//! The command line, `gemel`.
+
+pub use gemel_setup::run_command_line as run;

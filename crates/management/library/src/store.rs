@@ -1,0 +1,109 @@
+//! The log-structured store.
+
+pub use gemel_store::{
+    Activity, Expansion, FastTierUsage, IdleThreshold, PoolError, PoolUsage, RebuildProgress, RecoveryError,
+    RecoveryReport, RestripeProgress, Salvage, ScrubReport, Statistics, Store, StoreOptions,
+};
+pub use gemel_store_api::pool::{DEFAULT_MAP_MEMORY_BYTES, MapDamage, RebuildPriority};
+
+#[deprecated(note = "renamed to `IdleThreshold`")]
+pub type Quiet = IdleThreshold;
+
+pub mod batch {
+    pub use gemel_store::batch::{
+        BatchHeader, BatchKind, Content, Entry, HEADS, HeadRecord, HeaderError, MAX_ENTRIES, SegmentUse,
+        block_place, header_blocks, height,
+    };
+}
+
+pub mod fuzzing {
+    pub use gemel_store::fuzzing::{batch_header, checkpoint, superblock};
+}
+
+pub mod interface {
+    pub use gemel_store_api::{
+        BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, INHERITED, MAX_ANCESTORS,
+        MAX_RECOVERY_POINTS, MAX_SHARED_BLOCKS, MAX_SNAPSHOT_RECORD_BYTES, MAX_SNAPSHOTS, Prepared,
+        RecoveryPointTimes, SharedBlocks, SnapshotEntry, SnapshotStore, SnapshotSummary, StoreError,
+        WriteScope, is_shown, kept_since, recovery_point_of, recovery_point_record, rollback_of,
+        rollback_record, set_aside_of, set_aside_record,
+    };
+
+    #[deprecated(note = "renamed to `MAX_RECOVERY_POINTS`")]
+    pub const MAX_MOMENTS: usize = MAX_RECOVERY_POINTS;
+    #[deprecated(note = "renamed to `RecoveryPointTimes`")]
+    pub type MomentTimes = RecoveryPointTimes;
+    #[deprecated(note = "renamed to `WriteScope`")]
+    pub use self::WriteScope as Reach;
+    #[deprecated(note = "renamed to `recovery_point_of`")]
+    pub use self::recovery_point_of as moment_of;
+    #[deprecated(note = "renamed to `recovery_point_record`")]
+    pub use self::recovery_point_record as moment_record;
+
+    pub mod pool {
+        pub use gemel_store_api::pool::{DEFAULT_MAP_MEMORY_BYTES, MapDamage, RebuildPriority, TierPolicy};
+    }
+
+    pub mod space {
+        pub use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
+    }
+}
+
+pub mod map {
+    pub use gemel_store::map::{
+        HoleContext, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition,
+        Uncounted, View,
+    };
+
+    #[deprecated(note = "renamed to `HoleContext`")]
+    pub use self::HoleContext as Covered;
+
+    pub mod lsm {
+        pub use gemel_store::map::lsm::{
+            DataEntries, LsmMap, MergeStep, PendingReclaim, TAG_TREE, TableId, TableStorage, TreeOptions,
+            TreeUsage, VisibleBlock, is_intact,
+        };
+
+        #[deprecated(note = "renamed to `PendingReclaim`")]
+        pub type GivenUp = PendingReclaim;
+        #[deprecated(note = "renamed to `MergeStep`")]
+        pub type Turn = MergeStep;
+    }
+
+    #[doc(hidden)]
+    pub mod record {
+        pub use gemel_store::map::record::{
+            ENCODING_PLAIN, ENTRY_BYTES, HEAD_BYTES, MAX_ADDRESS, PACKED, PAGE_BLOCKS, Page, TAG_PACKED_PAGE,
+            TAG_PAGE, decode, encode,
+        };
+    }
+
+    #[doc(hidden)]
+    pub mod volume_map {
+        pub use gemel_store::map::volume_map::{Summed, VolumeMap};
+    }
+}
+
+pub mod root {
+    pub use gemel_store::root::{
+        CheckpointReference, HeadPosition, LogPosition, MAX_RECOVERY_BOUNDARIES, RecoveryBoundary, Root,
+    };
+
+    #[deprecated(note = "renamed to `RecoveryBoundary`")]
+    pub use self::RecoveryBoundary as Joint;
+    #[deprecated(note = "renamed to `MAX_RECOVERY_BOUNDARIES`")]
+    pub const MAX_JOINTS: usize = MAX_RECOVERY_BOUNDARIES;
+}
+
+pub mod segments {
+    pub use gemel_store::segments::{Segment, SegmentState, SegmentTable};
+}
+
+pub mod space {
+    pub use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
+
+    #[deprecated(note = "renamed to `Headroom`")]
+    pub type Room = Headroom;
+    #[deprecated(note = "renamed to `SpaceLimits`")]
+    pub type Rooms = SpaceLimits;
+}
