@@ -98,7 +98,7 @@ soak:
 	SOAK_MINUTES=$(MINUTES) $(SYSTEM_TEST) real_initiators::nothing_acknowledged_is_lost_by_sigkill --nocapture
 	$(SYSTEM_TEST) disk_healing:: --ignored --nocapture
 
-# Builds the last release, or the revision PREVIOUS, and upgrades from it to this tree under load.
+# Builds each release, or the revision PREVIOUS, and upgrades from it to this tree under load.
 upgrade:
 	scripts/upgrade.sh $(PREVIOUS)
 

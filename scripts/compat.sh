@@ -1,30 +1,50 @@
 #!/bin/sh
-# Compiles the tests, benchmarks and fuzz targets of the last release against the `gemel` library of this tree.
+# Compiles the tests, benchmarks and fuzz targets of each release against the `gemel` library of this tree.
 # The release's own package is used, with a library that only re-exports this one.
 set -eu
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/release.sh
 . scripts/release.sh
 
-unpack_release
 tree=$PWD
-place=$tree/target/compat
-rm -rf "$place"
-mkdir -p "$place/src"
-cd "$release"
-cp -R Cargo.toml benches deploy docs fuzz tests "$place"
-cp -R src/bin "$place/src"
-cp "$tree/Cargo.lock" "$place"
-cd "$place"
 
-printf '//! The library of the tree under test.\n\npub use present::*;\n' >src/lib.rs
-sed -i -e '0,/^name = "gemel"$/s//name = "gemel-compat"/' \
-    -e "s|^\[dependencies\]|&\npresent = { package = \"gemel\", path = \"$tree\" }|" \
-    -e 's|^memory-pool = \[\]|memory-pool = ["present/memory-pool"]|' Cargo.toml
-printf '\n[workspace]\n' >>Cargo.toml
-cargo check --all-targets --all-features --target-dir "$tree/target"
+# Prints the release's manifest, changed to build against this tree.
+manifest() {
+    # Another name and version keep its packages apart from this tree's, in the lock file and in target/.
+    # With this tree's test-support and one profile, both releases select the same features and share what is compiled.
+    sed -e "0,/^name = \"gemel\"\$/s//name = \"gemel-$revision\"/" \
+        -e 's/^version = ".*"$/version = "0.0.0"/' \
+        -e '/^\[lib\]$/,/^$/d' \
+        -e '/^\[profile\.dev\.package\]$/,/^$/d' \
+        -e '/^\[dependencies\]$/,/^$/{/^gemel-/d}' \
+        -e "s|^\[dependencies\]\$|&\npresent = { package = \"gemel\", path = \"$tree\" }|" \
+        -e "s|^\[dev-dependencies\]\$|&\npresent-support = { package = \"gemel-test-support\", path = \"$tree/crates/testing/test-support\" }|" \
+        -e 's|^memory-pool = .*|memory-pool = ["present/memory-pool"]|' \
+        -e '/^members = /d' "$release/Cargo.toml"
+    printf '\n[lib]\nname = "gemel"\n'
+    grep -q '^\[workspace\]$' "$release/Cargo.toml" || printf '\n[workspace]\n'
+}
 
-sed -i "s|^gemel = { path = \"..\" }|gemel = { path = \"$tree\" }|" fuzz/Cargo.toml
-cp Cargo.lock fuzz
-cargo check --manifest-path fuzz/Cargo.toml --target-dir "$tree/target"
-echo "compat: the release's tests, benchmarks and fuzz targets compile"
+for revision in $releases; do
+    unpack_release "$revision"
+    place=$tree/target/compat/$revision
+    rm -rf "$place"
+    mkdir -p "$place/src" "$place/examples"
+    # Its crates supply only the helpers of its tests: the load generator and test-support.
+    for part in benches crates deploy docs locales tests src/bin; do
+        [ ! -e "$release/$part" ] || cp -R "$release/$part" "$place/$part"
+    done
+    cp Cargo.lock "$place"
+    manifest >"$place/Cargo.toml"
+    printf '//! The library of the tree under test.\n\npub use present::*;\n' >"$place/src/lib.rs"
+    # Programs that call their crates directly call the same functions in the library.
+    sed -i -e 's/gemel_setup::run_command_line/gemel::cli::run/' -e 's/gemel_\(daemon\|witness\)::/gemel::\1::/' \
+        "$place"/src/bin/*.rs
+    # A fuzz target is one closure. As a constant it has the same type, and needs no libFuzzer.
+    for target in "$release"/fuzz/fuzz_targets/*.rs; do
+        sed 's/libfuzzer_sys::fuzz_target!(\(.*\));$/const _: fn(\&[u8]) = \1;/' "$target" \
+            >"$place/examples/$(basename "$target")"
+    done
+    cargo check --manifest-path "$place/Cargo.toml" --all-targets --all-features --target-dir target
+    echo "compat: the tests, benchmarks and fuzz targets of $revision compile"
+done

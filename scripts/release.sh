@@ -1,15 +1,17 @@
 # shellcheck shell=sh
-# Sourced by the scripts that compare this tree with a release.
+# Sourced by the scripts that compare this tree with the releases.
 
 # shellcheck source=scripts/skip.sh
 . scripts/skip.sh
 
-last_release=da87624c64ce7218be610375b9cf36c81760de94
+last_release=36149020198d396f4dc8c5c2c7fff8510837b81b
+# 0.2.0 and 0.1.0. Newest first, because a shallow clone lacks the older ones.
+releases="$last_release da87624c64ce7218be610375b9cf36c81760de94"
 
-# unpack_release [REVISION]: sets `release` to a folder with the files of that revision, by default of the last release.
+# unpack_release REVISION: sets `revision` to its full hash, and `release` to a folder with its files.
 unpack_release() {
-    if ! revision=$(git rev-parse --verify --quiet "${1:-$last_release}^{commit}"); then
-        [ -n "${1:-}" ] || skip "this clone lacks the last release, $last_release"
+    if ! revision=$(git rev-parse --verify --quiet "$1^{commit}"); then
+        case " $releases " in *" $1 "*) skip "this clone lacks the release $1" ;; esac
         echo "there is no revision $1" >&2
         exit 2
     fi
