@@ -130,15 +130,15 @@ fn insert(tree: &mut LsmMap<Files>, sequence: &mut u64, address: u64) {
 
 fn look_up(tree: &LsmMap<Files>, next: &mut impl FnMut() -> u64) {
     let lineage = Lineage::newest(VOLUME);
-    let (mut most, began, before) = (0, processor_time(), tree.usage().block_reads);
+    let (mut max_reads, began, before) = (0, processor_time(), tree.usage().block_reads);
     for _ in 0..LOOKUPS {
         let reads = tree.usage().block_reads;
         let found = |_, shown: Option<_>| assert!(shown.is_some());
         tree.look_up(&lineage, BlockAddress(next()), 1, found).now_or_never().unwrap().unwrap();
-        most = most.max(tree.usage().block_reads - reads);
+        max_reads = max_reads.max(tree.usage().block_reads - reads);
     }
     println!(
-        "random lookups: {:.1} us each, {:.2} block reads each, at most {most}",
+        "random lookups: {:.1} us each, {:.2} block reads each, at most {max_reads}",
         (processor_time() - began).as_secs_f64() * 1e6 / LOOKUPS as f64,
         (tree.usage().block_reads - before) as f64 / LOOKUPS as f64
     );

@@ -15,8 +15,8 @@ for world in ${WORLD:-store cluster replication}; do
     log="$logs/sim-$world.log"
     case $world in
         store) set -- -p gemel-store-sim --test store random ;;
-        cluster) set -- -p gemel-cluster-sim random_lives_of_the_cluster ;;
-        replication) set -- -p gemel-cluster-sim random_lives_of_two_sites ;;
+        cluster) set -- -p gemel-cluster-sim random_runs_of_the_cluster ;;
+        replication) set -- -p gemel-cluster-sim random_runs_of_two_sites ;;
         *) echo "unknown WORLD $world: use store, cluster or replication" >&2 && exit 2 ;;
     esac
     { cargo test --locked "$@" -- --nocapture 2>&1 || echo "the run failed"; } | tee "$log"

@@ -21,7 +21,7 @@ step rustdoc env RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" 
 step compat scripts/compat.sh
 step sim $make sim
 step sim-parts env SEEDS=500 cargo nextest run --locked --workspace --profile full --no-fail-fast \
-    -E 'package(gemel-mirror) & test(random_lives) | package(gemel-scsi) & test(random_lives_keep)'
+    -E 'package(gemel-mirror) & test(random_runs) | package(gemel-scsi) & test(random_runs_keep)'
 step mutants $make mutants
 step model $make model
 # The ignored tests that no other step runs. The last exclusion is the child process of another test.

@@ -124,8 +124,8 @@ fn copy_by_tokens(source: &Portal, target: &Portal) -> Result<()> {
         let populate = [[0; 14].as_slice(), &range(address % SOURCE_BYTES)].concat();
         execute(&mut from, third_party_copy(0x10, populate))?;
         let ask = [0x84, 0x07, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0];
-        let told = execute(&mut from, Command::new(&ask).to_lun(0).with_data_in(1024))?;
-        let token = told.get(38..38 + 512).ok_or("there is no token")?;
+        let response = execute(&mut from, Command::new(&ask).to_lun(0).with_data_in(1024))?;
+        let token = response.get(38..38 + 512).ok_or("there is no token")?;
         let write = [[0; 16].as_slice(), token, &[0; 6], &range(address)].concat();
         execute(&mut to, third_party_copy(0x11, write))?;
     }

@@ -140,7 +140,7 @@ fn mail_and_webhooks_are_delivered_or_the_error_is_shown() {
 }
 
 /// Waits for the next syslog message with an event of this kind.
-fn hear(syslog: &UdpSocket, kind: &str) -> String {
+fn receive(syslog: &UdpSocket, kind: &str) -> String {
     let mut datagram = vec![0; 1 << 16];
     loop {
         let length = syslog.recv(&mut datagram).unwrap();
@@ -170,13 +170,13 @@ fn a_lost_disk_its_resolution_and_a_summary_are_mailed() {
     let new = place.path().join("new-disk");
     service::create_disk(&new, 256 << 20);
     node.succeed(&["disk", "fail", "3"]);
-    let heard = hear(&syslog, "disk-failed");
+    let datagram = receive(&syslog, "disk-failed");
     let events = node.json(&["event", "list"]);
     let event = events.iter().find(|event| event["kind"] == "disk-failed").unwrap();
     // Facility daemon and severity warning, with the sequence number and text of the node's own event log.
-    assert!(heard.starts_with("<28>1 ") && heard.contains(" a gemeld "), "{heard}");
-    assert!(heard.contains(&format!(" sequence=\"{}\"", event["sequence"])), "{heard}");
-    assert!(heard.ends_with(event["message"].as_str().unwrap()), "{heard}");
+    assert!(datagram.starts_with("<28>1 ") && datagram.contains(" a gemeld "), "{datagram}");
+    assert!(datagram.contains(&format!(" sequence=\"{}\"", event["sequence"])), "{datagram}");
+    assert!(datagram.ends_with(event["message"].as_str().unwrap()), "{datagram}");
     // The daily summary also mentions the disk, and may arrive first.
     wait_for("the loss is mailed", || mail.mails().contains("Subject: [gemel test] WARNING: disk "));
     node.succeed(&["disk", "add", &new.display().to_string()]);
@@ -216,10 +216,10 @@ fn a_lost_node_and_its_return_are_reported_once_by_the_other_node() {
     pair.kill("a");
     let items =
         |news: &str| webhook.items().into_iter().filter(|item| item["news"] == news).collect::<Vec<_>>();
-    let is_told =
+    let was_sent =
         |news, kind: &str| items(news).iter().any(|item| item["kind"] == kind && item["about"] == "a");
     wait_for("the alerts are sent", || {
-        is_told("begun", "member-unreachable") && is_told("begun", "not-redundant")
+        was_sent("begun", "member-unreachable") && was_sent("begun", "not-redundant")
     });
     let text = webhook.bodies()[0]["text"].as_str().unwrap().to_owned();
     for part in [
@@ -234,7 +234,7 @@ fn a_lost_node_and_its_return_are_reported_once_by_the_other_node() {
     assert!(webhook.bodies().iter().all(|body| body["node"] == "b"), "{:?}", webhook.bodies());
     pair.restart("a");
     wait_for("the resolutions are sent", || {
-        is_told("over", "member-unreachable") && is_told("over", "not-redundant")
+        was_sent("over", "member-unreachable") && was_sent("over", "not-redundant")
     });
     assert_eq!(items("begun").len(), 2, "{:?}", items("begun"));
     pair.demo.interrupt();

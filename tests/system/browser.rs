@@ -73,8 +73,8 @@ fn the_console_handles_routine_administration() {
     browser.keep_screenshot("one-node");
     refresh_preserves_position(browser);
     visit.goto("/?lang=fr");
-    let matter = format!("a des données à jour ; le nœud {lost} est injoignable");
-    wait_until("the alert is shown in French", || browser.text().contains(&matter));
+    let alert = format!("a des données à jour ; le nœud {lost} est injoignable");
+    wait_until("the alert is shown in French", || browser.text().contains(&alert));
     pair.demo.interrupt();
 }
 

@@ -320,8 +320,8 @@ fn copy_by_token(cluster: &Cluster, from: &str, to: &str, bytes: u64) {
     let populate = [[0; 14].as_slice(), &[0, 16], &range].concat();
     assert!(source.execute(command(0x10, populate)).unwrap().is_good());
     let ask = [0x84, 0x07, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0];
-    let told = source.execute(ScsiCommand::new(&ask).to_lun(0).with_data_in(1024)).unwrap();
-    let token = &told.data[38..38 + 512];
+    let response = source.execute(ScsiCommand::new(&ask).to_lun(0).with_data_in(1024)).unwrap();
+    let token = &response.data[38..38 + 512];
     let write = [[0; 16].as_slice(), token, &[0; 6], &[0, 16], &range].concat();
     let written = open(to).execute(command(0x11, write)).unwrap();
     assert!(written.is_good(), "{written:?}");

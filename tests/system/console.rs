@@ -275,8 +275,8 @@ fn a_viewer_cannot_flood_the_log_or_read_credentials() {
     let (mut viewer, mut administrator) =
         (signed_in(&service, "viewer"), signed_in(&service, "administrator"));
     for web in [&mut viewer, &mut administrator] {
-        let told = web.json("GET", "/api/v1/alerts", None).1["alerts"][0]["webhook"]["url"].clone();
-        assert_eq!(told, json!("http://127.0.0.1:1"));
+        let reported = web.json("GET", "/api/v1/alerts", None).1["alerts"][0]["webhook"]["url"].clone();
+        assert_eq!(reported, json!("http://127.0.0.1:1"));
     }
     for page in ["/alerts", "/events"] {
         let body = viewer.get(page).body;
@@ -342,8 +342,8 @@ fn scripts_use_tokens_and_get_what_the_command_line_gets() {
     assert_eq!((status, &volume["state"]), (200, &json!("in-sync")));
     let (status, shown) = operator.json("GET", "/api/v1/volumes/data", None);
     assert_eq!(status, 200);
-    let told: Value = service.json(&["volume", "show", "data"]).remove(0);
-    assert_eq!(shown["target"], told["target"]);
+    let reported: Value = service.json(&["volume", "show", "data"]).remove(0);
+    assert_eq!(shown["target"], reported["target"]);
     let mut create_again = || {
         let (status, refusal) = operator.json("POST", "/api/v1/volumes", Some(&body));
         (status, refusal["code"].as_str().unwrap().to_owned())
@@ -430,8 +430,8 @@ fn an_invalid_request_gets_a_specific_error() {
         ("POST", "nodes/c/shutdown", none.clone(), 404, "node c does not exist"),
     ] {
         let (found, refusal) = script.json(method, &format!("/api/v1/{path}"), Some(&body));
-        let told = refusal["error"].as_str().unwrap_or_default();
-        assert!(found == status && told.contains(reason), "{method} {path}: {found} {refusal}");
+        let reported = refusal["error"].as_str().unwrap_or_default();
+        assert!(found == status && reported.contains(reason), "{method} {path}: {found} {refusal}");
         assert!(refusal["code"].as_str().is_some_and(|code| !code.is_empty()), "{method} {path}: {refusal}");
     }
     assert!(script.ask("DELETE", "/api/v1/volumes", None).head.contains("allow: GET, POST"));

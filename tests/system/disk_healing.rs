@@ -126,10 +126,10 @@ impl Site {
     /// Simulates that a day has passed for a pool that was never scrubbed. The node must be stopped.
     fn pass_a_day(&self) {
         let path = self.folder.path().join("a/state/disks.json");
-        let mut book: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-        let first_seen = &mut book["scrub"]["first_seen_unix_ms"];
+        let mut registry: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        let first_seen = &mut registry["scrub"]["first_seen_unix_ms"];
         *first_seen = (first_seen.as_u64().unwrap() - 24 * 3600 * 1000).into();
-        std::fs::write(&path, book.to_string()).unwrap();
+        std::fs::write(&path, registry.to_string()).unwrap();
     }
 
     fn scrub(&self) -> Value {

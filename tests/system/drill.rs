@@ -102,12 +102,12 @@ fn a_drill_finds_the_portals_uses_chap_and_leaves_nothing_behind() {
     command.args(["--cluster", &addresses, "--identity"]).arg(site.file("a", "admin.pem"));
     command.args(["drill", "--moves", "1000"]).stdin(Stdio::null()).stdout(Stdio::null());
     let mut drill = command.stderr(Stdio::piped()).spawn().unwrap();
-    let mut told = BufReader::new(drill.stderr.take().unwrap());
+    let mut stderr = BufReader::new(drill.stderr.take().unwrap());
     let mut line = String::new();
-    told.read_line(&mut line).unwrap();
+    stderr.read_line(&mut line).unwrap();
     assert!(line.contains("volume moved"), "{line}");
     demo::signal("-INT", drill.id());
-    told.read_to_string(&mut line).unwrap();
+    stderr.read_to_string(&mut line).unwrap();
     assert!(!drill.wait().unwrap().success() && line.contains("was interrupted"), "{line}");
     assert!(!line.contains("could not clean up"), "{line}");
 

@@ -11,10 +11,10 @@ use gemel::daemon::floating::{Address, FloatingAddresses, FloatingConfig, VALID_
 use socket2::{Domain, Protocol, Socket, Type};
 
 const INSIDE: &str = "GEMEL_INSIDE_A_NETWORK_NAMESPACE";
-const NAME: &str = "floating_address::an_address_is_held_by_who_renews_it_and_the_network_is_told";
+const NAME: &str = "floating_address::an_address_is_held_while_renewed_and_is_announced";
 
 #[test]
-fn an_address_is_held_by_who_renews_it_and_the_network_is_told() {
+fn an_address_is_held_while_renewed_and_is_announced() {
     if std::env::var_os(INSIDE).is_some() {
         return inside();
     }

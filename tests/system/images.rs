@@ -33,8 +33,8 @@ fn text(path: &Path) -> &str {
 }
 
 fn good(output: &Output, what: &str) {
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{what}: {}{told}", String::from_utf8_lossy(&output.stdout));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{what}: {}{stderr}", String::from_utf8_lossy(&output.stdout));
 }
 
 fn refused(output: &Output, code: i32, why: &str) {
@@ -185,9 +185,9 @@ fn snapshots_become_images_and_volumes_again() {
     // Progress is printed every ten seconds: here at the first data after the hole.
     std::thread::sleep(Duration::from_secs(10).saturating_sub(stands_since.elapsed()));
     let rest = slow.wait_with_output().unwrap();
-    let told = String::from_utf8_lossy(&rest.stderr);
-    assert!(rest.status.success(), "{told}");
-    assert!(told.lines().any(|line| line.starts_with("exporting: 17 %, 3.0M of data, ")), "{told}");
+    let stderr = String::from_utf8_lossy(&rest.stderr);
+    assert!(rest.status.success(), "{stderr}");
+    assert!(stderr.lines().any(|line| line.starts_with("exporting: 17 %, 3.0M of data, ")), "{stderr}");
     assert!([beginning, rest.stdout].concat() == std::fs::read(&base).unwrap());
 }
 

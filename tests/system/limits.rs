@@ -119,7 +119,7 @@ fn a_reached_quota_fails_writes_until_there_is_space() {
     assert_eq!(write(&mut session, 16, 1), FULL);
     assert_eq!(write(&mut session, 3, 2), None, "allocated blocks can be overwritten");
     cluster.wait_until("it is reported", || {
-        active_alert(&cluster, "volume-quota", "a").is_some_and(|matter| matter["severity"] == "error")
+        active_alert(&cluster, "volume-quota", "a").is_some_and(|alert| alert["severity"] == "error")
             && cluster.has_event("a", "volume-quota", "has reached its 16M quota")
     });
     // The next primary also enforces the quota.
@@ -202,8 +202,8 @@ fn a_full_replica_fails_writes_and_stays_in_sync() {
     let mut other = open(&cluster, "b", &beside);
     assert_eq!(write(&mut other, 0, 1), None, "some space is left for the volumes of node b");
     cluster.wait_until("status names the node that is full", || {
-        let matter = active_alert(&cluster, "pool-filling", "b");
-        matter.is_some_and(|matter| matter["message"].as_str().unwrap().contains("pool on node b is full"))
+        let alert = active_alert(&cluster, "pool-filling", "b");
+        alert.is_some_and(|alert| alert["message"].as_str().unwrap().contains("pool on node b is full"))
     });
 
     // Writing zeros frees space.

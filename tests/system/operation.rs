@@ -125,12 +125,12 @@ fn a_volume_whose_only_current_replica_is_lost_stays_offline_until_forced() {
     let refusal = refused(&pair, "b", &["force", "primary", "demo", "--on", "b", "--confirm", "dem"]);
     assert!(refusal.contains("the name does not match"), "{refusal}");
     assert!(!is_served_by(&pair, "b", "b"));
-    let matters = pair.ask("b", &["status"])["attention"].clone();
-    let is_told_why = |item: &Value| {
+    let alerts = pair.ask("b", &["status"])["attention"].clone();
+    let gives_reason = |item: &Value| {
         // Node b was down when this was decided.
         item["kind"] == "not-served" && item["why"].to_string().contains("mirroring suspended on node a")
     };
-    assert!(matters.as_array().unwrap().iter().any(is_told_why), "{matters}");
+    assert!(alerts.as_array().unwrap().iter().any(gives_reason), "{alerts}");
     succeed(&pair, "b", &["force", "primary", "demo", "--on", "b", "--confirm", "demo"]);
     wait_until("b serves", || is_served_by(&pair, "b", "b"));
     assert!(events(&pair, "b").contains("volume-forced"));
@@ -173,8 +173,8 @@ fn either_node_can_start_after_a_cluster_shutdown() {
     wait_until("b runs solo", || demo_volume(&pair, "b")["state"] == "solo");
     let (text, _) = attention(&pair, "b");
     assert!(text.contains("volume demo: started on node b after a planned shutdown"), "{text}");
-    let told = events(&pair, "b");
-    assert!(told.contains("restarted on node b: node b is back after a clean shutdown"), "{told}");
+    let logged = events(&pair, "b");
+    assert!(logged.contains("restarted on node b: node b is back after a clean shutdown"), "{logged}");
     pair.restart("a");
     wait_until("both are in sync again", || is_in_sync(&pair, "b"));
     pair.demo.interrupt();

@@ -442,9 +442,9 @@ fn both_nodes_report_a_volume_that_one_cannot_serve() {
     site.cluster.wait_until("both say so", || {
         NODES.iter().all(|asked| {
             let status = site.cluster.try_ask(asked, &["status"]).unwrap_or_default();
-            let mut matters = status["attention"].as_array().into_iter().flatten();
+            let mut alerts = status["attention"].as_array().into_iter().flatten();
             let is_it = |item: &serde_json::Value| item["kind"] == "not-served" && item["node"] == "b";
-            status["health"] == "down" && matters.any(is_it)
+            status["health"] == "down" && alerts.any(is_it)
         })
     });
     let events = site.cluster.gemel("a", &["event", "list", "--node", "b"]);
@@ -560,10 +560,11 @@ fn an_interrupted_pool_recreation_is_finished() {
     for (disk, copy) in disks.iter().zip([&AlignedBuf::zeroed(SUPERBLOCK_BYTES), &superblock.encode()]) {
         COPY_OFFSETS.into_iter().for_each(|offset| disk.write_all_at(copy, offset).unwrap());
     }
-    let book = site.cluster.state_directory("b").join("disks.json");
-    let mut pages: serde_json::Value = serde_json::from_slice(&std::fs::read(&book).unwrap()).unwrap();
-    pages["being_made"] = serde_json::json!([old.to_string(), superblock.record.pool.to_string()]);
-    std::fs::write(&book, pages.to_string()).unwrap();
+    let registry_path = site.cluster.state_directory("b").join("disks.json");
+    let mut registry: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&registry_path).unwrap()).unwrap();
+    registry["being_made"] = serde_json::json!([old.to_string(), superblock.record.pool.to_string()]);
+    std::fs::write(&registry_path, registry.to_string()).unwrap();
     site.cluster.spawn("b");
     site.wait_in_sync("a");
     assert!(site.has_event("b", "pool-made-anew"));

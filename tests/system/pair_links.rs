@@ -148,8 +148,8 @@ fn one_of_two_links_between_the_rooms_is_enough() {
     let is_none_lost = || lost().is_some_and(|lost| lost.is_empty());
     site.cluster.wait_until("no link is lost any more", is_none_lost);
     site.rooms().cut_link(2);
-    let is_told = || lost().is_some_and(|lost| lost.contains("10.77.2.2"));
-    site.cluster.wait_until("the status says which link is lost", is_told);
+    let is_reported = || lost().is_some_and(|lost| lost.contains("10.77.2.2"));
+    site.cluster.wait_until("the status says which link is lost", is_reported);
     site.rooms().restore("a", "b");
     let is_back = || site.cluster.has_event("a", "link-back", "10.77.2.2") && is_none_lost();
     site.cluster.wait_until("the link is back", is_back);

@@ -121,8 +121,8 @@ fn both_paths_reach_one_unit_and_its_reservations_outlive_the_node() {
     assert_eq!(settled(&mut by_b, &read(3)).data, [12; 4096]);
     // Preempt through the forwarded path. The preempted session gets one unit attention, on its own path.
     assert!(settled(&mut by_a, &reserve_out(4, 5, 0x11, 0x12)).is_good());
-    let told = by_b.execute(Command::new(&[0; 6])).unwrap();
-    assert_eq!((told.status, told.sense[2], &told.sense[12..14]), (2, 6, &[0x2a, 0x05][..]));
+    let response = by_b.execute(Command::new(&[0; 6])).unwrap();
+    assert_eq!((response.status, response.sense[2], &response.sense[12..14]), (2, 6, &[0x2a, 0x05][..]));
     assert!(by_b.execute(Command::new(&[0; 6])).unwrap().is_good());
     assert_eq!(by_b.execute(write(3, 13)).unwrap().status, CONFLICT);
     assert!(settled(&mut by_a, &reserve_out(3, 0, 0x11, 0)).is_good());
@@ -161,8 +161,12 @@ fn a_host_moves_the_volume_by_set_target_port_groups() {
         wait_until("both say so", || states(&mut by_a) == states_then && states(&mut by_b) == states_then);
         let node = if to == 2 { "b" } else { "a" };
         assert_eq!(pair.ask("a", &["volume", "show", "demo"])["primary"], node);
-        let told = other.execute(Command::new(&[0; 6])).unwrap();
-        assert_eq!((told.status, told.sense[2], &told.sense[12..14]), (2, 6, &[0x2a, 0x06][..]), "{told:?}");
+        let response = other.execute(Command::new(&[0; 6])).unwrap();
+        assert_eq!(
+            (response.status, response.sense[2], &response.sense[12..14]),
+            (2, 6, &[0x2a, 0x06][..]),
+            "{response:?}"
+        );
         assert!(settled(&mut other, &write(5, round)).is_good());
         assert_eq!(settled(&mut by_b, &read(5)).data, [round; 4096]);
         wait_until("both are in sync", || is_in_sync(&pair, node));

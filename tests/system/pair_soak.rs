@@ -247,8 +247,8 @@ impl Usage {
 
     fn assert_bounded(&self, member: &str) {
         assert!(self.files < MAX_OPEN_FILES, "{member} has {self}");
-        let most = if member == "w" { MAX_WITNESS_MEMORY_BYTES } else { MAX_MEMORY_BYTES };
-        assert!(self.bytes < most, "{member} takes {self}");
+        let max_bytes = if member == "w" { MAX_WITNESS_MEMORY_BYTES } else { MAX_MEMORY_BYTES };
+        assert!(self.bytes < max_bytes, "{member} takes {self}");
     }
 }
 

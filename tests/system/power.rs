@@ -134,12 +134,12 @@ fn one_room_hands_over_both_stop_together_and_all_comes_back() {
     let webhook = Webhook::start();
     let added = pair.gemel("a", &["alert", "add", "webhook", "--url", &webhook.url]);
     assert!(added.status.success(), "{}", errors(&added));
-    let (hook, told) = (pair.dir.join("stop-hosts"), pair.dir.join("told"));
+    let (hook, hook_log) = (pair.dir.join("stop-hosts"), pair.dir.join("hook.log"));
     // The host shutdown command blocks while the file `slow` exists.
     let slow = pair.dir.join("slow");
     let script = format!(
         "#!/bin/sh\necho \"$GEMEL_NODE $GEMEL_SECONDS\" >>{}\nwhile [ -e {} ]; do sleep 0.1; done\n",
-        told.display(),
+        hook_log.display(),
         slow.display()
     );
     std::fs::write(&hook, script).unwrap();
@@ -173,7 +173,7 @@ fn one_room_hands_over_both_stop_together_and_all_comes_back() {
     wait_until("b serves", || {
         demo_volume(&pair, "b")["primary"] == "b" && demo_volume(&pair, "b")["state"] == "solo"
     });
-    assert!(!told.exists(), "hosts need not stop");
+    assert!(!hook_log.exists(), "hosts need not stop");
     assert!(switched_off.exists(), "the machine stays on");
 
     // Started again at once, it waits for power.
@@ -197,7 +197,7 @@ fn one_room_hands_over_both_stop_together_and_all_comes_back() {
     wait_until("a is on battery", || power(&pair, "b", "a") == "on-battery");
     nut.set("b", "OB DISCHRG LB", 10);
     wait_until("both have ended", || pids.iter().all(|pid| !pair::is_running(*pid)));
-    assert_eq!(std::fs::read_to_string(&told).unwrap(), "b 60\n");
+    assert_eq!(std::fs::read_to_string(&hook_log).unwrap(), "b 60\n");
     nut.set("a", "OL CHRG", 50);
     start_again(&pair, "a").join().unwrap();
     wait_until("a runs solo", || demo_volume(&pair, "a")["state"] == "solo");
@@ -207,13 +207,13 @@ fn one_room_hands_over_both_stop_together_and_all_comes_back() {
     wait_until("both are in sync again", || is_in_sync(&pair, "a"));
 
     // Power returns to the other room after hosts have been warned: that node keeps serving.
-    std::fs::remove_file(&told).unwrap();
+    std::fs::remove_file(&hook_log).unwrap();
     std::fs::write(&slow, "").unwrap();
     let pids = [pair.pid("a"), pair.pid("b")];
     nut.set("a", "OB DISCHRG", 90);
     wait_until("a is on battery", || power(&pair, "b", "a") == "on-battery");
     nut.set("b", "OB DISCHRG LB", 10);
-    wait_until("hosts are warned", || told.exists());
+    wait_until("hosts are warned", || hook_log.exists());
     nut.set("a", "OL CHRG", 90);
     wait_until("a has power", || power(&pair, "a", "a") == "online");
     std::fs::remove_file(&slow).unwrap();

@@ -196,7 +196,8 @@ fn hosts_are_quiesced_while_a_snapshot_is_taken() {
         "cd {:?}; [ -e broken ] && exit 3; touch asked; until [ -e still ]; do sleep 0.02; done",
         folder.path()
     );
-    let after = format!("echo $GEMEL_NODE $GEMEL_VOLUMES $GEMEL_SNAPSHOT $GEMEL_TAKEN >> {:?}", file("told"));
+    let after =
+        format!("echo $GEMEL_NODE $GEMEL_VOLUMES $GEMEL_SNAPSHOT $GEMEL_TAKEN >> {:?}", file("hook.log"));
     let sections =
         format!("[snapshots]\nbefore = {}\nafter = {}\n", script("before", &before), script("after", &after));
     let (cluster, mut host) = start_with(ClusterSettings { sections, ..ClusterSettings::default() });
@@ -209,14 +210,14 @@ fn hosts_are_quiesced_while_a_snapshot_is_taken() {
     assert!(taking.wait().unwrap().success());
     let changed = cluster.gemel("a", &["snapshot", "diff", "data@held"]);
     assert!(changed.status.success() && changed.stdout.is_empty(), "{changed:?}");
-    assert_eq!(std::fs::read_to_string(file("told")).unwrap(), "a data held yes\n");
+    assert_eq!(std::fs::read_to_string(file("hook.log")).unwrap(), "a data held yes\n");
 
     std::fs::write(file("broken"), "").unwrap();
     refused(&cluster.gemel("a", &["snapshot", "create", "data@broken"]), "failed with exit status: 3");
     assert_eq!(names(&cluster, "a", &[VOLUME]), ["held"]);
     cluster.administer("a", &["snapshot", "create", "data@plain", "--crash-consistent"]);
-    let told = std::fs::read_to_string(file("told")).unwrap();
-    assert_eq!(told, "a data held yes\na data broken no\n");
+    let hook_log = std::fs::read_to_string(file("hook.log")).unwrap();
+    assert_eq!(hook_log, "a data held yes\na data broken no\n");
     // A scheduled snapshot is taken even if the command fails.
     cluster.administer("a", &["snapshot", "schedule", VOLUME, "--every", "1h", "--keep", "1"]);
     cluster.wait_until("one is taken", || names(&cluster, "a", &[VOLUME]).len() == 3);

@@ -67,9 +67,9 @@ impl Webhook {
 }
 
 /// Waits longer than other tests do, because an alert is sent only after a problem has lasted 30 s.
-pub fn wait_for(what: &str, told: impl Fn() -> bool) {
+pub fn wait_for(what: &str, has_arrived: impl Fn() -> bool) {
     let started = Instant::now();
-    while !told() {
+    while !has_arrived() {
         assert!(started.elapsed() < Duration::from_secs(100), "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(100));
     }

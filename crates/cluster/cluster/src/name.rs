@@ -53,13 +53,8 @@ pub enum NameError {
 impl ToMessage for NameError {
     fn to_message(&self) -> Message {
         match self {
-            Self::Length { kind, longest_bytes, length_bytes } => {
-                message!(
-                    "name-length-invalid",
-                    kind = Message::plain(kind),
-                    max = longest_bytes,
-                    length_bytes
-                )
+            Self::Length { kind, longest_bytes: max_bytes, length_bytes } => {
+                message!("name-length-invalid", kind = Message::plain(kind), max = max_bytes, length_bytes)
             }
             Self::Character { kind, allowed, found } => {
                 message!(
@@ -227,13 +222,13 @@ const UNDOTTED: Alphabet = ("-", "undotted");
 
 fn check_label(
     kind: &'static str,
-    longest_bytes: usize,
+    max_bytes: usize,
     (punctuation, allowed): Alphabet,
     text: &str,
 ) -> Result<String, NameError> {
     let length_bytes = text.len();
-    if length_bytes == 0 || length_bytes > longest_bytes {
-        return Err(NameError::Length { kind, longest_bytes, length_bytes });
+    if length_bytes == 0 || length_bytes > max_bytes {
+        return Err(NameError::Length { kind, longest_bytes: max_bytes, length_bytes });
     }
     let is_plain = |character: char| character.is_ascii_lowercase() || character.is_ascii_digit();
     if let Some(found) =

@@ -145,8 +145,8 @@ mod tests {
         past: &mut ExpiryCutoff,
         clocks: Clocks,
     ) -> Vec<u64> {
-        let superfluous = expired_snapshots(schedules, taken, (past, clocks), |_| clocks.steady_ms);
-        superfluous.iter().map(|(version, _)| version.sequence).collect()
+        let expired = expired_snapshots(schedules, taken, (past, clocks), |_| clocks.steady_ms);
+        expired.iter().map(|(version, _)| version.sequence).collect()
     }
 
     fn hourly(count: u64) -> Vec<ListedSnapshot> {

@@ -203,10 +203,10 @@ mod tests {
     #[test]
     fn overrides_change_only_the_named_protocols() {
         let claims = ["mirror=2..3", "control=9..9"].map(|text| text.parse().unwrap());
-        let spoken = SupportedVersions::default().with(&claims);
-        assert_eq!(spoken.of(Protocol::Mirror).to_string(), "versions 2 to 3");
-        assert_eq!(spoken.of(Protocol::Control).to_string(), "version 9");
-        assert_eq!(spoken.of(Protocol::Forward), SupportedVersions::default().of(Protocol::Forward));
+        let supported = SupportedVersions::default().with(&claims);
+        assert_eq!(supported.of(Protocol::Mirror).to_string(), "versions 2 to 3");
+        assert_eq!(supported.of(Protocol::Control).to_string(), "version 9");
+        assert_eq!(supported.of(Protocol::Forward), SupportedVersions::default().of(Protocol::Forward));
         for bad in ["", "mirror", "mirror=1", "mirror=3..2", "mirror=0..1", "tea=1..2"] {
             assert!(bad.parse::<VersionOverride>().is_err(), "{bad}");
         }

@@ -109,8 +109,8 @@ impl Connection {
         }
         let mut reader = Reader::new(body);
         let hello = http.read_hello(&mut reader).await?;
-        let greeted = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer));
-        let version = greeted.map_err(|status| LinkFailure::refused(status.message()))?.version;
+        let peer_identity = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer));
+        let version = peer_identity.map_err(|status| LinkFailure::refused(status.message()))?.version;
         let role = if Role::read(&head.headers) == role { role } else { Role::Single };
         Ok(Self { version, role, http, stream, reader })
     }
@@ -169,9 +169,9 @@ impl Call {
             let service = Service::ALL.into_iter().find(|service| service.path() == head.uri.path());
             let service = service.ok_or_else(|| Status::unimplemented(""))?;
             let hello = call.http.read_hello(&mut call.reader).await?;
-            let greeted = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer))?;
+            let peer_identity = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer))?;
             caller.map_err(|error| Status::permission_denied(format!("{error}: {}", peer.name)))?;
-            Ok(Greeting { service, role: Role::read(&head.headers), version: greeted.version })
+            Ok(Greeting { service, role: Role::read(&head.headers), version: peer_identity.version })
         };
         let greeting = greeting.await;
         Some((call, greeting))

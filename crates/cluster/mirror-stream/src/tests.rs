@@ -396,8 +396,8 @@ fn strangers_are_refused_with_a_reason() {
         let other_cluster = LocalIdentity { cluster: ClusterUuid([7; 16]), ..introduction("b") };
         let newer = SupportedVersions::default().with(&["mirror=8..9".parse().unwrap()]);
         let newer = LocalIdentity { speaks: newer, ..introduction("b") };
-        let (telling, told) = std::sync::mpsc::channel();
-        let tell = Arc::new(move |service: &'static str, _: &str| telling.send(service).unwrap());
+        let (reporter, reported) = std::sync::mpsc::channel();
+        let tell = Arc::new(move |service: &'static str, _: &str| reporter.send(service).unwrap());
         let cases = [
             (MirrorSetup { keys: Keys::load(Path::new(&foreign), UUID).unwrap(), ..good() }, ""),
             (MirrorSetup { keys: room.keys("w"), ..good() }, "certificate does not match the member"),
@@ -418,7 +418,7 @@ fn strangers_are_refused_with_a_reason() {
             assert!(reason.contains(expected), "{reason}");
             assert!(!stranger.node.is_connected() && a.connections.status().from_peer.address.is_none());
         }
-        assert_eq!(told.try_iter().collect::<Vec<_>>(), ["mirrors"], "once");
+        assert_eq!(reported.try_iter().collect::<Vec<_>>(), ["mirrors"], "once");
         // A peer that also supports a newer version.
         let speaks = SupportedVersions::default().with(&["mirror=1..9".parse().unwrap()]);
         let known = Site::start(MirrorSetup {
@@ -464,8 +464,8 @@ fn an_invalid_frame_ends_the_connection_with_a_reason() {
     let mut damaged = write(1, 1).encode();
     damaged[1] = Bytes::from(vec![2; 4096]);
     let mut version = hello.clone();
-    let spoken = version.hello.as_mut().unwrap();
-    (spoken.protocol_version, spoken.oldest_protocol_version) = (9, 9);
+    let claimed = version.hello.as_mut().unwrap();
+    (claimed.protocol_version, claimed.oldest_protocol_version) = (9, 9);
     let cases = [
         (vec![hello.clone(), with(vec![Bytes::from_static(&[9; 40])])], "mirror messages of format 9"),
         (vec![hello.clone(), with(write(1, 1).encode()), with(damaged)], "block 0 arrived damaged"),

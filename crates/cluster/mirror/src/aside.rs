@@ -30,7 +30,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         unlisted: impl Iterator<Item = &'a SnapshotEntry>,
     ) -> Option<Vec<(Version, SnapshotRecord)>> {
         let mut given_up = Vec::new();
-        let complete_through = self.coverage(chain.volume).least(chain.last.get());
+        let complete_through = self.coverage(chain.volume).complete_through(chain.last.get());
         for SnapshotEntry { version, record } in unlisted {
             // A snapshot shows the writes before it, so it is incomplete if an interrupted resync had not copied them
             // all.

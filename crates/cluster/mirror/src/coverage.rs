@@ -78,8 +78,15 @@ impl Coverage {
     /// The newest version through which every range has all writes. This is the history that survives if the replica is
     /// forced to become primary.
     #[must_use]
+    pub fn complete_through(&self, latest: Version) -> Version {
+        self.steps(latest).iter().fold(latest, |common, step| common.common_with(step.through))
+    }
+
+    /// The former name of [`Self::complete_through`].
+    #[deprecated(note = "renamed to `complete_through`")]
+    #[must_use]
     pub fn least(&self, latest: Version) -> Version {
-        self.steps(latest).iter().fold(latest, |least, step| least.common_with(step.through))
+        self.complete_through(latest)
     }
 
     /// Returns this coverage with the blocks before `end` complete through `through`.
@@ -163,7 +170,7 @@ mod tests {
         let two = one.raised(BlockAddress(40), version(12));
         assert_eq!(two, Coverage::Partial(vec![step(40, 12), step(100, 9), step(u64::MAX, 5)]));
         assert_eq!(two.raised(BlockAddress(200), version(20)).steps(version(20)).len(), 2);
-        assert_eq!(two.least(version(12)), version(5));
+        assert_eq!(two.complete_through(version(12)), version(5));
         assert_eq!(two.raised(BlockAddress(0), version(20)), two);
         assert_eq!(two.raised(VOLUME_END, version(20)), Coverage::through(version(20)));
         assert_eq!(Coverage::Whole.raised(BlockAddress(9), version(1)), Coverage::Whole);

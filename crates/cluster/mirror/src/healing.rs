@@ -21,7 +21,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::channel::oneshot;
 
-use super::message::{FromReplica, ReplicaFailure, ToReplica, size_of_writes};
+use super::message::{FromReplica, Repair, RepairAt, ReplicaFailure, ToReplica, size_of_writes};
 use super::mutant::{self, Mutant};
 use super::primary::{Mirror, Shared};
 use super::replica::{Chain, ReplicaStream, Replicas};
@@ -203,7 +203,7 @@ impl<S: BlockStore + 'static> Shared<S> {
             }
             let write = BlockWrite::Data { address, checksum: Crc32::of(&data), data };
             let Some(version) = self.chain.borrow().sent() else { return };
-            self.send(|stream| ToReplica::Mend { volume, stream, version, writes: vec![write] });
+            self.send(|stream| Repair { volume, stream, version, writes: vec![write] });
             self.healing.repaired.set(self.healing.repaired.get() + 1);
             return;
         }
@@ -260,7 +260,7 @@ impl<S: SnapshotStore + 'static> Shared<S> {
             return; // the replica will ask again
         }
         let write = BlockWrite::Data { address, checksum: Crc32::of(&data), data };
-        self.send(|stream| ToReplica::MendAt { volume, stream, at, writes: vec![write] });
+        self.send(|stream| RepairAt { volume, stream, at, writes: vec![write] });
         self.healing.repaired.set(self.healing.repaired.get() + 1);
     }
 }

@@ -13,6 +13,8 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{BlockWrite, Changes, SnapshotEntry, StoreError};
 
+pub(crate) use ToReplica::{Mend as Repair, MendAt as RepairAt};
+
 /// Identifies a stream of one volume. Streams are ordered by epoch, then by a number that the epoch's only primary
 /// assigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -197,8 +199,8 @@ impl ToReplica {
             | Self::Finish { volume, stream }
             | Self::Fetch { volume, stream, .. }
             | Self::FetchAt { volume, stream, .. }
-            | Self::Mend { volume, stream, .. }
-            | Self::MendAt { volume, stream, .. }
+            | Repair { volume, stream, .. }
+            | RepairAt { volume, stream, .. }
             | Self::Settled { volume, stream, .. } => (*volume, *stream),
         }
     }
@@ -216,7 +218,7 @@ impl ToReplica {
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         match self {
-            Self::History { writes, .. } | Self::MendAt { writes, .. } => size_of_writes(writes),
+            Self::History { writes, .. } | RepairAt { writes, .. } => size_of_writes(writes),
             _ => size_of_writes(self.newest_writes()),
         }
     }
@@ -225,7 +227,7 @@ impl ToReplica {
     #[must_use]
     pub(super) fn newest_writes(&self) -> &[BlockWrite] {
         match self {
-            Self::Write { writes, .. } | Self::Copy { writes, .. } | Self::Mend { writes, .. } => writes,
+            Self::Write { writes, .. } | Self::Copy { writes, .. } | Repair { writes, .. } => writes,
             _ => &[],
         }
     }

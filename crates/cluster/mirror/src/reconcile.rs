@@ -51,7 +51,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         let (volume, latest) = (chain.volume, chain.last.get());
         let coverage = self.records.coverage(volume);
         if coverage != Coverage::Whole {
-            let had = coverage.least(latest);
+            let had = coverage.complete_through(latest);
             let own = self.store.snapshots(volume).unwrap_or_default();
             let is_other = |entry: &SnapshotEntry| {
                 SnapshotRecord::is_before_resync(&entry.record) || rollback_of(&entry.record).is_some()
@@ -281,7 +281,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
             return;
         }
         let latest = self.held(volume).latest;
-        let complete_through = coverage.least(latest);
+        let complete_through = coverage.complete_through(latest);
         let is_incomplete = |entry: &SnapshotEntry| {
             !entry.version.before().is_covered_by(complete_through)
                 && !SnapshotRecord::is_before_resync(&entry.record)

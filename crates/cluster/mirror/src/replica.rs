@@ -25,7 +25,7 @@ use futures::lock::Mutex;
 
 use super::coverage::{Coverage, StoredVersions};
 use super::healing::block_at;
-use super::message::{FromReplica, ReplicaFailure, StreamId, ToReplica, size_of_writes};
+use super::message::{FromReplica, Repair, RepairAt, ReplicaFailure, StreamId, ToReplica, size_of_writes};
 use super::mutant::{self, Mutant};
 use super::reconcile::PreResyncSnapshots;
 use gemel_base::buffer::AlignedBuf;
@@ -263,11 +263,11 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
             }
             ToReplica::Fetch { number, address, .. } => self.fetch(&chain, number, None, address),
             ToReplica::FetchAt { number, at, address, .. } => self.fetch(&chain, number, Some(at), address),
-            ToReplica::Mend { version, writes, .. } => {
+            Repair { version, writes, .. } => {
                 self.repair(&chain, version, writes);
                 self.wait_for_capacity().await;
             }
-            ToReplica::MendAt { at, writes, .. } => {
+            RepairAt { at, writes, .. } => {
                 self.repair_at(&chain, at, writes);
                 self.wait_for_capacity().await;
             }
@@ -447,8 +447,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     /// A stream's chain, if it is the current stream and its epoch is not fenced.
     fn chain(&self, volume: VolumeId, stream: StreamId) -> Option<Rc<Chain>> {
         let chain = self.volumes.borrow().get(&volume).and_then(|replica| replica.chain.clone())?;
-        let is_heard = chain.stream == stream || mutant::is(Mutant::OldStreamWrites);
-        if !is_heard || chain.has_ended.get() {
+        let is_current_stream = chain.stream == stream || mutant::is(Mutant::OldStreamWrites);
+        if !is_current_stream || chain.has_ended.get() {
             return None;
         }
         let promised = self.fence.promised(volume);

@@ -175,7 +175,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
             joiner,
             began,
             copies: VecDeque::new(),
-            told: BlockAddress(0),
+            reported_cursor: BlockAddress(0),
             first_unreported: None,
         };
         if self.is_unfinished.replace(true) {
@@ -254,8 +254,9 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
     ) -> Result<(Vec<ChangedRun>, u64), StoreError> {
         yield_now().await;
         let volume = self.volume.id();
-        let told = self.local.history_since(volume, stages.common(), BlockAddress(from), count).await?;
-        Ok((told.0, told.1.0))
+        let (entries, until) =
+            self.local.history_since(volume, stages.common(), BlockAddress(from), count).await?;
+        Ok((entries, until.0))
     }
 
     fn note(&self, change: impl FnOnce(&mut ResyncProgress)) {
@@ -287,7 +288,7 @@ struct Run<'a, S: BlockStore + 'static, V: BlockStore + 'static> {
     /// Copies in flight, in address order.
     copies: VecDeque<CopyInFlight>,
     /// The cursor last sent to the replica.
-    told: BlockAddress,
+    reported_cursor: BlockAddress,
     /// The first unreadable block that could not be reported to the replica.
     first_unreported: Option<BlockAddress>,
 }
@@ -616,14 +617,14 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         Ok(Some(BlockWrite::Unreadable { address, checksum }))
     }
 
-    /// Collects the available acknowledgements, and waits for more while over `most` copies are in flight. `at` is the
+    /// Collects the available acknowledgements, and waits for more while over `max_copies` copies are in flight. `at` is the
     /// position of the sweep.
-    async fn drain(&mut self, most: usize, at: BlockAddress) -> Result<(), ResyncError> {
+    async fn drain(&mut self, max_copies: usize, at: BlockAddress) -> Result<(), ResyncError> {
         while let Some((_, _, copied)) = self.copies.front_mut() {
             let answered = copied.as_mut().now_or_never();
             match answered {
                 Some(outcome) => outcome?,
-                None if self.copies.len() > most => {
+                None if self.copies.len() > max_copies => {
                     if let Some((_, _, copied)) = self.copies.front_mut() {
                         copied.await?;
                     }
@@ -642,10 +643,10 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         // The cursor must not pass an unreadable block that could not be reported to the replica.
         cursor = self.first_unreported.map_or(cursor, |first| first.min(cursor));
         self.resync.note(|progress| progress.cursor = cursor);
-        let is_report_due =
-            cursor.0.saturating_sub(self.told.0) >= CURSOR_REPORT_INTERVAL_BLOCKS && cursor < VOLUME_END;
+        let is_report_due = cursor.0.saturating_sub(self.reported_cursor.0) >= CURSOR_REPORT_INTERVAL_BLOCKS
+            && cursor < VOLUME_END;
         if is_report_due {
-            self.told = cursor;
+            self.reported_cursor = cursor;
             self.joiner.passed(cursor);
             // After a crash a store cannot vouch for its newest version. The marker ensures that this is not the
             // version under which blocks were copied. `None` means that the volume was closed, which is detected

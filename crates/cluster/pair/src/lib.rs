@@ -102,7 +102,7 @@ pub struct Timeouts {
     pub hand_over: Duration,
     /// How long to wait for the outcome of a proposal before making another.
     pub proposal: Duration,
-    /// Interval at which both stores are told which versions both of them have.
+    /// Interval at which both stores learn which versions both of them have.
     pub settled: Duration,
     /// Delay before retrying a resync that failed at its source, or for which the replica's store was not ready.
     pub failed_resync: Duration,

@@ -41,12 +41,26 @@ pub struct NodeServices<S: SnapshotStore + 'static> {
     pub runtime: RuntimeHandle,
     /// Buffers for volume I/O.
     pub buffers: BufferPool,
-    /// The cluster.
+    /// The cluster context.
     pub surroundings: Rc<dyn ClusterContext>,
     /// Exports volumes to hosts.
     pub hosts: Rc<dyn Hosts<S>>,
     /// The timeouts.
     pub patience: Timeouts,
+}
+
+impl<S: SnapshotStore + 'static> NodeServices<S> {
+    pub(super) fn incarnation(&self) -> u64 {
+        self.life
+    }
+
+    pub(super) fn cluster(&self) -> &Rc<dyn ClusterContext> {
+        &self.surroundings
+    }
+
+    pub(super) fn timeouts(&self) -> &Timeouts {
+        &self.patience
+    }
 }
 
 /// A node's replicas of all mirrored volumes. Clones are handles to the same node.
@@ -135,15 +149,15 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         self.shared.resync_pace.limit(state.settings().resync_limit_bytes_per_second);
         let mirrored = state.shared_volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
         for record in mirrored.filter(|record| self.shared.may_replicate(record)) {
-            self.shared.part(record).take_record(record);
+            self.shared.replica(record).take_record(record);
         }
         let known: Vec<VolumeId> = self.shared.local_replicas.borrow().keys().copied().collect();
         let has_ended =
             |id: &VolumeId| state.volume_by_id(*id).is_none_or(|record| record.recovery.is_some());
         for id in known.into_iter().filter(has_ended) {
-            let Some(part) = self.shared.local_replicas.borrow_mut().remove(&id) else { continue };
+            let Some(replica) = self.shared.local_replicas.borrow_mut().remove(&id) else { continue };
             let services = &self.shared.services;
-            services.runtime.spawn(Box::pin(async move { part.end().await }));
+            services.runtime.spawn(Box::pin(async move { replica.end().await }));
         }
     }
 
@@ -155,7 +169,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     /// Handles a new connection that carries this node's mirror streams to the peer.
     pub fn connected(&self, link: Rc<dyn ReplicaLink>) {
         *self.shared.link.borrow_mut() = Some(link.clone());
-        self.shared.all_replicas().iter().for_each(|part| part.connected(link.clone()));
+        self.shared.all_replicas().iter().for_each(|replica| replica.connected(link.clone()));
     }
 
     /// Handles the loss of that connection.
@@ -163,14 +177,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         if self.shared.link.borrow_mut().take().is_some() {
             self.shared.unlinked_since.set(self.shared.services.runtime.now());
         }
-        self.shared.all_replicas().iter().for_each(|part| part.disconnected());
+        self.shared.all_replicas().iter().for_each(|replica| replica.disconnected());
     }
 
     /// Handles the peer's report that data is still arriving, so unanswered writes may still be in transit.
     pub fn heartbeat(&self) {
         let services = &self.shared.services;
         // A stuck store does not reply to the data that arrives.
-        if services.surroundings.stores().1 == StoreHealth::Well {
+        if services.cluster().stores().1 == StoreHealth::Well {
             self.shared.heartbeat_at.set(services.runtime.now());
         }
     }
@@ -178,9 +192,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     /// Handles a reply from the peer.
     pub fn received(&self, answer: FromReplica) {
         let (volume, _) = answer.belongs_to();
-        let part = self.shared.local_replicas.borrow().get(&volume).cloned();
-        if let Some(part) = part {
-            part.received(answer);
+        let replica = self.shared.local_replicas.borrow().get(&volume).cloned();
+        if let Some(replica) = replica {
+            replica.received(answer);
         }
     }
 
@@ -192,14 +206,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
 
     /// Wakes the replicas, because the lease or the peer's reachability may have changed. Call it on every tick.
     pub fn look_again(&self) {
-        let (shared, surroundings) = (&self.shared, &self.shared.services.surroundings);
-        let is_peer_stuck = surroundings.stores().1 == StoreHealth::Stuck;
-        shared.peer_stalls.observe(is_peer_stuck, shared.services.runtime.now(), &shared.services.patience);
+        let (shared, cluster) = (&self.shared, self.shared.services.cluster());
+        let is_peer_stuck = cluster.stores().1 == StoreHealth::Stuck;
+        shared.peer_stalls.observe(is_peer_stuck, shared.services.runtime.now(), shared.services.timeouts());
         let seen = Some(Conditions {
-            has_lease: surroundings.has_lease(),
-            may_learn: surroundings.may_learn(),
-            is_peer_alive: surroundings.is_peer_alive(),
-            stores: surroundings.stores(),
+            has_lease: cluster.has_lease(),
+            may_learn: cluster.may_learn(),
+            is_peer_alive: cluster.is_peer_alive(),
+            stores: cluster.stores(),
             in_maintenance: shared.in_maintenance.get(),
             stopping_until: shared.stopping_until.get(),
         });
@@ -209,7 +223,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         } else {
             LocalReplica::look_again
         };
-        shared.all_replicas().iter().for_each(|part| look(part));
+        shared.all_replicas().iter().for_each(|replica| look(replica));
     }
 
     /// Moves a volume that this node serves to the peer, for the given reason. The control state shows whether the move
@@ -220,7 +234,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
             .local_replicas
             .borrow()
             .get(&volume)
-            .is_some_and(|part| part.hand_over(Message::from(reason)))
+            .is_some_and(|replica| replica.hand_over(Message::from(reason)))
     }
 
     /// Cleanly stops the in-sync volumes that this node serves, each with the certificate that its replicas are
@@ -239,34 +253,34 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     /// # Errors
     /// [`ForceRefused`] if that is not possible now.
     pub async fn force(&self, volume: VolumeId) -> Result<(), ForceRefused> {
-        let part = self.shared.local_replicas.borrow().get(&volume).cloned();
-        part.ok_or(ForceRefused::Unknown)?.force(&self.shared).await
+        let replica = self.shared.local_replicas.borrow().get(&volume).cloned();
+        replica.ok_or(ForceRefused::Unknown)?.force(&self.shared).await
     }
 
     /// The acknowledged versions of the volumes that this node serves, where they are newer than the recorded ones.
     #[must_use]
     pub fn watermarks(&self) -> BTreeMap<VolumeId, Watermark> {
         let local_replicas = self.shared.all_replicas();
-        local_replicas.iter().filter_map(|part| Some((part.id, part.watermark()?))).collect()
+        local_replicas.iter().filter_map(|replica| Some((replica.id, replica.watermark()?))).collect()
     }
 
     /// Whether hosts may use a volume on this node now.
     #[must_use]
     pub fn may_serve(&self, volume: VolumeId) -> bool {
-        self.shared.local_replicas.borrow().get(&volume).is_some_and(|part| part.may_serve())
+        self.shared.local_replicas.borrow().get(&volume).is_some_and(|replica| replica.may_serve())
     }
 
     /// Whether this node serves a volume and the peer has all of its writes.
     #[must_use]
     pub fn is_level(&self, volume: VolumeId) -> bool {
-        self.shared.local_replicas.borrow().get(&volume).is_some_and(|part| part.is_level())
+        self.shared.local_replicas.borrow().get(&volume).is_some_and(|replica| replica.is_level())
     }
 
     /// Repairs an unreadable block, including its versions in snapshots, from the peer's copy if there is one. If the
     /// peer serves the volume, notifies it instead. Returns whether the block is fully repaired.
     pub async fn heal(&self, volume: VolumeId, address: BlockAddress) -> bool {
-        let part = self.shared.local_replicas.borrow().get(&volume).cloned();
-        match part.and_then(|part| part.mirror()) {
+        let replica = self.shared.local_replicas.borrow().get(&volume).cloned();
+        match replica.and_then(|replica| replica.mirror()) {
             Some(mirror) => mirror.heal(address).await,
             None => self.shared.replicas.heal(volume, address).await,
         }
@@ -277,7 +291,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     #[must_use]
     pub fn healed(&self) -> BTreeMap<VolumeId, (u64, u64)> {
         let local_replicas = self.shared.all_replicas();
-        local_replicas.iter().filter_map(|part| Some((part.id, part.mirror()?.healed()))).collect()
+        local_replicas.iter().filter_map(|replica| Some((replica.id, replica.mirror()?.healed()))).collect()
     }
 
     /// Nanoseconds from sending a mirrored write to the peer's acknowledgement, over all volumes.
@@ -289,7 +303,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     /// The status of a volume on this node.
     #[must_use]
     pub fn report(&self, volume: VolumeId) -> Option<ReplicaReport> {
-        self.shared.local_replicas.borrow().get(&volume).map(|part| part.report())
+        self.shared.local_replicas.borrow().get(&volume).map(|replica| replica.report())
     }
 }
 
@@ -303,12 +317,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         record.recovery.is_none() && !self.excluded.borrow().contains(&record.id) && is_current()
     }
 
-    fn part(self: &Rc<Self>, record: &Arc<VolumeRecord>) -> Rc<LocalReplica<S>> {
+    fn replica(self: &Rc<Self>, record: &Arc<VolumeRecord>) -> Rc<LocalReplica<S>> {
         let known = self.local_replicas.borrow().get(&record.id).cloned();
         known.unwrap_or_else(|| {
-            let part = LocalReplica::start(self, record);
-            self.local_replicas.borrow_mut().insert(record.id, part.clone());
-            part
+            let replica = LocalReplica::start(self, record);
+            self.local_replicas.borrow_mut().insert(record.id, replica.clone());
+            replica
         })
     }
 
@@ -330,7 +344,7 @@ impl<S: SnapshotStore + 'static> Shared<S> {
             if known.is_some() {
                 return known;
             }
-            let look = strong.services.runtime.sleep(strong.services.patience.tick);
+            let look = strong.services.runtime.sleep(strong.services.timeouts().tick);
             drop(strong);
             look.await;
         }
@@ -351,7 +365,8 @@ impl<S: SnapshotStore + 'static> Shared<S> {
     /// How long a stream may take to start. The peer starts streams one at a time, and all are requested at once when
     /// it returns.
     pub(super) fn stream_start_timeout(&self) -> Duration {
-        self.services.patience.replica * (1 + self.local_replicas.borrow().len() as u32 / STREAMS_PER_TIMEOUT)
+        self.services.timeouts().replica
+            * (1 + self.local_replicas.borrow().len() as u32 / STREAMS_PER_TIMEOUT)
     }
 
     /// Since when the connection has been down; `None` while it is up.
@@ -371,28 +386,29 @@ struct Promises<S: SnapshotStore + 'static> {
 }
 
 impl<S: SnapshotStore + 'static> Promises<S> {
-    fn part(&self, volume: VolumeId) -> Option<Rc<LocalReplica<S>>> {
+    fn replica(&self, volume: VolumeId) -> Option<Rc<LocalReplica<S>>> {
         self.shared.upgrade()?.local_replicas.borrow().get(&volume).cloned()
     }
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Fence for Promises<S> {
     fn promised(&self, volume: VolumeId) -> u32 {
-        self.part(volume).map_or(0, |part| part.promised())
+        self.replica(volume).map_or(0, |replica| replica.promised())
     }
 
     fn promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool> {
-        if let Some(part) = self.part(volume) {
-            part.raise_promise(epoch);
+        if let Some(replica) = self.replica(volume) {
+            replica.raise_promise(epoch);
         }
         let shared = self.shared.clone();
         Box::pin(async move {
-            let Some(part) = Shared::until_known(&shared, volume).await else { return false };
-            part.promise(epoch).await
+            let Some(replica) = Shared::until_known(&shared, volume).await else { return false };
+            replica.promise(epoch).await
         })
     }
 
     fn held(&self, volume: VolumeId) -> StoredVersions {
-        self.part(volume).map_or_else(|| StoredVersions::all_through(Version::default()), |part| part.held())
+        self.replica(volume)
+            .map_or_else(|| StoredVersions::all_through(Version::default()), |replica| replica.held())
     }
 }

@@ -23,17 +23,17 @@ use gemel_store_api::{ChangeLog, SnapshotStore};
 impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
     pub(super) async fn decide(self: &Rc<Self>, node: &Rc<Shared<S>>) {
         let now = self.runtime.now();
-        let patience = node.services.patience;
+        let timeouts = node.services.timeouts();
         self.watch_peer(node, now);
-        let is_waiting = self.proposed_at.get().is_some_and(|at| now.since(at) < patience.proposal);
+        let is_waiting = self.proposed_at.get().is_some_and(|at| now.since(at) < timeouts.proposal);
         let record = self.record.borrow().clone();
         let own = &node.services.own;
-        match node.services.surroundings.stores().0 {
+        match node.services.cluster().stores().0 {
             StoreHealth::Gone => return self.leave().await,
             // A stuck store could not carry out a new epoch, and the peer that it would exclude may be the healthier
             // node.
             StoreHealth::Stuck => return,
-            StoreHealth::Well if self.is_isolated(&record, now, patience.isolation()) => {
+            StoreHealth::Well if self.is_isolated(&record, now, timeouts.isolation()) => {
                 return self.leave().await;
             }
             StoreHealth::Well if is_waiting || !record.in_sync.contains(own) => return,
@@ -69,7 +69,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
         let Some(kept) = record.forks.get(&record.epoch).filter(|_| is_forced) else { return false };
         let _guard = self.transition_lock.lock().await;
         let Ok(held) = node.replicas.end(self.id).await else { return false };
-        let has = records.coverage(self.id).least(held.latest);
+        let has = records.coverage(self.id).complete_through(held.latest);
         let is_same_pool = Version::from(*kept).is_covered_by(has) && held.latest > Version::default();
         is_same_pool && node.replicas.adopt(self.id).await
     }
@@ -93,7 +93,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
     }
 
     async fn decide_as_primary(self: &Rc<Self>, node: &Rc<Shared<S>>, record: &VolumeRecord, now: Instant) {
-        let patience = node.services.patience;
+        let timeouts = node.services.timeouts();
         let Some(replica) = self.replica(node, now) else {
             // The volume could not be opened in this epoch; retry in a new one.
             self.proposed_at.set(Some(now));
@@ -127,7 +127,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
                 return self.drain_and_leave(node, Transition::Move, &reason).await;
             }
         }
-        let is_silent = matches!(replica, PeerReplica::Silent(since) if since >= patience.replica);
+        let is_silent = matches!(replica, PeerReplica::Silent(since) if since >= timeouts.replica);
         if is_both && (is_silent || matches!(replica, PeerReplica::Lost | PeerReplica::Behind)) {
             let reason = self.suspension_reason(node, replica);
             if let Some(serving) =
@@ -141,26 +141,26 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
             let is_complete =
                 matches!(replica, PeerReplica::Trailing | PeerReplica::Whole | PeerReplica::Level);
             serving.complete_since = is_complete.then(|| serving.complete_since.unwrap_or(now));
-            let probation = node.peer_stalls.probation(now, &patience);
+            let probation = node.peer_stalls.probation(now, timeouts);
             if serving.complete_since.is_some_and(|since| now.since(since) < probation) {
                 return;
             }
-            if let Some(requirement) = serving.catching_up.look(replica, now, patience.replica) {
+            if let Some(requirement) = serving.catching_up.look(replica, now, timeouts.replica) {
                 serving.mirror.require(requirement);
             }
         }
         match replica {
             PeerReplica::Silent(_) if !is_both && self.is_fenced_by_replica(node, now) => {
-                let circumstances = Preconditions { is_peer_ahead: true, ..Preconditions::default() };
+                let preconditions = Preconditions { is_peer_ahead: true, ..Preconditions::default() };
                 let peer = &node.services.peer;
                 let reason = message!("epoch-reason-takeover-refused", peer);
-                self.propose_as_primary(node, Transition::Restart, circumstances, &reason);
+                self.propose_as_primary(node, Transition::Restart, preconditions, &reason);
             }
-            PeerReplica::Silent(since) if since >= patience.replica => self.restart_stream(node, now, since),
+            PeerReplica::Silent(since) if since >= timeouts.replica => self.restart_stream(node, now, since),
             PeerReplica::Behind if !is_both => self.start_resync(node, record),
             PeerReplica::Lost | PeerReplica::Silent(_) => self.try_again(node, now),
             // This node can serve only while it has no proposal with an unknown outcome.
-            PeerReplica::Whole | PeerReplica::Level if !is_both && node.services.surroundings.may_learn() => {
+            PeerReplica::Whole | PeerReplica::Level if !is_both && node.services.cluster().may_learn() => {
                 // From the proposal on, acknowledgements require both nodes.
                 let serving = self.serving.borrow();
                 if let Some(serving) = serving.as_ref().filter(|_| !mutant::is(Mutant::ExpandWithoutBoth)) {
@@ -169,10 +169,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
                 let copied =
                     serving.as_ref().map_or(0, |serving| serving.resync.progress().copied_in_all_blocks);
                 drop(serving);
-                let circumstances = Preconditions { is_peer_complete: true, ..Preconditions::default() };
+                let preconditions = Preconditions { is_peer_complete: true, ..Preconditions::default() };
                 let peer = &node.services.peer;
                 let reason = message!("epoch-reason-resynced", peer, copied);
-                self.propose_as_primary(node, Transition::Expand, circumstances, &reason);
+                self.propose_as_primary(node, Transition::Expand, preconditions, &reason);
             }
             _ => {}
         }
@@ -184,9 +184,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
         let serving = serving.as_ref()?;
         let since = |since: Instant| now.since(since.max(serving.since));
         // A replica that is working through a long queue has not timed out.
-        let heard_at = serving.answered_at.max(node.heartbeat_at.get());
-        let silent_since = serving.mirror.silent_since().map(|owed| owed.max(heard_at));
-        Some(if node.services.surroundings.stores().1 == StoreHealth::Gone {
+        let last_contact = serving.answered_at.max(node.heartbeat_at.get());
+        let silent_since = serving.mirror.silent_since().map(|owed| owed.max(last_contact));
+        Some(if node.services.cluster().stores().1 == StoreHealth::Gone {
             PeerReplica::Lost
         } else if let Some(refused) = &serving.refused {
             if refused.failure.is_some() { PeerReplica::Lost } else { PeerReplica::Silent(since(refused.at)) }
@@ -197,13 +197,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
         } else if serving.mirror.is_replica_whole() {
             // Under load there are always writes that the replica has not acknowledged yet.
             match silent_since.map(since) {
-                Some(silent) if silent >= node.services.patience.replica => PeerReplica::Silent(silent),
+                Some(silent) if silent >= node.services.timeouts().replica => PeerReplica::Silent(silent),
                 _ if serving.mirror.is_level() => PeerReplica::Level,
                 _ => PeerReplica::Whole,
             }
         } else {
             let silent = silent_since.map_or_else(Default::default, since);
-            let is_trailing = serving.mirror.is_replica_trailing() && silent < node.services.patience.replica;
+            let is_trailing =
+                serving.mirror.is_replica_trailing() && silent < node.services.timeouts().replica;
             if is_trailing { PeerReplica::Trailing } else { PeerReplica::Silent(silent) }
         })
     }
@@ -215,17 +216,17 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
         let serving = self.serving.borrow();
         let refused = serving.as_ref().and_then(|serving| serving.refused.as_ref());
         let fenced_since = refused.and_then(|refused| refused.fenced_since);
-        fenced_since.is_some_and(|since| now.since(since) >= node.services.patience.replica)
-            && node.services.surroundings.may_learn()
+        fenced_since.is_some_and(|since| now.since(since) >= node.services.timeouts().replica)
+            && node.services.cluster().may_learn()
     }
 
     /// The reason for a handover that is due now, if any. A failed handover is retried only while the requester waits,
     /// so that it cannot surprise hosts much later. Host I/O proceeds between attempts.
     fn due_hand_over(&self, node: &Rc<Shared<S>>, now: Instant) -> Option<Message> {
-        let patience = node.services.patience;
+        let timeouts = node.services.timeouts();
         let mut hand_over = self.hand_over.borrow_mut();
-        hand_over.take_if(|wanted| now.since(wanted.asked_at) >= patience.hand_over);
-        let was_just_tried = |tried: Instant| now.since(tried) < patience.replica * 2;
+        hand_over.take_if(|wanted| now.since(wanted.asked_at) >= timeouts.hand_over);
+        let was_just_tried = |tried: Instant| now.since(tried) < timeouts.replica * 2;
         let wanted = hand_over.as_mut().filter(|wanted| !wanted.tried_at.is_some_and(was_just_tried))?;
         wanted.tried_at = Some(now);
         Some(wanted.reason.clone())
@@ -238,14 +239,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
         record: &VolumeRecord,
         on_both_for: Duration,
     ) -> Option<Message> {
-        let NodeServices { own, peer, patience, .. } = &node.services;
-        let is_peer_reliable = !node.peer_stalls.is_unreliable(self.runtime.now(), patience);
+        let (NodeServices { own, peer, .. }, timeouts) = (&node.services, node.services.timeouts());
+        let is_peer_reliable = !node.peer_stalls.is_unreliable(self.runtime.now(), timeouts);
         match node.in_maintenance.get() {
-            (true, false) if on_both_for >= patience.proposal => {
+            (true, false) if on_both_for >= timeouts.proposal => {
                 Some(message!("epoch-reason-maintenance", node = own))
             }
             (false, false)
-                if record.home.as_ref() == Some(peer) && on_both_for >= patience.home && is_peer_reliable =>
+                if record.home.as_ref() == Some(peer) && on_both_for >= timeouts.home && is_peer_reliable =>
             {
                 Some(message!("epoch-reason-failback", peer))
             }
@@ -255,15 +256,15 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
 
     /// Why the replica is not accepting writes; `None` while it is.
     pub(super) fn replica_trouble(&self, node: &Rc<Shared<S>>) -> Option<Message> {
-        let (now, patience) = (self.runtime.now(), &node.services.patience);
+        let (now, timeouts) = (self.runtime.now(), node.services.timeouts());
         match self.replica(node, now)? {
-            PeerReplica::Silent(since) if since < patience.replica && node.link().is_some() => None,
+            PeerReplica::Silent(since) if since < timeouts.replica && node.link().is_some() => None,
             replica @ (PeerReplica::Lost | PeerReplica::Silent(_)) => {
                 Some(self.suspension_reason(node, replica))
             }
             PeerReplica::Behind => None,
             PeerReplica::Trailing | PeerReplica::Whole | PeerReplica::Level => {
-                (!node.peer_stalls.probation(now, patience).is_zero())
+                (!node.peer_stalls.probation(now, timeouts).is_zero())
                     .then(|| message!("peer-disks-stalling", peer = node.services.peer))
             }
         }
@@ -271,7 +272,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
 
     /// Why the primary suspends mirroring.
     fn suspension_reason(&self, node: &Rc<Shared<S>>, replica: PeerReplica) -> Message {
-        let NodeServices { peer, surroundings, .. } = &node.services;
+        let (peer, cluster) = (&node.services.peer, node.services.cluster());
         let serving = self.serving.borrow();
         let refused = serving.as_ref().and_then(|serving| serving.refused.as_ref());
         match (replica, refused.and_then(|refused| refused.failure.as_ref())) {
@@ -280,7 +281,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
                 message!("peer-replica-timed-out", peer, seconds = format!("{:.1}", since.as_secs_f64()))
             }
             (PeerReplica::Behind, _) => message!("peer-replica-behind", peer),
-            _ => message!("peer-replica-unavailable", peer, trouble = surroundings.peer_trouble()),
+            _ => message!("peer-replica-unavailable", peer, trouble = cluster.peer_trouble()),
         }
     }
 
@@ -289,7 +290,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
     async fn propose_to_serve(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, transition: Transition) {
         let reason = match transition {
             Transition::TakeOver => {
-                let trouble = node.services.surroundings.peer_trouble();
+                let trouble = node.services.cluster().peer_trouble();
                 message!("peer-replica-unavailable", peer = node.services.peer, trouble)
             }
             Transition::Start => message!("epoch-reason-clean-start", node = node.services.own),
@@ -307,12 +308,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
         if self.record.borrow().epoch != record.epoch {
             return;
         }
-        let circumstances = Preconditions::default();
+        let preconditions = Preconditions::default();
         let Some(lost) = self.lost_writes(record, held) else {
             let behind = held.whole_through.sequence + 1;
             // The clean-stop certificate proves that both nodes have everything before its epoch.
-            let least = if transition == Transition::Start { record.latest_start() } else { 0 };
-            return self.propose(node, transition, circumstances, behind.max(least), &reason);
+            let min_sequence = if transition == Transition::Start { record.latest_start() } else { 0 };
+            return self.propose(node, transition, preconditions, behind.max(min_sequence), &reason);
         };
         self.report_problem(node, record, &lost);
         self.has_lost_writes.set(true);
@@ -322,7 +323,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
             // The other in-sync node may have all writes, and must not be resynced from this one.
             let reason = message!("replica-node-problem", node = node.services.own, problem = lost);
             let first = record.latest_start().max(record.watermark.sequence + 1);
-            self.propose(node, Transition::Yield, circumstances, first, &reason);
+            self.propose(node, Transition::Yield, preconditions, first, &reason);
         } else {
             // Check again when something has changed.
             self.proposed_at.set(Some(self.runtime.now()));
@@ -332,8 +333,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
     /// Forces this node to become primary, at an administrator's request.
     pub(super) async fn force(&self, node: &Rc<Shared<S>>) -> Result<(), ForceRefused> {
         let record = self.record.borrow().clone();
-        let NodeServices { own, surroundings, records, .. } = &node.services;
-        if record.primary != *own && surroundings.is_peer_alive() {
+        let (NodeServices { own, records, .. }, cluster) = (&node.services, node.services.cluster());
+        if record.primary != *own && cluster.is_peer_alive() {
             return Err(ForceRefused::PeerThere);
         }
         if self.serving.borrow().is_some() {
@@ -343,7 +344,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
             return Err(ForceRefused::Store);
         }
         let held = node.replicas.end(self.id).await.map_err(|_| ForceRefused::Store)?;
-        let kept = records.coverage(self.id).least(held.whole_through);
+        let kept = records.coverage(self.id).complete_through(held.whole_through);
         let has_lost =
             self.lost_writes(&record, held).is_some() || records.coverage(self.id) != Coverage::Whole;
         if record.in_sync.contains(own) && !has_lost {
@@ -354,7 +355,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
         let proposed = proposed.filter(|_| self.record.borrow().epoch == record.epoch);
         let Some(proposed) = proposed else { return Err(ForceRefused::NotNeeded) };
         self.proposed_at.set(Some(self.runtime.now()));
-        surroundings.propose(Command::ForcePrimary {
+        cluster.propose(Command::ForcePrimary {
             volume: self.id,
             expected_epoch: proposed.expected_epoch,
             primary: proposed.primary,
@@ -371,7 +372,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
         &self,
         node: &Rc<Shared<S>>,
         transition: Transition,
-        circumstances: Preconditions,
+        preconditions: Preconditions,
         reason: &Message,
     ) {
         if self.serving.borrow().is_none() {
@@ -379,21 +380,21 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
         }
         let durable = (node.services.newest)(self.id);
         let first = self.record.borrow().latest_start().max(durable.sequence + 1);
-        self.propose(node, transition, circumstances, first, reason);
+        self.propose(node, transition, preconditions, first, reason);
     }
 
     fn propose(
         &self,
         node: &Rc<Shared<S>>,
         transition: Transition,
-        circumstances: Preconditions,
+        preconditions: Preconditions,
         first_sequence: u64,
         reason: &Message,
     ) {
-        let proposed = self.role.borrow_mut().propose(transition, &node.services.peer, circumstances);
+        let proposed = self.role.borrow_mut().propose(transition, &node.services.peer, preconditions);
         let Some(proposed) = proposed else { return };
         self.proposed_at.set(Some(self.runtime.now()));
-        node.services.surroundings.propose(Command::BeginEpoch {
+        node.services.cluster().propose(Command::BeginEpoch {
             volume: self.id,
             expected_epoch: proposed.expected_epoch,
             transition,
@@ -426,19 +427,19 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
         is_resyncing.set(true);
         let resyncs = node.resyncs.clone();
         resyncs.set(resyncs.get() + 1);
-        let (part, record) = (self.clone(), record.clone());
-        let failed_resync = node.services.patience.failed_resync;
+        let (local, record) = (self.clone(), record.clone());
+        let failed_resync = node.services.timeouts().failed_resync;
         self.runtime.spawn(Box::pin(async move {
             let outcome = resync.run(&joiner, |newest| common_point(&record, newest)).await;
             resyncs.set(resyncs.get() - 1);
             let tell = |message: Message| {
-                if let Some(node) = part.node.upgrade() {
-                    node.services.surroundings.event(&record, message.into());
+                if let Some(node) = local.node.upgrade() {
+                    node.services.cluster().event(&record, message.into());
                 }
             };
-            let refusal = part.replica_failure().filter(|_| outcome.is_err());
+            let refusal = local.replica_failure().filter(|_| outcome.is_err());
             let is_unready = refusal == Some(ReplicaFailure::Records);
-            let is_repeated = part.resync_refusal.replace(refusal.clone()) == refusal;
+            let is_repeated = local.resync_refusal.replace(refusal.clone()) == refusal;
             let (name, progress) = (&record.name, resync.progress());
             match (&outcome, progress.first_unreadable, refusal) {
                 (Ok(()), Some(first), _) => tell(message!(
@@ -455,14 +456,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
             if is_unready || matches!(outcome, Err(ResyncError::Unreadable { .. } | ResyncError::Store(_))) {
                 // The next attempt would fail the same way, unless a host has rewritten the blocks or the replica's
                 // store has become ready.
-                part.runtime.sleep(failed_resync).await;
+                local.runtime.sleep(failed_resync).await;
                 // A new stream is needed, because the replica counts as joining in this one.
                 if !mirror.is_replica_whole() {
                     mirror.disconnected();
                 }
             }
             is_resyncing.set(false);
-            part.changed.notify();
+            local.changed.notify();
         }));
     }
 
@@ -474,7 +475,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
     /// After a delay, starts a new stream to a replica that refused the last one.
     fn try_again(&self, node: &Rc<Shared<S>>, now: Instant) {
         let (Some(link), Some(serving)) = (node.link(), &mut *self.serving.borrow_mut()) else { return };
-        let was_just_tried = now.since(serving.tried_at) < node.services.patience.proposal;
+        let was_just_tried = now.since(serving.tried_at) < node.services.timeouts().proposal;
         if !serving.mirror.is_connected() && !was_just_tried {
             serving.tried_at = now;
             serving.mirror.connected(link);
@@ -486,7 +487,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
     fn restart_stream(&self, node: &Rc<Shared<S>>, now: Instant, silence: Duration) {
         if let Some(serving) = &mut *self.serving.borrow_mut() {
             let is_pressing = serving.mirror.holds_up_appends() || !serving.mirror.is_connected();
-            let allowed = node.services.patience.replica * (1 << serving.restarts.min(MAX_DOUBLINGS));
+            let allowed = node.services.timeouts().replica * (1 << serving.restarts.min(MAX_DOUBLINGS));
             if now.since(serving.tried_at) < node.stream_start_timeout()
                 || (!is_pressing && silence < allowed)
             {
@@ -514,19 +515,19 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
             volume.close().await;
         };
         // If the replica does not reply, the drain would never finish. Writes in flight then fail.
-        let patience = self.runtime.sleep(node.services.patience.replica);
+        let timeout = self.runtime.sleep(node.services.timeouts().replica);
         if !mutant::is(Mutant::HandOverUndrained) {
-            select(Box::pin(drain), patience).await;
+            select(Box::pin(drain), timeout).await;
         }
         let is_drained = volume.in_flight_count() == 0 && mirror.is_level();
         if is_drained || mutant::is(Mutant::HandOverUndrained) {
-            let circumstances = Preconditions { is_drained: true, ..Preconditions::default() };
+            let preconditions = Preconditions { is_drained: true, ..Preconditions::default() };
             if transition == Transition::Stop {
                 // Record the watermark so that disks that lose these writes are detected, whichever node starts.
                 let watermarks = BTreeMap::from([(self.id, Watermark::from(mirror.acknowledged()))]);
-                node.services.surroundings.propose(Command::RecordWatermarks { watermarks });
+                node.services.cluster().propose(Command::RecordWatermarks { watermarks });
             }
-            self.propose_as_primary(node, transition, circumstances, reason);
+            self.propose_as_primary(node, transition, preconditions, reason);
         } else {
             // The replica was lost in the meantime; the volume is reopened in a new epoch.
             self.role.borrow_mut().stop();
@@ -539,19 +540,19 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
     }
 
     fn watch_peer(&self, node: &Rc<Shared<S>>, now: Instant) {
-        let surroundings = &node.services.surroundings;
-        let is_alive = surroundings.is_peer_alive() && surroundings.stores().1 == StoreHealth::Well;
+        let cluster = node.services.cluster();
+        let is_alive = cluster.is_peer_alive() && cluster.stores().1 == StoreHealth::Well;
         let since = self.peer_missed_since.get().unwrap_or(now);
         self.peer_missed_since.set((!is_alive).then_some(since));
     }
 
     fn misses_peer(&self, node: &Rc<Shared<S>>, now: Instant) -> bool {
-        let patience = match node.services.surroundings.stores().1 {
+        let timeout = match node.services.cluster().stores().1 {
             // The peer reported that itself.
             StoreHealth::Gone => Duration::ZERO,
-            _ => node.services.patience.primary,
+            _ => node.services.timeouts().primary,
         };
-        self.peer_missed_since.get().is_some_and(|since| now.since(since) >= patience)
+        self.peer_missed_since.get().is_some_and(|since| now.since(since) >= timeout)
     }
 }
 
@@ -588,11 +589,11 @@ pub(super) struct CatchingUp {
 
 impl CatchingUp {
     /// Which nodes must acknowledge writes from now on, while the primary runs solo; `None` for no change.
-    fn look(&mut self, replica: PeerReplica, now: Instant, patience: Duration) -> Option<Requirement> {
+    fn look(&mut self, replica: PeerReplica, now: Instant, timeout: Duration) -> Option<Requirement> {
         match replica {
             PeerReplica::Trailing => {
                 let since = *self.trailing_since.get_or_insert(now);
-                (now.since(since) >= patience).then_some(Requirement::Both)
+                (now.since(since) >= timeout).then_some(Requirement::Both)
             }
             // It is about to be proposed for the in-sync set.
             PeerReplica::Whole | PeerReplica::Level => None,
@@ -619,16 +620,15 @@ mod tests {
 
     #[test]
     fn hosts_wait_for_a_slow_replica_until_it_catches_up_or_times_out() {
-        let patience = Duration::from_secs(1);
+        let timeout = Duration::from_secs(1);
         let mut catching_up = CatchingUp::default();
-        let mut look =
-            |replica, millis: u64| catching_up.look(replica, Instant(millis * 1_000_000), patience);
+        let mut look = |replica, millis: u64| catching_up.look(replica, Instant(millis * 1_000_000), timeout);
         assert_eq!(look(PeerReplica::Silent(Duration::ZERO), 0), None);
         assert_eq!(look(PeerReplica::Trailing, 100), None);
         assert_eq!(look(PeerReplica::Trailing, 1000), None, "most catch up by themselves");
         assert_eq!(look(PeerReplica::Trailing, 1100), Some(Requirement::Both));
-        assert_eq!(look(PeerReplica::Silent(patience), 2200), Some(Requirement::Local));
-        assert_eq!(look(PeerReplica::Silent(patience), 2300), None);
+        assert_eq!(look(PeerReplica::Silent(timeout), 2200), Some(Requirement::Local));
+        assert_eq!(look(PeerReplica::Silent(timeout), 2300), None);
         assert_eq!(look(PeerReplica::Trailing, 3000), None);
         assert_eq!(look(PeerReplica::Trailing, 4000), Some(Requirement::Both));
         assert_eq!(look(PeerReplica::Whole, 4100), None, "from the proposal on both are needed");

@@ -16,30 +16,30 @@ pub(super) struct PeerStalls {
 
 impl PeerStalls {
     /// Records the current state of the peer's store.
-    pub(super) fn observe(&self, is_stuck: bool, now: Instant, patience: &Timeouts) {
+    pub(super) fn observe(&self, is_stuck: bool, now: Instant, timeouts: &Timeouts) {
         if !self.is_stuck.replace(is_stuck) && is_stuck {
-            self.count.set(self.recent(now, patience) + 1);
+            self.count.set(self.recent(now, timeouts) + 1);
             self.last.set(now);
         }
     }
 
     /// How long a replica that has caught up waits before it rejoins the in-sync set. It receives every write in the
     /// meantime, but hosts do not wait for it.
-    pub(super) fn probation(&self, now: Instant, patience: &Timeouts) -> Duration {
-        match self.recent(now, patience).checked_sub(3) {
+    pub(super) fn probation(&self, now: Instant, timeouts: &Timeouts) -> Duration {
+        match self.recent(now, timeouts).checked_sub(3) {
             None => Duration::ZERO,
-            Some(more) => (patience.home / 8) * (1 << more.min(3)),
+            Some(more) => (timeouts.home / 8) * (1 << more.min(3)),
         }
     }
 
     /// Whether to suspend failback to the peer, even for volumes whose home node it is.
-    pub(super) fn is_unreliable(&self, now: Instant, patience: &Timeouts) -> bool {
-        self.recent(now, patience) >= 2
+    pub(super) fn is_unreliable(&self, now: Instant, timeouts: &Timeouts) -> bool {
+        self.recent(now, timeouts) >= 2
     }
 
     /// Stalls are forgotten after ten times [`Timeouts::home`] without one.
-    fn recent(&self, now: Instant, patience: &Timeouts) -> u32 {
-        if now.since(self.last.get()) < patience.home * 10 { self.count.get() } else { 0 }
+    fn recent(&self, now: Instant, timeouts: &Timeouts) -> u32 {
+        if now.since(self.last.get()) < timeouts.home * 10 { self.count.get() } else { 0 }
     }
 }
 
@@ -49,13 +49,13 @@ mod tests {
 
     #[test]
     fn each_stall_extends_probation_until_the_peer_stays_healthy() {
-        let (stalls, patience) = (PeerStalls::default(), &Timeouts::LAN);
+        let (stalls, timeouts) = (PeerStalls::default(), &Timeouts::LAN);
         let at = |seconds: u64| Instant(seconds * 1_000_000_000);
         let stall = |seconds: u64| {
             [true, true, false]
                 .into_iter()
-                .for_each(|is_stuck| stalls.observe(is_stuck, at(seconds), patience));
-            (stalls.probation(at(seconds), patience).as_secs(), stalls.is_unreliable(at(seconds), patience))
+                .for_each(|is_stuck| stalls.observe(is_stuck, at(seconds), timeouts));
+            (stalls.probation(at(seconds), timeouts).as_secs(), stalls.is_unreliable(at(seconds), timeouts))
         };
         let expected = [(0, false), (0, true), (7, true), (15, true), (30, true), (60, true), (60, true)];
         assert_eq!([0, 20, 40, 60, 80, 100, 120].map(stall), expected);

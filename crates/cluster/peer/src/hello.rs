@@ -151,9 +151,12 @@ mod tests {
             [PeerAddress { name: "b".parse().unwrap(), addresses: vec![], mirror: vec![], witness: false }];
         let other = LocalIdentity { name: "b".parse().unwrap(), member: MemberId(2), ..own.clone() };
         let good = other.hello(Protocol::Control);
-        let greeted = own.check(&good, Protocol::Control, &known).unwrap();
+        let peer_identity = own.check(&good, Protocol::Control, &known).unwrap();
         let newest = own.speaks.of(Protocol::Control).newest();
-        assert_eq!((greeted.name.as_str(), greeted.member, greeted.version), ("b", MemberId(2), newest));
+        assert_eq!(
+            (peer_identity.name.as_str(), peer_identity.member, peer_identity.version),
+            ("b", MemberId(2), newest)
+        );
         // A newer release that still supports this release's version.
         let newer = Hello { protocol_version: newest + 1, oldest_protocol_version: 1, ..good.clone() };
         assert_eq!(own.check(&newer, Protocol::Control, &known).unwrap().version, newest);

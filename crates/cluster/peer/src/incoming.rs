@@ -47,20 +47,20 @@ impl ConnectionLimiter {
             return None;
         }
         *count += 1;
-        Some(ConnectionPermit { census: self.clone(), address })
+        Some(ConnectionPermit { limiter: self.clone(), address })
     }
 }
 
 /// The permit of one connection, released on drop.
 #[derive(Debug)]
 pub struct ConnectionPermit {
-    census: ConnectionLimiter,
+    limiter: ConnectionLimiter,
     address: IpAddr,
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut counts = self.census.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.limiter.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = counts.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
@@ -73,14 +73,14 @@ impl Drop for ConnectionPermit {
 /// The connections of a listener.
 pub struct Incoming {
     listener: TcpListener,
-    census: ConnectionLimiter,
+    limiter: ConnectionLimiter,
 }
 
 impl Incoming {
-    /// Accepts connections from `listener`. The limit is shared by all listeners with the same `census`.
+    /// Accepts connections from `listener`. The limit is shared by all listeners with the same `limiter`.
     #[must_use]
-    pub fn new(listener: TcpListener, census: ConnectionLimiter) -> Self {
-        Self { listener, census }
+    pub fn new(listener: TcpListener, limiter: ConnectionLimiter) -> Self {
+        Self { listener, limiter }
     }
 
     /// The connections that complete a TLS handshake within `timeout`.
@@ -124,7 +124,7 @@ impl Stream for Incoming {
                 Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error))),
                 Poll::Pending => return Poll::Pending,
             };
-            if let Some(permit) = self.census.enter(from.ip().to_canonical()) {
+            if let Some(permit) = self.limiter.enter(from.ip().to_canonical()) {
                 // Small messages must not be delayed. If the option cannot be set, the socket is unusable anyway.
                 return Poll::Ready(Some(
                     stream.set_nodelay(true).map(|()| LimitedConnection { stream, permit }),

@@ -36,6 +36,8 @@ use gemel_message::message;
 use gemel_store_api::outlook::UnmirroredUsage;
 use gemel_store_api::space::Headroom;
 
+pub(crate) use LinkEvent::Heard as Received;
+
 /// An event that a link reports to the quorum thread.
 pub enum LinkEvent {
     /// A link was established.
@@ -46,7 +48,7 @@ pub enum LinkEvent {
         name: NodeName,
         /// The link's number.
         link: u64,
-        /// The message or ping.
+        /// The inbound message or ping.
         heard: InboundMessage,
     },
     /// A link was closed.
@@ -264,15 +266,15 @@ impl Links {
         let called = called.map_err(|_| LinkFailure::unreachable(message!("link-request-timeout")))?;
         let mut incoming = called?.into_inner();
         let hello = next_hello(&mut incoming).await?;
-        let greeted = self
+        let peer_identity = self
             .introduction()
             .check(&hello, Protocol::Control, &self.peers)
             .map_err(|status| LinkFailure::refused(status.message()))?;
-        if greeted.name != peer.name {
-            let reason = message!("link-wrong-member", found = greeted.name, expected = peer.name);
+        if peer_identity.name != peer.name {
+            let reason = message!("link-wrong-member", found = peer_identity.name, expected = peer.name);
             return Err(LinkFailure::refused(reason));
         }
-        self.read(greeted, frames, incoming).await;
+        self.read(peer_identity, frames, incoming).await;
         Ok(())
     }
 
@@ -293,13 +295,13 @@ impl Links {
     /// Reads from a link until it ends.
     async fn read(
         &self,
-        greeted: PeerIdentity,
+        peer_identity: PeerIdentity,
         frames: mpsc::Sender<Result<ControlFrame, Status>>,
         mut incoming: Streaming<ControlFrame>,
     ) {
         let link = self.last_number.fetch_add(1, Ordering::Relaxed);
-        let name = greeted.name.clone();
-        let up = LinkEvent::Up(Link { number: link, greeted, frames: frames.clone() });
+        let name = peer_identity.name.clone();
+        let up = LinkEvent::Up(Link { number: link, greeted: peer_identity, frames: frames.clone() });
         if self.events.send(up).await.is_err() {
             return;
         }
@@ -314,11 +316,11 @@ impl Links {
             if let Some(Content::Ping(ping)) = &frame.content
                 && room_of(ping).is_some()
             {
-                let heard = InboundMessage::Usage(usage_of(ping));
+                let inbound = InboundMessage::Usage(usage_of(ping));
                 // If the receiver is gone, so that this fails, the ping ends the loop.
-                let _ = self.events.send(LinkEvent::Heard { name: name.clone(), link, heard }).await;
+                let _ = self.events.send(Received { name: name.clone(), link, heard: inbound }).await;
             }
-            let heard = match frame.content {
+            let inbound = match frame.content {
                 Some(Content::Ping(ping)) => InboundMessage::Ping {
                     store: store_of(&ping),
                     sees_other_node: ping.sees_other_node,
@@ -333,8 +335,8 @@ impl Links {
                 },
                 Some(Content::Hello(_)) | None => break,
             };
-            let heard = LinkEvent::Heard { name: name.clone(), link, heard };
-            if self.events.send(heard).await.is_err() {
+            let event = Received { name: name.clone(), link, heard: inbound };
+            if self.events.send(event).await.is_err() {
                 break;
             }
         }
@@ -366,16 +368,16 @@ impl Peer for ControlService {
         if let Err(status) = &checked {
             links.report_rejection(&hello, certificates, status).await;
         }
-        let greeted = checked?;
+        let peer_identity = checked?;
         let key = links
             .keys
-            .check_caller(certificates, &greeted.name, greeted.kind)
-            .map_err(|error| Status::permission_denied(format!("{error}: {}", greeted.name)))?;
+            .check_caller(certificates, &peer_identity.name, peer_identity.kind)
+            .map_err(|error| Status::permission_denied(format!("{error}: {}", peer_identity.name)))?;
         let (frames, outgoing) = mpsc::channel(QUEUE);
         let hello = frame(Content::Hello(links.introduction().hello(Protocol::Control)));
         frames.try_send(Ok(hello)).map_err(|_| Status::resource_exhausted(message!("link-queue-full")))?;
-        let greeted = PeerIdentity { key: Some(key), ..greeted };
-        tokio::spawn(async move { links.read(greeted, frames, incoming).await });
+        let peer_identity = PeerIdentity { key: Some(key), ..peer_identity };
+        tokio::spawn(async move { links.read(peer_identity, frames, incoming).await });
         Ok(Response::new(Box::pin(ReceiverStream::new(outgoing))))
     }
 }

@@ -103,7 +103,7 @@ pub struct QuorumHandle {
     peer_room: watch::Receiver<Option<Headroom>>,
     peer_usage: watch::Receiver<UnmirroredUsage>,
     lease: LeaseView,
-    life: u64,
+    incarnation: u64,
 }
 
 /// The status of the quorum, as seen by this member.
@@ -245,8 +245,15 @@ impl LeaseView {
 impl QuorumHandle {
     /// The random ID of this incarnation, which tags its proposals in the log.
     #[must_use]
+    pub fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
+    /// The former name of [`Self::incarnation`].
+    #[deprecated(note = "renamed to `incarnation`")]
+    #[must_use]
     pub fn life(&self) -> u64 {
-        self.life
+        self.incarnation()
     }
 
     /// Proposes a command and waits, with a timeout, until it has been committed and applied locally.

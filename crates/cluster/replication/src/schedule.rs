@@ -151,8 +151,8 @@ impl<S: Site> Replicator<S> {
             let is_overdue = problem.is_some() && now.since(since.0) >= self.second * OVERDUE_SECONDS;
             self.activities.update(id, |activity| activity.is_overdue = is_overdue);
             let is_transient = problem.as_ref().is_none_or(|problem| problem.kind.is_transient());
-            let longest = if is_transient { MAX_RETRY_SECONDS } else { CHECK_SECONDS };
-            worker.retry_at = self.after(worker.failures.saturating_pow(2).min(longest));
+            let max_seconds = if is_transient { MAX_RETRY_SECONDS } else { CHECK_SECONDS };
+            worker.retry_at = self.after(worker.failures.saturating_pow(2).min(max_seconds));
             let is_checked = problem.is_none() && self.activities.of(id).is_confirmed;
             worker.check_at = self.after(if is_checked { CHECK_SECONDS } else { 1 });
         }

@@ -15,11 +15,11 @@ use gemel_message::Message;
 fn page(reader: &Client, is_working: bool, main: &Markup) -> Markup {
     let language = reader.language;
     let (other, name) = language.other();
-    let anew = html! { @if is_working { meta http-equiv="refresh" content="2"; } };
+    let refresh = html! { @if is_working { meta http-equiv="refresh" content="2"; } };
     html! {
         (DOCTYPE)
         html lang=(language.words().code) {
-            (head(reader.label("setup-title"), anew))
+            (head(reader.label("setup-title"), refresh))
             body {
                 header { strong { "gemel" } a href={ "/?lang=" (other) } lang=(other) { (name) } }
                 main #content tabindex="-1" { (main) }

@@ -84,16 +84,16 @@ impl Services {
             }
             None => None,
         };
-        let (desk, others) = match config.pair.as_ref().zip(keys.clone()) {
+        let (join_service, others) = match config.pair.as_ref().zip(keys.clone()) {
             Some((settings, keys)) => {
-                let desk = JoinService::new(JoinServiceSetup {
+                let join_service = JoinService::new(JoinServiceSetup {
                     cluster: config.cluster.clone(),
                     own: config.node.clone(),
                     settings: settings.clone(),
                     state_dir: config.state_dir.clone(),
                     report: join_event_reporter(events.clone()),
                 });
-                (Some(Arc::new(desk)), Some(PeerClients::new(settings, keys)))
+                (Some(Arc::new(join_service)), Some(PeerClients::new(settings, keys)))
             }
             None => (None, None),
         };
@@ -106,13 +106,13 @@ impl Services {
             .ups
             .clone()
             .map(|ups| Power::new(ups, control.clone(), others.clone().map(Arc::new), events.clone()));
-        let (known, desk_of_service) = (log.clone(), desk.clone());
+        let (known, token_issuer) = (log.clone(), join_service.clone());
         let history = Arc::new(History::open(&config.state_dir));
         let service = ManagementService::new(
             control.clone(),
             log,
             alerts.clone(),
-            desk_of_service,
+            token_issuer,
             others.clone(),
             consoles,
             history.clone(),
@@ -138,10 +138,11 @@ impl Services {
             events.clone(),
             config.pool.retire_failing_disks,
         ));
-        if let (Some(keys), Some(desk)) = (keys, desk) {
+        if let (Some(keys), Some(join_service)) = (keys, join_service) {
             let check = move |request| check_caller(&keys, request);
             let guarded = tonic::service::interceptor::InterceptedService::new(management.clone(), check);
-            let joining = JoiningServer::new(JoinRpcService { desk, record: key_recorder(control) });
+            let joining =
+                JoiningServer::new(JoinRpcService { desk: join_service, record: key_recorder(control) });
             let routes = Routes::new(guarded).add_service(joining.max_decoding_message_size(MAX_JOIN_BYTES));
             // This is the only place that sets it.
             let _ = late.set(routes);

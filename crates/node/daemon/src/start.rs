@@ -409,8 +409,8 @@ fn pair_setup(
     let (quorum, _) = quorum?;
     let (own, quorum, records) = (config.node.clone(), quorum.clone(), records.clone());
     let spec = gemel_control::control::volume_spec;
-    let (explicit_alua, patience) = (config.iscsi.explicit_alua, config.timeouts.patience());
-    Some(PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience })
+    let (explicit_alua, timeouts) = (config.iscsi.explicit_alua, config.timeouts.to_timeouts());
+    Some(PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience: timeouts })
 }
 
 /// Stops the quorum member. Call this after the last volume has stopped.

@@ -324,17 +324,17 @@ mod tests {
     #[test]
     fn discovery_sessions_have_their_own_limit() {
         let mut sessions = Sessions::new(1);
-        let most = DISCOVERY_SESSIONS as u64;
-        for number in 0..most {
+        let max_sessions = DISCOVERY_SESSIONS as u64;
+        for number in 0..max_sessions {
             let admission = sessions.request(ConnectionId(number), &request(1, 0, None));
             assert!(matches!(admission, Admission::Admitted(_)));
         }
         let refused = Admission::Refused(LoginStatus::OUT_OF_RESOURCES);
-        assert_eq!(sessions.request(ConnectionId(most), &request(1, 0, None)), refused);
-        let normal = sessions.request(ConnectionId(most + 1), &request(1, 0, TARGET));
+        assert_eq!(sessions.request(ConnectionId(max_sessions), &request(1, 0, None)), refused);
+        let normal = sessions.request(ConnectionId(max_sessions + 1), &request(1, 0, TARGET));
         assert!(matches!(normal, Admission::Admitted(_)));
         sessions.release(ConnectionId(0));
-        let next = sessions.request(ConnectionId(most + 2), &request(1, 0, None));
+        let next = sessions.request(ConnectionId(max_sessions + 2), &request(1, 0, None));
         assert!(matches!(next, Admission::Admitted(_)));
     }
 }

@@ -224,10 +224,10 @@ impl AsymmetricAccess {
     }
 
     /// Stores the new states, and returns whether hosts must be notified.
-    fn replace(&self, told: &[GroupAccess]) -> bool {
+    fn replace(&self, assigned: &[GroupAccess]) -> bool {
         let cause = if self.explicit.get() > 0 { CHANGED_EXPLICITLY } else { CHANGED_IMPLICITLY };
         let mut has_changed_state = false;
-        let groups = told.iter().map(|access| {
+        let groups = assigned.iter().map(|access| {
             let Group { mut settled, mut status, .. } = self.group(access.portal_group);
             if access.state != AccessState::Transitioning && settled != Some(access.state) {
                 has_changed_state = true;
@@ -312,8 +312,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// The state of a target port group as this node reports it now.
     pub fn access_state(&self, portal_group: u16) -> AccessState {
-        let told = self.asymmetric_access().group(portal_group).access.state;
-        told.as_reported(self.services().access.is_local(portal_group), self.serves())
+        let assigned = self.asymmetric_access().group(portal_group).access.state;
+        assigned.as_reported(self.services().access.is_local(portal_group), self.serves())
     }
 
     /// Whether this node serves the unit: it has the device and the right to serve.

@@ -128,10 +128,10 @@ mod tests {
             let (_, test) = FOUND_BY.into_iter().find(|(found, _)| *found == mutant)?;
             with(mutant, || Found::by_test(test))
         });
-        let in_random_lives = forward::world::tests::FOUND_IN_RANDOM_LIVES;
+        let in_random_runs = forward::world::tests::FOUND_IN_RANDOM_RUNS;
         for mutant in Mutant::ALL {
             let is_named = FOUND_BY.iter().any(|(found, _)| *found == mutant);
-            let is_found = is_named || in_random_lives.contains(&mutant);
+            let is_found = is_named || in_random_runs.contains(&mutant);
             assert!(is_found || FOUND_IN_CLUSTER_WORLD.contains(&mutant), "nobody looks for {mutant:?}");
         }
     }

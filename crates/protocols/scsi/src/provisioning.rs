@@ -76,8 +76,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
         let extent = addressed(cdb);
         self.check_extent(extent)?;
-        let most = u64::from(limits::WRITE_SAME_BYTES / self.block_bytes());
-        if extent.count == 0 || extent.count > most {
+        let max_blocks = u64::from(limits::WRITE_SAME_BYTES / self.block_bytes());
+        if extent.count == 0 || extent.count > max_blocks {
             return Err(Sense::invalid_cdb_field(length_field(cdb)).into());
         }
         self.check_writable()?;

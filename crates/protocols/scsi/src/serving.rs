@@ -131,8 +131,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
         let before = self.reservations().replace(after);
         let lost = self.reservations().persistent().lost_since(&before);
-        let told = lost.into_iter().filter(|_| !mutant::is(Mutant::LossNotTold));
-        for (registrant, code) in told {
+        let notified = lost.into_iter().filter(|_| !mutant::is(Mutant::LossNotTold));
+        for (registrant, code) in notified {
             for nexus in self.nexuses_of(&registrant) {
                 self.attention(nexus, code);
             }

@@ -39,12 +39,16 @@ fn no_answer_is_longer_than_its_allocation_length() {
             let bytes = length.to_be_bytes();
             cdb[at..at + size].copy_from_slice(&bytes[4 - size..]);
             let response = bench.send(&cdb);
-            let most = if size == 4 { length } else { length & ((1 << (8 * size)) - 1) };
+            let max_length = if size == 4 { length } else { length & ((1 << (8 * size)) - 1) };
             if response.status != Status::Good {
                 continue; // RECEIVE COPY RESULTS of a copy that was never made
             }
             let whole = response.data_in.concat();
-            assert!(whole.len() as u64 <= u64::from(most), "{entry:?}: {} of {most}", whole.len());
+            assert!(
+                whole.len() as u64 <= u64::from(max_length),
+                "{entry:?}: {} of {max_length}",
+                whole.len()
+            );
             let exact = exact.get_or_insert(whole.clone());
             assert!(exact.starts_with(&whole) || entry.opcode == 0x9e, "{entry:?}: not a truncation");
         }

@@ -78,11 +78,11 @@ fn third_party_copy(geometry: DeviceGeometry) -> Vec<u8> {
     let mut body = Vec::with_capacity(400);
     // Block Device ROD Limits: ranges, timeouts, and the maximum and optimal token size in blocks.
     let token_blocks = limits::TOKEN_BYTES / u64::from(geometry.logical_block_bytes);
-    let [longest, usual] = [limits::MAX_TOKEN_TIMEOUT, limits::TOKEN_TIMEOUT].map(seconds);
+    let [max_timeout, default_timeout] = [limits::MAX_TOKEN_TIMEOUT, limits::TOKEN_TIMEOUT].map(seconds);
     let mut token_limits = vec![0; 32];
     token_limits[6..8].copy_from_slice(&limits::TOKEN_RANGES.to_be_bytes());
-    token_limits[8..12].copy_from_slice(&longest);
-    token_limits[12..16].copy_from_slice(&usual);
+    token_limits[8..12].copy_from_slice(&max_timeout);
+    token_limits[12..16].copy_from_slice(&default_timeout);
     token_limits[16..24].copy_from_slice(&token_blocks.to_be_bytes());
     token_limits[24..32].copy_from_slice(&token_blocks.to_be_bytes());
     descriptor(&mut body, 0x0000, &token_limits);
@@ -99,8 +99,8 @@ fn third_party_copy(geometry: DeviceGeometry) -> Vec<u8> {
     descriptor(&mut body, 0x0008, &[2, 0x02, 0xe4, 0]);
     // ROD Token Features: no tokens of other copy managers; the lifetime and maximum size of ours.
     let mut features = vec![0; 44 + 48];
-    features[16..20].copy_from_slice(&longest);
-    features[20..24].copy_from_slice(&longest);
+    features[16..20].copy_from_slice(&max_timeout);
+    features[20..24].copy_from_slice(&max_timeout);
     features[42..44].copy_from_slice(&48u16.to_be_bytes());
     features[46..48].copy_from_slice(&44u16.to_be_bytes());
     for at in [52, 60, 68, 76] {

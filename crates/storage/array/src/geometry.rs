@@ -214,14 +214,17 @@ impl Geometry {
 
     /// Maximum size of a segment of a new pool, across all its disks. Cleaning, scrubbing and rebuilding hold a whole
     /// segment in memory.
-    pub const MOST_SEGMENT_BYTES: u64 = 48 << 20;
+    pub const MAX_SEGMENT_BYTES: u64 = 48 << 20;
+    /// The former name of [`Self::MAX_SEGMENT_BYTES`].
+    #[deprecated(note = "renamed to `MAX_SEGMENT_BYTES`")]
+    pub const MOST_SEGMENT_BYTES: u64 = Self::MAX_SEGMENT_BYTES;
 
     /// A suitable segment size for `disk_count` disks of `disk_bytes`: at least 64 segments, of 1 to 16 MiB on each
     /// disk.
     #[must_use]
     pub fn default_segment_bytes(disk_count: usize, disk_bytes: u64) -> u64 {
-        let most = ((Self::MOST_SEGMENT_BYTES >> 20) / disk_count as u64).clamp(1, 16) << 20;
-        (disk_bytes / 128).next_power_of_two().clamp(1 << 20, most)
+        let max_bytes = ((Self::MAX_SEGMENT_BYTES >> 20) / disk_count as u64).clamp(1, 16) << 20;
+        (disk_bytes / 128).next_power_of_two().clamp(1 << 20, max_bytes)
     }
 
     /// The byte offset of a segment's row on each disk, in a pool without a fast tier.

@@ -25,6 +25,7 @@ seeded_bugs! {
         ReplayPastBrokenBatch,
         AcceptOldIncarnation,
         KeepIncarnation,
+        /// Opening the pool records no recovery boundary.
         ForgetJoint,
         TailNotRepaired,
         TailNotFlushed,
@@ -75,6 +76,7 @@ seeded_bugs! {
         EmptiedBeforeMoved,
         PlacesByNumber,
         WaitingMoveForgotten,
+        /// A merge does not report the locations that it frees.
         LostPlacesNotTold,
         SpaceKnownUnderHole,
         MergePositionForgotten,

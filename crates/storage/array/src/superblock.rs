@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn other_disks_are_told_apart() {
+    fn other_disks_are_recognized() {
         assert_eq!(Superblock::decode(&[0; SUPERBLOCK_BYTES]), Err(SuperblockError::Blank));
         assert_eq!(Superblock::decode(&[7; SUPERBLOCK_BYTES]), Err(SuperblockError::Foreign));
         let mut newer = sample().encode().to_vec();

@@ -32,8 +32,8 @@ pub fn open(engine: &Engine, path: &Path, options: &OpenOptions) -> Result<Rc<dy
 /// How to open a disk.
 #[derive(Clone, Debug)]
 pub struct OpenOptions {
-    /// How long to wait for another holder to release the lock. A killed process briefly keeps it while the kernel
-    /// completes its operations.
+    /// The lock timeout: how long to wait for another holder to release the lock. A killed process briefly keeps it
+    /// while the kernel completes its operations.
     pub lock_patience: Duration,
 }
 

@@ -11,7 +11,7 @@ pub struct Progress {
     total_bytes: u64,
     moved_bytes: u64,
     began: Instant,
-    told: Instant,
+    reported_at: Instant,
     is_terminal: bool,
 }
 
@@ -19,15 +19,22 @@ impl Progress {
     /// Starts an operation on `total_bytes`; zero if the size is unknown.
     pub fn new(what: &'static str, total_bytes: u64) -> Self {
         let is_terminal = std::io::stderr().is_terminal();
-        Self { what, total_bytes, moved_bytes: 0, began: Instant::now(), told: Instant::now(), is_terminal }
+        Self {
+            what,
+            total_bytes,
+            moved_bytes: 0,
+            began: Instant::now(),
+            reported_at: Instant::now(),
+            is_terminal,
+        }
     }
 
     /// Records the current offset, and the bytes of data transferred since the last call.
     pub fn at(&mut self, offset: u64, moved_bytes: u64) {
         self.moved_bytes += moved_bytes;
         let period = if self.is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL };
-        if self.told.elapsed() >= period {
-            self.told = Instant::now();
+        if self.reported_at.elapsed() >= period {
+            self.reported_at = Instant::now();
             match (u128::from(offset) * 100).checked_div(u128::from(self.total_bytes)) {
                 Some(percent) if self.moved_bytes == 0 => self.print_line(&format!("{percent} %"), false),
                 Some(percent) => self.print_line(&format!("{percent} %, {}", self.moved()), false),

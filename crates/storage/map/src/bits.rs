@@ -110,10 +110,10 @@ pub(super) struct Column {
 }
 
 impl Column {
-    /// The encoding for numbers from `least` to `greatest`. For an empty column, `least` exceeds `greatest`.
-    pub(super) fn between(least: u64, greatest: u64) -> Self {
-        match greatest.checked_sub(least) {
-            Some(most) => Self { base: least, width: width_of(most) },
+    /// The encoding for numbers from `smallest` to `greatest`. For an empty column, `smallest` exceeds `greatest`.
+    pub(super) fn between(smallest: u64, greatest: u64) -> Self {
+        match greatest.checked_sub(smallest) {
+            Some(range) => Self { base: smallest, width: width_of(range) },
             None => Self::default(),
         }
     }

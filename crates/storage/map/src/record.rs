@@ -100,11 +100,11 @@ fn columns_of(entries: impl Iterator<Item = (usize, MapEntry)>) -> [Column; COLU
     let mut ranges = [(u64::MAX, 0); COLUMNS];
     for (index, entry) in entries {
         let (fields, count) = fields_of(index, &entry);
-        for ((least, greatest), value) in ranges.iter_mut().zip(fields).take(count) {
-            (*least, *greatest) = ((*least).min(value), (*greatest).max(value));
+        for ((smallest, greatest), value) in ranges.iter_mut().zip(fields).take(count) {
+            (*smallest, *greatest) = ((*smallest).min(value), (*greatest).max(value));
         }
     }
-    ranges.map(|(least, greatest)| Column::between(least, greatest))
+    ranges.map(|(smallest, greatest)| Column::between(smallest, greatest))
 }
 
 /// The size of `count` packed entries, including the column headers.

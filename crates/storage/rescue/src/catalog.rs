@@ -108,7 +108,7 @@ pub(crate) fn volumes(store: &Store) -> Vec<Volume> {
         let complete_through = match Coverage::decode(&replica) {
             _ if replica.is_empty() => None,
             Some(Coverage::Whole) => None,
-            partial => Some(partial.map_or(Version::default(), |partial| partial.least(newest))),
+            partial => Some(partial.map_or(Version::default(), |partial| partial.complete_through(newest))),
         };
         let mut entries = store.snapshots(id).unwrap_or_default();
         entries.extend(store.set_aside(id));

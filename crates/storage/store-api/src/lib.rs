@@ -365,10 +365,10 @@ impl RecoveryPointTimes {
 /// The start of the retention window in Unix milliseconds, given the existing recovery points in version order. The
 /// start that the newest point records may have been dropped since.
 #[must_use]
-pub fn kept_since(moments: impl DoubleEndedIterator<Item = RecoveryPointTimes> + Clone) -> Option<u64> {
-    let newest = moments.clone().rev().find(|times| !times.begins_gap())?;
+pub fn kept_since(points: impl DoubleEndedIterator<Item = RecoveryPointTimes> + Clone) -> Option<u64> {
+    let newest = points.clone().rev().find(|times| !times.begins_gap())?;
     let is_kept = |taken: &u64| (newest.kept_since_unix_ms..=newest.taken_unix_ms).contains(taken);
-    moments.map(|times| times.taken_unix_ms).find(is_kept)
+    points.map(|times| times.taken_unix_ms).find(is_kept)
 }
 
 /// A summary of a volume's snapshots, for callers that poll often.

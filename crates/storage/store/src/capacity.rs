@@ -89,7 +89,7 @@ impl Shared {
         }
         let contents = self.contents.borrow();
         contents.tree().is_some_and(|map| {
-            map.tree().memtables() >= TreeOptions::MOST_MEMTABLES || map.tree().merges_behind() >= MAX_BEHIND
+            map.tree().memtables() >= TreeOptions::MAX_MEMTABLES || map.tree().merges_behind() >= MAX_BEHIND
         })
     }
 

@@ -70,7 +70,7 @@ impl StoreOptions {
     /// live blocks of two rounds of cleaning, and one being scrubbed or rebuilt.
     #[must_use]
     pub fn most_bytes(&self, blocks: u64) -> u64 {
-        self.tree.most_bytes(blocks) + 4 * Geometry::MOST_SEGMENT_BYTES
+        self.tree.max_bytes(blocks) + 4 * Geometry::MAX_SEGMENT_BYTES
     }
 }
 

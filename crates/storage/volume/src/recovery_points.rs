@@ -48,7 +48,7 @@ pub enum PruneRule {
     Lacked {
         /// The replica is in sync up to this version. Points that it covers are kept.
         common: Version,
-        /// Nothing is dropped unless the replica lacks more than this many points; then half this number is kept.
+        /// The maximum number of points that the replica may lack. If it lacks more, half this number is kept.
         most: usize,
     },
 }
@@ -60,12 +60,12 @@ pub fn recovery_point_interval_seconds(window_seconds: u64) -> u64 {
     window_seconds.div_ceil(8 * 3600).max(1)
 }
 
-/// The recovery point for a time: the newest one taken at or before it. `moments` is the window, oldest first. `None`
+/// The recovery point for a time: the newest one taken at or before it. `points` is the window, oldest first. `None`
 /// if the time is before the start of the window. If the result begins a gap, the state at that time is unknown.
 #[must_use]
-pub fn recovery_point_at(moments: &[RecoveryPoint], at_unix_ms: u64) -> Option<RecoveryPoint> {
-    let kept_since = kept_since(moments.iter().map(|moment| moment.times))?;
-    let newest = moments.iter().rfind(|moment| moment.times.taken_unix_ms <= at_unix_ms);
+pub fn recovery_point_at(points: &[RecoveryPoint], at_unix_ms: u64) -> Option<RecoveryPoint> {
+    let kept_since = kept_since(points.iter().map(|point| point.times))?;
+    let newest = points.iter().rfind(|point| point.times.taken_unix_ms <= at_unix_ms);
     newest.filter(|_| at_unix_ms >= kept_since).copied()
 }
 
@@ -75,28 +75,27 @@ pub fn recovery_point_at(moments: &[RecoveryPoint], at_unix_ms: u64) -> Option<R
 /// ignored.
 #[must_use]
 pub fn ambiguous_recovery_point(
-    moments: &[RecoveryPoint],
+    points: &[RecoveryPoint],
     shown: RecoveryPoint,
     at_unix_ms: u64,
     now_unix_ms: u64,
 ) -> Option<RecoveryPoint> {
-    let taken_ms = |moment: &RecoveryPoint| moment.times.taken_unix_ms;
+    let taken_ms = |point: &RecoveryPoint| point.times.taken_unix_ms;
     let is_later = |date: u64| taken_ms(&shown) < date && date <= now_unix_ms;
-    let last =
-        moments.iter().rposition(|moment| moment.version < shown.version && is_later(taken_ms(moment)))?;
-    let not_younger = moments[..=last].iter().filter(|moment| taken_ms(moment) <= at_unix_ms);
-    not_younger.max_by_key(|moment| taken_ms(moment)).or(moments.first()).copied()
+    let last = points.iter().rposition(|point| point.version < shown.version && is_later(taken_ms(point)))?;
+    let not_younger = points[..=last].iter().filter(|point| taken_ms(point) <= at_unix_ms);
+    not_younger.max_by_key(|point| taken_ms(point)).or(points.first()).copied()
 }
 
 /// The start of the newer half of a window, for dropping the older half with [`PruneRule::Before`]. No timestamp in the
 /// older half is later, except those from a clock that was ahead.
 #[must_use]
-pub fn newer_half_since(moments: &[RecoveryPoint]) -> Option<u64> {
-    let newest_ms = moments.last()?.times.taken_unix_ms;
-    let half = Some(moments.len() / 2).filter(|half| *half > 0)?;
-    let is_right = |moment: &&RecoveryPoint| moment.times.taken_unix_ms <= newest_ms;
-    let first = half + moments[half..].iter().position(|moment| is_right(&moment))?;
-    moments[..=first].iter().filter(is_right).map(|moment| moment.times.taken_unix_ms).max()
+pub fn newer_half_since(points: &[RecoveryPoint]) -> Option<u64> {
+    let newest_ms = points.last()?.times.taken_unix_ms;
+    let half = Some(points.len() / 2).filter(|half| *half > 0)?;
+    let is_right = |point: &&RecoveryPoint| point.times.taken_unix_ms <= newest_ms;
+    let first = half + points[half..].iter().position(|point| is_right(&point))?;
+    points[..=first].iter().filter(is_right).map(|point| point.times.taken_unix_ms).max()
 }
 
 impl<S: SnapshotStore + 'static> Volume<S> {
@@ -105,7 +104,11 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     ///
     /// # Errors
     /// As [`Volume::take_snapshot`].
-    pub async fn take_moment(&self, now_unix_ms: u64, cloned: &[Version]) -> Result<bool, SnapshotError> {
+    pub async fn take_recovery_point(
+        &self,
+        now_unix_ms: u64,
+        cloned: &[Version],
+    ) -> Result<bool, SnapshotError> {
         let shared = &self.shared;
         let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
         if !self.needs_new_point(shared.last_point.get()) {
@@ -129,53 +132,63 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(true)
     }
 
+    /// The former name of [`Self::take_recovery_point`].
+    #[deprecated(note = "renamed to `take_recovery_point`")]
+    pub async fn take_moment(&self, now_unix_ms: u64, cloned: &[Version]) -> Result<bool, SnapshotError> {
+        self.take_recovery_point(now_unix_ms, cloned).await
+    }
+
     /// Drops recovery points, except those in `needed` and the target of a rollback. Returns how many were dropped.
     ///
     /// # Errors
     /// As [`Volume::drop_snapshot`].
-    pub async fn drop_moments(&self, surplus: PruneRule, needed: &[Version]) -> Result<usize, SnapshotError> {
+    pub async fn drop_recovery_points(
+        &self,
+        rule: PruneRule,
+        needed: &[Version],
+    ) -> Result<usize, SnapshotError> {
         let shared = &self.shared;
         let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
         let lock = Rc::new(shared.snapshot_lock.acquire(0..1, LockMode::Shared).await);
-        let moments = self.moments()?;
-        let past = match surplus {
+        let points = self.recovery_points()?;
+        let past = match rule {
             PruneRule::All => {
                 shared.is_window_closed.set(true);
                 shared.last_point.set(None);
-                moments
+                points
             }
             PruneRule::Before(since) => {
                 // Points after one inside the window were taken later, even if the clock was set back.
-                let newest_ms = moments.last().map_or(0, |moment| moment.times.taken_unix_ms);
+                let newest_ms = points.last().map_or(0, |point| point.times.taken_unix_ms);
                 let is_inside = |date: u64| since < date && date <= newest_ms;
-                let inside = moments.iter().position(|moment| is_inside(moment.times.taken_unix_ms));
-                let before = &moments[..inside.unwrap_or(moments.len())];
+                let inside = points.iter().position(|point| is_inside(point.times.taken_unix_ms));
+                let before = &points[..inside.unwrap_or(points.len())];
                 // The newest point before the window still gives the state at its start.
-                let first = before.iter().rposition(|moment| moment.times.taken_unix_ms <= since);
+                let first = before.iter().rposition(|point| point.times.taken_unix_ms <= since);
                 if let (Some(first), Some(mut last)) = (first, self.last_point(needed)?) {
-                    let first_ms = moments[first].times.taken_unix_ms;
+                    let first_ms = points[first].times.taken_unix_ms;
                     last.times.kept_since_unix_ms = last.times.kept_since_unix_ms.max(first_ms);
                     shared.last_point.set(Some(last));
                 }
-                moments[..first.unwrap_or(0)].to_vec()
+                points[..first.unwrap_or(0)].to_vec()
             }
             PruneRule::EverySecond => {
-                let older = moments[..moments.len() / 2].iter().skip(1).step_by(2);
-                older.filter(|moment| !moment.times.begins_gap()).copied().collect()
+                let older = points[..points.len() / 2].iter().skip(1).step_by(2);
+                older.filter(|point| !point.times.begins_gap()).copied().collect()
             }
-            PruneRule::Lacked { common, most } => {
-                let is_lacked = |moment: &&RecoveryPoint| !moment.version.is_covered_by(common);
-                let lacked: Vec<&RecoveryPoint> = moments.iter().filter(is_lacked).collect();
-                let each_is = if lacked.len() > most { (2 * lacked.len()).div_ceil(most.max(1)) } else { 1 };
+            PruneRule::Lacked { common, most: max } => {
+                let is_lacked = |point: &&RecoveryPoint| !point.version.is_covered_by(common);
+                let lacked: Vec<&RecoveryPoint> = points.iter().filter(is_lacked).collect();
+                let each_is = if lacked.len() > max { (2 * lacked.len()).div_ceil(max.max(1)) } else { 1 };
                 let newest_first = lacked.into_iter().skip(1).rev().enumerate();
                 let fine =
-                    newest_first.filter(|(index, moment)| index % each_is != 0 && !moment.times.begins_gap());
-                fine.map(|(_, moment)| *moment).collect()
+                    newest_first.filter(|(index, point)| index % each_is != 0 && !point.times.begins_gap());
+                fine.map(|(_, point)| *point).collect()
             }
         };
         let shown = self.rollback()?.map(|rollback| rollback.to);
         let is_needed = |version: &Version| needed.contains(version) || shown == Some(*version);
-        let dropped = past.iter().map(|moment| moment.version).filter(|version| !is_needed(version));
+        let dropped = past.iter().map(|point| point.version).filter(|version| !is_needed(version));
         // Oldest first: the next primary may receive only some of the drops, and must not mistake an older point for a
         // dropped one.
         let mut dropped: Vec<Version> = dropped.collect();
@@ -194,7 +207,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                 }
             }
         }
-        if matches!(surplus, PruneRule::Before(_)) && !dropped.is_empty() && dropped.len() < past.len() {
+        if matches!(rule, PruneRule::Before(_)) && !dropped.is_empty() && dropped.len() < past.len() {
             // A kept point says nothing about the time after it. Take the next point soon, so that the next primary
             // knows where the window starts.
             shared.last_change.set(self.latest_version());
@@ -202,23 +215,35 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(dropped.len())
     }
 
+    /// The former name of [`Self::drop_recovery_points`].
+    #[deprecated(note = "renamed to `drop_recovery_points`")]
+    pub async fn drop_moments(&self, rule: PruneRule, needed: &[Version]) -> Result<usize, SnapshotError> {
+        self.drop_recovery_points(rule, needed).await
+    }
+
     /// The existing recovery points, in version order.
     ///
     /// # Errors
     /// If the store fails.
-    pub fn moments(&self) -> Result<Vec<RecoveryPoint>, StoreError> {
+    pub fn recovery_points(&self) -> Result<Vec<RecoveryPoint>, StoreError> {
         let entries = self.shared.services.store.snapshots(self.shared.id)?;
-        let moment = |entry: &SnapshotEntry| {
+        let point = |entry: &SnapshotEntry| {
             Some(RecoveryPoint { version: entry.version, times: recovery_point_of(&entry.record)? })
         };
-        let mut moments: Vec<RecoveryPoint> = entries.iter().filter_map(moment).collect();
+        let mut points: Vec<RecoveryPoint> = entries.iter().filter_map(point).collect();
         // The start of the window may have advanced since the newest point was taken.
-        if let (Some(newest), Some(last)) = (moments.last_mut(), self.shared.last_point.get())
+        if let (Some(newest), Some(last)) = (points.last_mut(), self.shared.last_point.get())
             && newest.version == last.version
         {
             newest.times = last.times;
         }
-        Ok(moments)
+        Ok(points)
+    }
+
+    /// The former name of [`Self::recovery_points`].
+    #[deprecated(note = "renamed to `recovery_points`")]
+    pub fn moments(&self) -> Result<Vec<RecoveryPoint>, StoreError> {
+        self.recovery_points()
     }
 
     /// The recovery points for [`recovery_point_at`]. Empty while the window is closed, even if clones keep some points. A
@@ -230,11 +255,11 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         if self.shared.is_window_closed.get() {
             return Ok(Vec::new());
         }
-        let mut moments = self.moments()?;
-        if let (Some(last), Some(rollback)) = (moments.last(), self.rollback()?) {
-            moments.push(self.gap_from(rollback.mark, *last));
+        let mut points = self.recovery_points()?;
+        if let (Some(last), Some(rollback)) = (points.last(), self.rollback()?) {
+            points.push(self.gap_from(rollback.mark, *last));
         }
-        Ok(moments)
+        Ok(points)
     }
 
     /// The start of the window in Unix milliseconds, if there is one. `stored` is the store's value.
@@ -305,18 +330,18 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         if let Some(known) = shared.last_point.get() {
             return Ok(Some(known));
         }
-        let moments = self.moments()?;
-        let Some(mut last) = moments.last().copied() else { return Ok(None) };
+        let points = self.recovery_points()?;
+        let Some(mut last) = points.last().copied() else { return Ok(None) };
         // If only origins of clones remain, the previous primary closed the window.
         if last.version.sequence < shared.last_change.get().sequence
-            && moments.iter().all(|moment| cloned.contains(&moment.version))
+            && points.iter().all(|point| cloned.contains(&point.version))
         {
             shared.is_window_closed.set(true);
         }
         if last.times.begins_gap() {
             last.version = Version::default();
         }
-        let since = kept_since(moments.iter().map(|moment| moment.times));
+        let since = kept_since(points.iter().map(|point| point.times));
         let since = since.filter(|_| !mutant::is(Mutant::WindowBegunAnew));
         last.times.kept_since_unix_ms = since.unwrap_or(last.times.taken_unix_ms);
         shared.last_point.set(Some(last));
@@ -373,23 +398,23 @@ mod tests {
     }
 
     fn times(volume: &Volume<MemoryStore>) -> Vec<u64> {
-        volume.moments().unwrap().iter().map(|moment| moment.times.taken_unix_ms).collect()
+        volume.recovery_points().unwrap().iter().map(|point| point.times.taken_unix_ms).collect()
     }
 
     #[test]
     fn a_recovery_point_is_taken_after_a_write() {
         with_volume(|volume| async move {
             volume.write(0, block(1)).await.unwrap();
-            assert_eq!(volume.take_moment(1000, &[]).await, Ok(true));
-            assert_eq!(volume.take_moment(2000, &[]).await, Ok(false), "nothing is new");
+            assert_eq!(volume.take_recovery_point(1000, &[]).await, Ok(true));
+            assert_eq!(volume.take_recovery_point(2000, &[]).await, Ok(false), "nothing is new");
             volume.write(0, block(2)).await.unwrap();
-            assert_eq!(volume.take_moment(900, &[]).await, Ok(true), "the clock was set back");
+            assert_eq!(volume.take_recovery_point(900, &[]).await, Ok(true), "the clock was set back");
             volume.unmap(0, 1).await.unwrap();
-            assert_eq!(volume.take_moment(5000, &[]).await, Ok(true));
-            let moments = volume.moments().unwrap();
+            assert_eq!(volume.take_recovery_point(5000, &[]).await, Ok(true));
+            let points = volume.recovery_points().unwrap();
             assert_eq!(times(&volume), [1000, 1001, 5000]);
-            for (moment, value) in moments.iter().zip([1, 2, 0]) {
-                let shown = volume.read_at(moment.version, 0, 1).await.unwrap().concat();
+            for (point, value) in points.iter().zip([1, 2, 0]) {
+                let shown = volume.read_at(point.version, 0, 1).await.unwrap().concat();
                 assert!(shown.iter().all(|byte| *byte == value), "{value}");
             }
             assert_eq!(volume.snapshots().await, Ok(Vec::new()), "they are in no list");
@@ -401,34 +426,38 @@ mod tests {
         with_volume(|volume| async move {
             for second in 1..=9 {
                 volume.write(0, block(second)).await.unwrap();
-                assert_eq!(volume.take_moment(u64::from(second) * 1000, &[]).await, Ok(true));
+                assert_eq!(volume.take_recovery_point(u64::from(second) * 1000, &[]).await, Ok(true));
             }
-            let moments = volume.moments().unwrap();
-            let needed = [moments[1].version];
-            assert_eq!(volume.drop_moments(PruneRule::Before(5500), &needed).await, Ok(3));
+            let points = volume.recovery_points().unwrap();
+            let needed = [points[1].version];
+            assert_eq!(volume.drop_recovery_points(PruneRule::Before(5500), &needed).await, Ok(3));
             assert_eq!(
                 times(&volume),
                 [2000, 5000, 6000, 7000, 8000, 9000],
                 "that of 5 s says what was at 5.5 s"
             );
-            assert_eq!(volume.drop_moments(PruneRule::Before(5500), &needed).await, Ok(0));
-            assert_eq!(volume.take_moment(9500, &[]).await, Ok(true), "it says that not all are kept");
+            assert_eq!(volume.drop_recovery_points(PruneRule::Before(5500), &needed).await, Ok(0));
+            assert_eq!(
+                volume.take_recovery_point(9500, &[]).await,
+                Ok(true),
+                "it says that not all are kept"
+            );
             // The state at 3 s is no longer known, although the point before it is kept for a clone.
-            let kept = volume.moments().unwrap();
-            let shown = |at| recovery_point_at(&kept, at).map(|moment| moment.times.taken_unix_ms);
+            let kept = volume.recovery_points().unwrap();
+            let shown = |at| recovery_point_at(&kept, at).map(|point| point.times.taken_unix_ms);
             assert_eq!(
                 [2000, 3000, 4999, 5000, 5999, 6000, 99_000].map(shown),
                 [None, None, None, Some(5000), Some(5000), Some(6000), Some(9500)]
             );
-            assert_eq!(volume.take_moment(10_000, &[]).await, Ok(false), "nothing is new");
-            assert_eq!(volume.drop_moments(PruneRule::All, &needed).await, Ok(6));
+            assert_eq!(volume.take_recovery_point(10_000, &[]).await, Ok(false), "nothing is new");
+            assert_eq!(volume.drop_recovery_points(PruneRule::All, &needed).await, Ok(6));
             assert_eq!(times(&volume), [2000]);
             // A restarted window does not cover the time in between.
             volume.write(0, block(10)).await.unwrap();
-            assert_eq!(volume.take_moment(20_000, &[]).await, Ok(true));
-            let kept = volume.moments().unwrap();
+            assert_eq!(volume.take_recovery_point(20_000, &[]).await, Ok(true));
+            let kept = volume.recovery_points().unwrap();
             assert_eq!(recovery_point_at(&kept, 19_999), None);
-            assert_eq!(recovery_point_at(&kept, 20_000).map(|moment| moment.version), Some(kept[1].version));
+            assert_eq!(recovery_point_at(&kept, 20_000).map(|point| point.version), Some(kept[1].version));
         });
     }
 
@@ -436,10 +465,10 @@ mod tests {
     fn what_a_volume_is_rolled_back_to_stays_and_none_is_taken_meanwhile() {
         with_volume(|volume| async move {
             volume.write(0, block(1)).await.unwrap();
-            volume.take_moment(1000, &[]).await.unwrap();
+            volume.take_recovery_point(1000, &[]).await.unwrap();
             volume.write(0, block(2)).await.unwrap();
-            volume.take_moment(2000, &[]).await.unwrap();
-            let to = volume.moments().unwrap()[0].version;
+            volume.take_recovery_point(2000, &[]).await.unwrap();
+            let to = volume.recovery_points().unwrap()[0].version;
             let before = SnapshotRecord {
                 id: 1,
                 name: "before".to_owned(),
@@ -451,8 +480,8 @@ mod tests {
             volume.roll_back(to, &before).await.unwrap();
             volume.write(1, block(3)).await.unwrap();
             assert!(volume.rollback().unwrap().is_some());
-            assert_eq!(volume.take_moment(4000, &[]).await, Ok(false));
-            assert_eq!(volume.drop_moments(PruneRule::All, &[]).await, Ok(1));
+            assert_eq!(volume.take_recovery_point(4000, &[]).await, Ok(false));
+            assert_eq!(volume.drop_recovery_points(PruneRule::All, &[]).await, Ok(1));
             assert_eq!(times(&volume), [1000]);
         });
     }
@@ -461,10 +490,10 @@ mod tests {
     fn a_restarted_window_begins_with_the_current_state() {
         with_volume(|volume| async move {
             volume.write(0, block(1)).await.unwrap();
-            assert_eq!(volume.take_moment(1000, &[]).await, Ok(true));
-            assert_eq!(volume.drop_moments(PruneRule::All, &[]).await, Ok(1));
+            assert_eq!(volume.take_recovery_point(1000, &[]).await, Ok(true));
+            assert_eq!(volume.drop_recovery_points(PruneRule::All, &[]).await, Ok(1));
             assert_eq!((volume.kept_since(None), volume.window()), (None, Ok(Vec::new())));
-            assert_eq!(volume.take_moment(9000, &[]).await, Ok(true), "though nothing was written");
+            assert_eq!(volume.take_recovery_point(9000, &[]).await, Ok(true), "though nothing was written");
             assert_eq!((times(&volume), volume.kept_since(None)), (vec![9000], Some(9000)));
         });
     }
@@ -473,15 +502,15 @@ mod tests {
     fn a_clone_origin_does_not_reopen_a_closed_window() {
         with_volume(|volume| async move {
             volume.write(0, block(1)).await.unwrap();
-            volume.take_moment(1000, &[]).await.unwrap();
-            let cloned = [volume.moments().unwrap()[0].version];
+            volume.take_recovery_point(1000, &[]).await.unwrap();
+            let cloned = [volume.recovery_points().unwrap()[0].version];
             let volume = reopened(&volume);
-            assert_eq!(volume.take_moment(2000, &cloned).await, Ok(false), "the window goes on");
+            assert_eq!(volume.take_recovery_point(2000, &cloned).await, Ok(false), "the window goes on");
             assert_eq!(volume.kept_since(None), Some(1000));
-            volume.drop_moments(PruneRule::All, &cloned).await.unwrap();
+            volume.drop_recovery_points(PruneRule::All, &cloned).await.unwrap();
             volume.write(0, block(2)).await.unwrap();
             let volume = reopened(&volume);
-            assert_eq!(volume.take_moment(9000, &cloned).await, Ok(true));
+            assert_eq!(volume.take_recovery_point(9000, &cloned).await, Ok(true));
             let window = volume.window().unwrap();
             assert_eq!(
                 [1000, 8999, 9000].map(|at| recovery_point_at(&window, at)),
@@ -495,16 +524,16 @@ mod tests {
         with_volume(|volume| async move {
             for (value, now_ms) in [(1, 10_000), (2, 900_000), (3, 901_000), (4, 12_000), (5, 13_000)] {
                 volume.write(0, block(value)).await.unwrap();
-                assert_eq!(volume.take_moment(now_ms, &[]).await, Ok(true));
+                assert_eq!(volume.take_recovery_point(now_ms, &[]).await, Ok(true));
             }
             let shown = |at| {
                 let window = volume.window().unwrap();
                 recovery_point_at(&window, at)
-                    .map(|moment| (moment.version.sequence, moment.times.taken_unix_ms))
+                    .map(|point| (point.version.sequence, point.times.taken_unix_ms))
             };
             assert_eq!(times(&volume), [10_000, 900_000, 901_000, 12_000, 13_000]);
             assert_eq!([10_500, 12_500, 950_000].map(|at| shown(at).unwrap().1), [10_000, 12_000, 13_000]);
-            assert_eq!(volume.drop_moments(PruneRule::Before(12_500), &[]).await, Ok(3));
+            assert_eq!(volume.drop_recovery_points(PruneRule::Before(12_500), &[]).await, Ok(3));
             assert_eq!((times(&volume), volume.kept_since(None)), (vec![12_000, 13_000], Some(12_000)));
         });
     }
@@ -517,10 +546,10 @@ mod tests {
                 [(1, 60_000), (2, 70_000), (3, 80_000), (4, 21_000), (5, 22_000), (6, 90_000)]
             {
                 volume.write(0, block(value)).await.unwrap();
-                assert_eq!(volume.take_moment(now_ms, &[]).await, Ok(true));
+                assert_eq!(volume.take_recovery_point(now_ms, &[]).await, Ok(true));
             }
             assert_eq!(newer_half_since(&volume.window().unwrap()), Some(80_000));
-            let dropped = async |since| volume.drop_moments(PruneRule::Before(since), &[]).await;
+            let dropped = async |since| volume.drop_recovery_points(PruneRule::Before(since), &[]).await;
             assert_eq!(dropped(65_000).await, Ok(0), "that of 60 s says what was at 65 s");
             assert_eq!(dropped(70_000).await, Ok(1));
             assert_eq!(times(&volume), [70_000, 80_000, 21_000, 22_000, 90_000]);
@@ -536,19 +565,19 @@ mod tests {
             let refused = loop {
                 now_ms += 1000;
                 volume.write(0, block(1)).await.unwrap();
-                if let Err(error) = volume.take_moment(now_ms, &[]).await {
+                if let Err(error) = volume.take_recovery_point(now_ms, &[]).await {
                     break error;
                 }
             };
             assert_eq!(refused, StoreError::TooManySnapshots(volume.id()).into());
             assert_eq!(
-                volume.take_moment(now_ms, &[]).await,
+                volume.take_recovery_point(now_ms, &[]).await,
                 Err(refused),
                 "a rejected point does not count as taken"
             );
             let before = times(&volume);
-            assert_eq!(volume.drop_moments(PruneRule::EverySecond, &[]).await, Ok(before.len() / 4));
-            assert_eq!(volume.take_moment(now_ms, &[]).await, Ok(true));
+            assert_eq!(volume.drop_recovery_points(PruneRule::EverySecond, &[]).await, Ok(before.len() / 4));
+            assert_eq!(volume.take_recovery_point(now_ms, &[]).await, Ok(true));
             assert_eq!(times(&volume)[..3], [before[0], before[2], before[4]]);
             assert_eq!(volume.kept_since(None), Some(1000), "it goes back as far");
         });
@@ -559,17 +588,21 @@ mod tests {
         with_volume(|volume| async move {
             for second in 1..=200 {
                 volume.write(0, block(second)).await.unwrap();
-                assert_eq!(volume.take_moment(u64::from(second) * 1000, &[]).await, Ok(true));
+                assert_eq!(volume.take_recovery_point(u64::from(second) * 1000, &[]).await, Ok(true));
             }
             let lacked = |common| PruneRule::Lacked { common, most: 128 };
-            let had = volume.moments().unwrap();
-            assert_eq!(volume.drop_moments(lacked(had[71].version), &[]).await, Ok(0), "it lacks few");
-            assert_eq!(volume.drop_moments(lacked(Version::default()), &[]).await, Ok(149));
+            let had = volume.recovery_points().unwrap();
+            assert_eq!(
+                volume.drop_recovery_points(lacked(had[71].version), &[]).await,
+                Ok(0),
+                "it lacks few"
+            );
+            assert_eq!(volume.drop_recovery_points(lacked(Version::default()), &[]).await, Ok(149));
             let left = times(&volume);
             assert_eq!((left[..3].to_vec(), left.last()), (vec![1000, 4000, 8000], Some(&200_000)));
-            assert_eq!(volume.drop_moments(lacked(Version::default()), &[]).await, Ok(0));
+            assert_eq!(volume.drop_recovery_points(lacked(Version::default()), &[]).await, Ok(0));
             assert_eq!(
-                (volume.kept_since(None), volume.take_moment(201_000, &[]).await),
+                (volume.kept_since(None), volume.take_recovery_point(201_000, &[]).await),
                 (Some(1000), Ok(false))
             );
         });
@@ -579,10 +612,10 @@ mod tests {
     fn a_rollback_leaves_a_gap() {
         with_volume(|volume| async move {
             volume.write(0, block(1)).await.unwrap();
-            volume.take_moment(1000, &[]).await.unwrap();
+            volume.take_recovery_point(1000, &[]).await.unwrap();
             volume.write(0, block(2)).await.unwrap();
-            volume.take_moment(2000, &[]).await.unwrap();
-            let to = volume.moments().unwrap()[0].version;
+            volume.take_recovery_point(2000, &[]).await.unwrap();
+            let to = volume.recovery_points().unwrap()[0].version;
             let before = SnapshotRecord {
                 id: 1,
                 name: "before".to_owned(),
@@ -593,7 +626,7 @@ mod tests {
             };
             volume.roll_back(to, &before).await.unwrap();
             let is_known = |volume: &Volume<MemoryStore>, at| {
-                recovery_point_at(&volume.window().unwrap(), at).map(|moment| !moment.times.begins_gap())
+                recovery_point_at(&volume.window().unwrap(), at).map(|point| !point.times.begins_gap())
             };
             let all = [999, 1000, 2999, 3000, 8999, 9000];
             let seen = all.map(|at| is_known(&volume, at));
@@ -605,7 +638,7 @@ mod tests {
                 assert_eq!(all.map(|at| is_known(&volume, at)), seen, "nor when it has ended");
             }
             let volume = reopened(&volume);
-            assert_eq!(volume.take_moment(9000, &[]).await, Ok(true), "though nothing was written");
+            assert_eq!(volume.take_recovery_point(9000, &[]).await, Ok(true), "though nothing was written");
             assert_eq!(all.map(|at| is_known(&volume, at))[3..], [Some(false), Some(false), Some(true)]);
             assert_eq!(volume.kept_since(None), Some(1000));
         });

@@ -18,6 +18,8 @@ use gemel_store_api::{
     set_aside_record,
 };
 
+pub use SnapshotKind::Moment as RecoveryPointKind;
+
 /// The metadata of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotRecord {
@@ -54,8 +56,8 @@ pub enum SnapshotKind {
         /// The target snapshot.
         to: Version,
     },
-    /// The retention window, which also drops it. Not listed. A recovery point has only timestamps, and its
-    /// name is derived from them.
+    /// A recovery point, which the retention window takes and drops. Not listed. It has only timestamps, and its name
+    /// is derived from them.
     Moment {
         /// The start of the retention window, in Unix milliseconds.
         kept_since_unix_ms: u64,
@@ -116,7 +118,7 @@ impl SnapshotRecord {
             SnapshotKind::Rollback { to } => {
                 return rollback_record(to, &Self { kind: SnapshotKind::Manual, ..self.clone() }.encode());
             }
-            SnapshotKind::Moment { kept_since_unix_ms } => {
+            RecoveryPointKind { kept_since_unix_ms } => {
                 return recovery_point_record(RecoveryPointTimes {
                     taken_unix_ms: self.taken_unix_ms,
                     kept_since_unix_ms,
@@ -150,7 +152,7 @@ impl SnapshotRecord {
                 name: format!("moment-{taken_unix_ms}"),
                 taken_unix_ms,
                 protected_until_unix_ms: None,
-                kind: SnapshotKind::Moment { kept_since_unix_ms },
+                kind: RecoveryPointKind { kept_since_unix_ms },
                 group: None,
             });
         }
@@ -287,7 +289,11 @@ mod tests {
             other[at] = value;
             SnapshotRecord::decode(&other)
         };
-        assert_eq!(with(0, 3), Err(SnapshotRecordError::UnknownFormat(3)), "a moment says nothing else");
+        assert_eq!(
+            with(0, 3),
+            Err(SnapshotRecordError::UnknownFormat(3)),
+            "a recovery point has no other fields"
+        );
         assert_eq!(with(0, 4), Err(SnapshotRecordError::UnknownFormat(4)));
         let mark =
             SnapshotRecord { kind: SnapshotKind::Rollback { to: Version::default() }, ..record() }.encode();
@@ -306,11 +312,11 @@ mod tests {
         let times =
             RecoveryPointTimes { taken_unix_ms: 1_795_000_000_123, kept_since_unix_ms: 1_794_000_000_000 };
         let bytes = recovery_point_record(times);
-        let moment = SnapshotRecord::decode(&bytes).unwrap();
-        let kind = SnapshotKind::Moment { kept_since_unix_ms: times.kept_since_unix_ms };
-        assert_eq!((moment.kind, moment.taken_unix_ms), (kind, times.taken_unix_ms));
-        assert_eq!(moment.encode(), bytes);
-        assert!(SnapshotRecord::is_name(&moment.name) && SnapshotRecord::is_hidden(&bytes));
+        let point = SnapshotRecord::decode(&bytes).unwrap();
+        let kind = RecoveryPointKind { kept_since_unix_ms: times.kept_since_unix_ms };
+        assert_eq!((point.kind, point.taken_unix_ms), (kind, times.taken_unix_ms));
+        assert_eq!(point.encode(), bytes);
+        assert!(SnapshotRecord::is_name(&point.name) && SnapshotRecord::is_hidden(&bytes));
         assert!(SnapshotRecord::decode(&bytes[..16]).is_err());
     }
 

@@ -14,11 +14,11 @@ use gemel_store_api::{INHERITED, StoreError};
 impl DataPlane {
     /// Runs until the incarnation ends.
     pub(super) async fn detach_clones(self: Rc<Self>) {
-        let life = self.incarnation();
-        let node = name(life.index);
+        let incarnation = self.incarnation();
+        let node = name(incarnation.index);
         loop {
-            life.world.sleep(micros(5000)).await;
-            let state = life.member.state();
+            incarnation.world.sleep(micros(5000)).await;
+            let state = incarnation.member.state();
             for (volume, step) in
                 state.volumes().filter_map(|record| Some((record.id, record.detach_step(&node)?)))
             {
@@ -28,7 +28,10 @@ impl DataPlane {
                     } else {
                         "clones copied"
                     });
-                    life.clone().propose(Command::ReportDetach { volume, node: node.clone(), step }).await;
+                    incarnation
+                        .clone()
+                        .propose(Command::ReportDetach { volume, node: node.clone(), step })
+                        .await;
                 }
             }
         }

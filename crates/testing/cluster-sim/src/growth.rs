@@ -14,7 +14,8 @@ use gemel_testkit::disk::SimulatedDisk;
 /// Sometimes begins an expansion or changes a tier policy. The fault that follows may interrupt that.
 pub(super) fn maybe_grow(cluster: &Rc<Cluster>, node: usize) {
     let (random, room) = (&cluster.random, &cluster.rooms[node]);
-    let Some((life, data)) = cluster.incarnation(node).and_then(|life| Some((life.clone(), life.data()?)))
+    let Some((incarnation, data)) =
+        cluster.incarnation(node).and_then(|incarnation| Some((incarnation.clone(), incarnation.data()?)))
     else {
         return;
     };
@@ -27,18 +28,21 @@ pub(super) fn maybe_grow(cluster: &Rc<Cluster>, node: usize) {
     let (tier, disks) =
         if random.coin() { (Tier::Capacity, DISKS..DISKS + 1) } else { (Tier::Fast, DISKS + 1..DISKS + 3) };
     let is_done = array.slots(tier).width() > if tier == Tier::Fast { 0 } else { DISKS };
-    if is_done || random.below(12) > 0 || room.expanded_by.replace(Some(life.number)) == Some(life.number) {
+    if is_done
+        || random.below(12) > 0
+        || room.expanded_by.replace(Some(incarnation.number)) == Some(incarnation.number)
+    {
         return;
     }
     cluster.trace(|| format!("{} expands its {tier:?} tier", NAMES[node]));
     let open = |disk: usize| -> (Rc<dyn Disk>, Uuid) {
         (
-            SimulatedDisk::open(&room.media[disk], life.world.clone()),
+            SimulatedDisk::open(&room.media[disk], incarnation.world.clone()),
             Uuid(u128::from(random.next()).to_le_bytes()),
         )
     };
     let new = NewDisks { tier, disks: disks.map(open).collect(), overwrite_foreign: true, unused_bytes: 0 };
-    life.world.spawn(Box::pin(async move {
+    incarnation.world.spawn(Box::pin(async move {
         if data.store.expand(new).await.is_ok() {
             data.cluster.count_event("pools expanded");
         }

@@ -420,5 +420,5 @@ fn is_tracing() -> bool {
     thread_local! {
         static IS_TRACING: bool = std::env::var("HISTORY").is_ok() || std::env::var("LIVE").is_ok();
     }
-    IS_TRACING.with(|is_told| *is_told)
+    IS_TRACING.with(|is_on| *is_on)
 }

@@ -154,7 +154,7 @@ type Answer = Result<Outcome, ProposalError>;
 pub(super) struct Member {
     index: usize,
     /// The random incarnation number that its proposals carry.
-    pub life: u64,
+    pub incarnation_id: u64,
     cluster: Rc<Cluster>,
     world: Rc<World>,
     quorum: RefCell<Quorum<File>>,
@@ -194,15 +194,20 @@ impl Member {
         };
         let member = opened.map_err(|error| format!("the log of {}: {error}", super::NAMES[index]))?;
         room.was_started.set(true);
-        let life = cluster.random.next();
-        let setup =
-            Setup { name: name(index), kind: kind(index), life, terms: LeaseTerms::LAN, newest_format };
+        let incarnation_id = cluster.random.next();
+        let setup = Setup {
+            name: name(index),
+            kind: kind(index),
+            life: incarnation_id,
+            terms: LeaseTerms::LAN,
+            newest_format,
+        };
         let now_ms = room.clock.now_ms(world);
         let quorum = Quorum::new(member, setup, now_ms);
         let state = RefCell::new(quorum.state().clone());
         let member = Rc::new(Self {
             index,
-            life,
+            incarnation_id,
             cluster: cluster.clone(),
             world: world.clone(),
             quorum: RefCell::new(quorum),
@@ -221,7 +226,7 @@ impl Member {
 
     async fn run(self: Rc<Self>) {
         self.world.sleep(micros(self.cluster.random.below(1000))).await;
-        let (mut told, mut next_ping) = (StoreHealth::Well, 0);
+        let (mut reported, mut next_ping) = (StoreHealth::Well, 0);
         loop {
             let (now_ms, store) = (self.now_ms(), self.store.get());
             {
@@ -230,10 +235,10 @@ impl Member {
                 quorum.handle_tick(now_ms);
             }
             self.take_effects();
-            let store = self.quorum.borrow().told_health(store);
+            let store = self.quorum.borrow().reported_health(store);
             next_ping = (next_ping + 1) % PING_TICKS;
-            if next_ping == 0 || store != told {
-                told = store;
+            if next_ping == 0 || store != reported {
+                reported = store;
                 for other in (0..3).filter(|other| *other != self.index) {
                     let sees_other_node = self.quorum.borrow().sees_node_beside(&name(other));
                     self.send(other, Frame::Ping(store, (!self.is_older()).then_some(sees_other_node)));
@@ -337,9 +342,11 @@ impl Member {
 
     fn send(&self, to: usize, frame: Frame) {
         // During startup the incarnation is not registered yet, and there are no links.
-        let life = self.cluster.incarnation(self.index);
-        if let Some(life) = life.filter(|life| Rc::ptr_eq(&life.world, &self.world)) {
-            self.cluster.network.send(&life, to, frame);
+        let incarnation = self.cluster.incarnation(self.index);
+        if let Some(incarnation) =
+            incarnation.filter(|incarnation| Rc::ptr_eq(&incarnation.world, &self.world))
+        {
+            self.cluster.network.send(&incarnation, to, frame);
         }
     }
 

@@ -129,8 +129,8 @@ pub(super) async fn shut_down_at_random(cluster: &Rc<Cluster>) {
 
 /// Puts a node into maintenance mode, or takes it out.
 pub(super) fn set_maintenance(cluster: &Cluster, node: usize, is_on: bool) {
-    let lives = (0..3).filter_map(|member| cluster.incarnation(member));
-    if let Some(incarnation) = lives.into_iter().find(|incarnation| !incarnation.world.is_paused()) {
+    let incarnations = (0..3).filter_map(|member| cluster.incarnation(member));
+    if let Some(incarnation) = incarnations.into_iter().find(|incarnation| !incarnation.world.is_paused()) {
         cluster.trace(|| format!("{} in maintenance: {is_on}", NAMES[node]));
         drop(incarnation.member.propose(Command::SetMaintenance { node: name(node), is_on }));
     }
@@ -288,8 +288,8 @@ pub(super) async fn a_certificate_that_was_used(cluster: Rc<Cluster>) {
     until_caught_up(&cluster, VOLUME).await.unwrap();
     cluster.set_link(P, S, false);
     let (in_doubt, writing) = (Rc::new(Cell::new(None)), one.clone());
-    let told = in_doubt.clone();
-    cluster.clock.spawn(Box::pin(async move { told.set(Some(writing.write(P, (0, 8)).await)) }));
+    let slot = in_doubt.clone();
+    cluster.clock.spawn(Box::pin(async move { slot.set(Some(writing.write(P, (0, 8)).await)) }));
     cluster.clock.sleep(micros(1000)).await;
     cluster.kill(P);
     cluster.start(P).unwrap();

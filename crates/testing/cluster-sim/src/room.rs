@@ -49,7 +49,7 @@ pub(super) struct Room {
     pub promised: RefCell<BTreeMap<VolumeId, u32>>,
     /// The pool that the node used last, and a generation that the pool had reached.
     pub pool_seen: Cell<Option<(Uuid, u64)>>,
-    life: RefCell<Option<Rc<Incarnation>>>,
+    incarnation: RefCell<Option<Rc<Incarnation>>>,
 }
 
 /// How an incarnation ends.
@@ -75,7 +75,7 @@ pub(super) struct Incarnation {
 /// A node's data plane: its pool, its replicas and its exported LUNs.
 pub(super) struct DataPlane {
     pub cluster: Rc<Cluster>,
-    life: Weak<Incarnation>,
+    incarnation: Weak<Incarnation>,
     pub store: Rc<Store>,
     pub node: Node<Store>,
     /// The control state index up to which the replicas have been updated.
@@ -109,18 +109,18 @@ impl Room {
             stalled_until: Cell::default(),
             promised: RefCell::default(),
             pool_seen: Cell::default(),
-            life: RefCell::default(),
+            incarnation: RefCell::default(),
         }
     }
 
     pub(super) fn incarnation(&self) -> Option<Rc<Incarnation>> {
-        self.life.borrow().clone()
+        self.incarnation.borrow().clone()
     }
 
     /// Ends the running incarnation. Returns whether there was one.
     pub(super) fn end(&self, how: End) -> bool {
-        let Some(life) = self.life.take() else { return false };
-        life.world.crash();
+        let Some(incarnation) = self.incarnation.take() else { return false };
+        incarnation.world.crash();
         for medium in &self.media {
             match how {
                 End::PowerFails => medium.crash(),
@@ -130,8 +130,8 @@ impl Room {
         if how == End::PowerFails {
             self.file.lose_power();
         }
-        life.data.take();
-        life.ended.notify();
+        incarnation.data.take();
+        incarnation.ended.notify();
         true
     }
 
@@ -178,8 +178,8 @@ impl Room {
         self.is_formatted.set(false);
     }
 
-    async fn open_store(&self, life: &Incarnation) -> Result<Store, String> {
-        let (world, index) = (&life.world, life.index);
+    async fn open_store(&self, incarnation: &Incarnation) -> Result<Store, String> {
+        let (world, index) = (&incarnation.world, incarnation.index);
         let disks = || -> Vec<Rc<dyn Disk>> {
             let open = |medium| -> Rc<dyn Disk> { SimulatedDisk::open(medium, world.clone()) };
             self.media.iter().map(open).collect()
@@ -203,11 +203,11 @@ impl Room {
         }
         let opened = Array::open(found, world.clone(), BufferPool::new(1 << 20), sink.clone()).await;
         let (array, _) = opened.map_err(|error| format!("open: {error}"))?;
-        let is_stale = life.verify_pool(&array)?;
+        let is_stale = incarnation.verify_pool(&array)?;
         let opened = Store::open(array, world.clone(), self.options.clone(), sink).await;
         let (store, _) = opened.map_err(|error| format!("open: {error}"))?;
         self.is_formatted.set(true);
-        life.claim_pool(&store, is_stale).await?;
+        incarnation.claim_pool(&store, is_stale).await?;
         Ok(store)
     }
 }
@@ -243,7 +243,7 @@ impl Incarnation {
         }
         let member = Member::start(cluster, index, &world)?;
         cluster.incarnations.set(cluster.incarnations.get() + 1);
-        let life = Rc::new(Self {
+        let incarnation = Rc::new(Self {
             number: cluster.incarnations.get(),
             index,
             cluster: cluster.clone(),
@@ -253,13 +253,13 @@ impl Incarnation {
             paused_since: Cell::default(),
             ended: Signal::default(),
         });
-        *room.life.borrow_mut() = Some(life.clone());
+        *room.incarnation.borrow_mut() = Some(incarnation.clone());
         if index != WITNESS {
             world.spawn(Box::pin(async move {
-                if let Err(error) = DataPlane::start(&life).await {
-                    life.cluster.trace(|| format!("{}: {error}", NAMES[index]));
-                    life.cluster.count_event("pools that could not be opened");
-                    life.member.store.set(StoreHealth::Gone);
+                if let Err(error) = DataPlane::start(&incarnation).await {
+                    incarnation.cluster.trace(|| format!("{}: {error}", NAMES[index]));
+                    incarnation.cluster.count_event("pools that could not be opened");
+                    incarnation.member.store.set(StoreHealth::Gone);
                 }
             }));
         }
@@ -272,9 +272,9 @@ impl Incarnation {
 }
 
 impl DataPlane {
-    async fn start(life: &Rc<Incarnation>) -> Result<(), String> {
-        let (cluster, index) = (life.cluster.clone(), life.index);
-        let store = Rc::new(cluster.rooms[index].open_store(life).await?);
+    async fn start(incarnation: &Rc<Incarnation>) -> Result<(), String> {
+        let (cluster, index) = (incarnation.cluster.clone(), incarnation.index);
+        let store = Rc::new(cluster.rooms[index].open_store(incarnation).await?);
         let seen_index = Rc::new(Cell::new(0));
         let luns: Rc<RefCell<BTreeMap<VolumeId, ExportedLun>>> = Rc::default();
         let newest = {
@@ -284,19 +284,28 @@ impl DataPlane {
         let node = Node::new(NodeServices {
             own: name(index),
             peer: name(1 - index),
-            life: life.member.life,
+            life: incarnation.member.incarnation_id,
             store: store.clone(),
-            records: Rc::new(ReplicaRecords { store: store.clone(), life: Rc::downgrade(life) }),
+            records: Rc::new(ReplicaRecords {
+                store: store.clone(),
+                incarnation: Rc::downgrade(incarnation),
+            }),
             newest: Box::new(newest),
-            runtime: life.world.clone(),
+            runtime: incarnation.world.clone(),
             buffers: BufferPool::new(1 << 20),
-            surroundings: Rc::new(NodeContext { life: Rc::downgrade(life), seen_index: seen_index.clone() }),
-            hosts: Rc::new(super::unit::HostAccess { life: Rc::downgrade(life), luns: luns.clone() }),
+            surroundings: Rc::new(NodeContext {
+                incarnation: Rc::downgrade(incarnation),
+                seen_index: seen_index.clone(),
+            }),
+            hosts: Rc::new(super::unit::HostAccess {
+                incarnation: Rc::downgrade(incarnation),
+                luns: luns.clone(),
+            }),
             patience: TIMEOUTS,
         });
         let data = Rc::new(Self {
             cluster: cluster.clone(),
-            life: Rc::downgrade(life),
+            incarnation: Rc::downgrade(incarnation),
             store,
             node,
             seen_index,
@@ -306,46 +315,46 @@ impl DataPlane {
             is_awaiting: Cell::default(),
             lost: RefCell::default(),
         });
-        *life.data.borrow_mut() = Some(data.clone());
-        life.world.spawn(Box::pin(network::connect_mirrors(data.clone())));
-        life.world.spawn(Box::pin(data.clone().report_pool()));
+        *incarnation.data.borrow_mut() = Some(data.clone());
+        incarnation.world.spawn(Box::pin(network::connect_mirrors(data.clone())));
+        incarnation.world.spawn(Box::pin(data.clone().report_pool()));
         if cluster.setting.has_clones {
-            life.world.spawn(Box::pin(data.clone().detach_clones()));
+            incarnation.world.spawn(Box::pin(data.clone().detach_clones()));
         }
-        life.world.spawn(Box::pin(data.follow()));
+        incarnation.world.spawn(Box::pin(data.follow()));
         Ok(())
     }
 
     /// The owning incarnation. Only for its own tasks, which end with it.
     pub(super) fn incarnation(&self) -> Rc<Incarnation> {
-        self.life.upgrade().expect("a task outlived its incarnation")
+        self.incarnation.upgrade().expect("a task outlived its incarnation")
     }
 
     /// Follows the control state, the lease and the reachability of the peer.
     async fn follow(self: Rc<Self>) {
-        let life = self.incarnation();
-        let mut recorded_at = life.world.now();
+        let incarnation = self.incarnation();
+        let mut recorded_at = incarnation.world.now();
         loop {
-            let changed = life.member.changed.wait();
+            let changed = incarnation.member.changed.wait();
             let mut delay = micros(self.cluster.random.below(self.cluster.setting.handling));
-            if life.member.state().applied_index() > self.seen_index.get() {
-                delay = self.cluster.hold_next_state[life.index].take().unwrap_or(delay);
+            if incarnation.member.state().applied_index() > self.seen_index.get() {
+                delay = self.cluster.hold_next_state[incarnation.index].take().unwrap_or(delay);
             }
-            life.world.sleep(delay).await;
-            let state = life.member.state();
+            incarnation.world.sleep(delay).await;
+            let state = incarnation.member.state();
             if state.applied_index() > self.seen_index.get() || self.is_awaiting.get() {
                 self.take_state(&state).await;
             }
             self.publish_health();
             self.node.look_again();
-            if life.world.now().since(recorded_at) >= WATERMARK_PERIOD {
-                recorded_at = life.world.now();
+            if incarnation.world.now().since(recorded_at) >= WATERMARK_PERIOD {
+                recorded_at = incarnation.world.now();
                 let watermarks = self.node.watermarks();
                 if !watermarks.is_empty() {
-                    drop(life.member.propose(Command::RecordWatermarks { watermarks }));
+                    drop(incarnation.member.propose(Command::RecordWatermarks { watermarks }));
                 }
             }
-            futures::future::select(changed, life.world.sleep(TIMEOUTS.tick)).await;
+            futures::future::select(changed, incarnation.world.sleep(TIMEOUTS.tick)).await;
         }
     }
 
@@ -398,9 +407,9 @@ impl DataPlane {
         if self.store.newest(record.id).is_some() {
             return Ok(());
         }
-        let life = self.incarnation();
-        let own = name(life.index);
-        let is_promised = self.cluster.rooms[life.index].promised.borrow().contains_key(&record.id);
+        let incarnation = self.incarnation();
+        let own = name(incarnation.index);
+        let is_promised = self.cluster.rooms[incarnation.index].promised.borrow().contains_key(&record.id);
         let is_new = !is_promised && record.in_sync.contains(&own) && record.epoch <= 1;
         let coverage = if is_new { Coverage::Whole } else { Coverage::through(Version::default()) };
         let (version, coverage) = (Version::default(), coverage.encode());
@@ -423,40 +432,45 @@ impl DataPlane {
 
 /// The cluster as a node's data plane sees it.
 struct NodeContext {
-    life: Weak<Incarnation>,
+    incarnation: Weak<Incarnation>,
     seen_index: Rc<Cell<u64>>,
 }
 
 impl ClusterContext for NodeContext {
     fn propose(&self, command: Command) {
-        if let Some(life) = self.life.upgrade() {
-            life.cluster.note_promise(life.index, &command);
-            life.world.clone().spawn(Box::pin(async move { drop(life.propose(command).await) }));
+        if let Some(incarnation) = self.incarnation.upgrade() {
+            incarnation.cluster.note_promise(incarnation.index, &command);
+            incarnation
+                .world
+                .clone()
+                .spawn(Box::pin(async move { drop(incarnation.propose(command).await) }));
         }
     }
 
     fn has_lease(&self) -> bool {
-        let has_lease = |life: Rc<Incarnation>| {
-            life.member.store.get() != StoreHealth::Gone && life.member.has_lease(self.seen_index.get())
+        let has_lease = |incarnation: Rc<Incarnation>| {
+            incarnation.member.store.get() != StoreHealth::Gone
+                && incarnation.member.has_lease(self.seen_index.get())
         };
-        self.life.upgrade().is_some_and(has_lease)
+        self.incarnation.upgrade().is_some_and(has_lease)
     }
 
     fn may_learn(&self) -> bool {
-        let is_well = |life: Rc<Incarnation>| life.member.view().failure.is_none();
-        self.has_lease() && self.life.upgrade().is_some_and(is_well)
+        let is_well = |incarnation: Rc<Incarnation>| incarnation.member.view().failure.is_none();
+        self.has_lease() && self.incarnation.upgrade().is_some_and(is_well)
     }
 
     fn is_peer_alive(&self) -> bool {
-        let is_alive = |life: Rc<Incarnation>| {
-            life.member.view().is_told_of_other_node || life.member.is_linked_to(1 - life.index)
+        let is_alive = |incarnation: Rc<Incarnation>| {
+            incarnation.member.view().is_told_of_other_node
+                || incarnation.member.is_linked_to(1 - incarnation.index)
         };
-        self.life.upgrade().is_some_and(is_alive)
+        self.incarnation.upgrade().is_some_and(is_alive)
     }
 
     fn stores(&self) -> (StoreHealth, StoreHealth) {
-        let Some(life) = self.life.upgrade() else { return Default::default() };
-        (life.member.store.get(), life.member.peer_stores[1 - life.index].get())
+        let Some(incarnation) = self.incarnation.upgrade() else { return Default::default() };
+        (incarnation.member.store.get(), incarnation.member.peer_stores[1 - incarnation.index].get())
     }
 
     fn peer_trouble(&self) -> String {
@@ -464,19 +478,22 @@ impl ClusterContext for NodeContext {
     }
 
     fn promised(&self, volume: VolumeId) -> u32 {
-        let Some(life) = self.life.upgrade() else { return u32::MAX };
-        life.cluster.rooms[life.index].promised.borrow().get(&volume).copied().unwrap_or(0)
+        let Some(incarnation) = self.incarnation.upgrade() else { return u32::MAX };
+        incarnation.cluster.rooms[incarnation.index].promised.borrow().get(&volume).copied().unwrap_or(0)
     }
 
     fn save_promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool> {
-        let life = self.life.upgrade();
+        let incarnation = self.incarnation.upgrade();
         Box::pin(async move {
-            let Some(life) = life else { return false };
-            let at_random = micros(life.world.random() % 300);
-            let held =
-                if volume == VOLUMES[0] { life.cluster.hold_next_promise[life.index].take() } else { None };
-            life.world.sleep(held.unwrap_or(at_random)).await;
-            let mut promised = life.cluster.rooms[life.index].promised.borrow_mut();
+            let Some(incarnation) = incarnation else { return false };
+            let at_random = micros(incarnation.world.random() % 300);
+            let held = if volume == VOLUMES[0] {
+                incarnation.cluster.hold_next_promise[incarnation.index].take()
+            } else {
+                None
+            };
+            incarnation.world.sleep(held.unwrap_or(at_random)).await;
+            let mut promised = incarnation.cluster.rooms[incarnation.index].promised.borrow_mut();
             let saved = promised.entry(volume).or_insert(0);
             *saved = epoch.max(*saved);
             true
@@ -484,8 +501,8 @@ impl ClusterContext for NodeContext {
     }
 
     fn event(&self, _volume: &VolumeRecord, message: String) {
-        if let Some(life) = self.life.upgrade() {
-            life.cluster.trace(|| format!("{} reports: {message}", NAMES[life.index]));
+        if let Some(incarnation) = self.incarnation.upgrade() {
+            incarnation.cluster.trace(|| format!("{} reports: {message}", NAMES[incarnation.index]));
         }
     }
 }
@@ -493,7 +510,7 @@ impl ClusterContext for NodeContext {
 /// The metadata that a replica keeps in its store.
 struct ReplicaRecords {
     store: Rc<Store>,
-    life: Weak<Incarnation>,
+    incarnation: Weak<Incarnation>,
 }
 
 pub(super) fn recorded_coverage(store: &Store, volume: VolumeId) -> Coverage {
@@ -505,7 +522,7 @@ pub(super) fn recorded_coverage(store: &Store, volume: VolumeId) -> Coverage {
 impl ReplicaRecords {
     /// The volume's record in this node's copy of the control state.
     fn record(&self, volume: VolumeId) -> Option<VolumeRecord> {
-        self.life.upgrade()?.member.state().volume_by_id(volume).cloned()
+        self.incarnation.upgrade()?.member.state().volume_by_id(volume).cloned()
     }
 }
 

@@ -37,17 +37,17 @@ pub(super) fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
     run_with(seed, false, live)
 }
 
-/// Runs `lives` on a new cluster.
+/// Runs `workload` on a new cluster.
 pub(super) fn run_with<F: Future<Output = Result<(), String>>>(
     seed: u64,
     is_orderly: bool,
-    lives: impl FnOnce(Rc<Cluster>) -> F,
+    workload: impl FnOnce(Rc<Cluster>) -> F,
 ) -> Result<(CoverageCounts, u64), String> {
     let cluster = Cluster::new(seed, is_orderly);
     let (executor, clock) = (cluster.executor.clone(), cluster.clock.clone());
-    let lives = Box::pin(lives(cluster.clone()));
+    let workload = Box::pin(workload(cluster.clone()));
     let outcome =
-        catch_unwind(AssertUnwindSafe(|| executor.block_on(select(lives, clock.sleep(RUN_TIMEOUT)))));
+        catch_unwind(AssertUnwindSafe(|| executor.block_on(select(workload, clock.sleep(RUN_TIMEOUT)))));
     let outcome = outcome.map_err(|panic| format!("assertion: {}", message(&*panic))).and_then(|ended| {
         match ended.map_err(|stuck| stuck.to_string())? {
             Either::Left((outcome, _)) => outcome,
@@ -348,8 +348,9 @@ pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
 
 /// Whether a node has refused its pool. The daemon then exits, and the service manager starts it again.
 fn has_refused_pool(cluster: &Cluster, node: usize) -> bool {
-    let has_refused =
-        |life: Rc<Incarnation>| life.data().is_none() && life.member.store.get() == StoreHealth::Gone;
+    let has_refused = |incarnation: Rc<Incarnation>| {
+        incarnation.data().is_none() && incarnation.member.store.get() == StoreHealth::Gone
+    };
     cluster.incarnation(node).is_some_and(has_refused)
 }
 
@@ -475,7 +476,7 @@ const REQUIRED_COVERAGE: [&str; 55] = [
 ];
 
 #[test]
-fn random_lives_of_the_cluster_lose_nothing() {
+fn random_runs_of_the_cluster_lose_nothing() {
     run_seeds("cluster", CI_SEEDS, &REQUIRED_COVERAGE, run);
 }
 

@@ -27,7 +27,7 @@ use gemel_pair::ServedStore;
 use gemel_store::Store;
 use gemel_store_api::{ChangeLog, SnapshotStore};
 use gemel_testkit::linearizability::{Action, Event};
-use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+use gemel_volume::snapshot::{RecoveryPointKind, SnapshotKind, SnapshotRecord};
 use gemel_volume::{PruneRule, SnapshotError, Volume};
 
 /// All snapshots that were ever requested.
@@ -346,7 +346,7 @@ impl Cluster {
         let is_taken = |record: &SnapshotRecord| all.iter().any(|known| known.name == record.name);
         // A recovery point may exist although it was never acknowledged.
         let kept = |record: &SnapshotRecord| {
-            matches!(record.kind, SnapshotKind::BeforeResync | SnapshotKind::Moment { .. })
+            matches!(record.kind, SnapshotKind::BeforeResync | RecoveryPointKind { .. })
         };
         if listed.iter().any(|(_, record)| !is_taken(record) && !kept(record)) {
             self.fail(format!("{volume:?} has snapshots that were never taken: {listed:?}"));
@@ -493,11 +493,11 @@ async fn random_operation(cluster: &Cluster, volume: VolumeId) {
         5 => drop(cluster.check_list(volume).await),
         _ if cluster.setting.has_window && random.below(3) == 0 => {
             if random.below(4) > 0 {
-                cluster.take_moment(volume).await;
+                cluster.take_recovery_point(volume).await;
             } else {
                 let since_ms = (cluster.clock.now().0 / 1000).saturating_sub(random.below(100_000));
-                let surplus = if random.below(8) > 0 { PruneRule::Before(since_ms) } else { PruneRule::All };
-                cluster.drop_moments(volume, surplus).await;
+                let rule = if random.below(8) > 0 { PruneRule::Before(since_ms) } else { PruneRule::All };
+                cluster.drop_recovery_points(volume, rule).await;
             }
         }
         6 if cluster.setting.rolls_back => {

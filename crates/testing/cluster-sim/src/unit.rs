@@ -82,8 +82,8 @@ impl DataPlane {
 
     /// Frees the space of purged volumes, clones first, once they are no longer served.
     async fn purge(&self, state: &ControlState) {
-        let life = self.incarnation();
-        let node = name(life.index);
+        let incarnation = self.incarnation();
+        let node = name(incarnation.index);
         let awaited = state.tombstones().filter(|(_, tombstone)| tombstone.awaiting.contains(&node));
         for volume in Vec::from_iter(awaited.map(|(id, _)| id)).into_iter().rev() {
             let is_served = self.luns.borrow().get(&volume).is_some_and(|lun| lun.unit.has_device());
@@ -93,12 +93,12 @@ impl DataPlane {
                 return self.is_awaiting.set(true);
             }
             self.luns.borrow_mut().remove(&volume);
-            drop(life.member.propose(Command::VolumePurged { volume, node: node.clone() }));
+            drop(incarnation.member.propose(Command::VolumePurged { volume, node: node.clone() }));
         }
     }
 
     fn present(self: &Rc<Self>, record: &VolumeRecord) -> ExportedLun {
-        let life = self.incarnation();
+        let incarnation = self.incarnation();
         let identity = Identity {
             volume: record.name.to_string(),
             uuid: [record.id.0 as u8; 16],
@@ -109,14 +109,21 @@ impl DataPlane {
             non_rotating: true,
         };
         let saver_epoch = Rc::new(Cell::new(record.epoch));
-        let saver =
-            ReservationSaver { life: Rc::downgrade(&life), volume: record.id, epoch: saver_epoch.clone() };
+        let saver = ReservationSaver {
+            incarnation: Rc::downgrade(&incarnation),
+            volume: record.id,
+            epoch: saver_epoch.clone(),
+        };
         let services = Services {
-            runtime: life.world.clone(),
+            runtime: incarnation.world.clone(),
             reservations: Rc::new(saver),
             copies: Rc::new(NoOtherUnits),
             space: Rc::new(UnlimitedSpace),
-            access: Rc::new(Authority { index: life.index, volume: record.id, data: Rc::downgrade(self) }),
+            access: Rc::new(Authority {
+                index: incarnation.index,
+                volume: record.id,
+                data: Rc::downgrade(self),
+            }),
             chunks: ChunkSemaphore::default(),
         };
         let geometry = DeviceGeometry::of_bytes(SIZE_BYTES, record.sector.bytes());
@@ -169,23 +176,23 @@ impl ExportedLun {
 
 /// Gives hosts access to the volumes that the node serves.
 pub(super) struct HostAccess {
-    pub life: Weak<Incarnation>,
+    pub incarnation: Weak<Incarnation>,
     pub luns: Rc<RefCell<BTreeMap<VolumeId, ExportedLun>>>,
 }
 
 impl HostAccess {
     fn attach_volume(&self, record: &VolumeRecord, volume: Volume<ServedStore<Store>>) -> Result<(), String> {
         let luns = self.luns.borrow();
-        let (lun, life) =
-            (luns.get(&record.id).ok_or("no exported LUN")?, self.life.upgrade().ok_or("no node")?);
-        life.cluster.check_epoch(&life, record.id, record.epoch);
-        let period = life.cluster.oracle.begin_service(record.id);
-        life.cluster.trace(|| {
-            format!("{} serves volume {} in epoch {}", NAMES[life.index], record.id.0, record.epoch)
+        let (lun, incarnation) =
+            (luns.get(&record.id).ok_or("no exported LUN")?, self.incarnation.upgrade().ok_or("no node")?);
+        incarnation.cluster.check_epoch(&incarnation, record.id, record.epoch);
+        let period = incarnation.cluster.oracle.begin_service(record.id);
+        incarnation.cluster.trace(|| {
+            format!("{} serves volume {} in epoch {}", NAMES[incarnation.index], record.id.0, record.epoch)
         });
-        let device = Device { volume, period, cluster: life.cluster.clone() };
+        let device = Device { volume, period, cluster: incarnation.cluster.clone() };
         let attached = lun.unit.attach_device(device, &reservations(&lun.record));
-        lun.unit.set_access_states(&lun.access(life.index, AccessState::ActiveOptimized));
+        lun.unit.set_access_states(&lun.access(incarnation.index, AccessState::ActiveOptimized));
         attached.map_err(|error| error.to_string())
     }
 }
@@ -201,11 +208,13 @@ impl Hosts<Store> for HostAccess {
 
     fn detach(&self, volume: VolumeId) -> LocalBoxFuture<'static, ()> {
         let luns = self.luns.borrow();
-        let (Some(lun), Some(life)) = (luns.get(&volume), self.life.upgrade()) else {
+        let (Some(lun), Some(incarnation)) = (luns.get(&volume), self.incarnation.upgrade()) else {
             return Box::pin(std::future::ready(()));
         };
-        life.cluster.trace(|| format!("{} stops serving volume {}", NAMES[life.index], volume.0));
-        lun.unit.set_access_states(&lun.access(life.index, AccessState::Transitioning));
+        incarnation
+            .cluster
+            .trace(|| format!("{} stops serving volume {}", NAMES[incarnation.index], volume.0));
+        lun.unit.set_access_states(&lun.access(incarnation.index, AccessState::Transitioning));
         lun.unit.detach_device()
     }
 
@@ -246,7 +255,7 @@ impl AccessAuthority for Authority {
 
 /// Keeps reservations in the control state.
 struct ReservationSaver {
-    life: Weak<Incarnation>,
+    incarnation: Weak<Incarnation>,
     volume: VolumeId,
     epoch: Rc<Cell<u32>>,
 }
@@ -255,15 +264,22 @@ impl ReservationStore for ReservationSaver {
     fn save(&self, state: PersistedReservations) -> LocalBoxFuture<'_, Result<(), SaveFailed>> {
         Box::pin(async move {
             let failed = |why: String| SaveFailed(why.into());
-            let life = self.life.upgrade().ok_or_else(|| failed("the node is down".to_owned()))?;
+            let incarnation =
+                self.incarnation.upgrade().ok_or_else(|| failed("the node is down".to_owned()))?;
             let mut epoch = self.epoch.get();
             loop {
-                let known = life.member.state();
+                let known = incarnation.member.state();
                 let record = known.volume_by_id(self.volume).ok_or_else(|| failed("no volume".to_owned()))?;
-                let present = record.epoch_of_server(epoch, &name(life.index), Some(life.member.life));
+                let present = record.epoch_of_server(
+                    epoch,
+                    &name(incarnation.index),
+                    Some(incarnation.member.incarnation_id),
+                );
                 let present = present.ok_or_else(|| failed("it is not served here any more".to_owned()))?;
                 if present > epoch {
-                    life.cluster.count_event("reservation saves in an epoch unknown to the data plane");
+                    incarnation
+                        .cluster
+                        .count_event("reservation saves in an epoch unknown to the data plane");
                 }
                 epoch = present;
                 let command = Command::SaveReservations {
@@ -273,10 +289,10 @@ impl ReservationStore for ReservationSaver {
                     registration_count: state.registrations.len() as u32,
                     encoded: serde_json::to_vec(&state).unwrap(),
                 };
-                match life.clone().propose(command).await {
+                match incarnation.clone().propose(command).await {
                     Some(Ok(_)) => return Ok(()),
                     Some(Err(ProposalError::Rejected(Rejection::StaleReservations { .. }))) => {
-                        life.cluster.count_event("conflicting reservation saves");
+                        incarnation.cluster.count_event("conflicting reservation saves");
                     }
                     Some(Err(ProposalError::Rejected(Rejection::StaleEpoch { .. }))) => {}
                     other => return Err(failed(format!("{other:?}"))),

@@ -114,12 +114,18 @@ fn holds(name: &str, scope: Scope, landmarks: &[&str]) {
     }
 }
 
-fn run(name: &str, scope: Scope, mutant: Option<Mutant>, only_harm: bool, most: usize) -> Report<Action> {
+fn run(
+    name: &str,
+    scope: Scope,
+    mutant: Option<Mutant>,
+    only_harm: bool,
+    max_states: usize,
+) -> Report<Action> {
     let begun = Instant::now();
-    let report = explore(&Protocol { scope, mutant, only_harm }, most);
+    let report = explore(&Protocol { scope, mutant, only_harm }, max_states);
     let outcome = match &report.violation {
         Some(violation) => format!("{} broken", violation.invariant),
-        None if report.states >= most => "not finished".to_owned(),
+        None if report.states >= max_states => "not finished".to_owned(),
         None => "holds".to_owned(),
     };
     println!(

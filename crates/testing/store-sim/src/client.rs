@@ -253,8 +253,8 @@ impl Client {
 
     pub(super) fn extent(&self, volume: u32, blocks: u64) -> Extent {
         let address = self.random.below(blocks);
-        let longest = if self.random.chance(50_000) { 64 } else { 6 };
-        let count = (1 + self.random.below(longest)).min(blocks - address);
+        let max_count = if self.random.chance(50_000) { 64 } else { 6 };
+        let count = (1 + self.random.below(max_count)).min(blocks - address);
         Extent { volume, address, count }
     }
 

@@ -101,8 +101,8 @@ impl PoolUnderTest {
             let _ = store.array().add_spare(spare, self.spare_disks.identity(), false).await;
         }
         for _ in 0..random.below(5) {
-            let moment = Duration::from_micros(random.below(lifetime.as_micros() as u64 / 3 + 1));
-            executor_sleep(executor, moment).await;
+            let delay = Duration::from_micros(random.below(lifetime.as_micros() as u64 / 3 + 1));
+            executor_sleep(executor, delay).await;
             if store.is_offline() {
                 return Ok(());
             }

@@ -77,7 +77,7 @@ pub fn run_theme(seed: u64, theme: Theme) -> Result<Report, String> {
     plan.rolls_back = plan.snapshots && plan.has_room_for_tenants && seed.is_multiple_of(4);
     plan.tenants |= plan.rolls_back;
     plan.retires = !seed.is_multiple_of(2);
-    // Without MACs, a torn stripe cannot always be told from a forgery.
+    // Without MACs, a torn stripe cannot always be distinguished from a forgery.
     plan.upgrades = !plan.forges && seed % 5 == 2;
     // Defragmentation reads from the disks.
     plan.defragments = theme != Theme::WritesOnly && seed % 3 == 1;
@@ -538,10 +538,10 @@ impl PoolUnderTest {
 
     /// Injects the faults that affect all disks at once in this incarnation.
     async fn inject_pool_fault(&self, executor: &Executor, random: &Random, lifetime: Duration) {
-        let moment = |share: u64| lifetime.mul_f64(share as f64 / 100.0);
+        let delay_at = |share: u64| lifetime.mul_f64(share as f64 / 100.0);
         match self.plan.theme {
             Theme::AllDisksGone if random.coin() => {
-                executor_sleep(executor, moment(random.below(100))).await;
+                executor_sleep(executor, delay_at(random.below(100))).await;
                 let lose_cache = random.coin();
                 self.media().iter().for_each(|medium| medium.disappear(lose_cache));
                 self.note(|report| report.all_disks_gone += 1);
@@ -556,7 +556,7 @@ impl PoolUnderTest {
                     medium.limit_space(Some(limit));
                 }
                 self.site.starved.set(true);
-                executor_sleep(executor, moment(random.below(150))).await;
+                executor_sleep(executor, delay_at(random.below(150))).await;
                 self.media().iter().for_each(|medium| medium.limit_space(None));
                 // Waiting writers retry every half second.
                 executor_sleep(executor, Duration::from_secs(2)).await;
@@ -758,7 +758,7 @@ fn trace(what: impl FnOnce() -> String) {
     thread_local! {
         static IS_TRACING: bool = std::env::var("LIVE").is_ok();
     }
-    if IS_TRACING.with(|is_told| *is_told) {
+    if IS_TRACING.with(|is_on| *is_on) {
         println!("{}", what());
     }
 }

@@ -73,14 +73,14 @@ pub fn is_linearizable<A: Step>(initial: A::State, events: &[Event<A>]) -> bool 
 /// When more than 128 operations are open at a time.
 #[must_use]
 pub fn first_contradiction<A: Step>(initial: A::State, events: &[Event<A>]) -> Option<usize> {
-    let mut moments = Vec::with_capacity(2 * events.len());
+    let mut endpoints = Vec::with_capacity(2 * events.len());
     for (index, event) in events.iter().enumerate() {
-        moments.push((event.called, false, index));
-        moments.push((event.ended, true, index));
+        endpoints.push((event.called, false, index));
+        endpoints.push((event.ended, true, index));
     }
-    moments.sort_unstable();
+    endpoints.sort_unstable();
     let mut worlds = PossibleStates::new(initial);
-    for (_, is_end, index) in moments {
+    for (_, is_end, index) in endpoints {
         if !is_end {
             worlds.open(index, events[index].is_optional);
         } else if !worlds.close(events, index) {
@@ -132,9 +132,9 @@ impl<S: Clone + Eq + Hash> PossibleStates<S> {
         self.optional &= !bit;
         for ((done, state), sets) in std::mem::take(&mut self.explained) {
             if is_optional || done & bit != 0 {
-                let least = self.explained.entry((done & !bit, state)).or_default();
+                let minimal = self.explained.entry((done & !bit, state)).or_default();
                 for others in sets {
-                    add_least(least, others & !bit);
+                    add_minimal(minimal, others & !bit);
                 }
             }
         }
@@ -169,17 +169,17 @@ impl<S: Clone + Eq + Hash> PossibleStates<S> {
 
     /// Adds a state. Returns false if a known state already subsumes it.
     fn add(&mut self, done: u128, state: &S, others: u128) -> bool {
-        add_least(self.explained.entry((done, state.clone())).or_default(), others)
+        add_minimal(self.explained.entry((done, state.clone())).or_default(), others)
     }
 }
 
 /// Adds a set to the minimal sets, unless a subset of it is present.
-fn add_least(least: &mut Vec<u128>, others: u128) -> bool {
-    if least.iter().any(|known| known & others == *known) {
+fn add_minimal(minimal: &mut Vec<u128>, others: u128) -> bool {
+    if minimal.iter().any(|known| known & others == *known) {
         return false;
     }
-    least.retain(|known| known & others != others);
-    least.push(others);
+    minimal.retain(|known| known & others != others);
+    minimal.push(others);
     true
 }
 

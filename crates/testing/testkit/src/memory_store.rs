@@ -34,13 +34,13 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// An empty store whose operations each take up to `longest_delay`. With zero they complete immediately.
+    /// An empty store whose operations each take up to `max_delay`. With zero they complete immediately.
     #[must_use]
-    pub fn new(runtime: RuntimeHandle, longest_delay: Duration) -> Self {
+    pub fn new(runtime: RuntimeHandle, max_delay: Duration) -> Self {
         Self {
             shared: Rc::new(Shared {
                 runtime,
-                longest_delay,
+                max_delay,
                 zeros: AlignedBuf::zeroed(BLOCK_SIZE).freeze(),
                 log: RefCell::default(),
                 blocks: RefCell::default(),
@@ -81,8 +81,8 @@ impl MemoryStore {
     }
 
     /// Limits the snapshots of each volume.
-    pub fn limit_snapshots(&self, most: usize) {
-        self.shared.max_snapshots.set(most);
+    pub fn limit_snapshots(&self, max: usize) {
+        self.shared.max_snapshots.set(max);
     }
 
     /// Sets the result of [`BlockStore::reach`].
@@ -427,7 +427,7 @@ fn data_count(block: &Block) -> u64 {
 
 struct Shared {
     runtime: RuntimeHandle,
-    longest_delay: Duration,
+    max_delay: Duration,
     zeros: Bytes,
     /// Appends in the order of their calls, until they settle.
     log: RefCell<VecDeque<Entry>>,
@@ -461,9 +461,9 @@ struct Shared {
 
 impl Shared {
     async fn delay(&self) {
-        let longest_ns = u64::try_from(self.longest_delay.as_nanos()).unwrap_or(u64::MAX);
-        if longest_ns > 0 {
-            self.runtime.sleep(Duration::from_nanos(self.runtime.random() % longest_ns)).await;
+        let max_ns = u64::try_from(self.max_delay.as_nanos()).unwrap_or(u64::MAX);
+        if max_ns > 0 {
+            self.runtime.sleep(Duration::from_nanos(self.runtime.random() % max_ns)).await;
         }
     }
 

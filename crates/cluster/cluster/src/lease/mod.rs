@@ -74,7 +74,7 @@ pub struct LeaseRequest {
 #[derive(Debug)]
 pub struct Holder {
     terms: LeaseTerms,
-    life: u64,
+    incarnation: u64,
     last_number: u64,
     /// Requests that may still be granted, and when they were made.
     asked: VecDeque<(u64, u64)>,
@@ -84,12 +84,12 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// A holder without a lease. `life` must be a new incarnation number.
+    /// A holder without a lease. `incarnation` must be a new incarnation number.
     #[must_use]
-    pub fn new(terms: LeaseTerms, life: u64) -> Self {
+    pub fn new(terms: LeaseTerms, incarnation: u64) -> Self {
         Self {
             terms,
-            life,
+            incarnation,
             last_number: 0,
             asked: VecDeque::new(),
             held_until_ms: 0,
@@ -109,13 +109,14 @@ impl Holder {
             self.asked.pop_front();
         }
         self.asked.push_back((self.last_number, now_ms));
-        Some(LeaseRequest { life: self.life, number: self.last_number })
+        Some(LeaseRequest { life: self.incarnation, number: self.last_number })
     }
 
     /// Handles a grant, however late it arrives.
     pub fn handle_grant(&mut self, now_ms: u64, grant: LeaseRequest) {
         let asked = self.asked.iter().find(|(number, _)| *number == grant.number);
-        let Some((_, asked_ms)) = asked.filter(|_| grant.life == self.life && !self.has_stopped) else {
+        let Some((_, asked_ms)) = asked.filter(|_| grant.life == self.incarnation && !self.has_stopped)
+        else {
             return;
         };
         let from_ms = if mutant::is(Mutant::LeaseFromArrival) { now_ms } else { *asked_ms };
@@ -139,7 +140,7 @@ impl Holder {
         self.has_stopped = true;
         self.held_until_ms = 0;
         self.asked.clear();
-        LeaseRequest { life: self.life, number: self.last_number }
+        LeaseRequest { life: self.incarnation, number: self.last_number }
     }
 
     /// Resumes requests after a release. Earlier grants no longer count.

@@ -277,7 +277,7 @@ impl<M: Medium> Quorum<M> {
         others.any(|(name, peer)| peer.kind == SeatKind::Node && counts(name))
     }
 
-    fn is_told_of_other_node(&self) -> bool {
+    fn is_other_node_reported_up(&self) -> bool {
         let leader = self.leadership.leader;
         let is_leading_witness =
             |peer: &PeerInfo| peer.kind == SeatKind::Witness && Some(peer.member) == leader;
@@ -368,18 +368,25 @@ impl<M: Medium> Quorum<M> {
             is_changing_voters: self.member.is_changing_voters(),
             applied_index: self.member.applied_index(),
             failure: self.failure.clone().map(String::from),
-            is_told_of_other_node: self.is_told_of_other_node(),
+            is_told_of_other_node: self.is_other_node_reported_up(),
         }
     }
 
     /// The store health to report to the other members, given the actual one. A node that has dropped out of the quorum
     /// gets no lease, so its peer must serve. It still works as a replica, so it reports `Stuck` rather than `Gone`.
     #[must_use]
-    pub fn told_health(&self, store: StoreHealth) -> StoreHealth {
+    pub fn reported_health(&self, store: StoreHealth) -> StoreHealth {
         match store {
             StoreHealth::Well if self.failure.is_some() => StoreHealth::Stuck,
             _ => store,
         }
+    }
+
+    /// The former name of [`Self::reported_health`].
+    #[deprecated(note = "renamed to `reported_health`")]
+    #[must_use]
+    pub fn told_health(&self, store: StoreHealth) -> StoreHealth {
+        self.reported_health(store)
     }
 
     fn own(&self) -> MemberId {

@@ -13,7 +13,7 @@ use gemel_message::Message;
 
 /// The pending commands of this process.
 pub(super) struct Proposals {
-    life: u64,
+    incarnation: u64,
     last_number: u64,
     open: BTreeMap<u64, PendingProposal>,
     /// Log index and number of each proposal that this member appended to its own log as leader.
@@ -41,14 +41,14 @@ enum Phase {
 }
 
 impl Proposals {
-    pub(super) fn new(life: u64) -> Self {
-        Self { life, last_number: 0, open: BTreeMap::new(), placed: BTreeSet::new() }
+    pub(super) fn new(incarnation: u64) -> Self {
+        Self { incarnation, last_number: 0, open: BTreeMap::new(), placed: BTreeSet::new() }
     }
 
     pub(super) fn open(&mut self, now_ms: u64, command: &Command, effects: &mut VecDeque<Effect>) -> u64 {
         self.last_number += 1;
         let number = self.last_number;
-        let entry = encode_entry(ProposalId { life: self.life, number }, command);
+        let entry = encode_entry(ProposalId { life: self.incarnation, number }, command);
         let mut refuse = |error| effects.push_back(Effect::Decided { number, result: Err(error) });
         if entry.len() > MAX_ENTRY_BYTES {
             refuse(ProposalError::TooLarge);
@@ -94,7 +94,7 @@ impl Proposals {
 
     /// Handles a leader's refusal of a proposal.
     pub(super) fn handle_not_proposed(&mut self, now_ms: u64, proposal: ProposalId, leader: MemberId) {
-        let open = self.open.get_mut(&proposal.number).filter(|_| proposal.life == self.life);
+        let open = self.open.get_mut(&proposal.number).filter(|_| proposal.life == self.incarnation);
         let Some(open) = open.filter(|open| open.phase == Phase::Sent(leader)) else { return };
         open.handed_out -= 1;
         open.phase = Phase::Waiting;
@@ -121,7 +121,7 @@ impl Proposals {
         result: Result<Outcome, Rejection>,
         effects: &mut VecDeque<Effect>,
     ) {
-        if proposal.life == self.life && self.open.remove(&proposal.number).is_some() {
+        if proposal.life == self.incarnation && self.open.remove(&proposal.number).is_some() {
             let result = result.map_err(ProposalError::Rejected);
             effects.push_back(Effect::Decided { number: proposal.number, result });
         }

@@ -69,7 +69,7 @@ struct World {
     network: Vec<(usize, usize, Message)>,
     links: BTreeSet<(usize, usize)>,
     lossy: bool,
-    next_life: u64,
+    next_incarnation: u64,
     /// The newest format that each member supports.
     formats: [u32; 3],
     /// Which members report their links and use the reports of others.
@@ -138,7 +138,7 @@ impl World {
             network: Vec::new(),
             links: BTreeSet::new(),
             lossy: false,
-            next_life: 1,
+            next_incarnation: 1,
             formats: [format; 3],
             say: [true; 3],
             states: BTreeMap::new(),
@@ -163,9 +163,10 @@ impl World {
 
     fn run_member(&mut self, seat: usize, member: Member<MemoryMedium>) {
         let kind = if seat == 2 { SeatKind::Witness } else { SeatKind::Node };
-        let (life, newest_format) = (self.next_life, self.formats[seat]);
-        let setup = Setup { name: name(seat), kind, life, terms: LeaseTerms::LAN, newest_format };
-        self.next_life += 1;
+        let (incarnation, newest_format) = (self.next_incarnation, self.formats[seat]);
+        let setup =
+            Setup { name: name(seat), kind, life: incarnation, terms: LeaseTerms::LAN, newest_format };
+        self.next_incarnation += 1;
         let own = &mut self.seats[seat];
         (own.lease, own.decided) = (Lease::default(), BTreeMap::new());
         own.quorum = Some(Quorum::new(member, setup, self.now_ms));

@@ -245,10 +245,10 @@ impl<M: Medium> Member<M> {
     /// Treats a snapshot that is not acknowledged in time as lost, so that it is sent again.
     fn expire_sent_snapshots(&mut self) {
         self.snapshots_sent.values_mut().for_each(|ticks| *ticks += 1);
-        let patience = self.snapshot_timeout_ticks;
+        let timeout = self.snapshot_timeout_ticks;
         let node = &mut self.node;
         self.snapshots_sent.retain(|member, ticks| {
-            let is_lost = *ticks > patience;
+            let is_lost = *ticks > timeout;
             if is_lost {
                 node.report_snapshot(*member, SnapshotStatus::Failure);
             }

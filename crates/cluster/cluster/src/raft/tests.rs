@@ -111,7 +111,7 @@ struct World {
     chosen: BTreeMap<u64, (LogPosition, Vec<u8>, u64)>,
     acknowledged: BTreeSet<LogPosition>,
     next_number: u64,
-    lost_lives: u32,
+    lost_logs: u32,
     sometimes: BTreeSet<&'static str>,
     trace: DefaultHasher,
 }
@@ -134,24 +134,24 @@ impl World {
             chosen: BTreeMap::new(),
             acknowledged: BTreeSet::new(),
             next_number: 1,
-            lost_lives: 0,
+            lost_logs: 0,
             sometimes: BTreeSet::new(),
             trace: DefaultHasher::new(),
         };
-        let identity = world.begin_life(0);
+        let identity = world.new_identity(0);
         world.chosen.insert(1, (LogPosition { index: 1, term: 1 }, Vec::new(), 0));
         let medium = world.seats[0].medium.clone();
         let founder = Member::found(medium, identity, SEATS[0], &0u64.to_le_bytes(), timing(0)).unwrap();
         world.seats[0].member = Some(founder);
         for seat in 1..3 {
-            let identity = world.begin_life(seat);
+            let identity = world.new_identity(seat);
             let medium = world.seats[seat].medium.clone();
             world.seats[seat].member = Some(Member::join(medium, identity, timing(seat)).unwrap());
         }
         world
     }
 
-    fn begin_life(&mut self, seat: usize) -> Identity {
+    fn new_identity(&mut self, seat: usize) -> Identity {
         let member = MemberId(self.random.random_range(1..u64::MAX));
         self.seats[seat].id = Some(member);
         self.seat_of.insert(member, seat);
@@ -248,9 +248,9 @@ impl World {
                 Effect::Committed { place, entry } => self.committed(seat, place, entry)?,
                 Effect::Restored { index, snapshot } => self.restored(seat, index, &snapshot)?,
                 Effect::BarrierReached { token } => {
-                    let least = self.seats[seat].barriers.remove(&token).unwrap_or(0);
-                    if self.seats[seat].applied_index < least {
-                        return Err(format!("barrier {token} reached before entry {least}"));
+                    let min_index = self.seats[seat].barriers.remove(&token).unwrap_or(0);
+                    if self.seats[seat].applied_index < min_index {
+                        return Err(format!("barrier {token} reached before entry {min_index}"));
                     }
                     self.sometimes.insert("barrier reached");
                 }
@@ -384,7 +384,7 @@ impl World {
         let others_are_whole = (0..3)
             .filter(|other| *other != seat)
             .all(|other| self.seats[other].member.is_some() && self.seats[other].applied_index >= last);
-        if !is_settled || !others_are_whole || self.seats[seat].member.is_some() || self.lost_lives > 2 {
+        if !is_settled || !others_are_whole || self.seats[seat].member.is_some() || self.lost_logs > 2 {
             return;
         }
         let medium = self.seats[seat].medium.clone();
@@ -394,7 +394,7 @@ impl World {
         } else if !medium.damage(&mut self.random) {
             return;
         }
-        self.lost_lives += 1;
+        self.lost_logs += 1;
         self.seats[seat].last_id = self.seats[seat].id.take();
     }
 
@@ -432,7 +432,7 @@ impl World {
                 self.seats[seat].id = Some(member);
                 Identity { member, cluster: CLUSTER }
             }
-            None => self.begin_life(seat),
+            None => self.new_identity(seat),
         };
         Member::join(medium, identity, timing(seat))
     }

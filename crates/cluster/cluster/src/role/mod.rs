@@ -21,7 +21,7 @@ use super::state::volume::{Transition, VolumeRecord};
 pub struct Role {
     own: NodeName,
     /// The incarnation: a random number of the process.
-    life: u64,
+    incarnation: u64,
     /// The newest epoch that earlier incarnations of the node may have served.
     promised_before: u32,
     view: Option<VolumeRecord>,
@@ -88,13 +88,13 @@ pub struct Preconditions {
 }
 
 impl Role {
-    /// The role of a node that has just started: it has no record and serves nothing. `life` is the incarnation number
+    /// The role of a node that has just started: it has no record and serves nothing. `incarnation` is the number
     /// under which this process proposes. `promised_before` is the newest promised epoch found on disk; earlier
     /// incarnations served no handed-over epoch beyond it. (The first state that a process sees may be older than the
     /// last one that its predecessor saw.)
     #[must_use]
-    pub fn new(own: NodeName, life: u64, promised_before: u32) -> Self {
-        Self { own, life, promised_before, view: None, serving: None, undecided: Vec::new() }
+    pub fn new(own: NodeName, incarnation: u64, promised_before: u32) -> Self {
+        Self { own, incarnation, promised_before, view: None, serving: None, undecided: Vec::new() }
     }
 
     /// Handles a committed record. Records older than the last one are ignored.
@@ -103,8 +103,9 @@ impl Role {
         if known.is_some_and(|known| record.epoch <= known) {
             return RoleChange::Stay;
         }
-        let is_of_this_life = record.proposer_life == self.life || mutant::is(Mutant::ForeignEpochTaken);
-        let is_own = is_of_this_life && self.undecided.iter().any(|proposed| proposed.is(record));
+        let is_of_this_incarnation =
+            record.proposer_life == self.incarnation || mutant::is(Mutant::ForeignEpochTaken);
+        let is_own = is_of_this_incarnation && self.undecided.iter().any(|proposed| proposed.is(record));
         let is_handing_over = matches!(record.began_by, Some(Transition::Move | Transition::Yield));
         let is_new = record.epoch > self.promised_before || mutant::is(Mutant::HandedOverTwice);
         let is_handed_over = is_handing_over && known.is_some() && is_new;
@@ -161,13 +162,13 @@ impl Role {
         &mut self,
         transition: Transition,
         peer: &NodeName,
-        circumstances: Preconditions,
+        preconditions: Preconditions,
     ) -> Option<Proposed> {
         let view = self.view.as_ref()?;
         let is_member = view.in_sync.contains(&self.own);
         let (is_primary, is_serving) = (view.primary == self.own, self.serving.is_some());
         let is_both = view.in_sync.len() == 2;
-        let Preconditions { is_drained, is_peer_complete, is_peer_ahead } = circumstances;
+        let Preconditions { is_drained, is_peer_complete, is_peer_ahead } = preconditions;
         let is_allowed = match transition {
             Transition::Yield => is_primary && !is_serving && is_both,
             Transition::Restart => {

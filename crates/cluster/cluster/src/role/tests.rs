@@ -34,7 +34,7 @@ struct World {
     records: Vec<VolumeRecord>,
     /// What each node has promised durably.
     promised: [u32; 2],
-    lives: u64,
+    incarnations: u64,
     /// Which incarnation of which node has served each epoch.
     served: BTreeMap<u32, (usize, u64)>,
 }
@@ -47,7 +47,7 @@ impl World {
             open: Vec::new(),
             records: Vec::new(),
             promised: [0; 2],
-            lives: 2,
+            incarnations: 2,
             served: BTreeMap::new(),
         };
         world.apply(Command::CreateCluster {
@@ -79,7 +79,7 @@ impl World {
     }
 
     fn propose(&mut self, node: usize, transition: Transition) -> bool {
-        let life = self.roles[node].life;
+        let incarnation = self.roles[node].incarnation;
         let Some(proposed) = self.roles[node].propose(transition, &name(1 - node), READY) else {
             return false;
         };
@@ -87,11 +87,11 @@ impl World {
             // A node promises an epoch before it serves it.
             self.promised[node] = self.promised[node].max(proposed.expected_epoch + 1);
         }
-        self.open.push((life, proposed));
+        self.open.push((incarnation, proposed));
         true
     }
 
-    fn commit(&mut self, (life, proposed): (u64, Proposed)) -> bool {
+    fn commit(&mut self, (incarnation, proposed): (u64, Proposed)) -> bool {
         let first_sequence = u64::from(proposed.expected_epoch) * 10;
         let Proposed { expected_epoch, transition, primary, in_sync } = proposed;
         let begin = Command::BeginEpoch {
@@ -103,7 +103,8 @@ impl World {
             first_sequence,
             reason: String::new(),
         };
-        let is_applied = self.state.apply_proposed(self.state.applied_index() + 1, life, begin).is_ok();
+        let is_applied =
+            self.state.apply_proposed(self.state.applied_index() + 1, incarnation, begin).is_ok();
         if is_applied {
             self.records.push(self.record());
         }
@@ -118,9 +119,9 @@ impl World {
     fn learn_epoch(&mut self, node: usize, epoch: usize, is_saved: bool) -> RoleChange {
         let turn = self.roles[node].handle_record(&self.records[epoch]);
         if let RoleChange::Begin { epoch, .. } | RoleChange::Continue { epoch } = turn {
-            let life = self.roles[node].life;
-            let first = *self.served.entry(epoch).or_insert((node, life));
-            assert_eq!(first, (node, life), "epoch {epoch} is served twice (I8)");
+            let incarnation = self.roles[node].incarnation;
+            let first = *self.served.entry(epoch).or_insert((node, incarnation));
+            assert_eq!(first, (node, incarnation), "epoch {epoch} is served twice (I8)");
         }
         let promised = match turn {
             RoleChange::Stay => 0,
@@ -134,8 +135,8 @@ impl World {
     }
 
     fn restart(&mut self, node: usize) {
-        self.lives += 1;
-        self.roles[node] = Role::new(name(node), self.lives, self.promised[node]);
+        self.incarnations += 1;
+        self.roles[node] = Role::new(name(node), self.incarnations, self.promised[node]);
     }
 }
 
@@ -143,8 +144,8 @@ fn name(node: usize) -> NodeName {
     NAMES[node].parse().unwrap()
 }
 
-fn role(name: &str, life: u64) -> Role {
-    Role::new(name.parse().unwrap(), life, 0)
+fn role(name: &str, incarnation: u64) -> Role {
+    Role::new(name.parse().unwrap(), incarnation, 0)
 }
 
 const HERE: Durable = Durable { is_local: true, at_peer_in_epoch: None };

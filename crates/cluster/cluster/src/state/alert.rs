@@ -174,14 +174,14 @@ mod tests {
 
     #[test]
     fn only_scheme_and_host_of_a_webhook_are_shown() {
-        for (url, told) in [
+        for (url, displayed) in [
             ("https://hooks.example.org/services/T0/B0/secret", "https://hooks.example.org"),
             ("https://anne:secret@[::1]:8443/?key=secret", "https://[::1]:8443"),
             ("http://pager?token=secret@x", "http://pager"),
             ("http://pager#secret", "http://pager"),
         ] {
             let channel = Channel::Webhook { url: Secret::new(url.to_owned()), token: None };
-            assert_eq!(channel.to_string(), told);
+            assert_eq!(channel.to_string(), displayed);
         }
     }
 }

@@ -22,7 +22,7 @@ pub struct VolumeLimits {
 impl VolumeLimits {
     /// Checks that the quota covers the reserved space, and that the limits do not make hosts time out.
     pub(super) fn check(&self) -> Result<(), Rejection> {
-        let in_range = |limit: u64, least: u64| limit == 0 || limit >= least;
+        let in_range = |limit: u64, min: u64| limit == 0 || limit >= min;
         if self.quota_bytes > 0 && self.reserved_bytes > self.quota_bytes {
             return Err(Rejection::QuotaBelowReservation);
         }

@@ -168,12 +168,17 @@ impl ControlState {
         self.apply_proposed(index, 0, command)
     }
 
-    /// Applies log entry `index`, which must be greater than [`Self::applied_index`]. `life` is the proposer's
-    /// incarnation, as recorded in the entry.
+    /// Applies log entry `index`, which must be greater than [`Self::applied_index`]. `incarnation` is the
+    /// proposer's, as recorded in the entry.
     ///
     /// # Errors
     /// [`Rejection`] if the state does not allow the command. The entry still counts as applied.
-    pub fn apply_proposed(&mut self, index: u64, life: u64, command: Command) -> Result<Outcome, Rejection> {
+    pub fn apply_proposed(
+        &mut self,
+        index: u64,
+        incarnation: u64,
+        command: Command,
+    ) -> Result<Outcome, Rejection> {
         if index <= self.applied_index {
             return Err(Rejection::AlreadyApplied { index, applied_index: self.applied_index });
         }
@@ -182,7 +187,7 @@ impl ControlState {
             return Err(Rejection::NoCluster);
         }
         self.check_format(&command)?;
-        self.apply_command(life, command)
+        self.apply_command(incarnation, command)
     }
 
     /// Index of the last entry applied.
@@ -263,7 +268,7 @@ impl ControlState {
         }
     }
 
-    fn apply_command(&mut self, life: u64, command: Command) -> Result<Outcome, Rejection> {
+    fn apply_command(&mut self, incarnation: u64, command: Command) -> Result<Outcome, Rejection> {
         match command {
             Command::CreateCluster { name, uuid, created_unix_ms } => {
                 self.create_cluster(Cluster { name, uuid, created_unix_ms })
@@ -323,7 +328,7 @@ impl ControlState {
                 in_sync,
                 first_sequence,
                 reason,
-                life,
+                incarnation,
             }),
             Command::SetHome { volume, home } => self.set_home(&volume, home),
             Command::SetSnapshotSchedule { volume, schedule } => {
@@ -342,7 +347,7 @@ impl ControlState {
             Command::SetPortals { node, portals } => self.set_portals(node, portals),
             Command::SetRoom { member, room } => self.set_room(member, room),
             Command::ForcePrimary { volume, expected_epoch, primary, kept_through, forced_unix_ms: _ } => {
-                self.force_primary(volume, (expected_epoch, life), primary, kept_through)
+                self.force_primary(volume, (expected_epoch, incarnation), primary, kept_through)
             }
             Command::ReportPool { node, pool, last_volume_id, is_rolled_back, copies } => {
                 self.report_pool(node, (pool, last_volume_id, is_rolled_back), copies)

@@ -226,7 +226,7 @@ pub enum Rejection {
     },
     /// A schedule would protect its snapshots for too long.
     ProtectedTooLong {
-        /// The limit.
+        /// The maximum, in days.
         most_days: u64,
     },
     /// The volume has the maximum number of schedules.
@@ -339,18 +339,18 @@ impl ToMessage for Rejection {
             Self::SecretReused { initiator } => message!("chap-secret-reused", initiator),
             Self::StaleSecrets => message!("secrets-stale"),
             Self::BadUserName => message!("chap-user-invalid"),
-            Self::BadSetting { name, least, most } => {
-                message!("setting-out-of-range", name = Message::plain(name), min = least, max = most)
+            Self::BadSetting { name, least: min, most: max } => {
+                message!("setting-out-of-range", name = Message::plain(name), min, max)
             }
-            Self::ProtectedTooLong { most_days } => {
-                message!("schedule-protection-too-long", max_days = most_days)
+            Self::ProtectedTooLong { most_days: max_days } => {
+                message!("schedule-protection-too-long", max_days)
             }
             Self::TooManySchedules { volume, limit } => message!("schedule-limit-reached", volume, limit),
             Self::TooManyScheduled { volume, held, limit } => {
                 message!("schedule-keeps-too-many", volume, count = held, limit)
             }
-            Self::BadLimit { least_iops, least_bytes_per_second } => {
-                message!("volume-limit-too-low", min_iops = least_iops, min_bytes = least_bytes_per_second)
+            Self::BadLimit { least_iops: min_iops, least_bytes_per_second: min_bytes } => {
+                message!("volume-limit-too-low", min_iops, min_bytes)
             }
             Self::QuotaBelowReservation => message!("quota-below-reservation"),
             Self::BadAlert => message!("alert-recipient-invalid"),

@@ -18,8 +18,8 @@ impl ControlState {
         seconds: Option<RetentionSeconds>,
     ) -> Result<Outcome, Rejection> {
         if !seconds.is_none_or(is_possible) {
-            let (least, most) = (u64::from(MIN_SECONDS), u64::from(MAX_SECONDS));
-            return Err(Rejection::BadSetting { name: "retention_seconds", least, most });
+            let (min, max) = (u64::from(MIN_SECONDS), u64::from(MAX_SECONDS));
+            return Err(Rejection::BadSetting { name: "retention_seconds", least: min, most: max });
         }
         let record = self.volume_mut(volume)?;
         let before = std::mem::replace(&mut record.retention_seconds, seconds);

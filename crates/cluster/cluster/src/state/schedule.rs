@@ -69,7 +69,7 @@ impl SnapshotSchedule {
     }
 
     fn check(self) -> Result<(), Rejection> {
-        let out_of = |name, least, most| Err(Rejection::BadSetting { name, least, most });
+        let out_of = |name, min, max| Err(Rejection::BadSetting { name, least: min, most: max });
         if !(MIN_SECONDS..=MAX_SECONDS).contains(&self.every_seconds) {
             out_of("every_seconds", MIN_SECONDS, MAX_SECONDS)
         } else if !(1..=MAX_KEPT).contains(&u64::from(self.keep)) {
@@ -130,8 +130,8 @@ impl SnapshotSchedules {
     /// which means that the clock was set back.
     #[must_use]
     pub fn is_early(&self, next_unix_ms: u64, now_unix_ms: u64) -> bool {
-        let shortest_ms = self.0.first().map_or(u64::MAX, |schedule| schedule.every_ms());
-        now_unix_ms < next_unix_ms && next_unix_ms - now_unix_ms <= shortest_ms
+        let min_interval_ms = self.0.first().map_or(u64::MAX, |schedule| schedule.every_ms());
+        now_unix_ms < next_unix_ms && next_unix_ms - now_unix_ms <= min_interval_ms
     }
 
     /// Checks that these schedules are valid for a volume.

@@ -222,7 +222,7 @@ pub(super) struct Proposal {
     pub in_sync: BTreeSet<NodeName>,
     pub first_sequence: u64,
     pub reason: String,
-    pub life: u64,
+    pub incarnation: u64,
 }
 
 impl ControlState {
@@ -366,7 +366,7 @@ impl ControlState {
             in_sync,
             first_sequence,
             reason,
-            life,
+            incarnation,
         } = proposal;
         if let Some(unknown) = in_sync.iter().find(|node| !self.nodes.contains_key(*node)) {
             return Err(Rejection::NoSuchNode(unknown.clone()));
@@ -382,7 +382,7 @@ impl ControlState {
         }
         let epoch = record.begin(transition, primary, in_sync, first_sequence)?;
         record.reason = reason.chars().take(MAX_REASON).collect();
-        record.proposer_life = life;
+        record.proposer_life = incarnation;
         Ok(Outcome::EpochBegun { epoch })
     }
 
@@ -405,7 +405,7 @@ impl ControlState {
     pub(super) fn force_primary(
         &mut self,
         id: VolumeId,
-        (expected_epoch, life): (u32, u64),
+        (expected_epoch, incarnation): (u32, u64),
         primary: NodeName,
         kept_through: KeptThrough,
     ) -> Result<Outcome, Rejection> {
@@ -427,7 +427,7 @@ impl ControlState {
         record.fork(epoch, kept_through);
         // Discarded writes no longer count as missing.
         record.watermark = record.watermark.min(kept);
-        record.proposer_life = life;
+        record.proposer_life = incarnation;
         record.reason = FORCED_PRIMARY.to_owned();
         Ok(Outcome::EpochBegun { epoch })
     }
@@ -536,13 +536,14 @@ impl VolumeRecord {
     }
 
     /// The epoch in which `node` now decides for the volume, given that it has been serving `epoch`. That is `epoch`
-    /// itself, or the next epoch if this incarnation (`life`) proposed it and only the in-sync set changed; the process
+    /// itself, or the next epoch if `incarnation` proposed it and only the in-sync set changed; the process
     /// learns of that change slightly after the cluster does. No other process can have decided anything in between.
     #[must_use]
-    pub fn epoch_of_server(&self, epoch: u32, node: &NodeName, life: Option<u64>) -> Option<u32> {
+    pub fn epoch_of_server(&self, epoch: u32, node: &NodeName, incarnation: Option<u64>) -> Option<u32> {
         let is_other_set = matches!(self.began_by, Some(Transition::Shrink | Transition::Expand));
-        let goes_on =
-            is_other_set && life == Some(self.proposer_life) && epoch.checked_add(1) == Some(self.epoch);
+        let goes_on = is_other_set
+            && incarnation == Some(self.proposer_life)
+            && epoch.checked_add(1) == Some(self.epoch);
         (self.primary == *node && (self.epoch == epoch || goes_on)).then_some(self.epoch)
     }
 

@@ -232,8 +232,8 @@ fn an_interrupted_resync_resumes_and_observes_its_limit() {
         let elapsed = pair.executor.now().since(began);
         if turn == 2 {
             assert_eq!(outcome, Some(Ok(())));
-            let least = Duration::from_millis(progress.copied_blocks * 4096 / 40_000);
-            assert!(elapsed > least.mul_f64(0.95), "{elapsed:?} for {progress:?}");
+            let min_elapsed = Duration::from_millis(progress.copied_blocks * 4096 / 40_000);
+            assert!(elapsed > min_elapsed.mul_f64(0.95), "{elapsed:?} for {progress:?}");
             assert!(progress.bytes_per_second <= 42_000_000);
             break;
         }

@@ -13,16 +13,16 @@ fn seeds(default: u64) -> u64 {
 }
 
 #[test]
-fn random_lives_of_a_pair_lose_nothing() {
-    lives_lose_nothing(0, 60);
+fn random_runs_of_a_pair_lose_nothing() {
+    runs_lose_nothing(0, 60);
 }
 
 #[test]
-fn random_lives_of_a_pair_lose_nothing_with_the_maps_on_the_disks() {
-    lives_lose_nothing(TREE_SEEDS, 40);
+fn random_runs_of_a_pair_lose_nothing_with_the_maps_on_the_disks() {
+    runs_lose_nothing(TREE_SEEDS, 40);
 }
 
-fn lives_lose_nothing(first: u64, count: u64) {
+fn runs_lose_nothing(first: u64, count: u64) {
     let mut all = Totals::default();
     let first = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(first);
     for seed in first..first + seeds(count) {

@@ -179,7 +179,7 @@ fn a_snapshot_that_one_replica_lacks_is_not_there_yet() {
     });
     assert!(!taking, "nobody has confirmed it");
     assert_eq!(pair.list(&pair.here).len(), 1);
-    assert_eq!(pair.mirror.snapshots(VOLUME), Ok(Vec::new()), "and nobody is told of it");
+    assert_eq!(pair.mirror.snapshots(VOLUME), Ok(Vec::new()), "and it is not listed");
     pair.connect();
     assert_eq!(pair.run(volume.snapshots()).unwrap().len(), 1);
     pair.assert_equal();
@@ -576,7 +576,7 @@ fn the_pre_resync_snapshot_is_deleted_when_space_is_low() {
 }
 
 #[test]
-fn a_group_is_cut_at_one_moment_or_not_at_all() {
+fn a_group_snapshot_is_atomic() {
     let pair = Pair::new(9, Requirement::Local);
     let volume = pair.volume();
     let members = [(volume.clone(), record("group"))];

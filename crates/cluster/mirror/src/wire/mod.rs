@@ -16,7 +16,7 @@ mod tests;
 use bytes::Bytes;
 
 use self::fields::*;
-use super::message::{FromReplica, StreamId, ToReplica};
+use super::message::{FromReplica, Repair, RepairAt, StreamId, ToReplica};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BlockAddress, VolumeId};
@@ -65,9 +65,9 @@ impl ToReplica {
             Self::Snapshots { .. } => 9,
             Self::History { .. } => 10,
             Self::Fetch { .. } => 11,
-            Self::Mend { .. } => 12,
+            Repair { .. } => 12,
             Self::FetchAt { .. } => 13,
-            Self::MendAt { .. } => 14,
+            RepairAt { .. } => 14,
         };
         let mut header = begin(kind, volume, stream);
         let mut data = Vec::new();
@@ -107,7 +107,7 @@ impl ToReplica {
                 put_version(&mut header, *at);
                 header.put_u64(address.0);
             }
-            Self::Mend { version, writes, .. } | Self::MendAt { at: version, writes, .. } => {
+            Repair { version, writes, .. } | RepairAt { at: version, writes, .. } => {
                 put_version(&mut header, *version);
                 data = put_writes(&mut header, writes);
             }
@@ -172,7 +172,7 @@ impl ToReplica {
             12 => {
                 let version = read_version(fields)?;
                 let writes = read_writes(fields, data.clone())?;
-                Self::Mend { volume, stream, version, writes }
+                Repair { volume, stream, version, writes }
             }
             13 => {
                 let (number, at) = (fields.u64()?, read_version(fields)?);
@@ -180,7 +180,7 @@ impl ToReplica {
             }
             14 => {
                 let at = read_version(fields)?;
-                Self::MendAt { volume, stream, at, writes: read_writes(fields, data.clone())? }
+                RepairAt { volume, stream, at, writes: read_writes(fields, data.clone())? }
             }
             _ => return Err(WireError::Malformed),
         };

@@ -69,8 +69,8 @@ fn to_replica(random: &mut ChaCha8Rng) -> ToReplica {
         }
         10 => ToReplica::Fetch { volume, stream, number: random.random(), address },
         12 => ToReplica::FetchAt { volume, stream, number: random.random(), at: version(random), address },
-        13 => ToReplica::MendAt { volume, stream, at: version(random), writes: writes(random) },
-        11 => ToReplica::Mend { volume, stream, version: version(random), writes: writes(random) },
+        13 => RepairAt { volume, stream, at: version(random), writes: writes(random) },
+        11 => Repair { volume, stream, version: version(random), writes: writes(random) },
         0 => ToReplica::Begin { volume, stream },
         1 => ToReplica::Join { volume, stream },
         2 => {

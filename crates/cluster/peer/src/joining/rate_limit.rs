@@ -49,8 +49,8 @@ mod tests {
     fn an_address_is_blocked_for_a_minute_and_others_are_not() {
         let mut guard = RateLimiter::default();
         let [one, other] = ["192.0.2.1", "192.0.2.2"].map(|address| address.parse().unwrap());
-        let told = (0..MAX_WRONG).map(|n| guard.handle_wrong(one, u64::from(n))).collect::<Vec<_>>();
-        assert_eq!(told, [false, false, false, false, true]);
+        let reports = (0..MAX_WRONG).map(|n| guard.handle_wrong(one, u64::from(n))).collect::<Vec<_>>();
+        assert_eq!(reports, [false, false, false, false, true]);
         assert!(!guard.may_try(one, 59_000) && guard.may_try(other, 59_000));
         assert!(guard.may_try(one, 60_001));
         for n in 0..10_000u32 {

@@ -28,7 +28,7 @@ use gemel_message::{Message, ToMessage, message};
 /// Issues and redeems join tokens.
 pub struct JoinService {
     setup: JoinServiceSetup,
-    book: TokenStore,
+    tokens: TokenStore,
     started: Instant,
     // A lock because requests are concurrent, and each must read and write the token file as one step.
     guard: Mutex<RateLimiter>,
@@ -105,8 +105,8 @@ impl JoinService {
     /// Creates the join service of a node.
     #[must_use]
     pub fn new(setup: JoinServiceSetup) -> Self {
-        let book = TokenStore::of(&setup.state_dir);
-        Self { setup, book, started: Instant::now(), guard: Mutex::default() }
+        let tokens = TokenStore::of(&setup.state_dir);
+        Self { setup, tokens, started: Instant::now(), guard: Mutex::default() }
     }
 
     /// Issues a token for a configured member. This revokes any older token for that member.
@@ -128,7 +128,7 @@ impl JoinService {
         getrandom::fill(&mut secret.0).map_err(JoinServiceError::Random)?;
         let seat = Seat { name: name.clone(), kind: peer.kind() };
         let _lock = self.lock_limiter();
-        self.book.enter(&seat, &secret, unix_ms(), validity)?;
+        self.tokens.enter(&seat, &secret, unix_ms(), validity)?;
         let (cluster, kind) = (settings.cluster_uuid, peer.kind());
         Ok(JoinToken { cluster, authority, secret, kind, name: name.clone(), addresses })
     }
@@ -158,7 +158,7 @@ impl JoinService {
         };
         let key = MemberKey::from_bytes(&request.public_key).map_err(|error| invalid(&error))?;
         let seat = Seat { name: name.clone(), kind };
-        if let Err(error) = self.book.redeem(&request.secret, &seat, &key, unix_ms()) {
+        if let Err(error) = self.tokens.redeem(&request.secret, &seat, &key, unix_ms()) {
             let is_guess = error == TokenStoreError::Unknown;
             if !is_guess || guard.handle_wrong(from, now_ms) {
                 report(JoinEvent::Refused { from, reason: error.to_message().into() });
@@ -231,7 +231,7 @@ impl JoinService {
 
 /// The gRPC service for machines that have no certificate yet.
 pub struct JoinRpcService {
-    /// Handles the requests.
+    /// The join service, which handles the requests.
     pub desk: Arc<JoinService>,
     /// Records the machine's key in the control state before the machine receives its certificate.
     pub record: RecordKey,

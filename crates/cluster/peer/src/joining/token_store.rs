@@ -204,39 +204,39 @@ mod tests {
     #[test]
     fn a_token_admits_one_key_until_it_expires() {
         let place = tempfile::tempdir().unwrap();
-        let book = TokenStore::of(place.path());
+        let tokens = TokenStore::of(place.path());
         let (b, w) = (seat("b", SeatKind::Node), seat("w", SeatKind::Witness));
         let (for_b, for_w) = (Secret([1; 16]), Secret([2; 16]));
         let [first, second] = [(), ()].map(|()| MemberKeyPair::create().unwrap().public_key());
         let name = b.name.clone();
-        assert_eq!(book.redeem(&for_b.0, &b, &first, 0), Err(TokenStoreError::Unknown));
-        book.enter(&b, &for_b, 1000, Duration::from_secs(60)).unwrap();
-        book.enter(&w, &for_w, 1000, Duration::from_secs(60)).unwrap();
+        assert_eq!(tokens.redeem(&for_b.0, &b, &first, 0), Err(TokenStoreError::Unknown));
+        tokens.enter(&b, &for_b, 1000, Duration::from_secs(60)).unwrap();
+        tokens.enter(&w, &for_w, 1000, Duration::from_secs(60)).unwrap();
 
-        let other_role = book.redeem(&for_w.0, &b, &first, 2000);
+        let other_role = tokens.redeem(&for_w.0, &b, &first, 2000);
         assert!(other_role.unwrap_err().to_string().contains("for witness w, not for node b"));
-        let other_role = book.redeem(&for_b.0, &seat("b", SeatKind::Witness), &first, 2000);
+        let other_role = tokens.redeem(&for_b.0, &seat("b", SeatKind::Witness), &first, 2000);
         assert!(matches!(other_role, Err(TokenStoreError::OtherSeat { .. })));
-        assert_eq!(book.redeem(&[1; 15], &b, &first, 2000), Err(TokenStoreError::Unknown));
+        assert_eq!(tokens.redeem(&[1; 15], &b, &first, 2000), Err(TokenStoreError::Unknown));
         assert_eq!(
-            book.redeem(&for_b.0, &b, &first, 61_000),
+            tokens.redeem(&for_b.0, &b, &first, 61_000),
             Err(TokenStoreError::Expired { name: name.clone() })
         );
-        assert_eq!(book.redeem(&for_b.0, &b, &first, 2000), Ok(()));
-        assert_eq!(book.redeem(&for_b.0, &b, &first, 3000), Ok(()), "the answer may have been lost");
+        assert_eq!(tokens.redeem(&for_b.0, &b, &first, 2000), Ok(()));
+        assert_eq!(tokens.redeem(&for_b.0, &b, &first, 3000), Ok(()), "the answer may have been lost");
         assert_eq!(
-            book.redeem(&for_b.0, &b, &second, 3000),
+            tokens.redeem(&for_b.0, &b, &second, 3000),
             Err(TokenStoreError::Used { name: name.clone() })
         );
-        assert_eq!(book.redeem(&for_b.0, &b, &first, 61_000), Err(TokenStoreError::Expired { name }));
+        assert_eq!(tokens.redeem(&for_b.0, &b, &first, 61_000), Err(TokenStoreError::Expired { name }));
 
-        book.enter(&b, &Secret([4; 16]), 2000, Duration::from_secs(60)).unwrap();
+        tokens.enter(&b, &Secret([4; 16]), 2000, Duration::from_secs(60)).unwrap();
         assert_eq!(
-            book.redeem(&for_b.0, &b, &first, 3000),
+            tokens.redeem(&for_b.0, &b, &first, 3000),
             Err(TokenStoreError::Unknown),
             "a newer one ends it"
         );
-        assert_eq!(book.redeem(&for_w.0, &w, &second, 3000), Ok(()), "another seat's goes on");
+        assert_eq!(tokens.redeem(&for_w.0, &w, &second, 3000), Ok(()), "another seat's goes on");
         let text = std::fs::read_to_string(place.path().join(TOKEN_STORE_NAME)).unwrap();
         let secret = serde_json::to_string(&[4u8; 16]).unwrap();
         assert!(!text.contains(secret.trim_matches(['[', ']'])), "secrets are not kept");

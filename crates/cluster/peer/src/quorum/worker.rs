@@ -15,7 +15,7 @@ use super::{
 };
 use crate::hello::LocalIdentity;
 use crate::incoming::{ConnectionLimiter, Incoming};
-use crate::link::{HANDSHAKE_TIMEOUT, InboundMessage, Link, LinkEvent, LinkFailure, Links};
+use crate::link::{HANDSHAKE_TIMEOUT, InboundMessage, Link, LinkEvent, LinkFailure, Links, Received};
 use crate::log_file::LogFile;
 use crate::probe;
 use crate::settings::PeerAddress;
@@ -70,9 +70,10 @@ impl Worker {
             member: member.identity().member,
             speaks: settings.speaks,
         };
-        let life = random()?;
+        let incarnation = random()?;
         let newest_format = format::of_version(settings.speaks.of(Protocol::Control).newest());
-        let setup = Setup { name: name.clone(), kind, life, terms: LeaseTerms::LAN, newest_format };
+        let setup =
+            Setup { name: name.clone(), kind, life: incarnation, terms: LeaseTerms::LAN, newest_format };
         let quorum = Quorum::new(member, setup, clock_ms());
         let now_unix_ms = unix_ms();
         let peers = settings.peers.iter().map(|peer| {
@@ -105,7 +106,7 @@ impl Worker {
             peer_room: watched_room,
             peer_usage: watched_usage,
             lease: lease.clone(),
-            life,
+            incarnation,
         };
         let own_key = (name, kind, keys.own_key().clone());
         let keys = keys.knowing(handle.watch());
@@ -165,7 +166,7 @@ impl Worker {
         self.quorum.set_store_health(store == StoreHealth::Well);
         self.quorum.handle_tick(now_ms);
         self.next_ping = (self.next_ping + 1) % PING_TICKS;
-        let store = self.quorum.told_health(store);
+        let store = self.quorum.reported_health(store);
         if self.next_ping == 0 || store != self.reported_health {
             self.reported_health = store;
             for (name, links) in &self.links {
@@ -186,8 +187,8 @@ impl Worker {
         }
         let state = self.quorum.state();
         let others = self.links.values().flatten().filter_map(|(link, _)| {
-            let greeted = &link.greeted;
-            Some((&greeted.name, greeted.kind, greeted.key.as_ref()?))
+            let peer_identity = &link.greeted;
+            Some((&peer_identity.name, peer_identity.kind, peer_identity.key.as_ref()?))
         });
         let (name, kind, key) = &self.own_key;
         let unknown = std::iter::once((name, *kind, key)).chain(others).find_map(|(name, kind, key)| {
@@ -223,11 +224,11 @@ impl Worker {
     fn take_event(&mut self, event: LinkEvent) {
         match event {
             LinkEvent::Up(link) => self.add(link),
-            LinkEvent::Heard { name, link, heard } => {
+            Received { name, link, heard: inbound } => {
                 let links = self.links.entry(name.clone()).or_default();
                 let Some(known) = links.iter_mut().find(|(known, _)| known.number == link) else { return };
                 known.1 = Instant::now();
-                let message = match heard {
+                let message = match inbound {
                     InboundMessage::Message(message) => message,
                     InboundMessage::Usage(usage) => {
                         self.peer_usage.send_replace(usage);
@@ -270,22 +271,22 @@ impl Worker {
     }
 
     fn add(&mut self, link: Link) {
-        let greeted = link.greeted.clone();
-        let links = self.links.entry(greeted.name.clone()).or_default();
+        let peer_identity = link.greeted.clone();
+        let links = self.links.entry(peer_identity.name.clone()).or_default();
         // Drop the links to the peer's previous incarnation.
-        links.retain(|(known, _)| known.greeted.member == greeted.member);
+        links.retain(|(known, _)| known.greeted.member == peer_identity.member);
         links.push((link, Instant::now()));
-        if let Some(peer) = self.peers.get_mut(&greeted.name) {
+        if let Some(peer) = self.peers.get_mut(&peer_identity.name) {
             if !peer.is_reachable {
-                tracing::info!(peer = %greeted.name, "link established");
+                tracing::info!(peer = %peer_identity.name, "link established");
                 (peer.is_reachable, peer.since_unix_ms) = (true, unix_ms());
             }
-            (peer.member, peer.build) = (Some(greeted.member), greeted.build);
+            (peer.member, peer.build) = (Some(peer_identity.member), peer_identity.build);
             (peer.reason, peer.is_refused) = (String::new(), false);
         }
-        let newest_format = format::of_version(greeted.speaks.newest());
-        let info = PeerInfo { member: greeted.member, kind: greeted.kind, newest_format };
-        self.quorum.handle_peer(greeted.name, Some(info));
+        let newest_format = format::of_version(peer_identity.speaks.newest());
+        let info = PeerInfo { member: peer_identity.member, kind: peer_identity.kind, newest_format };
+        self.quorum.handle_peer(peer_identity.name, Some(info));
     }
 
     fn remove(&mut self, name: &NodeName, number: u64) {
@@ -311,7 +312,7 @@ impl Worker {
             match effect {
                 Effect::Send { to, message } => {
                     let links = self.links.get(&to).into_iter().flatten();
-                    if let Some((link, _)) = links.max_by_key(|(_, heard)| *heard) {
+                    if let Some((link, _)) = links.max_by_key(|(_, received_at)| *received_at) {
                         link.send(&message);
                     }
                 }
@@ -373,14 +374,14 @@ fn start_links(
     let is_node = introduction.kind == SeatKind::Node;
     let links = Links::new(introduction, keys.clone(), peers.clone(), events.clone());
     let services = services.unwrap_or_default().add_service(links.service());
-    let census = ConnectionLimiter::default();
+    let limiter = ConnectionLimiter::default();
     for listener in listeners {
         let listener = tokio::net::TcpListener::from_std(listener).map_err(|error| system(&error))?;
         let mut server = tonic::transport::Server::builder()
             .max_concurrent_streams(MAX_STREAMS)
             .http2_keepalive_interval(Some(Duration::from_secs(5)))
             .http2_keepalive_timeout(Some(Duration::from_secs(5)));
-        let incoming = Incoming::new(listener, census.clone()).encrypted(tls.clone(), HANDSHAKE_TIMEOUT);
+        let incoming = Incoming::new(listener, limiter.clone()).encrypted(tls.clone(), HANDSHAKE_TIMEOUT);
         let keys = keys.clone();
         let incoming = limit_guests(incoming, move |certificates| keys.caller(Some(certificates)).is_ok());
         let serving = server.add_routes(services.clone()).serve_with_incoming(incoming);

@@ -379,7 +379,7 @@ impl Control {
         registration_count: u32,
         encoded: Vec<u8>,
     ) -> Result<(), Refusal> {
-        let life = self.machine.quorum().map(QuorumHandle::life);
+        let life = self.machine.quorum().map(QuorumHandle::incarnation);
         let mut tries = 0;
         loop {
             let (present, revision) = self.machine.read(|state| {

@@ -152,7 +152,7 @@ impl<P: Pool> Mirrored<P> {
         let node = Node::new(NodeServices {
             own: own.clone(),
             peer,
-            life: quorum.life(),
+            life: quorum.incarnation(),
             store: pool.clone(),
             records: Rc::new(kept),
             newest: Box::new(newest),

@@ -60,7 +60,7 @@ impl<P: Pool> DataThread<P> {
             return Ok(true);
         }
         if let Some(now_unix_ms) = due_unix_ms {
-            with_snapshot_timeout(volume.take_moment(now_unix_ms, cloned)).await?;
+            with_snapshot_timeout(volume.take_recovery_point(now_unix_ms, cloned)).await?;
         }
         Ok(false)
     }
@@ -73,7 +73,7 @@ impl<P: Pool> DataThread<P> {
         needed: &[Version],
     ) -> Result<usize, EngineError> {
         let volume = self.device(id)?;
-        with_snapshot_timeout(volume.drop_moments(surplus, needed)).await
+        with_snapshot_timeout(volume.drop_recovery_points(surplus, needed)).await
     }
 
     /// The recovery points in a volume's retention window, oldest first.

@@ -44,8 +44,8 @@ impl TryFrom<String> for Address {
         let wrong = || format!("{text:?} is not an address with a prefix length, such as 192.0.2.10/24");
         let (ip, prefix) = text.split_once('/').ok_or_else(wrong)?;
         let ip: IpAddr = ip.parse().map_err(|_| wrong())?;
-        let most = if ip.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix.parse().ok().filter(|prefix| *prefix <= most).ok_or_else(wrong)?;
+        let max_prefix = if ip.is_ipv4() { 32 } else { 128 };
+        let prefix = prefix.parse().ok().filter(|prefix| *prefix <= max_prefix).ok_or_else(wrong)?;
         Ok(Self { ip, prefix })
     }
 }

@@ -575,8 +575,8 @@ mod tests {
     #[test]
     fn a_takeover_has_to_wait_longer_than_the_primary_does() {
         let with = |keys: &str| parse(&format!("{SMALLEST}[timeouts]\n{keys}"));
-        let patience = with("replica_ms = 3000\ntakeover_ms = 4000").unwrap().timeouts.patience();
-        assert_eq!((patience.replica.as_secs(), patience.primary.as_secs()), (3, 4));
+        let timeouts = with("replica_ms = 3000\ntakeover_ms = 4000").unwrap().timeouts.to_timeouts();
+        assert_eq!((timeouts.replica.as_secs(), timeouts.primary.as_secs()), (3, 4));
         assert!(with("replica_ms = 3000").unwrap_err().contains("at least 3500"));
         assert!(with("replica_ms = 10").unwrap_err().contains("not between 500 and"));
     }

@@ -20,17 +20,24 @@ pub struct TimeoutsConfig {
 impl TimeoutsConfig {
     /// These timeouts, combined with those that are not configurable.
     #[must_use]
-    pub fn patience(&self) -> Timeouts {
+    pub fn to_timeouts(&self) -> Timeouts {
         let [replica, primary] = [self.replica_ms.get(), self.takeover_ms.get()].map(Duration::from_millis);
         Timeouts { replica, primary, ..Timeouts::LAN }
     }
 
+    /// The former name of [`Self::to_timeouts`].
+    #[deprecated(note = "renamed to `to_timeouts`")]
+    #[must_use]
+    pub fn patience(&self) -> Timeouts {
+        self.to_timeouts()
+    }
+
     /// Describes a conflict between the two timeouts, if there is one.
     pub(super) fn conflict(&self) -> Option<String> {
-        let least = self.replica_ms.get() + MARGIN_MS;
-        (self.takeover_ms.get() < least).then(|| {
+        let min_ms = self.replica_ms.get() + MARGIN_MS;
+        (self.takeover_ms.get() < min_ms).then(|| {
             format!(
-                "timeouts.takeover_ms must be at least {least} ({MARGIN_MS} more than timeouts.replica_ms), so that the \
+                "timeouts.takeover_ms must be at least {min_ms} ({MARGIN_MS} more than timeouts.replica_ms), so that the \
                  primary decides first when only the link between the nodes fails"
             )
         })

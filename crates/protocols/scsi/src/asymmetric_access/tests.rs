@@ -45,10 +45,14 @@ fn without_device(state: AccessState) -> Bench {
 
 #[test]
 pub(crate) fn a_node_that_does_not_serve_never_reports_active_optimized_for_itself() {
-    for told in ALL {
-        assert_eq!(told.as_reported(true, true), told);
-        assert_eq!(told.as_reported(false, false), told, "the other node's state is as it was told");
-        assert_ne!(told.as_reported(true, false), AccessState::ActiveOptimized);
+    for assigned in ALL {
+        assert_eq!(assigned.as_reported(true, true), assigned);
+        assert_eq!(
+            assigned.as_reported(false, false),
+            assigned,
+            "the other node's state is the assigned one"
+        );
+        assert_ne!(assigned.as_reported(true, false), AccessState::ActiveOptimized);
     }
     // The same holds for what hosts read, for any sequence of events.
     let mut random = rand_chacha::ChaCha8Rng::seed_from_u64(23);

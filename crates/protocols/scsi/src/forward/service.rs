@@ -243,12 +243,12 @@ impl<D: BlockDevice + 'static> Connection<D> {
             return Err(TooManyNexuses);
         }
         let (answer, is_over) = (self.answer.clone(), self.is_over.clone());
-        let told = move |pending: Vec<AdditionalSense>| {
+        let notify = move |pending: Vec<AdditionalSense>| {
             if !is_over.get() {
                 answer(FromServing::Attentions(place, pending));
             }
         };
-        let id = unit.attach_forwarded(nexus, pending, Rc::new(told));
+        let id = unit.attach_forwarded(nexus, pending, Rc::new(notify));
         let attached = Attached { unit, id, executing: Rc::default() };
         self.nexuses.borrow_mut().insert(place, attached);
         Ok(())

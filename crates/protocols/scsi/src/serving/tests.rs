@@ -181,7 +181,7 @@ fn node_local_state_ends_with_a_unit_attention() {
 }
 
 #[test]
-fn a_sanitize_operation_ends_with_the_device_and_its_host_is_told() {
+fn a_sanitize_operation_ends_with_the_device_and_its_host_is_notified() {
     let bench = Bench::pair();
     bench.device.state().held.set(true);
     let mut sanitize = begin(&bench, 1, &[0x48, 0x02, 0, 0, 0, 0, 0, 0, 0, 0], &[]);

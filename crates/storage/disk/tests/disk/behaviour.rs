@@ -47,8 +47,8 @@ impl Rig {
     fn block_device(preference: EnginePreference) -> Option<Self> {
         let path = PathBuf::from(std::env::var_os("GEMEL_TEST_BLOCK_DEVICE")?);
         let engine = crate::engine(preference)?;
-        let patience = OpenOptions { lock_patience: Duration::from_secs(60) };
-        let disk = open(&engine, &path, &patience).unwrap();
+        let options = OpenOptions { lock_patience: Duration::from_secs(60) };
+        let disk = open(&engine, &path, &options).unwrap();
         let zeros = AlignedBuf::zeroed(usize::try_from(SIZE).unwrap()).freeze();
         engine.block_on(disk.write(0, vec![zeros])).unwrap();
         Some(Self::Real { engine, disk, _directory: None })

@@ -94,7 +94,7 @@ pub(super) struct BlockBuilder {
     /// Maximum rows in a block.
     limit: usize,
     /// The minimum and maximum of each column. Locations and checksums count only for rows that have them.
-    least: Fields,
+    smallest: Fields,
     greatest: Fields,
     /// The greatest values that the columns hold without becoming wider.
     widest: Fields,
@@ -108,7 +108,7 @@ impl BlockBuilder {
         Self {
             rows,
             limit,
-            least: [u64::MAX; COLUMNS],
+            smallest: [u64::MAX; COLUMNS],
             greatest: [0; COLUMNS],
             widest: [0; COLUMNS],
             room: 0,
@@ -132,7 +132,7 @@ impl BlockBuilder {
     /// Widens only the first `THERE` columns.
     #[inline(always)]
     fn widen_first<const THERE: usize>(&mut self, fields: &Fields) -> bool {
-        let holds = |at: usize| (self.least[at] <= fields[at]) & (fields[at] <= self.widest[at]);
+        let holds = |at: usize| (self.smallest[at] <= fields[at]) & (fields[at] <= self.widest[at]);
         let is_held = (0..THERE).fold(true, |all, at| all & holds(at));
         let has_room = if is_held { self.rows.len() < self.room } else { self.lay_out_for(&fields[..THERE]) };
         if has_room {
@@ -143,16 +143,16 @@ impl BlockBuilder {
 
     /// Changes the columns' bases or widths to hold these values too, if one more row still fits.
     fn lay_out_for(&mut self, values: &[u64]) -> bool {
-        let (mut least, mut greatest) = (self.least, self.greatest);
+        let (mut smallest, mut greatest) = (self.smallest, self.greatest);
         for (at, value) in values.iter().enumerate() {
-            (least[at], greatest[at]) = (least[at].min(*value), greatest[at].max(*value));
+            (smallest[at], greatest[at]) = (smallest[at].min(*value), greatest[at].max(*value));
         }
-        let columns = columns_between(&least, &greatest);
+        let columns = columns_between(&smallest, &greatest);
         let head_bytes = FIXED_BYTES + columns.iter().map(|column| column.head_bytes()).sum::<usize>();
         let row_bits: usize = columns.iter().map(|column| column.width as usize).sum();
         let room = (BLOCK_SIZE - head_bytes) * 8 / row_bits.max(1);
         if self.rows.len() < room {
-            (self.least, self.widest, self.room) = (least, columns.map(Column::greatest), room);
+            (self.smallest, self.widest, self.room) = (smallest, columns.map(Column::greatest), room);
         }
         self.rows.len() < room
     }
@@ -184,7 +184,7 @@ impl BlockBuilder {
     /// Encodes the block, which must have rows.
     pub(super) fn finish(&mut self, table: TableId, number: u32) -> (Vec<u8>, Vec<Row>) {
         let rows = std::mem::take(&mut self.rows);
-        let columns = columns_between(&self.least, &self.greatest);
+        let columns = columns_between(&self.smallest, &self.greatest);
         *self = Self { rows: Vec::with_capacity(rows.capacity()), ..Self::new(self.limit) };
         let mut bytes = vec![0; 4];
         bytes.put_u8(FORMAT);
@@ -211,8 +211,8 @@ impl BlockBuilder {
     }
 }
 
-fn columns_between(least: &Fields, greatest: &Fields) -> [Column; COLUMNS] {
-    std::array::from_fn(|at| Column::between(least[at], greatest[at]))
+fn columns_between(smallest: &Fields, greatest: &Fields) -> [Column; COLUMNS] {
+    std::array::from_fn(|at| Column::between(smallest[at], greatest[at]))
 }
 
 /// Decodes a block whose checksum has been verified; `None` if it is invalid.

@@ -107,7 +107,7 @@ impl Memtable {
     /// The holes that cover a block.
     fn reaching(&self, volume: VolumeId, address: u64) -> impl Iterator<Item = Row> {
         self.ranges.iter().enumerate().flat_map(move |(class, ranges)| {
-            let from = address.saturating_sub(longest_of(class));
+            let from = address.saturating_sub(max_length_of(class));
             let near = ranges.range((volume, from, 0)..=(volume, address, u32::MAX)).map(hole_row);
             near.filter(move |row| row.end > address)
         })
@@ -230,7 +230,7 @@ fn length_class(length: u64) -> usize {
     (super::super::bits::width_of(length) as usize / 4).min(LENGTH_CLASSES - 1)
 }
 
-fn longest_of(class: usize) -> u64 {
+fn max_length_of(class: usize) -> u64 {
     if class + 1 == LENGTH_CLASSES { u64::MAX } else { (1 << (4 * class + 4)) - 1 }
 }
 

@@ -195,7 +195,7 @@ fn oldest_above(state: &State, job: &Job) -> BTreeMap<VolumeId, Version> {
     }
     for run in state.runs.iter().filter(|run| run.number != job.output && !job.inputs.contains(&run.number)) {
         let summaries = run.tables.iter().flat_map(|table| &table.meta.volumes);
-        summaries.for_each(|summary| note(summary.volume, summary.least));
+        summaries.for_each(|summary| note(summary.volume, summary.smallest));
     }
     oldest
 }

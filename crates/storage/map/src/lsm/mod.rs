@@ -237,12 +237,12 @@ impl<S: TableStorage> LsmMap<S> {
         state.volumes.iter().map(|(volume, known)| (*volume, known.changes)).collect()
     }
 
-    /// Whether a full compaction would reclaim much: snapshots or volumes were deleted, or more than `most_unmapped`
+    /// Whether a full compaction would reclaim much: snapshots or volumes were deleted, or more than `max_unmapped`
     /// blocks were unmapped.
     #[must_use]
-    pub fn has_given_up(&self, most_unmapped: u64) -> bool {
+    pub fn has_given_up(&self, max_unmapped: u64) -> bool {
         let state = self.tree.state.borrow();
-        state.has_dropped || state.unmapped.saturating_add(state.unmapped_alone) > most_unmapped
+        state.has_dropped || state.unmapped.saturating_add(state.unmapped_alone) > max_unmapped
     }
 
     /// Whether a merge into the oldest run is in progress, which reclaims that run's dead blocks.

@@ -45,10 +45,10 @@ impl SortedRows {
         here.iter().chain(later.flat_map(|(_, chunk)| &self.chunks[*chunk].rows))
     }
 
-    /// Inserts a row after the others of its block. If there are others, `thin_out` gets the last `most` rows,
+    /// Inserts a row after the others of its block. If there are others, `thin_out` gets the last `max_rows` rows,
     /// including the new one, and returns their replacement.
     #[inline]
-    pub(super) fn insert(&mut self, row: Row, most: usize, thin_out: impl FnOnce(&[Row]) -> Vec<Row>) {
+    pub(super) fn insert(&mut self, row: Row, max_rows: usize, thin_out: impl FnOnce(&[Row]) -> Vec<Row>) {
         let key = row.key();
         self.last = self.chunk_of(key);
         if self.chunks[self.last].rows.len() >= CHUNK_ROWS {
@@ -65,7 +65,7 @@ impl SortedRows {
         }
         let end = rows.partition_point(|other| other.key() <= key) + 1;
         rows.insert(end - 1, row);
-        let same = rows[..end].iter().rev().take(most).take_while(|other| other.key() == key).count();
+        let same = rows[..end].iter().rev().take(max_rows).take_while(|other| other.key() == key).count();
         if same > 1 {
             let kept = thin_out(&rows[end - same..end]);
             self.count -= same - kept.len();

@@ -22,7 +22,7 @@ use super::storage::TableId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) volume: VolumeId,
-    pub(super) least: Version,
+    pub(super) smallest: Version,
     pub(super) greatest: Version,
     /// The greatest sequence number in any epoch. With the epoch of `greatest`, it gives a point that covers all rows.
     pub(super) greatest_sequence: u64,
@@ -77,7 +77,7 @@ impl TableMeta {
         bytes.put_u32(self.volumes.len() as u32);
         for summary in &self.volumes {
             bytes.put_u32(summary.volume.0);
-            for version in [summary.least, summary.greatest] {
+            for version in [summary.smallest, summary.greatest] {
                 bytes.put_u32(version.epoch);
                 bytes.put_u64(version.sequence);
             }
@@ -100,13 +100,13 @@ impl TableMeta {
         let mut volumes = Vec::new();
         for _ in 0..count {
             let volume = VolumeId(reader.u32()?);
-            let least = Version { epoch: reader.u32()?, sequence: reader.u64()? };
+            let smallest = Version { epoch: reader.u32()?, sequence: reader.u64()? };
             let greatest = Version { epoch: reader.u32()?, sequence: reader.u64()? };
             let (greatest_sequence, counted, older) = (reader.u64()?, reader.u64()?, reader.u64()?);
-            volumes.push(Summary { volume, least, greatest, greatest_sequence, counted, older });
+            volumes.push(Summary { volume, smallest, greatest, greatest_sequence, counted, older });
         }
         let is_sound = data_blocks.max(footer_blocks) <= MAX_BLOCKS
-            && volumes.iter().fold(rows, |most, summary| most.max(summary.counted).max(summary.older))
+            && volumes.iter().fold(rows, |max, summary| max.max(summary.counted).max(summary.older))
                 <= MAX_COUNT;
         Ok(is_sound.then_some(Self { id, data_blocks, footer_blocks, rows, first, last, volumes }))
     }
@@ -238,7 +238,7 @@ impl TableBuilder {
         if self.volumes.last().is_none_or(|last| last.volume != row.volume) {
             self.volumes.push(Summary {
                 volume: row.volume,
-                least: version,
+                smallest: version,
                 greatest: version,
                 greatest_sequence: 0,
                 counted: 0,
@@ -246,7 +246,7 @@ impl TableBuilder {
             });
         }
         if let Some(summary) = self.volumes.last_mut() {
-            summary.least = summary.least.min(version);
+            summary.smallest = summary.smallest.min(version);
             summary.greatest = summary.greatest.max(version);
             summary.greatest_sequence = summary.greatest_sequence.max(version.sequence);
             summary.counted += u64::from(row.record.counts);

@@ -59,16 +59,19 @@ impl Default for TreeOptions {
 
 impl TreeOptions {
     /// Writes stall when the records in memory would fill this many memtables.
-    pub const MOST_MEMTABLES: usize = 4;
+    pub const MAX_MEMTABLES: usize = 4;
+    /// The former name of [`Self::MAX_MEMTABLES`].
+    #[deprecated(note = "renamed to `MAX_MEMTABLES`")]
+    pub const MOST_MEMTABLES: usize = Self::MAX_MEMTABLES;
     /// At this many memtables, a write stall is imminent.
-    pub const PRESSING_MEMTABLES: usize = Self::MOST_MEMTABLES - 1;
+    pub const PRESSING_MEMTABLES: usize = Self::MAX_MEMTABLES - 1;
 
     /// Options for a memory budget: a sixteenth for the allocation cache, up to a quarter for memtables, and the rest
     /// for indexes, cached blocks and liveness bitmaps. Memtables have a minimum size, which may exceed their share.
     #[must_use]
     pub fn within(bytes: u64) -> Self {
         let (bytes, defaults) = (usize::try_from(bytes).unwrap_or(usize::MAX), Self::default());
-        let records = bytes / 4 / (Self::MOST_MEMTABLES * LOG_RECORD_BYTES);
+        let records = bytes / 4 / (Self::MAX_MEMTABLES * LOG_RECORD_BYTES);
         let defaults = Self {
             memtable_statements: records.clamp(MIN_MEMTABLE_RECORDS, defaults.memtable_statements),
             ..defaults
@@ -80,13 +83,20 @@ impl TreeOptions {
 
     /// The maximum memory of a tree with `blocks` blocks.
     #[must_use]
-    pub fn most_bytes(&self, blocks: u64) -> u64 {
+    pub fn max_bytes(&self, blocks: u64) -> u64 {
         let cached = self.cache_bytes.max(self.index_bytes) + self.mixed_regions * REGION_BYTES;
         (cached + self.memtable_bytes()) as u64 + blocks / REGION_BLOCKS * FULL_REGION_BYTES
     }
 
+    /// The former name of [`Self::max_bytes`].
+    #[deprecated(note = "renamed to `max_bytes`")]
+    #[must_use]
+    pub fn most_bytes(&self, blocks: u64) -> u64 {
+        self.max_bytes(blocks)
+    }
+
     fn memtable_bytes(&self) -> usize {
-        Self::MOST_MEMTABLES * self.memtable_statements * LOG_RECORD_BYTES
+        Self::MAX_MEMTABLES * self.memtable_statements * LOG_RECORD_BYTES
     }
 }
 

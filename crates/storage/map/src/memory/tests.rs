@@ -45,54 +45,55 @@ fn filled(count: u64, step: u64) -> MemoryMap {
 }
 
 fn hole(map: &mut MemoryMap, address: u64, count: u64, sequence: u64) -> RecordedReferences {
-    let mut told = RecordedReferences::default();
-    let rest = map.apply_hole(VOLUME, BlockAddress(address), count, version(sequence), NOTHING, &mut told);
+    let mut references = RecordedReferences::default();
+    let rest =
+        map.apply_hole(VOLUME, BlockAddress(address), count, version(sequence), NOTHING, &mut references);
     assert_eq!(rest, None);
-    told
+    references
 }
 
 #[test]
 fn the_newest_version_wins_in_any_order() {
-    let (mut map, mut told) = (MemoryMap::default(), RecordedReferences::default());
+    let (mut map, mut references) = (MemoryMap::default(), RecordedReferences::default());
     let address = BlockAddress(100);
-    map.apply(VOLUME, address, entry(5, 50), &[], &mut told);
-    map.apply(VOLUME, address, entry(4, 40), &[], &mut told);
+    map.apply(VOLUME, address, entry(5, 50), &[], &mut references);
+    map.apply(VOLUME, address, entry(4, 40), &[], &mut references);
     assert_eq!(map.get(VOLUME, address), Some(entry(5, 50)));
-    map.apply(VOLUME, address, entry(6, 60), &[], &mut told);
-    assert_eq!((told.gained, told.lost), (vec![place(50), place(60)], vec![place(50)]));
+    map.apply(VOLUME, address, entry(6, 60), &[], &mut references);
+    assert_eq!((references.gained, references.lost), (vec![place(50), place(60)], vec![place(50)]));
     assert_eq!(map.mapped_blocks(VOLUME), 1);
 }
 
 #[test]
 fn a_move_takes_effect_only_on_the_version_it_moved() {
-    let (mut map, mut told) = (MemoryMap::default(), RecordedReferences::default());
+    let (mut map, mut references) = (MemoryMap::default(), RecordedReferences::default());
     let address = BlockAddress(7);
     let moved = |at| {
         let value = MapValue::Data { place: place(at), checksum: Crc32(50) };
         MapEntry { value, ..entry(5, 50) }
     };
-    map.apply(VOLUME, address, entry(5, 50), &[], &mut told);
-    map.apply_move(VOLUME, address, moved(51), &mut told);
+    map.apply(VOLUME, address, entry(5, 50), &[], &mut references);
+    map.apply_move(VOLUME, address, moved(51), &mut references);
     assert_eq!(map.get(VOLUME, address), Some(moved(51)));
     assert_eq!(hole(&mut map, 7, 1, 6).lost, vec![place(51)]);
-    map.apply_move(VOLUME, address, moved(52), &mut told);
-    assert_eq!((told.gained, told.lost), (vec![place(50), place(51)], vec![place(50)]));
+    map.apply_move(VOLUME, address, moved(52), &mut references);
+    assert_eq!((references.gained, references.lost), (vec![place(50), place(51)], vec![place(50)]));
     assert_eq!(map.get(VOLUME, address).unwrap().value, MapValue::Hole);
     assert_eq!(map.mapped_blocks(VOLUME), 0);
 }
 
 #[test]
 fn a_move_brings_no_data_back_that_was_replaced_under_its_version() {
-    let (mut map, mut told) = (MemoryMap::default(), RecordedReferences::default());
+    let (mut map, mut references) = (MemoryMap::default(), RecordedReferences::default());
     let (address, snapshots) = (BlockAddress(7), [version(6)]);
     let other = |at| MapValue::Data { place: place(at), checksum: Crc32(99) };
     for newer in [None, Some(entry(8, 80))] {
-        map.apply(VOLUME, address, entry(5, 50), &snapshots, &mut told);
-        newer.into_iter().for_each(|newer| map.apply(VOLUME, address, newer, &snapshots, &mut told));
-        map.apply(VOLUME, address, MapEntry { value: other(51), ..entry(5, 0) }, &snapshots, &mut told);
-        map.apply_move(VOLUME, address, entry(5, 52), &mut told);
+        map.apply(VOLUME, address, entry(5, 50), &snapshots, &mut references);
+        newer.into_iter().for_each(|newer| map.apply(VOLUME, address, newer, &snapshots, &mut references));
+        map.apply(VOLUME, address, MapEntry { value: other(51), ..entry(5, 0) }, &snapshots, &mut references);
+        map.apply_move(VOLUME, address, entry(5, 52), &mut references);
         assert_eq!(shown_at_6(&map).unwrap().1.value, other(51));
-        map.apply_move(VOLUME, address, MapEntry { value: other(53), ..entry(5, 0) }, &mut told);
+        map.apply_move(VOLUME, address, MapEntry { value: other(53), ..entry(5, 0) }, &mut references);
         assert_eq!(shown_at_6(&map).unwrap().1.value, other(53));
     }
 }
@@ -107,15 +108,15 @@ fn blocks_that_follow_each_other_are_taken_as_one_by_one() {
     let extent =
         MapExtent { version: version(90), place: place(1000), checksums: (0..150).map(Crc32).collect() };
     let first = BlockAddress(100);
-    let (mut together, mut told) = (filled(130, 1), RecordedReferences::default());
-    together.apply_extent(VOLUME, first, extent.clone(), &snapshots, &mut told);
-    let (mut single, mut told_singly) = (filled(130, 1), RecordedReferences::default());
+    let (mut together, mut references) = (filled(130, 1), RecordedReferences::default());
+    together.apply_extent(VOLUME, first, extent.clone(), &snapshots, &mut references);
+    let (mut single, mut single_references) = (filled(130, 1), RecordedReferences::default());
     for (offset, entry) in (0..).zip(extent.entries()) {
-        single.apply(VOLUME, first.offset(offset), entry, &snapshots, &mut told_singly);
+        single.apply(VOLUME, first.offset(offset), entry, &snapshots, &mut single_references);
     }
     assert!(together.newest_entries().eq(single.newest_entries()));
     assert!(together.older_entries().eq(single.older_entries()));
-    assert_eq!((told.gained, told.lost), (told_singly.gained, told_singly.lost));
+    assert_eq!((references.gained, references.lost), (single_references.gained, single_references.lost));
     assert_eq!(together.mapped_blocks(VOLUME), single.mapped_blocks(VOLUME));
     assert_eq!(together.saved_bytes(), single.saved_bytes());
     let mut spaces = Vec::new();
@@ -136,33 +137,33 @@ fn holes_spare_newer_versions_and_their_neighbours() {
 
 #[test]
 fn a_deleted_volume_releases_only_its_own_locations() {
-    let (mut map, mut told) = (filled(70, 1), RecordedReferences::default());
+    let (mut map, mut references) = (filled(70, 1), RecordedReferences::default());
     map.apply(VolumeId(4), BlockAddress(0), entry(1, 99), &[], &mut Uncounted);
-    assert!(!map.drop_volume(VOLUME, &mut told));
-    assert_eq!((told.lost.len(), map.total_mapped_blocks(), map.entry_count), (70, 1, 1));
+    assert!(!map.drop_volume(VOLUME, &mut references));
+    assert_eq!((references.lost.len(), map.total_mapped_blocks(), map.entry_count), (70, 1, 1));
 }
 
 #[test]
 fn large_changes_are_applied_in_bounded_steps() {
-    let (mut map, mut told, mut turns) = (filled(1000, 64), RecordedReferences::default(), 1);
+    let (mut map, mut references, mut turns) = (filled(1000, 64), RecordedReferences::default(), 1);
     let mut rest = Some((BlockAddress(5), 64_000));
     while let Some((address, count)) = rest {
-        rest = map.apply_hole(VOLUME, address, count, version(1000), NOTHING, &mut told);
-        assert!(told.lost.len() <= turns * PAGES_PER_STEP);
+        rest = map.apply_hole(VOLUME, address, count, version(1000), NOTHING, &mut references);
+        assert!(references.lost.len() <= turns * PAGES_PER_STEP);
         turns += 1;
     }
-    assert_eq!((told.lost.len(), map.mapped_blocks(VOLUME), map.entry_count), (999, 1, 1000));
-    let (mut map, mut told, mut turns) = (filled(1000, 64), RecordedReferences::default(), 1);
-    while map.drop_volume(VOLUME, &mut told) {
-        assert_eq!(told.lost.len(), turns * PAGES_PER_STEP);
+    assert_eq!((references.lost.len(), map.mapped_blocks(VOLUME), map.entry_count), (999, 1, 1000));
+    let (mut map, mut references, mut turns) = (filled(1000, 64), RecordedReferences::default(), 1);
+    while map.drop_volume(VOLUME, &mut references) {
+        assert_eq!(references.lost.len(), turns * PAGES_PER_STEP);
         turns += 1;
     }
-    assert_eq!((told.lost.len(), map.total_mapped_blocks(), map.pages.len()), (1000, 0, 0));
+    assert_eq!((references.lost.len(), map.total_mapped_blocks(), map.pages.len()), (1000, 0, 0));
 }
 
 /// Unwraps a future of the in-memory map, which is always ready.
-fn now<T>(told: impl Future<Output = Result<T, StoreError>>) -> T {
-    futures::FutureExt::now_or_never(told).unwrap().unwrap()
+fn now<T>(future: impl Future<Output = Result<T, StoreError>>) -> T {
+    futures::FutureExt::now_or_never(future).unwrap().unwrap()
 }
 
 #[test]
@@ -175,8 +176,8 @@ fn history_is_returned_in_steps() {
         map.apply(VOLUME, block, entry(number * 10 - 1, 0), &snapshots, &mut Uncounted);
     }
     let history = |from| {
-        let told = map.history_since(VOLUME, version(100), BlockAddress(from), 3 - from);
-        let (entries, until) = now(told);
+        let future = map.history_since(VOLUME, version(100), BlockAddress(from), 3 - from);
+        let (entries, until) = now(future);
         assert!(entries.is_sorted_by_key(|entry| (entry.address, entry.version)));
         assert!(entries.iter().all(|entry| entry.version > version(100) && entry.is_mapped));
         (entries.len(), until.0)
@@ -195,7 +196,7 @@ fn history_is_returned_in_steps() {
 #[test]
 fn a_deleted_snapshot_releases_its_own_blocks_in_steps() {
     const BLOCKS: u64 = 20_000;
-    let (mut map, mut told) = (filled(BLOCKS, 1), RecordedReferences::default());
+    let (mut map, mut references) = (filled(BLOCKS, 1), RecordedReferences::default());
     let snapshots = [version(BLOCKS), version(BLOCKS + 1)];
     (0..BLOCKS).for_each(|n| {
         let newer = entry(BLOCKS + 2 + n, (BLOCKS + n) as u32);
@@ -207,11 +208,11 @@ fn a_deleted_snapshot_releases_its_own_blocks_in_steps() {
     for left in [left, &[]] {
         let mut rest = Some(BlockAddress(0));
         while let Some(from) = rest {
-            rest = map.drop_snapshot(VOLUME, version(BLOCKS), from, left, &mut told);
+            rest = map.drop_snapshot(VOLUME, version(BLOCKS), from, left, &mut references);
             turns += 1;
         }
         let kept = if left.is_empty() { 0 } else { BLOCKS };
-        assert_eq!((map.held_blocks(VOLUME), told.lost.len() as u64), (kept, BLOCKS - kept));
+        assert_eq!((map.held_blocks(VOLUME), references.lost.len() as u64), (kept, BLOCKS - kept));
     }
     assert_eq!((turns, map.older.len(), map.mapped_blocks(VOLUME)), (4, 0, BLOCKS));
 }

@@ -162,7 +162,7 @@ fn writes_go_on_in_a_pool_of_so_many_segments_that_its_cleaner_rests() {
 fn a_segment_is_bounded_however_many_disks_there_are() {
     for disks in 1..=24 {
         let bytes = Geometry::default_segment_bytes(disks, 8 << 40);
-        assert!(bytes >= 2 << 20 && bytes * disks as u64 <= Geometry::MOST_SEGMENT_BYTES, "{disks} disks");
+        assert!(bytes >= 2 << 20 && bytes * disks as u64 <= Geometry::MAX_SEGMENT_BYTES, "{disks} disks");
     }
 }
 

@@ -236,8 +236,8 @@ impl Model {
         lost: impl FnOnce(()) -> Vec<(u64, Action)>,
     ) -> Option<(u64, Option<T>)> {
         let called = self.tick();
-        let patience = if self.random.below(8) == 0 { self.random.below(150) } else { 1_000_000 };
-        let pause = self.rig.world.sleep(Duration::from_micros(patience));
+        let timeout_us = if self.random.below(8) == 0 { self.random.below(150) } else { 1_000_000 };
+        let pause = self.rig.world.sleep(Duration::from_micros(timeout_us));
         let outcome = select(Box::pin(operation), pause).await;
         match outcome {
             Either::Left((result, _)) => {
@@ -288,8 +288,8 @@ impl Model {
         let per_block = 4096 / self.sector_bytes as u64;
         let start = self.random.below(sectors);
         let start = if self.random.coin() { start / per_block * per_block } else { start };
-        let longest = (sectors - start).min(if self.random.coin() { 3 } else { 3 * per_block });
-        let count = 1 + self.random.below(longest);
+        let max_count = (sectors - start).min(if self.random.coin() { 3 } else { 3 * per_block });
+        let count = 1 + self.random.below(max_count);
         let count = if self.random.coin() { count.next_multiple_of(per_block) } else { count };
         (start, count.min(sectors - start))
     }

@@ -7,8 +7,10 @@ impl Sites {
     pub(super) async fn start_replicators(self: Rc<Self>) {
         loop {
             for node in (0..2).filter(|node| self.replicator(*node).is_none()) {
-                if let Some(life) = self.cluster.incarnation(node).filter(|life| life.data().is_some()) {
-                    self.start_replicator(node, life.world.clone());
+                if let Some(incarnation) =
+                    self.cluster.incarnation(node).filter(|incarnation| incarnation.data().is_some())
+                {
+                    self.start_replicator(node, incarnation.world.clone());
                 }
             }
             self.cluster.clock.sleep(micros(1000)).await;

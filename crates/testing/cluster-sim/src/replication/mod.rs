@@ -363,7 +363,7 @@ fn set_remote(name: RemoteName, key: u8) -> ReplicationCommand {
 }
 
 #[test]
-fn random_lives_of_two_sites_lose_nothing() {
+fn random_runs_of_two_sites_lose_nothing() {
     let required = [
         "recovery points read",
         "incremental transfers",

@@ -141,7 +141,7 @@ impl Site for SimSite {
     }
 
     async fn move_here(&self, id: VolumeId) -> Result<(), Failure> {
-        let other = self.sites.cluster.incarnation(1 - self.place).and_then(|life| life.data());
+        let other = self.sites.cluster.incarnation(1 - self.place).and_then(|incarnation| incarnation.data());
         if !other.is_some_and(|other| other.node.hand_over(id, "its origin needs it")) {
             return Err(elsewhere());
         }

@@ -439,9 +439,9 @@ pub(crate) async fn a_read_past_the_unit(cluster: Rc<Cluster>) {
     until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(other.write(S, sectors(0)).await);
     let outcome = Rc::new(Cell::new(None));
-    let told = outcome.clone();
+    let slot = outcome.clone();
     let world = cluster.incarnation(P).unwrap().world.clone();
-    world.spawn(Box::pin(async move { told.set(Some(served.volume.read(0, 8).await.is_ok())) }));
+    world.spawn(Box::pin(async move { slot.set(Some(served.volume.read(0, 8).await.is_ok())) }));
     pass(&cluster, 20).await;
     assert_ne!(outcome.get(), Some(true), "it read stale data");
     cluster.restore_network();

@@ -14,8 +14,8 @@ fn scenario_26_a_preemption_outlives_its_primary() {
         // The preemption is committed to the control state, but its response is lost.
         let key = old.read_keys(P).await.unwrap()[0];
         let preempted = Rc::new(Cell::new(false));
-        let (told, preempting) = (preempted.clone(), new.clone());
-        cluster.clock.spawn(Box::pin(async move { told.set(preempting.preempt_key(P, key).await) }));
+        let (slot, preempting) = (preempted.clone(), new.clone());
+        cluster.clock.spawn(Box::pin(async move { slot.set(preempting.preempt_key(P, key).await) }));
         let revision = || cluster.record(VOLUME).unwrap().reservations.revision;
         let before = revision();
         let late = begin_write(&cluster, &old, P, 1);
@@ -78,8 +78,8 @@ fn a_reservation_completes_after_the_writes_that_it_forbids() {
         let late = begin_write(&cluster, &old, P, 0);
         cluster.clock.sleep(micros(400)).await;
         let (reserved, reserving) = (Rc::new(Cell::new(false)), next.clone());
-        let told = reserved.clone();
-        cluster.clock.spawn(Box::pin(async move { told.set(reserving.take_reservation(P).await) }));
+        let slot = reserved.clone();
+        cluster.clock.spawn(Box::pin(async move { slot.set(reserving.take_reservation(P).await) }));
         let mut seen = None;
         while seen.is_none() {
             seen = new.check_holder(P, &preempt).await;

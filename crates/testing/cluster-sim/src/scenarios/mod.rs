@@ -99,8 +99,8 @@ fn sectors(block: u64) -> (u64, u64) {
 /// Starts a write in the background.
 fn begin_write(cluster: &Cluster, host: &Rc<Host>, node: usize, block: u64) -> Rc<Cell<Option<bool>>> {
     let outcome = Rc::new(Cell::new(None));
-    let (told, host) = (outcome.clone(), host.clone());
-    cluster.clock.spawn(Box::pin(async move { told.set(Some(host.write(node, sectors(block)).await)) }));
+    let (slot, host) = (outcome.clone(), host.clone());
+    cluster.clock.spawn(Box::pin(async move { slot.set(Some(host.write(node, sectors(block)).await)) }));
     outcome
 }
 

@@ -7,12 +7,17 @@ use super::*;
 use gemel_base::units::Version;
 use gemel_volume::{PruneRule, RecoveryPoint, recovery_point_at};
 
-/// Writes a block and takes a recovery point, `moments` times.
-async fn take_points(cluster: &Cluster, host: &Rc<Host>, node: usize, moments: u64) -> Vec<RecoveryPoint> {
+/// Writes a block and takes a recovery point, `point_count` times.
+async fn take_points(
+    cluster: &Cluster,
+    host: &Rc<Host>,
+    node: usize,
+    point_count: u64,
+) -> Vec<RecoveryPoint> {
     let mut kept = Vec::new();
-    for index in 0..moments {
+    for index in 0..point_count {
         assert!(host.write(node, sectors(index % 12)).await);
-        kept.push(cluster.take_moment(VOLUME).await.unwrap());
+        kept.push(cluster.take_recovery_point(VOLUME).await.unwrap());
     }
     kept
 }
@@ -21,14 +26,14 @@ async fn take_points(cluster: &Cluster, host: &Rc<Host>, node: usize, moments: u
 async fn resolved(cluster: &Rc<Cluster>, at: &[RecoveryPoint]) -> Vec<Option<Version>> {
     until(cluster, "it is served", || cluster.served(VOLUME).is_some()).await;
     let window = cluster.served(VOLUME).unwrap().volume.window().unwrap();
-    let resolved = |moment: &RecoveryPoint| {
-        recovery_point_at(&window, moment.times.taken_unix_ms).map(|resolved| resolved.version)
+    let resolved = |point: &RecoveryPoint| {
+        recovery_point_at(&window, point.times.taken_unix_ms).map(|resolved| resolved.version)
     };
     at.iter().map(resolved).collect()
 }
 
-fn versions(moments: &[RecoveryPoint]) -> Vec<Option<Version>> {
-    moments.iter().map(|moment| Some(moment.version)).collect()
+fn versions(points: &[RecoveryPoint]) -> Vec<Option<Version>> {
+    points.iter().map(|point| Some(point.version)).collect()
 }
 
 /// Both nodes resolve the same recovery points after a failover and a failback. A point that only the old primary took
@@ -43,7 +48,7 @@ pub(in super::super) async fn a_window_through_a_failover(cluster: Rc<Cluster>) 
     until(&cluster, "only the primary has a write", has_write).await;
     let taker = cluster.clone();
     cluster.clock.spawn(Box::pin(async move {
-        taker.take_moment(VOLUME).await;
+        taker.take_recovery_point(VOLUME).await;
     }));
     until(&cluster, "only the primary has a recovery point", || count(&cluster, P) == 13).await;
     until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
@@ -81,15 +86,15 @@ fn a_replica_that_was_away_for_long_gets_a_coarser_window() {
         };
         until(&cluster, "it is known what the replica lacks", || common().is_some()).await;
         let lacked = PruneRule::Lacked { common: common().unwrap(), most: 64 };
-        let left = kept.len() - cluster.drop_moments(VOLUME, lacked).await.unwrap();
+        let left = kept.len() - cluster.drop_recovery_points(VOLUME, lacked).await.unwrap();
         assert!((40 + 16..=40 + 33).contains(&left), "{left} are left");
         heals_with_snapshots(&cluster).await;
         assert_eq!((count(&cluster, P), count(&cluster, S)), (left, left));
         cluster.crash(P);
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         let mut resolved = resolved(&cluster, &kept).await;
-        let is_not_younger = |(resolved, moment): (&Option<Version>, &RecoveryPoint)| {
-            resolved.is_some_and(|resolved| resolved <= moment.version)
+        let is_not_younger = |(resolved, point): (&Option<Version>, &RecoveryPoint)| {
+            resolved.is_some_and(|resolved| resolved <= point.version)
         };
         assert!(resolved.iter().zip(&kept).all(is_not_younger), "the window reaches as far back");
         assert_eq!(resolved[..40], versions(&kept[..40]), "the common part is not thinned");
@@ -106,10 +111,10 @@ pub(in super::super) async fn a_crash_while_recovery_points_are_dropped(cluster:
     // More than a volume drops in one batch.
     let kept = take_points(&cluster, &one, P, 600).await;
     let past = 588;
-    let surplus = PruneRule::Before(kept[past].times.taken_unix_ms);
+    let rule = PruneRule::Before(kept[past].times.taken_unix_ms);
     let keeper = cluster.clone();
     cluster.clock.spawn(Box::pin(async move {
-        keeper.drop_moments(VOLUME, surplus).await;
+        keeper.drop_recovery_points(VOLUME, rule).await;
     }));
     while count(&cluster, S) == kept.len() {
         cluster.clock.sleep(micros(5)).await;
@@ -121,7 +126,7 @@ pub(in super::super) async fn a_crash_while_recovery_points_are_dropped(cluster:
     let gone = left.iter().take_while(|resolved| resolved.is_none()).count();
     assert_eq!(left[gone..], versions(&kept[gone..]), "another point is used for the time of a dropped one");
     assert!((1..past).contains(&gone), "{gone} of {past} were dropped");
-    assert_eq!(cluster.drop_moments(VOLUME, surplus).await, Some(past - gone));
+    assert_eq!(cluster.drop_recovery_points(VOLUME, rule).await, Some(past - gone));
     heals_with_snapshots(&cluster).await;
     assert_eq!((count(&cluster, P), count(&cluster, S)), (12, 12));
     assert_eq!(resolved(&cluster, &kept[past..]).await, versions(&kept[past..]));
@@ -143,15 +148,15 @@ fn a_disabled_window_leaves_no_recovery_point_on_either_node() {
             }
             kept.extend(take_points(&cluster, &one, P, 6).await);
             assert!(cluster.take_snapshot(VOLUME).await.is_some());
-            assert_eq!(cluster.drop_moments(VOLUME, PruneRule::All).await, Some(12));
+            assert_eq!(cluster.drop_recovery_points(VOLUME, PruneRule::All).await, Some(12));
             assert_eq!(resolved(&cluster, &kept).await, [None; 12]);
             heals_with_snapshots(&cluster).await;
             assert_eq!((count(&cluster, P), count(&cluster, S)), (1, 1), "the snapshot stays");
             cluster.crash(P);
             until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
-            let anew = take_points(&cluster, &other, S, 2).await;
+            let restarted = take_points(&cluster, &other, S, 2).await;
             assert_eq!(resolved(&cluster, &kept).await, [None; 12]);
-            assert_eq!(resolved(&cluster, &anew).await, versions(&anew), "a new window has begun");
+            assert_eq!(resolved(&cluster, &restarted).await, versions(&restarted), "a new window has begun");
             heals_with_snapshots(&cluster).await;
         });
     }

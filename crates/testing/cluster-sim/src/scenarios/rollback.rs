@@ -21,8 +21,8 @@ fn is_rolling_back(cluster: &Cluster) -> bool {
 /// Starts a rollback in the background.
 fn begin_rollback(cluster: &Rc<Cluster>, to: Version) -> Rc<Cell<Option<bool>>> {
     let outcome = Rc::new(Cell::new(None));
-    let (told, whoever) = (outcome.clone(), cluster.clone());
-    cluster.clock.spawn(Box::pin(async move { told.set(Some(whoever.roll_back(VOLUME, to).await)) }));
+    let (slot, whoever) = (outcome.clone(), cluster.clone());
+    cluster.clock.spawn(Box::pin(async move { slot.set(Some(whoever.roll_back(VOLUME, to).await)) }));
     outcome
 }
 
@@ -69,17 +69,17 @@ fn a_rollback_restores_a_volume_and_can_be_undone() {
 #[test]
 fn a_rollback_races_a_failover() {
     let (done, undone, resumed) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
-    for moment in 0..32 {
+    for timing in 0..32 {
         let (done, undone, resumed) = (done.clone(), undone.clone(), resumed.clone());
-        let outcome = try_scenario(moment, |cluster| async move {
+        let outcome = try_scenario(timing, |cluster| async move {
             let (one, other) = (host(&cluster, 0), host(&cluster, 1));
             fill(&one, P, 16).await;
             let first = cluster.take_snapshot(VOLUME).await.unwrap();
             fill(&one, P, 8).await;
             let rolling = begin_rollback(&cluster, first);
-            cluster.clock.sleep(micros(moment * 150)).await;
-            let during = begin_write(&cluster, &one, P, moment % 12);
-            match moment % 3 {
+            cluster.clock.sleep(micros(timing * 150)).await;
+            let during = begin_write(&cluster, &one, P, timing % 12);
+            match timing % 3 {
                 0 => cluster.crash(P),
                 1 => cluster.set_isolated(P, false, false),
                 _ => cluster.set_paused(P, true),
@@ -93,7 +93,7 @@ fn a_rollback_races_a_failover() {
             heals_rolled_back(&cluster).await;
             drop(during);
         });
-        outcome.unwrap_or_else(|problem| panic!("timing {moment}: {problem}"));
+        outcome.unwrap_or_else(|problem| panic!("timing {timing}: {problem}"));
     }
     assert!(done.get() > 2 && undone.get() > 2, "{} before the failover, {} not", done.get(), undone.get());
     assert!(resumed.get() > 2, "{} were resumed by the other node", resumed.get());
@@ -102,14 +102,14 @@ fn a_rollback_races_a_failover() {
 /// At each of several times during a rollback: the link to the replica is cut, a host reads, and the replica takes
 /// over.
 pub(crate) fn reads_while_a_rollback_is_in_flight() -> Result<(), String> {
-    (0..20).try_for_each(|moment| {
+    (0..20).try_for_each(|timing| {
         try_scenario(1, |cluster| async move {
             let (one, other) = (host(&cluster, 0), host(&cluster, 1));
             assert!(one.write(P, sectors(0)).await);
             let first = cluster.take_snapshot(VOLUME).await.unwrap();
             assert!(one.write(P, sectors(0)).await);
             begin_rollback(&cluster, first);
-            cluster.clock.sleep(micros(moment * 75)).await;
+            cluster.clock.sleep(micros(timing * 75)).await;
             cluster.set_one_way_link(P, S, false);
             pass(&cluster, 2).await;
             cluster.clock.spawn(Box::pin(async move { drop(one.read(P, sectors(0)).await) }));

@@ -10,8 +10,8 @@ use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 /// Starts taking a snapshot in the background.
 pub(super) fn begin_take(cluster: &Rc<Cluster>) -> Rc<Cell<Option<Option<Version>>>> {
     let outcome = Rc::new(Cell::new(None));
-    let (told, taker) = (outcome.clone(), cluster.clone());
-    cluster.clock.spawn(Box::pin(async move { told.set(Some(taker.take_snapshot(VOLUME).await)) }));
+    let (slot, taker) = (outcome.clone(), cluster.clone());
+    cluster.clock.spawn(Box::pin(async move { slot.set(Some(taker.take_snapshot(VOLUME).await)) }));
     outcome
 }
 
@@ -37,16 +37,16 @@ pub(super) fn limit_resync(cluster: &Cluster, bytes_per_second: Option<u64>) {
 #[test]
 fn scenario_28_a_snapshot_races_a_failover() {
     let (taken, there) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
-    for moment in 0..24 {
+    for timing in 0..24 {
         let (taken, there) = (taken.clone(), there.clone());
-        let outcome = try_scenario(moment, |cluster| async move {
+        let outcome = try_scenario(timing, |cluster| async move {
             let (one, other) = (host(&cluster, 0), host(&cluster, 1));
             assert!(one.write(P, sectors(0)).await);
             let during: Vec<_> = (0..3).map(|block| begin_write(&cluster, &one, P, block)).collect();
             let taking = begin_take(&cluster);
-            cluster.clock.sleep(micros(moment * 60)).await;
+            cluster.clock.sleep(micros(timing * 60)).await;
             let late = begin_write(&cluster, &other, P, 4);
-            match moment % 3 {
+            match timing % 3 {
                 0 => cluster.crash(P),
                 1 => cluster.set_isolated(P, false, false),
                 _ => cluster.set_paused(P, true),
@@ -59,7 +59,7 @@ fn scenario_28_a_snapshot_races_a_failover() {
             heals_with_snapshots(&cluster).await;
             drop((during, late));
         });
-        outcome.unwrap_or_else(|problem| panic!("timing {moment}: {problem}"));
+        outcome.unwrap_or_else(|problem| panic!("timing {timing}: {problem}"));
     }
     assert!((1..24).contains(&taken.get()), "{} were acknowledged before the failover", taken.get());
     assert!((1..24).contains(&there.get()), "{} existed after the failover", there.get());

@@ -65,8 +65,11 @@ impl Cluster {
         if record.origin.is_some() && self.random.below(6) == 0 {
             let detach =
                 Command::SetDetaching { volume: record.name.clone(), is_on: self.random.below(5) > 0 };
-            if let Some(life) = self.incarnation(self.random.index(2)) {
-                life.world.clone().spawn(Box::pin(async move { drop(life.propose(detach).await) }));
+            if let Some(incarnation) = self.incarnation(self.random.index(2)) {
+                incarnation
+                    .world
+                    .clone()
+                    .spawn(Box::pin(async move { drop(incarnation.propose(detach).await) }));
             }
         } else if self.random.coin() {
             self.read_clone(record.id, known, blocks).await;

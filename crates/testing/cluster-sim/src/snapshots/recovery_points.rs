@@ -14,17 +14,17 @@ use gemel_volume::{PruneRule, RecoveryPoint, SnapshotError, Volume};
 
 impl Cluster {
     /// Takes a recovery point if the volume has changed. Returns the point if it was acknowledged.
-    pub(in super::super) async fn take_moment(&self, volume: VolumeId) -> Option<RecoveryPoint> {
+    pub(in super::super) async fn take_recovery_point(&self, volume: VolumeId) -> Option<RecoveryPoint> {
         let served = self.served(volume)?;
         let (asked, now_ms) = (self.oracle.tick(), self.clock.now().0 / 1000);
         let taking = self.with_served(&served, move |volume| async move {
-            let is_taken = volume.take_moment(now_ms, &[]).await?;
-            Ok(volume.moments()?.last().copied().filter(|_| is_taken))
+            let is_taken = volume.take_recovery_point(now_ms, &[]).await?;
+            Ok(volume.recovery_points()?.last().copied().filter(|_| is_taken))
         });
-        let moment = taking.await?.ok()??;
+        let point = taking.await?.ok()??;
         self.count_event("recovery points taken");
-        let name = record(moment).name;
-        self.trace(|| format!("{name} of volume {} is taken: {:?}", volume.0, moment.version));
+        let name = record(point).name;
+        self.trace(|| format!("{name} of volume {} is taken: {:?}", volume.0, point.version));
         self.snapshots.known.borrow_mut().push(Rc::new(KnownSnapshot {
             volume,
             name,
@@ -36,14 +36,18 @@ impl Cluster {
             under_way: Cell::default(),
             ended_requests: Cell::default(),
             asked_in: Cell::default(),
-            version: Cell::new(Some(moment.version)),
+            version: Cell::new(Some(point.version)),
             seen: RefCell::default(),
         }));
-        Some(moment)
+        Some(point)
     }
 
     /// Drops recovery points that no clone needs. Returns their number if the request was acknowledged.
-    pub(in super::super) async fn drop_moments(&self, volume: VolumeId, surplus: PruneRule) -> Option<usize> {
+    pub(in super::super) async fn drop_recovery_points(
+        &self,
+        volume: VolumeId,
+        rule: PruneRule,
+    ) -> Option<usize> {
         let served = self.served(volume)?;
         let all = self.snapshots.known.borrow().clone();
         let own = || all.iter().filter(|known| known.volume == volume);
@@ -53,7 +57,7 @@ impl Cluster {
         let may_be_there =
             |known: &KnownSnapshot| matches!(known.state.get(), State::There | State::DropAsked);
         let may_go = own().filter(|known| known.name.starts_with("moment") && may_be_there(known));
-        self.trace(|| format!("dropping recovery points of volume {}: {surplus:?}", volume.0));
+        self.trace(|| format!("dropping recovery points of volume {}: {rule:?}", volume.0));
         let under_way: Vec<PendingRequest> = may_go
             .filter(|known| !known.is_cloned.get())
             .map(|known| {
@@ -64,7 +68,7 @@ impl Cluster {
             .collect();
         let dropping = self.with_served(&served, move |volume| async move {
             let _under_way = under_way;
-            volume.drop_moments(surplus, &needed).await
+            volume.drop_recovery_points(rule, &needed).await
         });
         let dropped = dropping.await?.ok()?;
         self.trace(|| format!("{dropped} recovery points of volume {} are dropped", volume.0));
@@ -79,15 +83,15 @@ impl Cluster {
 pub(super) async fn list<S: SnapshotStore + 'static>(
     volume: Volume<S>,
 ) -> Result<Vec<(Version, SnapshotRecord)>, SnapshotError> {
-    let moments = {
+    let points = {
         let _held = volume.hold_snapshots().await.ok_or(SnapshotError::Closed)?;
-        volume.moments()?
+        volume.recovery_points()?
     };
     let mut all = volume.snapshots().await?;
-    all.extend(moments.into_iter().map(|moment| (moment.version, record(moment))));
+    all.extend(points.into_iter().map(|point| (point.version, record(point))));
     Ok(all)
 }
 
-fn record(moment: RecoveryPoint) -> SnapshotRecord {
-    SnapshotRecord::decode(&recovery_point_record(moment.times)).expect("a valid recovery point record")
+fn record(point: RecoveryPoint) -> SnapshotRecord {
+    SnapshotRecord::decode(&recovery_point_record(point.times)).expect("a valid recovery point record")
 }

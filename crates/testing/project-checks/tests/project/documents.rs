@@ -124,14 +124,17 @@ fn the_runbook_says_of_every_event_what_is_safe_and_what_to_do() {
 
 /// Alerts, the status and the console say it of any cluster, as plain text.
 #[test]
-fn what_is_safe_is_said_in_words_for_every_matter_and_every_error() {
+fn every_alert_and_every_error_says_what_is_safe() {
     let errors: BTreeSet<String> = sources().flat_map(|text| reported(&text, &ERROR)).collect();
-    // The others show as a matter of the status.
-    let told: Vec<&str> =
+    // The others show as an active alert in the status.
+    let error_kinds: Vec<&str> =
         errors.iter().map(String::as_str).filter(|kind| !Kind::is_any_led_to_by(kind)).collect();
-    assert!(told.contains(&"pool-stuck") && told.contains(&"chap-unreadable"), "{told:?}");
+    assert!(
+        error_kinds.contains(&"pool-stuck") && error_kinds.contains(&"chap-unreadable"),
+        "{error_kinds:?}"
+    );
     let warnings = ["certificate-expires", "snapshot-failed", "spare-unusable"];
-    for kind in Kind::ALL.map(Kind::name).into_iter().chain(told).chain(warnings) {
+    for kind in Kind::ALL.map(Kind::name).into_iter().chain(error_kinds).chain(warnings) {
         let said = safe(kind);
         assert!(said.ends_with('.') && !said.contains(['`', '*', '[', '…']), "{kind}: {said:?}");
         let words: Vec<&str> = said.split_whitespace().collect();

@@ -27,7 +27,8 @@ use gemel_testkit::random::Random;
 #[test]
 fn random_overwrites_cost_no_more_than_they_should() {
     println!("{:>6} {:>8} {:>8} {:>8} {:>8}", "full", "load", "written", "moved", "maps");
-    for (percent, is_skewed, most) in [(50, false, 1.6), (70, false, 2.5), (70, true, 2.5), (80, false, 3.0)]
+    for (percent, is_skewed, max_written) in
+        [(50, false, 1.6), (70, false, 2.5), (70, true, 2.5), (80, false, 3.0)]
     {
         let cost = measure(Full::OfUsable(percent), is_skewed, SEGMENTS, StoreOptions::default());
         let load = if is_skewed { "skewed" } else { "uniform" };
@@ -35,7 +36,7 @@ fn random_overwrites_cost_no_more_than_they_should() {
             "{percent:>5}% {load:>8} {:>8.2} {:>8.2} {:>8.2}",
             cost.written, cost.moved, cost.checkpoints
         );
-        assert!(cost.written <= most, "{percent} % full, {load}: {cost:?}");
+        assert!(cost.written <= max_written, "{percent} % full, {load}: {cost:?}");
         // Relative to host writes; in a pool above the recommended fill level, relative to all writes.
         let written = if percent <= 70 { 1.0 } else { cost.written };
         assert!(cost.checkpoints <= MAX_MAP_SHARE * written, "{percent} % full, {load}: {cost:?}");
@@ -79,7 +80,7 @@ fn a_map_on_the_disks_costs_little_more() {
         "full", "load", "written", "moved", "maps"
     );
     let mut uniform = 0.0;
-    for (percent, is_skewed, most) in [(50, false, 1.6), (70, false, 2.5), (70, true, 2.5)] {
+    for (percent, is_skewed, max_written) in [(50, false, 1.6), (70, false, 2.5), (70, true, 2.5)] {
         let mut options = with_tree();
         options.tree.cache_bytes = 0;
         let cost = measure(Full::OfUsable(percent), is_skewed, 1200, options);
@@ -88,7 +89,10 @@ fn a_map_on_the_disks_costs_little_more() {
             "{full:>6} {load:>8} {:>8.2} {:>8.2} {:>8.2}  {:?}",
             cost.written, cost.moved, cost.checkpoints, cost.reads
         );
-        assert!(cost.written <= most && (!is_skewed || cost.written < uniform), "{full}, {load}: {cost:?}");
+        assert!(
+            cost.written <= max_written && (!is_skewed || cost.written < uniform),
+            "{full}, {load}: {cost:?}"
+        );
         assert!(cost.checkpoints <= MAX_MAP_SHARE && cost.reads[3] == 0, "{full}, {load}: {cost:?}");
         uniform = cost.written;
     }

@@ -78,7 +78,7 @@ fn the_figures_meet_their_goals() {
 }
 
 #[test]
-fn hard_disks_are_told_from_flash() {
+fn hard_disks_are_distinguished_from_flash() {
     for has_spindles in [true, false] {
         on_pool(Shape { blocks: 0, has_spindles, ..SMALL }, async |pool| {
             assert_eq!(pool.store.has_hard_disks(), has_spindles);

@@ -68,8 +68,8 @@ impl Shared {
                 BlockWrite::Snapshot { record } => {
                     assert!(writes.len() == 1 && record.len() <= MAX_SNAPSHOT_RECORD_BYTES);
                     let snapshots = self.snapshots.borrow();
-                    let most = self.max_snapshots.get();
-                    if snapshots.get(&volume).is_some_and(|snapshots| snapshots.len() >= most) {
+                    let max = self.max_snapshots.get();
+                    if snapshots.get(&volume).is_some_and(|snapshots| snapshots.len() >= max) {
                         return Err(StoreError::TooManySnapshots(volume));
                     }
                     continue;
@@ -95,7 +95,7 @@ impl Shared {
         version: Version,
         writes: Vec<BlockWrite>,
     ) -> oneshot::Receiver<()> {
-        let is_durable = Rc::new(Cell::new(self.longest_delay.is_zero()));
+        let is_durable = Rc::new(Cell::new(self.max_delay.is_zero()));
         let (settled, receiver) = oneshot::channel();
         let entry = Entry { volume, version, writes, is_durable: is_durable.clone(), settled };
         self.log.borrow_mut().push_back(entry);

@@ -79,8 +79,8 @@ impl World {
         let Some(record) = record else { return };
         if self.random.random_ratio(1, 3) {
             let (volume, epoch) = (record.id, record.epoch);
-            self.next_life += 1;
-            let encoded = self.next_life.to_le_bytes().to_vec();
+            self.next_incarnation += 1;
+            let encoded = self.next_incarnation.to_le_bytes().to_vec();
             self.propose(
                 seat,
                 &Command::SaveReservations {

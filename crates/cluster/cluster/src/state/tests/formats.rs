@@ -36,11 +36,11 @@ fn made_by(log: &str) -> ControlState {
 }
 
 /// The state produced by a log of commands. Since format 6 it records the proposer of the current epoch.
-fn made_from(mut state: ControlState, log: &str, life: u64) -> ControlState {
+fn made_from(mut state: ControlState, log: &str, incarnation: u64) -> ControlState {
     let log: Vec<Command> = serde_json::from_str(log).unwrap();
     for (index, command) in (1..).zip(log) {
-        let life = if life == 0 { 0 } else { life | index };
-        state.apply_proposed(index, life, command).unwrap();
+        let incarnation = if incarnation == 0 { 0 } else { incarnation | index };
+        state.apply_proposed(index, incarnation, command).unwrap();
     }
     state
 }

@@ -130,16 +130,16 @@ fn a_primary_keeps_deciding_in_the_solo_epoch_that_it_began() {
     let (own, other) = (Some(7), Some(8));
     let mut machine = Machine::with_nodes(&["a", "b"]);
     machine.must(create("x", 1 << 30, Redundancy::Mirrored, "a"));
-    let mut begin = |life, expected, transition, primary, in_sync: &[&str]| {
+    let mut begin = |incarnation, expected, transition, primary, in_sync: &[&str]| {
         let index = machine.state.applied_index() + 1;
         let command = epoch(1, expected, transition, primary, in_sync);
-        machine.state.apply_proposed(index, life, command).unwrap();
+        machine.state.apply_proposed(index, incarnation, command).unwrap();
         machine.record("x").clone()
     };
     let record = begin(7, 0, Restart, "a", &["a", "b"]);
     assert_eq!(record.epoch_of_server(1, &a, own), Some(1));
     assert_eq!(record.epoch_of_server(1, &a, None), Some(1), "of a single node no process is known");
-    assert_eq!(record.epoch_of_server(0, &a, own), None, "the volume was opened anew");
+    assert_eq!(record.epoch_of_server(0, &a, own), None, "the volume was reopened");
     assert_eq!(record.epoch_of_server(1, &b, other), None, "it does not serve");
     let record = begin(7, 1, Shrink, "a", &["a"]);
     assert_eq!(record.epoch_of_server(1, &a, own), Some(2));
@@ -193,7 +193,7 @@ fn sector_sizes_are_written_as_bytes_or_by_name() {
 }
 
 #[test]
-fn schedules_are_told_apart_by_their_intervals() {
+fn schedules_are_identified_by_their_intervals() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
     let volume: VolumeName = "x".parse().unwrap();

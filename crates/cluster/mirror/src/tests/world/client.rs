@@ -7,7 +7,7 @@ use gemel_volume::device::DeviceError;
 impl Primary {
     /// Runs a client for as long as it is served.
     pub(super) async fn work(self: Rc<Self>, client: u64) {
-        let (cluster, world) = (self.life.cluster.clone(), self.life.world.clone());
+        let (cluster, world) = (self.incarnation.cluster.clone(), self.incarnation.world.clone());
         while !cluster.is_ending.get() {
             let first = world.random() % BLOCKS;
             let count = 1 + world.random() % (BLOCKS - first).min(12);
@@ -28,7 +28,7 @@ impl Primary {
 
     /// Reads other clients' blocks. Data of an in-flight write must persist once it has been read.
     pub(super) async fn observe(self: Rc<Self>) {
-        let (cluster, world) = (self.life.cluster.clone(), self.life.world.clone());
+        let (cluster, world) = (self.incarnation.cluster.clone(), self.incarnation.world.clone());
         while !cluster.is_ending.get() {
             world.sleep(micros(world.random() % 300)).await;
             let index = (world.random() % (CLIENTS * BLOCKS)) as usize;
@@ -50,7 +50,7 @@ impl Primary {
     }
 
     pub(super) async fn check_read(&self, index: usize, count: u64) -> bool {
-        let cluster = &self.life.cluster;
+        let cluster = &self.incarnation.cluster;
         let Ok(pieces) = self.volume.read(address_of(index), count).await else { return false };
         let data = pieces.concat();
         cluster.note(|totals| totals.reads += 1);
@@ -67,7 +67,7 @@ impl Primary {
     }
 
     pub(super) async fn write(&self, index: usize, count: u64, unmaps: bool) -> bool {
-        let stamps = (0..count).map(|_| if unmaps { 0 } else { self.life.cluster.stamp() }).collect();
+        let stamps = (0..count).map(|_| if unmaps { 0 } else { self.incarnation.cluster.stamp() }).collect();
         // A range that reaches a client's last block extends to the next client's first block, making a large hole.
         let behind = if (index as u64 + count).is_multiple_of(BLOCKS) { APART - BLOCKS } else { 0 };
         self.alter(index, stamps, async |stamps| match unmaps {
@@ -87,7 +87,7 @@ impl Primary {
         if count == 0 || !self.check_read(from, count).await {
             return count == 0;
         }
-        let cluster = &self.life.cluster;
+        let cluster = &self.incarnation.cluster;
         let stamps = (from..from + count as usize).map(|index| cluster.oracle.borrow()[index][0]).collect();
         self.alter(to, stamps, async |stamps| {
             let bytes = |blocks| blocks * BLOCK_SIZE as u64;
@@ -108,7 +108,7 @@ impl Primary {
         stamps: Vec<u64>,
         change: impl AsyncFnOnce(&[u64]) -> Result<(), DeviceError>,
     ) -> bool {
-        let cluster = &self.life.cluster;
+        let cluster = &self.incarnation.cluster;
         let indices = index..index + stamps.len();
         for (index, stamp) in indices.clone().zip(&stamps) {
             cluster.oracle.borrow_mut()[index].push(*stamp);

@@ -101,7 +101,7 @@ struct Site {
     options: StoreOptions,
     /// Durable.
     promised: Cell<u32>,
-    life: RefCell<Option<Rc<Incarnation>>>,
+    incarnation: RefCell<Option<Rc<Incarnation>>>,
 }
 
 fn micros(count: u64) -> Duration {
@@ -126,9 +126,9 @@ pub(super) fn run(seed: u64) -> Result<(Totals, u64), String> {
     outcome.map_err(|problem| format!("seed {seed}: {problem}"))?;
     for site in &cluster.sites {
         // Break the reference cycles between incarnations and the cluster.
-        if let Some(life) = site.life.take() {
-            life.primary.take();
-            life.replicas.take();
+        if let Some(incarnation) = site.incarnation.take() {
+            incarnation.primary.take();
+            incarnation.replicas.take();
         }
     }
     Ok((cluster.totals.get(), executor.trace_hash()))
@@ -142,7 +142,7 @@ impl Cluster {
                 .collect(),
             options: options_in_a_pair(seed, random),
             promised: Cell::new(0),
-            life: RefCell::default(),
+            incarnation: RefCell::default(),
         };
         let mut control = ControlState::new();
         let mut apply = |command| control.apply(control.applied_index() + 1, command).map(|_| ()).unwrap();
@@ -195,7 +195,7 @@ impl Cluster {
                 _ => self.fill_replica(&clock).await,
             }
             for node in 0..2 {
-                if self.life(node).is_none() && self.random.below(3) > 0 {
+                if self.incarnation(node).is_none() && self.random.below(3) > 0 {
                     self.start(executor, node, false).await?;
                 }
             }
@@ -209,7 +209,7 @@ impl Cluster {
     /// Ends the faults. Both nodes must return, become identical, and hold all acknowledged writes.
     async fn heal(self: &Rc<Self>, executor: &Executor, clock: &World) -> Result<(), String> {
         for node in 0..2 {
-            if self.life(node).is_none() {
+            if self.incarnation(node).is_none() {
                 self.start(executor, node, false).await?;
             }
         }
@@ -254,7 +254,7 @@ impl Cluster {
 
     /// I24.
     async fn compare(&self) -> Result<(), String> {
-        let stores = [0, 1].map(|node| self.life(node).map(|life| life.store.clone()));
+        let stores = [0, 1].map(|node| self.incarnation(node).map(|incarnation| incarnation.store.clone()));
         let [Some(one), Some(other)] = stores else { return Err("a node is gone".to_owned()) };
         self.compare_snapshots(&one, &other).await?;
         for client in 0..CLIENTS {
@@ -269,7 +269,8 @@ impl Cluster {
                 let block =
                     one.0.chunks(BLOCK_SIZE).zip(other.0.chunks(BLOCK_SIZE)).position(|(a, b)| a != b);
                 let at = address.offset(block.unwrap_or(0) as u64);
-                let versions = [0, 1].map(|node| self.life(node).map(|life| life.store.clone()));
+                let versions =
+                    [0, 1].map(|node| self.incarnation(node).map(|incarnation| incarnation.store.clone()));
                 for store in versions.into_iter().flatten() {
                     let changes = store.changed_since(VOLUME, Version::default(), at, 1).await;
                     self.tell(|| format!("{at:?}: {changes:?}"));
@@ -321,12 +322,12 @@ impl Cluster {
         Some(expected_epoch + 1)
     }
 
-    fn life(&self, node: usize) -> Option<Rc<Incarnation>> {
-        self.sites[node].life.borrow().clone()
+    fn incarnation(&self, node: usize) -> Option<Rc<Incarnation>> {
+        self.sites[node].incarnation.borrow().clone()
     }
 
     fn primary(&self, node: usize) -> Option<Rc<Primary>> {
-        self.life(node)?.primary.borrow().clone().filter(|primary| !primary.is_stopped.get())
+        self.incarnation(node)?.primary.borrow().clone().filter(|primary| !primary.is_stopped.get())
     }
 
     fn serving(&self) -> Option<Rc<Primary>> {
@@ -377,7 +378,7 @@ impl Cluster {
             created.map_err(|error| error.to_string())?;
         }
         let store = Rc::new(store);
-        let life = Rc::new(Incarnation {
+        let incarnation = Rc::new(Incarnation {
             cluster: self.clone(),
             node,
             world: world.clone(),
@@ -388,25 +389,27 @@ impl Cluster {
             record_number: Cell::new(executor.now().0),
             primary: RefCell::default(),
         });
-        let (fence, records) = (Rc::new(Node(life.clone())), Rc::new(Node(life.clone())));
-        *life.replicas.borrow_mut() = Some(Replicas::new(store, fence, records, world));
-        self.tell(|| format!("{node} starts at {:?}, {:?}", life.held(), life.coverage_of_replica()));
-        *self.sites[node].life.borrow_mut() = Some(life);
+        let (fence, records) = (Rc::new(Node(incarnation.clone())), Rc::new(Node(incarnation.clone())));
+        *incarnation.replicas.borrow_mut() = Some(Replicas::new(store, fence, records, world));
+        self.tell(|| {
+            format!("{node} starts at {:?}, {:?}", incarnation.held(), incarnation.coverage_of_replica())
+        });
+        *self.sites[node].incarnation.borrow_mut() = Some(incarnation);
         Ok(())
     }
 
     async fn crash(&self, executor: &Executor, node: usize) {
-        let Some(life) = self.sites[node].life.take() else { return };
+        let Some(incarnation) = self.sites[node].incarnation.take() else { return };
         self.note(|totals| totals.crashes += 1);
         self.tell(|| format!("{node} crashes"));
         executor.trace(node as u64);
-        life.world.crash();
-        if let Some(primary) = &*life.primary.borrow() {
+        incarnation.world.crash();
+        if let Some(primary) = &*incarnation.primary.borrow() {
             self.end_turn(primary.turn);
         }
         self.sites[node].media.iter().for_each(|medium| medium.crash());
-        life.primary.take();
-        life.replicas.take();
+        incarnation.primary.take();
+        incarnation.replicas.take();
         if let Some(peer) = self.primary(1 - node) {
             peer.break_wire(true);
         }
@@ -422,31 +425,33 @@ impl Cluster {
     /// Makes the replica reject writes that need new space for a while.
     async fn fill_replica(&self, clock: &World) {
         let replica = usize::from(self.record().primary == name(0));
-        let Some(life) = self.life(replica) else { return };
+        let Some(incarnation) = self.incarnation(replica) else { return };
         self.note(|totals| totals.full += 1);
         self.tell(|| format!("{replica} is full"));
         let all = SpaceRule { reserved_bytes: u64::MAX, ..SpaceRule::default() };
-        life.store.bind_space(VOLUME, true);
-        life.store.set_space_rule(OTHER, all);
+        incarnation.store.bind_space(VOLUME, true);
+        incarnation.store.set_space_rule(OTHER, all);
         clock.sleep(micros(self.random.below(12_000))).await;
-        life.store.set_space_rule(OTHER, SpaceRule::default());
-        life.store.bind_space(VOLUME, false);
+        incarnation.store.set_space_rule(OTHER, SpaceRule::default());
+        incarnation.store.bind_space(VOLUME, false);
     }
 
     /// Makes the primary named in the record serve, in a new epoch if it was not serving.
     async fn tend(self: &Rc<Self>) {
         for node in 0..2 {
             let record = self.record();
-            let Some(life) = self.life(node).filter(|_| record.primary == name(node)) else { continue };
+            let Some(incarnation) = self.incarnation(node).filter(|_| record.primary == name(node)) else {
+                continue;
+            };
             if self.primary(node).is_some() {
                 continue;
             }
-            life.drain().await;
-            let Ok(held) = life.end_replica(record.epoch + 1).await else { continue };
+            incarnation.drain().await;
+            let Ok(held) = incarnation.end_replica(record.epoch + 1).await else { continue };
             let first = held.whole_through.sequence + 1;
             let both = record.in_sync.len() == 2;
             if let Some(epoch) = self.commit(record.epoch, Transition::Restart, node, both, first) {
-                Primary::begin(&life, epoch, held, both);
+                Primary::begin(&incarnation, epoch, held, both);
             }
         }
     }
@@ -455,17 +460,19 @@ impl Cluster {
     async fn take_over(self: &Rc<Self>) {
         let record = self.record();
         let deposed = usize::from(record.primary == name(1));
-        let Some(life) = self.life(1 - deposed).filter(|_| record.in_sync.len() == 2) else { return };
+        let Some(incarnation) = self.incarnation(1 - deposed).filter(|_| record.in_sync.len() == 2) else {
+            return;
+        };
         if let Some(old) = self.primary(deposed) {
             old.stop(); // its lease has expired
         }
-        let Ok(held) = life.end_replica(record.epoch + 1).await else { return };
+        let Ok(held) = incarnation.end_replica(record.epoch + 1).await else { return };
         let first = held.whole_through.sequence + 1;
-        let taken = self.commit(record.epoch, Transition::TakeOver, life.node, false, first);
+        let taken = self.commit(record.epoch, Transition::TakeOver, incarnation.node, false, first);
         if let Some(epoch) = taken {
             self.note(|totals| totals.take_overs += 1);
-            assert_eq!(life.recorded(), Coverage::Whole, "it was in the set");
-            Primary::begin(&life, epoch, held, false);
+            assert_eq!(incarnation.recorded(), Coverage::Whole, "it was in the set");
+            Primary::begin(&incarnation, epoch, held, false);
         }
     }
 
@@ -504,15 +511,15 @@ impl Cluster {
         }
         let record = self.record();
         let from = usize::from(record.primary == name(1));
-        let (Some(old), Some(life)) = (self.primary(from), self.life(1 - from)) else { return };
+        let (Some(old), Some(incarnation)) = (self.primary(from), self.incarnation(1 - from)) else { return };
         if record.in_sync.len() < 2 || record.epoch != old.epoch.get() {
             return;
         }
         old.is_moving.set(true);
         let drained = old.volume.close();
-        let patience = old.life.world.sleep(micros(20_000));
+        let timeout = old.incarnation.world.sleep(micros(20_000));
         let is_drained = matches!(
-            futures::future::select(Box::pin(drained), patience).await,
+            futures::future::select(Box::pin(drained), timeout).await,
             futures::future::Either::Left(_)
         );
         let is_level = is_drained && old.mirror.is_level() && !old.is_stopped.get();
@@ -521,10 +528,10 @@ impl Cluster {
         if !is_level {
             return;
         }
-        let Ok(held) = life.end_replica(record.epoch + 1).await else { return };
-        if let Some(epoch) = self.commit(record.epoch, Transition::Move, life.node, true, first) {
+        let Ok(held) = incarnation.end_replica(record.epoch + 1).await else { return };
+        if let Some(epoch) = self.commit(record.epoch, Transition::Move, incarnation.node, true, first) {
             self.note(|totals| totals.moves += 1);
-            Primary::begin(&life, epoch, held, true);
+            Primary::begin(&incarnation, epoch, held, true);
         }
     }
 }

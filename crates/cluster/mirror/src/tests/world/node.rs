@@ -20,7 +20,7 @@ pub(super) struct Incarnation {
 
 /// One period in which a node serves the volume.
 pub(super) struct Primary {
-    pub(super) life: Rc<Incarnation>,
+    pub(super) incarnation: Rc<Incarnation>,
     /// Unique number of this period.
     pub(super) turn: u64,
     pub(super) epoch: Cell<u32>,
@@ -111,12 +111,12 @@ impl Fence for Node {
     }
 
     fn promise(&self, _volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool> {
-        let life = self.0.clone();
-        life.promised.set(life.promised.get().max(epoch));
+        let incarnation = self.0.clone();
+        incarnation.promised.set(incarnation.promised.get().max(epoch));
         Box::pin(async move {
-            life.drain().await;
-            life.world.sleep(micros(life.world.random() % 300)).await;
-            let site = &life.cluster.sites[life.node];
+            incarnation.drain().await;
+            incarnation.world.sleep(micros(incarnation.world.random() % 300)).await;
+            let site = &incarnation.cluster.sites[incarnation.node];
             site.promised.set(site.promised.get().max(epoch));
             true
         })
@@ -133,10 +133,12 @@ impl ReplicaMetadata for Node {
     }
 
     fn save_coverage(&self, _volume: VolumeId, coverage: Coverage) -> LocalBoxFuture<'static, bool> {
-        let life = self.0.clone();
-        life.record_number.set(life.record_number.get() + 1);
-        let version = Version { epoch: 0, sequence: life.record_number.get() };
-        Box::pin(async move { life.store.put_volume(VOLUME, version, &coverage.encode()).await.is_ok() })
+        let incarnation = self.0.clone();
+        incarnation.record_number.set(incarnation.record_number.get() + 1);
+        let version = Version { epoch: 0, sequence: incarnation.record_number.get() };
+        Box::pin(
+            async move { incarnation.store.put_volume(VOLUME, version, &coverage.encode()).await.is_ok() },
+        )
     }
 
     fn settled(&self, _volume: VolumeId, version: Version) {
@@ -169,13 +171,13 @@ pub(super) fn newest_in(store: &Store) -> Version {
 
 impl Primary {
     /// The node serves `epoch`, which it has proposed, from `latest` on.
-    pub(super) fn begin(life: &Rc<Incarnation>, epoch: u32, held: StoredVersions, both: bool) {
-        let (store, world) = (life.store.clone(), life.world.clone());
+    pub(super) fn begin(incarnation: &Rc<Incarnation>, epoch: u32, held: StoredVersions, both: bool) {
+        let (store, world) = (incarnation.store.clone(), incarnation.world.clone());
         let requirement = if both { Requirement::Both } else { Requirement::Local };
         let limits = WindowLimits { append_bytes: 60_000, appends: 8, copy_bytes: 300_000 };
         let at = (VOLUME, epoch, held);
         let mirror = Mirror::with_limits(store.clone(), world.clone(), at, requirement, limits);
-        let record = life.cluster.record();
+        let record = incarnation.cluster.record();
         let next_sequence = record.epoch_starts[&epoch].max(held.latest.sequence + 1);
         let geometry = DeviceGeometry { logical_block_bytes: 4096, block_count: CLIENTS * APART };
         let volume = Volume::open(
@@ -187,10 +189,10 @@ impl Primary {
             },
         );
         let resync = Rc::new(Resync::new(store, volume.clone(), world.clone()));
-        let turn = life.cluster.turns.get() + 1;
-        life.cluster.turns.set(turn);
+        let turn = incarnation.cluster.turns.get() + 1;
+        incarnation.cluster.turns.set(turn);
         let primary = Rc::new(Self {
-            life: life.clone(),
+            incarnation: incarnation.clone(),
             turn,
             epoch: Cell::new(epoch),
             mirror,
@@ -202,14 +204,14 @@ impl Primary {
             is_stopped: Cell::new(false),
             is_moving: Cell::new(false),
         });
-        *life.primary.borrow_mut() = Some(primary.clone());
+        *incarnation.primary.borrow_mut() = Some(primary.clone());
         world.spawn(Box::pin(primary.drive()));
     }
 
     /// Stops serving.
     pub(super) fn stop(&self) {
         self.is_stopped.set(true);
-        self.life.cluster.end_turn(self.turn);
+        self.incarnation.cluster.end_turn(self.turn);
         self.mirror.close();
         self.break_wire(false);
     }
@@ -225,7 +227,7 @@ impl Primary {
 
     /// The driver: connects, shrinks, joins, expands.
     pub(super) async fn drive(self: Rc<Self>) {
-        let (cluster, world) = (self.life.cluster.clone(), self.life.world.clone());
+        let (cluster, world) = (self.incarnation.cluster.clone(), self.incarnation.world.clone());
         let mut without_stream = 0;
         loop {
             world.sleep(micros(200 + world.random() % 300)).await;
@@ -245,7 +247,7 @@ impl Primary {
             }
             if let Some(version) = self.mirror.tell_settled().filter(|_| !mutant::is(Mutant::HolesForgotten))
             {
-                self.life.store.keep_holes_after(VOLUME, version);
+                self.incarnation.store.keep_holes_after(VOLUME, version);
             }
             let is_whole = self.mirror.is_replica_whole();
             without_stream = if is_whole { 0 } else { without_stream + 1 };
@@ -270,7 +272,7 @@ impl Primary {
     }
 
     pub(super) async fn change(&self, transition: Transition, both: bool) {
-        let (cluster, world) = (&self.life.cluster, &self.life.world);
+        let (cluster, world) = (&self.incarnation.cluster, &self.incarnation.world);
         if both {
             self.mirror.require(Requirement::Both);
         }
@@ -279,10 +281,10 @@ impl Primary {
         if self.is_stopped.get() {
             return;
         }
-        let node = self.life.node;
+        let node = self.incarnation.node;
         match cluster.commit(self.epoch.get(), transition, node, both, first_sequence) {
             Some(epoch) => {
-                self.life.promised.set(epoch);
+                self.incarnation.promised.set(epoch);
                 cluster.sites[node].promised.set(epoch);
                 self.epoch.set(epoch);
                 self.is_behind.set(false);
@@ -297,11 +299,13 @@ impl Primary {
     pub(super) fn join(self: &Rc<Self>) {
         let Some(joiner) = self.mirror.join() else { return };
         self.is_behind.set(false);
-        self.life.cluster.tell(|| format!("join {:?} after {:?}", joiner.steps(), joiner.mirrored_after()));
-        let (primary, cluster) = (self.clone(), self.life.cluster.clone());
+        self.incarnation
+            .cluster
+            .tell(|| format!("join {:?} after {:?}", joiner.steps(), joiner.mirrored_after()));
+        let (primary, cluster) = (self.clone(), self.incarnation.cluster.clone());
         let record = cluster.record();
         cluster.note(|totals| totals.resyncs += 1);
-        self.life.world.spawn(Box::pin(async move {
+        self.incarnation.world.spawn(Box::pin(async move {
             let before = primary.resync.progress().copied_in_all_blocks;
             let common_point = |version: Version| match record.common_point(version.into()) {
                 CommonPoint::Everything => version,
@@ -323,8 +327,8 @@ impl Primary {
     }
 
     pub(super) fn connect(self: &Rc<Self>) {
-        let cluster = &self.life.cluster;
-        let Some(peer) = cluster.life(1 - self.life.node) else { return };
+        let cluster = &self.incarnation.cluster;
+        let Some(peer) = cluster.incarnation(1 - self.incarnation.node) else { return };
         let Some(replicas) = peer.replicas() else { return };
         let (to_replica, mut at_replica) = unbounded::<ToReplica>();
         let (to_primary, mut at_primary) = unbounded::<FromReplica>();
@@ -346,17 +350,17 @@ impl Primary {
             }
         }));
         let (broken, primary) = (wire.clone(), self.clone());
-        self.life.world.spawn(Box::pin(async move {
+        self.incarnation.world.spawn(Box::pin(async move {
             while let Some(answer) = at_primary.next().await {
-                primary.life.world.sleep(micros(primary.life.world.random() % 120)).await;
+                primary.incarnation.world.sleep(micros(primary.incarnation.world.random() % 120)).await;
                 if broken.drops.get() {
                     return;
                 }
                 let is_ready = matches!(answer, FromReplica::Ready { .. }).then(|| format!("{answer:?}"));
                 let event = primary.mirror.received(answer);
                 if event.is_some() || is_ready.is_some() {
-                    let node = primary.life.node;
-                    primary.life.cluster.tell(|| format!("{node} heard {is_ready:?}: {event:?}"));
+                    let node = primary.incarnation.node;
+                    primary.incarnation.cluster.tell(|| format!("{node} received {is_ready:?}: {event:?}"));
                 }
                 match event {
                     Some(MirrorEvent::Behind) => primary.is_behind.set(true),
@@ -372,10 +376,10 @@ impl Primary {
     pub(super) fn serve(self: &Rc<Self>) {
         if !self.is_serving.replace(true) {
             for client in 0..CLIENTS {
-                self.life.world.spawn(Box::pin(self.clone().work(client)));
+                self.incarnation.world.spawn(Box::pin(self.clone().work(client)));
             }
-            self.life.world.spawn(Box::pin(self.clone().observe()));
-            self.life.world.spawn(Box::pin(self.clone().keep_snapshots()));
+            self.incarnation.world.spawn(Box::pin(self.clone().observe()));
+            self.incarnation.world.spawn(Box::pin(self.clone().keep_snapshots()));
         }
     }
 }

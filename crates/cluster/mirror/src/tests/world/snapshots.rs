@@ -82,7 +82,7 @@ impl Cluster {
 impl Primary {
     /// Takes, drops, lists and reads snapshots, as long as it is served.
     pub(super) async fn keep_snapshots(self: Rc<Self>) {
-        let (cluster, world) = (self.life.cluster.clone(), self.life.world.clone());
+        let (cluster, world) = (self.incarnation.cluster.clone(), self.incarnation.world.clone());
         while !cluster.is_ending.get() {
             world.sleep(micros(world.random() % 4000)).await;
             let is_served = match world.random() % 8 {
@@ -98,7 +98,7 @@ impl Primary {
     }
 
     async fn take(&self) -> bool {
-        let cluster = &self.life.cluster;
+        let cluster = &self.incarnation.cluster;
         let (name, index) = {
             let mut snapshots = cluster.snapshots.borrow_mut();
             if snapshots.len() > 60 {
@@ -113,7 +113,7 @@ impl Primary {
         let record = SnapshotRecord {
             id: index as u64 + 1,
             name,
-            taken_unix_ms: self.life.world.now().0,
+            taken_unix_ms: self.incarnation.world.now().0,
             protected_until_unix_ms: is_protected(index).then_some(u64::MAX),
             kind: SnapshotKind::Manual,
             group: None,
@@ -130,17 +130,17 @@ impl Primary {
     }
 
     fn choose(&self) -> Option<(usize, Version)> {
-        let snapshots = self.life.cluster.snapshots.borrow();
+        let snapshots = self.incarnation.cluster.snapshots.borrow();
         let there = |(index, known): (usize, &Known)| {
             known.version.filter(|_| known.state == State::There).map(|version| (index, version))
         };
         let there: Vec<_> = snapshots.iter().enumerate().filter_map(there).collect();
-        let chosen = self.life.world.random() as usize % there.len().max(1);
+        let chosen = self.incarnation.world.random() as usize % there.len().max(1);
         there.get(chosen).copied()
     }
 
     async fn drop_one(&self) -> bool {
-        let cluster = &self.life.cluster;
+        let cluster = &self.incarnation.cluster;
         let chosen = self.choose().filter(|(index, _)| !is_protected(*index));
         let Some((index, version)) = chosen else { return true };
         cluster.snapshots.borrow_mut()[index].state = State::DropAsked;
@@ -153,21 +153,21 @@ impl Primary {
     pub(super) async fn check_snapshots(&self) -> bool {
         let Ok(list) = self.volume.snapshots().await else { return false };
         if !self.is_stopped.get() {
-            self.life.cluster.check_list(&list, self.turn);
+            self.incarnation.cluster.check_list(&list, self.turn);
         }
         true
     }
 
     async fn look_into_one(&self) -> bool {
         let Some((index, version)) = self.choose() else { return true };
-        let first = self.life.world.random() % (CLIENTS * BLOCKS);
-        let count = 1 + self.life.world.random() % (BLOCKS - first % BLOCKS);
+        let first = self.incarnation.world.random() % (CLIENTS * BLOCKS);
+        let count = 1 + self.incarnation.world.random() % (BLOCKS - first % BLOCKS);
         self.check_view(index, version, first as usize, count).await
     }
 
     /// Reads from a snapshot and compares the data with the allowed values.
     async fn check_view(&self, index: usize, version: Version, first: usize, count: u64) -> bool {
-        let cluster = &self.life.cluster;
+        let cluster = &self.incarnation.cluster;
         let read = self.volume.read_at(version, address_of(first), count).await;
         let Ok(pieces) = read else {
             // The snapshot may have been deleted in the meantime.
@@ -194,7 +194,7 @@ impl Primary {
     pub(super) async fn check_all_views(&self) {
         self.check_snapshots().await;
         let all: Vec<_> = {
-            let snapshots = self.life.cluster.snapshots.borrow();
+            let snapshots = self.incarnation.cluster.snapshots.borrow();
             let there = |(index, known): (usize, &Known)| {
                 known.version.filter(|_| known.state == State::There).map(|version| (index, version))
             };

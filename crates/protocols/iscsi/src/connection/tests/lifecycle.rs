@@ -551,7 +551,7 @@ fn a_login_waits_no_longer_for_its_session_than_it_may_take() {
 }
 
 #[test]
-fn a_session_that_is_refused_is_told_so() {
+fn a_refused_session_gets_a_login_response() {
     let mut wire = waiting();
     assert!(wire.connection.receive_buffer().is_empty(), "nothing is read while the session waits");
     wire.connection.refuse_session(LoginStatus::OUT_OF_RESOURCES, wire.now);

@@ -78,8 +78,8 @@ impl Common {
     }
 
     /// Waits for a random number of steps.
-    async fn delay(self: &Rc<Self>, most: usize) {
-        let until = self.now.get() + self.below(most) as u64;
+    async fn delay(self: &Rc<Self>, max_steps: usize) {
+        let until = self.now.get() + self.below(max_steps) as u64;
         std::future::poll_fn(|_| if self.now.get() >= until { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 }

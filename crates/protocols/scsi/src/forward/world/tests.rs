@@ -145,7 +145,7 @@ impl World {
     }
 }
 
-fn live(seed: u64) -> Met {
+fn run_seed(seed: u64) -> Met {
     let mut world = World::new(seed);
     for _ in 0..STEPS {
         world.step(false);
@@ -166,19 +166,19 @@ fn live(seed: u64) -> Met {
 }
 
 #[test]
-fn random_lives_keep_their_promises() {
+fn random_runs_keep_their_promises() {
     let seeds: u64 = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(150);
     let first: u64 = std::env::var("SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
     let mut met = Met::default();
     for seed in first..first + seeds {
         println!("seed {seed}");
-        let life = live(seed);
-        met.cuts += life.cuts;
-        met.moves += life.moves;
-        met.depositions += life.depositions;
-        met.good += life.good;
-        met.other += life.other;
-        met.forwarded_steps += life.forwarded_steps;
+        let outcome = run_seed(seed);
+        met.cuts += outcome.cuts;
+        met.moves += outcome.moves;
+        met.depositions += outcome.depositions;
+        met.good += outcome.good;
+        met.other += outcome.other;
+        met.forwarded_steps += outcome.forwarded_steps;
     }
     println!("{met:?}");
     if seeds >= 100 {
@@ -373,15 +373,15 @@ fn too_many_commands_in_flight_get_task_set_full() {
 #[test]
 fn every_mutant_is_found_in_random_runs() {
     let run = |seed| {
-        live(seed);
+        run_seed(seed);
         Ok::<(), ()>(())
     };
-    search::all_are_found("forwarding", &FOUND_IN_RANDOM_LIVES, |mutant| {
+    search::all_are_found("forwarding", &FOUND_IN_RANDOM_RUNS, |mutant| {
         Found::by_seed(1..=5000, |seed| mutant::with(mutant, || run(seed)), run)
     });
 }
 
-pub(crate) const FOUND_IN_RANDOM_LIVES: [Mutant; 7] = [
+pub(crate) const FOUND_IN_RANDOM_RUNS: [Mutant; 7] = [
     Mutant::LimboAnswered,
     Mutant::LimboRepeated,
     Mutant::LostIsGood,

@@ -47,7 +47,7 @@ fn measure(blocks: u64, memtable: usize) {
     let overwrite = write(&mut tree, &storage, 1 + blocks, &order);
     let usage = tree.usage();
     let lookups = 2000;
-    let mut most = 0;
+    let mut max_reads = 0;
     for _ in 0..lookups {
         tree.tree.cache.replace(super::super::cache::Cache::new(0, usize::MAX));
         let before = tree.usage().block_reads;
@@ -55,7 +55,7 @@ fn measure(blocks: u64, memtable: usize) {
         let looking =
             tree.look_up(&Lineage::newest(VolumeId(1)), address, 1, |_, shown| assert!(shown.is_some()));
         looking.now_or_never().unwrap().unwrap();
-        most = most.max(tree.usage().block_reads - before);
+        max_reads = max_reads.max(tree.usage().block_reads - before);
     }
     let index: usize = {
         let state = tree.tree.state.borrow();
@@ -65,7 +65,7 @@ fn measure(blocks: u64, memtable: usize) {
     let bytes = usage.table_blocks as f64 * 4096.0 / usage.rows as f64;
     println!(
         "{blocks} blocks, memtable {memtable}: {bytes:.1} bytes a row on disk, {:.2} rows a block; fill {fill:.0} bytes a \
-         block ({:.1} %), overwrite {overwrite:.0} ({:.1} %); index {:.2} bits a block; {} runs; at most {most} block reads a \
+         block ({:.1} %), overwrite {overwrite:.0} ({:.1} %); index {:.2} bits a block; {} runs; at most {max_reads} block reads a \
          cold lookup",
         usage.rows as f64 / blocks as f64,
         fill / 40.96,
@@ -76,7 +76,7 @@ fn measure(blocks: u64, memtable: usize) {
     assert!(overwrite < 410.0 && fill < 410.0);
     // The newest table that has a block decides, and indexes are in memory. Only moves and late history cause more
     // reads.
-    assert!(most <= 2, "{most} block reads a cold lookup");
+    assert!(max_reads <= 2, "{max_reads} block reads a cold lookup");
 }
 
 #[test]

@@ -76,7 +76,7 @@ struct World_ {
     log: RefCell<Vec<Op>>,
     next_place: RefCell<u64>,
     /// The tree's incarnation. Results from an earlier one are ignored.
-    life: RefCell<u32>,
+    incarnation: RefCell<u32>,
     has_late_snapshots: bool,
     features: u32,
     compared: RefCell<u64>,
@@ -228,17 +228,17 @@ fn may_forget(world: &Rc<World_>) -> impl Fn(VolumeId, Version) -> bool + use<> 
 /// Flushes and merges until the tree is replaced.
 fn keep_up(world: Rc<World_>, machine: Rc<World>) -> impl Future<Output = ()> {
     // Bind to the current incarnation, whenever the future is first polled.
-    let (tree, life) = (world.tree(), *world.life.borrow());
-    keep_up_in(life, tree, world, machine)
+    let (tree, incarnation) = (world.tree(), *world.incarnation.borrow());
+    keep_up_in(incarnation, tree, world, machine)
 }
 
 async fn keep_up_in(
-    life: u32,
+    incarnation: u32,
     tree: Rc<RefCell<LsmMap<MemoryStorage>>>,
     world: Rc<World_>,
     machine: Rc<World>,
 ) {
-    while *world.life.borrow() == life {
+    while *world.incarnation.borrow() == incarnation {
         let is_full = tree.borrow().memtables() > 0;
         if is_full {
             tree.borrow().freeze();
@@ -275,12 +275,12 @@ async fn flush_all(world: &Rc<World_>) {
     }
 }
 
-async fn checkpoint(world: &Rc<World_>, most_steps: u64) -> Saved {
+async fn checkpoint(world: &Rc<World_>, max_steps: u64) -> Saved {
     let log_index = world.log.borrow().len();
     let newest: BTreeMap<VolumeId, u64> =
         world.volumes.borrow().iter().map(|(id, state)| (*id, state.newest)).collect();
     world.tree().borrow().freeze();
-    (0..world.random.below(most_steps)).for_each(|_| world.step());
+    (0..world.random.below(max_steps)).for_each(|_| world.step());
     flush_all(world).await;
     let tree = world.tree();
     let (mut records, mut next) = (Vec::new(), Some(SavePosition::START));
@@ -306,8 +306,8 @@ async fn checkpoint(world: &Rc<World_>, most_steps: u64) -> Saved {
 
 /// Rebuilds the tree from the checkpoint and the log.
 fn restart(world: &Rc<World_>, saved: Option<&Saved>) {
-    *world.life.borrow_mut() += 1;
-    let first = TableId(u64::from(*world.life.borrow()) << 32);
+    *world.incarnation.borrow_mut() += 1;
+    let first = TableId(u64::from(*world.incarnation.borrow()) << 32);
     let mut tree = LsmMap::new(world.storage.clone(), world.options.clone());
     let mut volumes: Volumes = [1, 2, 3].map(|id| (VolumeId(id), Volume::default())).into();
     let mut log_index = 0;
@@ -396,7 +396,7 @@ fn run_with(seed: u64, features: u32) -> u64 {
         volumes: RefCell::new([1, 2, 3].map(|id| (VolumeId(id), Volume::default())).into()),
         log: RefCell::default(),
         next_place: RefCell::new(16),
-        life: RefCell::new(0),
+        incarnation: RefCell::new(0),
         compared: RefCell::new(0),
     });
     let inner = world.clone();
@@ -439,7 +439,7 @@ fn run_with(seed: u64, features: u32) -> u64 {
             look_up(world.clone(), false).await;
         }
         changed_since(&world).await;
-        *world.life.borrow_mut() += 1;
+        *world.incarnation.borrow_mut() += 1;
         machine.sleep(Duration::from_millis(10)).await;
         if random.chance(200_000) {
             damage(&world).await;
@@ -469,7 +469,7 @@ async fn damage(world: &Rc<World_>) {
 
 /// Creates a snapshot that is older than a change to its volume, after a full compaction and a checkpoint.
 async fn late_snapshot(world: &Rc<World_>, machine: &Rc<World>) -> Saved {
-    *world.life.borrow_mut() += 1;
+    *world.incarnation.borrow_mut() += 1;
     machine.sleep(Duration::from_millis(10)).await;
     merge_all(world).await;
     let saved = checkpoint(world, 1).await;

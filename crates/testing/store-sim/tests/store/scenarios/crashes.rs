@@ -81,7 +81,7 @@ fn an_acknowledged_batch_that_is_destroyed_is_never_dropped_silently() {
 #[test]
 fn a_huge_unmap_or_drop_yields_and_is_atomic_after_a_crash() {
     for drops in [false, true] {
-        let (mut most_seen, mut is_cut) = (0, false);
+        let (mut max_seen, mut is_cut) = (0, false);
         // The seed decides the task order.
         for seed in 19..23 {
             // The removal takes effect at one instant of virtual time. The first run finds that instant, and the others
@@ -89,11 +89,11 @@ fn a_huge_unmap_or_drop_yields_and_is_atomic_after_a_crash() {
             let (when, _) = remove_everything(seed, drops, Duration::from_secs(3600), false);
             let (_, seen) = remove_everything(seed, drops, when, false);
             assert!(seen.is_sorted_by(|a, b| a > b), "{seen:?}");
-            most_seen = most_seen.max(seen.len());
+            max_seen = max_seen.max(seen.len());
             let (_, seen) = remove_everything(seed, drops, when, true);
             is_cut |= seen.last() > Some(&0);
         }
-        assert!(most_seen > 3, "in several steps: {most_seen}");
+        assert!(max_seen > 3, "in several steps: {max_seen}");
         assert!(is_cut, "the power failed in between");
     }
 }

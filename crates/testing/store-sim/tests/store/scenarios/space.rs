@@ -174,13 +174,13 @@ fn no_space_under_a_file_is_a_full_pool_and_no_broken_disk() {
     let waiting = rig.append(&store, 0, 200, 2);
     rig.wait(Duration::from_secs(60));
     assert!(store.array().is_starved());
-    let told = |kind: &str| rig.events.borrow().iter().filter(|event| event.kind == kind).count();
-    assert_eq!((told("disk-no-space"), told("disk-space-back")), (1, 0), "reported once");
+    let count_of = |kind: &str| rig.events.borrow().iter().filter(|event| event.kind == kind).count();
+    assert_eq!((count_of("disk-no-space"), count_of("disk-space-back")), (1, 0), "reported once");
     assert_eq!(rig.block_on(rig.append(&store, 500, 1, 3)), Err(StoreError::OutOfSpace));
     assert_eq!(rig.read_round(&store, 30), Ok(1), "reads go on");
     rig.media[1].limit_space(None);
     rig.block_on(waiting).unwrap();
-    assert_eq!((told("disk-no-space"), told("disk-space-back")), (1, 1));
+    assert_eq!((count_of("disk-no-space"), count_of("disk-space-back")), (1, 1));
     rig.write(&store, 500, 1, 3);
     assert!(store.array().status().iter().all(|disk| disk.state == DiskState::Ok));
 }

@@ -14,9 +14,9 @@ fn of_model(model: &MemoryMap, lineage: &Lineage, address: u64) -> Option<(Volum
 
 /// Runs a lookup and compares it when it completes. Returns whether it failed.
 pub(super) async fn look_up(world: Rc<World_>, may_fail: bool) -> bool {
-    let (lineage, address, life) = (world.lineage(), world.address(), *world.life.borrow());
+    let (lineage, address, incarnation) = (world.lineage(), world.address(), *world.incarnation.borrow());
     let count = 1 + world.random.below(6 << world.random.below(4));
-    let is_current = |world: &World_| *world.life.borrow() == life && world.is_there(&lineage);
+    let is_current = |world: &World_| *world.incarnation.borrow() == incarnation && world.is_there(&lineage);
     let tree = world.tree();
     match world.random.below(4) {
         0 => {
@@ -53,12 +53,12 @@ pub(super) async fn look_up(world: Rc<World_>, may_fail: bool) -> bool {
         }
         _ => {
             let shown = Rc::new(RefCell::new(0));
-            let (told, inner) = (shown.clone(), world.clone());
+            let (counter, inner) = (shown.clone(), world.clone());
             let of = lineage.clone();
             let looking =
                 tree.borrow().look_up(&lineage, BlockAddress(address), count, move |block, found| {
-                    *told.borrow_mut() += 1;
-                    if *inner.life.borrow() == life && inner.is_there(&of) {
+                    *counter.borrow_mut() += 1;
+                    if *inner.incarnation.borrow() == incarnation && inner.is_there(&of) {
                         let expected = of_model(&inner.model.borrow(), &of, block.0);
                         inner.compare(&format!("block {block:?} of {of:?}"), expected, found);
                     }
