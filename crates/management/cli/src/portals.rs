@@ -38,7 +38,7 @@ pub(super) async fn find(
 
 /// The addresses of each node, the best one first.
 async fn addresses(endpoints: &[String], identity: Option<&Path>) -> BTreeMap<String, Vec<IpAddr>> {
-    let (mut reached, mut told) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    let (mut reached, mut reported) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
     for endpoint in endpoints {
         // If the command line cannot reach this endpoint, the test host cannot either.
         let Ok(mut client) = client::connect(std::slice::from_ref(endpoint), identity).await else {
@@ -54,11 +54,11 @@ async fn addresses(endpoints: &[String], identity: Option<&Path>) -> BTreeMap<St
             if is_itself {
                 reached.entry(member.name).or_default().extend(resolve(endpoint).await);
             } else {
-                told.push((member.name, member.addresses));
+                reported.push((member.name, member.addresses));
             }
         }
     }
-    for (name, addresses) in told {
+    for (name, addresses) in reported {
         for address in addresses {
             reached.entry(name.clone()).or_default().extend(resolve(&address).await);
         }

@@ -227,9 +227,9 @@ async fn promote(client: &mut Client, volume: &str, confirm: Option<String>) -> 
     };
     prompt::confirm_by_name(volume, confirm, || format!("{}{effect}", replications(&before)))?;
     let mut listed = client.promote_replica(PromoteReplicaRequest { volume: volume.to_owned() }).await?;
-    let mut patience = Patience::default();
+    let mut watch = StallDetector::default();
     while let Some(slow) = listed.get_ref().replications.iter().find(|own| own.role == "promoting") {
-        patience.check(slow, true)?;
+        watch.check(slow, true)?;
         tokio::time::sleep(POLL_INTERVAL).await;
         listed = list(client, volume).await?;
     }
@@ -265,8 +265,8 @@ async fn wait_for_transfer(
     let own =
         |listed: &Listed| listed.get_ref().replications.iter().find(|own| own.volume == volume).cloned();
     let Replication { requests, paused: was_paused, .. } = own(&listed).unwrap_or_default();
-    let (mut progress, mut moved_bytes, mut patience) =
-        (Progress::new("sending", 100), 0, Patience::default());
+    let (mut progress, mut moved_bytes, mut watch) =
+        (Progress::new("sending", 100), 0, StallDetector::default());
     loop {
         let now = own(&listed).unwrap_or_default();
         if now.role != "source" || now.paused && !was_paused {
@@ -279,7 +279,7 @@ async fn wait_for_transfer(
         }
         let group = &listed.get_ref().replications;
         let failed = group.iter().find(|own| !own.problem.is_empty() && own.failed_requests >= own.requests);
-        patience.check(failed.unwrap_or(&now), failed.is_some())?;
+        watch.check(failed.unwrap_or(&now), failed.is_some())?;
         if let Some(transfer) =
             group.iter().filter_map(|own| own.transfer).min_by_key(|transfer| transfer.percent)
         {
@@ -293,9 +293,9 @@ async fn wait_for_transfer(
 
 /// Waits out a broken link or a failover, but not a refusal.
 #[derive(Default)]
-struct Patience(Option<Instant>);
+struct StallDetector(Option<Instant>);
 
-impl Patience {
+impl StallDetector {
     fn check(&mut self, own: &Replication, is_current: bool) -> Result<(), CliError> {
         if own.problem.is_empty() || !is_current {
             self.0 = None;

@@ -55,7 +55,7 @@ pub enum SnapshotVerb {
         #[arg(value_name = "VOLUME@NAME")]
         source: String,
         /// Point in time within the retention window: a UTC time (2027-01-31T14:03:05) or an age (25min).
-        #[arg(long, value_name = "TIME", value_parser = moment)]
+        #[arg(long, value_name = "TIME", value_parser = point_in_time)]
         at: Option<SystemTime>,
         /// Repeat the volume name to confirm.
         #[arg(long, value_name = "VOLUME")]
@@ -116,7 +116,7 @@ pub struct CloneArguments {
     /// Name of the new volume.
     name: String,
     /// Clone the volume as of a point in its retention window: a UTC time (2027-01-31T14:03:05) or an age (25min).
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = point_in_time)]
     at: Option<SystemTime>,
 }
 
@@ -266,7 +266,7 @@ fn since_epoch_ms(time: SystemTime) -> u64 {
 }
 
 /// Parses a time, or an age such as `25min`.
-fn moment(text: &str) -> Result<SystemTime, String> {
+fn point_in_time(text: &str) -> Result<SystemTime, String> {
     if let Ok(ago) = gemel_rpc::time::parse_duration(text.trim().trim_end_matches(" ago")) {
         return SystemTime::now().checked_sub(ago).ok_or_else(|| "that is too long ago".to_owned());
     }

@@ -249,9 +249,9 @@ fn line_without_secrets(line: &str) -> String {
         clean.push_str(&rest[..at]);
         if word.contains("://") {
             let (url, others) = rest[at..].split_at(length_of_url(&rest[at..]));
-            let told = without_credentials(url);
-            clean.push_str(&told);
-            clean.push_str(if told.len() < url.len() { "/(withheld)" } else { "" });
+            let shown = without_credentials(url);
+            clean.push_str(&shown);
+            clean.push_str(if shown.len() < url.len() { "/(withheld)" } else { "" });
             rest = others;
             continue;
         }

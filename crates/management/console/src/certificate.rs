@@ -98,13 +98,13 @@ impl Certificate {
     /// Reloads the certificate when it changes, and warns before a custom one expires. Never returns.
     pub async fn watch(self: Arc<Self>, events: EventReporter) {
         let mut seen = self.changed_at();
-        let mut told: Option<Instant> = None;
+        let mut warned_at: Option<Instant> = None;
         loop {
             match self.warning(SystemTime::now()) {
-                None => told = None,
-                Some(warning) if told.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) => {
+                None => warned_at = None,
+                Some(warning) if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) => {
                     events.log_warning("certificate-expires", warning, &[]);
-                    told = Some(Instant::now());
+                    warned_at = Some(Instant::now());
                 }
                 Some(_) => {}
             }

@@ -62,7 +62,7 @@ pub fn warning_percent(console: &Console) -> u8 {
 async fn with_unused_disks(console: &Console, pool: Pool) -> Pool {
     let wanted = Request::new(GetPoolRequest { node: pool.node.clone() });
     match tokio::time::timeout(PEER_QUERY_TIMEOUT, console.calls.look().get_pool(wanted)).await {
-        Ok(Ok(told)) => told.into_inner(),
+        Ok(Ok(listed)) => listed.into_inner(),
         _ => pool,
     }
 }

@@ -24,7 +24,7 @@ const ROOM_CHARACTERS: usize = 32;
 /// The diagram as SVG.
 pub fn draw(status: &Status, words: &Words) -> String {
     let mut shapes = String::new();
-    let mut told = Vec::new();
+    let mut described = Vec::new();
     let nodes: Vec<_> = status.nodes.iter().take(2).collect();
     let rows =
         status.pools.iter().map(|pool| pool.disks.len().div_ceil(DISKS_PER_ROW)).max().unwrap_or(1).max(1);
@@ -52,7 +52,7 @@ pub fn draw(status: &Status, words: &Words) -> String {
             mark(is_up)
         );
         shapes += &room([WIDTH / 2 + 70, 35], "start", &witness.room);
-        told.push(format!(
+        described.push(format!(
             "{}{} {}",
             words.witness,
             in_room(&escape(&witness.room)),
@@ -117,7 +117,7 @@ pub fn draw(status: &Status, words: &Words) -> String {
             );
         }
         shapes += &room([center(index, nodes.len()), TOP + height + 18], "middle", &node.room);
-        told.push(format!(
+        described.push(format!(
             "{} {name}{} {}",
             words.node,
             in_room(&escape(&node.room)),
@@ -126,7 +126,7 @@ pub fn draw(status: &Status, words: &Words) -> String {
     }
     format!(
         "<svg class=\"picture\" role=\"img\" aria-label=\"{}\" viewBox=\"0 0 {WIDTH} {}\">{shapes}</svg>",
-        told.join(", "),
+        described.join(", "),
         TOP + height + 26
     )
 }
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn an_unknown_state_is_not_drawn_as_down() {
-        for (state, reaches_witness, told) in [
+        for (state, reaches_witness, described) in [
             (NodeState::Up, [Some(true); 2], "Witness ✓, Node a ✓, Node b ✓"),
             // Only the link between the rooms is down, and the witness confirms that.
             (NodeState::Down, [Some(true); 2], "Witness ✓, Node a ✓, Node b ✓"),
@@ -230,7 +230,7 @@ mod tests {
             (NodeState::Up, [Some(false); 2], "Witness ✕, Node a ✓, Node b ✓"),
         ] {
             let picture = drawn(state, reaches_witness);
-            assert!(picture.contains(&format!("aria-label=\"{told}\"")), "{told} in {picture}");
+            assert!(picture.contains(&format!("aria-label=\"{described}\"")), "{described} in {picture}");
         }
     }
 

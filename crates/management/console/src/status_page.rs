@@ -248,9 +248,9 @@ mod tests {
     fn status(state: VolumeState, pool: PoolState, action: &str) -> Status {
         let volume = Volume { name: "x".into(), state: state.into(), ..Volume::default() };
         let pool = Pool { state: pool.into(), ..Pool::default() };
-        let matter =
+        let alert =
             Attention { severity: Severity::Warning.into(), action: action.into(), ..Attention::default() };
-        let attention = if action.is_empty() { Vec::new() } else { vec![matter] };
+        let attention = if action.is_empty() { Vec::new() } else { vec![alert] };
         Status { volumes: vec![volume], pools: vec![pool], attention, ..Status::default() }
     }
 

@@ -183,11 +183,11 @@ impl Calls {
     }
 
     #[allow(clippy::result_large_err)] // the type that tonic requires
-    fn admit(&self, actor: &Actor, least: Role, act: Option<&str>, call: &str) -> Result<(), Status> {
-        if actor.role >= least {
+    fn admit(&self, actor: &Actor, required: Role, act: Option<&str>, call: &str) -> Result<(), Status> {
+        if actor.role >= required {
             return Ok(());
         }
-        let reason = message!("role-insufficient", required = least, name = actor.name, role = actor.role);
+        let reason = message!("role-insufficient", required, name = actor.name, role = actor.role);
         self.audit(actor, act.unwrap_or(call), Some(reason.clone()));
         Err(error::status(Code::PermissionDenied, reason))
     }
@@ -287,8 +287,8 @@ macro_rules! calls {
 
             $(async fn $method(&self, mut request: Request<$Request>) -> Answer<gemel_rpc::management::$Answer> {
                 let actor = actor_of(&mut request)?;
-                let (least, act) = (Call::role(request.get_ref(), &actor), request.get_ref().audit());
-                self.admit(&actor, least, act.as_deref(), stringify!($method))?;
+                let (required, act) = (Call::role(request.get_ref(), &actor), request.get_ref().audit());
+                self.admit(&actor, required, act.as_deref(), stringify!($method))?;
                 let answered = self.service.$method(request).await;
                 self.audit_result(&actor, act, answered.as_ref().err());
                 answered
@@ -307,13 +307,13 @@ macro_rules! calls {
                 mut request: Request<ReadVolumeRequest>,
             ) -> Answer<Self::ReadVolumeStream> {
                 let (actor, message) = (actor_of(&mut request)?, request.get_ref());
-                let (least, act) = if message.ranges_only {
+                let (required, act) = if message.ranges_only {
                     // Digests of single blocks reveal information about their contents.
                     (if message.digests { Role::Operator } else { Role::Viewer }, None)
                 } else {
                     (Role::Operator, audited(format!("volume export {}@{}", message.volume, message.snapshot)))
                 };
-                self.admit(&actor, least, act.as_deref(), "read_volume")?;
+                self.admit(&actor, required, act.as_deref(), "read_volume")?;
                 let answered = self.service.read_volume(request).await;
                 self.audit_result(&actor, act, answered.as_ref().err());
                 answered

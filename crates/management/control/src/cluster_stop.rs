@@ -92,8 +92,8 @@ async fn stop_volumes(control: &Control, mut other: Option<&mut Other>, force: b
     loop {
         control.operation.stop_volumes(STOP_LEASE).await.map_err(refused)?;
         if let Some(other) = &mut other {
-            let told = other.stop_volumes(STOP_LEASE).await;
-            told.map_err(|status| node_lost(&other.name, &status))?;
+            let stopped = other.stop_volumes(STOP_LEASE).await;
+            stopped.map_err(|status| node_lost(&other.name, &status))?;
         }
         let progress = control.operation.stop_progress();
         if !force && !progress.alone.is_empty() {

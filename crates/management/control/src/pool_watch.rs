@@ -201,16 +201,16 @@ mod tests {
     fn a_level_is_reported_once_and_falls_with_a_margin() {
         let thresholds = (80, 90);
         let mut level = Level::default();
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for used in [79, 80, 79, 81, 90, 89, 88, 87, 85, 79, 78, 77, 95, 10] {
             let next = level.after(used, 100, thresholds);
             if next != level {
-                told.push((used, next));
+                reported.push((used, next));
             }
             level = next;
         }
         assert_eq!(
-            told,
+            reported,
             [
                 (80, Level::Warning),
                 (90, Level::Error),

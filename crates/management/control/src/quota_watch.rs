@@ -62,14 +62,14 @@ mod tests {
         watch.look(&[], &reporter);
         drop(reporter);
         tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(writer.run());
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         log.look_back(|event| {
-            told.push((event.kind.clone(), event.message.clone()));
+            reported.push((event.kind.clone(), event.message.clone()));
             std::ops::ControlFlow::Continue(())
         });
-        told.reverse();
-        let kinds: Vec<&str> = told.iter().map(|(kind, _)| kind.as_str()).collect();
+        reported.reverse();
+        let kinds: Vec<&str> = reported.iter().map(|(kind, _)| kind.as_str()).collect();
         assert_eq!(kinds, ["volume-quota", "volume-quota", "volume-space-back", "volume-space-back"]);
-        assert!(told[1].1.contains("has reached its 100G quota"), "{told:?}");
+        assert!(reported[1].1.contains("has reached its 100G quota"), "{reported:?}");
     }
 }

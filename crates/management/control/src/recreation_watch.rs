@@ -34,7 +34,7 @@ pub async fn wait_until_needed(
     let last = std::fs::metadata(&tried).and_then(|file| file.modified()).ok();
     let age = last.and_then(|at| at.elapsed().ok()).unwrap_or(RETRY_DELAY);
     tokio::time::sleep(RETRY_DELAY.saturating_sub(age)).await;
-    let (mut told, mut proof) = (String::new(), None);
+    let (mut reported, mut proof) = (String::new(), None);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(report) = control.data_plane.report().await else { continue };
@@ -52,9 +52,9 @@ pub async fn wait_until_needed(
                 events.log_info("node-shutdown", message, &[]);
                 return report.pool.id.clone();
             }
-            Err(reason) if reason != told => {
+            Err(reason) if reason != reported => {
                 report_postponed(events, node, &reason);
-                told = reason;
+                reported = reason;
             }
             Err(_) => {}
         }

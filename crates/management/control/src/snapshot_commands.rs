@@ -45,7 +45,7 @@ struct CommandRunner {
 /// Guard that runs the post-snapshot command, even if the snapshot request is cancelled.
 struct PostCommandGuard {
     site: Arc<CommandRunner>,
-    occasion: SnapshotContext,
+    context: SnapshotContext,
     is_taken: bool,
     /// `None` once the command has been started.
     permit: Option<OwnedMutexGuard<()>>,
@@ -73,7 +73,7 @@ impl SnapshotCommands {
     /// The pre-snapshot command failed, and `work` was not run. A scheduled snapshot is taken despite that failure.
     pub async fn hold<T, E>(
         &self,
-        occasion: SnapshotContext,
+        context: SnapshotContext,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<Result<T, E>, String> {
         let config = &self.site.config;
@@ -81,12 +81,12 @@ impl SnapshotCommands {
             return Ok(work.await);
         }
         let permit = Some(self.permit.clone().lock_owned().await);
-        let mut guard = PostCommandGuard { site: self.site.clone(), occasion, is_taken: false, permit };
-        let done = match self.site.run(&config.before, &guard.occasion, None).await {
-            Err(why) if !guard.occasion.is_scheduled => Err(String::from(why)),
+        let mut guard = PostCommandGuard { site: self.site.clone(), context, is_taken: false, permit };
+        let done = match self.site.run(&config.before, &guard.context, None).await {
+            Err(why) if !guard.context.is_scheduled => Err(String::from(why)),
             before => {
                 if let Err(why) = before {
-                    self.site.report_pre_failure(&guard.occasion, &why);
+                    self.site.report_pre_failure(&guard.context, &why);
                 }
                 Ok(work.await)
             }
@@ -107,11 +107,11 @@ impl PostCommandGuard {
 
     fn begin(&mut self) -> Option<JoinHandle<()>> {
         let permit = self.permit.take()?;
-        let (site, occasion, is_taken) = (self.site.clone(), self.occasion.clone(), self.is_taken);
+        let (site, context, is_taken) = (self.site.clone(), self.context.clone(), self.is_taken);
         Some(tokio::spawn(async move {
-            let trouble = match site.run(&site.config.after, &occasion, Some(is_taken)).await {
+            let trouble = match site.run(&site.config.after, &context, Some(is_taken)).await {
                 Ok(()) => None,
-                Err(why) => Some(site.report_post_failure(&occasion, &why)),
+                Err(why) => Some(site.report_post_failure(&context, &why)),
             };
             *site.trouble.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = trouble;
             drop(permit);
@@ -129,7 +129,7 @@ impl CommandRunner {
     async fn run(
         &self,
         command: &[String],
-        occasion: &SnapshotContext,
+        context: &SnapshotContext,
         taken: Option<bool>,
     ) -> Result<(), Message> {
         let Some((program, arguments)) = command.split_first() else { return Ok(()) };
@@ -137,9 +137,9 @@ impl CommandRunner {
         let mut child = tokio::process::Command::new(program);
         // Use a new process group, so that a timeout also kills the command's children.
         child.args(arguments).kill_on_drop(true).process_group(0);
-        child.env("GEMEL_NODE", &self.node).env("GEMEL_VOLUMES", &occasion.volumes);
-        child.env("GEMEL_SNAPSHOT", &occasion.snapshot);
-        child.env("GEMEL_REASON", if occasion.is_scheduled { "schedule" } else { "command" });
+        child.env("GEMEL_NODE", &self.node).env("GEMEL_VOLUMES", &context.volumes);
+        child.env("GEMEL_SNAPSHOT", &context.snapshot);
+        child.env("GEMEL_REASON", if context.is_scheduled { "schedule" } else { "command" });
         if let Some(is_taken) = taken {
             child.env("GEMEL_TAKEN", if is_taken { "yes" } else { "no" });
         }
@@ -204,7 +204,7 @@ mod tests {
         (SnapshotCommands::new(config, "a".to_owned(), events), log)
     }
 
-    fn occasion(is_scheduled: bool) -> SnapshotContext {
+    fn context(is_scheduled: bool) -> SnapshotContext {
         SnapshotContext { volumes: "db logs".to_owned(), snapshot: "monday".to_owned(), is_scheduled }
     }
 
@@ -214,7 +214,7 @@ mod tests {
         )
     }
 
-    async fn told(log: &EventLog, count: usize) -> Vec<String> {
+    async fn logged(log: &EventLog, count: usize) -> Vec<String> {
         while log.after(0, 100).len() < count {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -230,10 +230,10 @@ mod tests {
             std::fs::write(&log, std::fs::read_to_string(&log).unwrap() + "taken\n").unwrap();
             Ok::<_, ()>(5)
         };
-        assert_eq!(commands.hold(occasion(false), work).await, Ok(Ok(5)));
+        assert_eq!(commands.hold(context(false), work).await, Ok(Ok(5)));
         let text = std::fs::read_to_string(&log).unwrap();
         assert_eq!(text, "before a db logs monday command \ntaken\nafter a db logs monday command yes\n");
-        let refused = commands.hold(occasion(true), async { Err::<(), _>("no") }).await;
+        let refused = commands.hold(context(true), async { Err::<(), _>("no") }).await;
         assert_eq!(refused, Ok(Err("no")));
         assert!(std::fs::read_to_string(&log).unwrap().ends_with("after a db logs monday schedule no\n"));
         assert!(events.after(0, 100).is_empty());
@@ -246,12 +246,15 @@ mod tests {
         let after = format!("echo $GEMEL_TAKEN >> {log:?}; sleep 9");
         let (commands, events) = commands(place.path(), "exit 3", &after);
         let never = async { panic!("it is not to be taken") };
-        let refused: Result<Result<(), ()>, String> = commands.hold(occasion(false), never).await;
+        let refused: Result<Result<(), ()>, String> = commands.hold(context(false), never).await;
         assert!(refused.unwrap_err().contains("exit status: 3"));
-        assert_eq!(commands.hold(occasion(true), async { Ok::<_, ()>(1) }).await, Ok(Ok(1)));
+        assert_eq!(commands.hold(context(true), async { Ok::<_, ()>(1) }).await, Ok(Ok(1)));
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "no\nyes\n");
-        let told = told(&events, 3).await;
-        assert!(told[0].contains("timed out after 1 s") && told[1].contains("exit status: 3"), "{told:?}");
+        let logged = logged(&events, 3).await;
+        assert!(
+            logged[0].contains("timed out after 1 s") && logged[1].contains("exit status: 3"),
+            "{logged:?}"
+        );
     }
 
     #[tokio::test]
@@ -260,7 +263,7 @@ mod tests {
         let (mut commands, _) = commands(place.path(), "", "");
         let site = Arc::get_mut(&mut commands.site).unwrap();
         site.config.before = vec!["/nowhere/at-all".to_owned()];
-        let refused = commands.hold(occasion(false), async { Ok::<_, ()>(()) }).await;
+        let refused = commands.hold(context(false), async { Ok::<_, ()>(()) }).await;
         assert!(refused.unwrap_err().contains("cannot run"));
     }
 
@@ -270,10 +273,10 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let log = place.path().join("log");
         let (commands, _) = commands(place.path(), "true", &say("after", &log));
-        let endless = commands.hold(occasion(false), std::future::pending::<Result<(), ()>>());
+        let endless = commands.hold(context(false), std::future::pending::<Result<(), ()>>());
         assert!(tokio::time::timeout(Duration::from_millis(200), endless).await.is_err());
         // The next snapshot waits for the pending post-snapshot command.
-        assert_eq!(commands.hold(occasion(false), async { Ok::<_, ()>(()) }).await, Ok(Ok(())));
+        assert_eq!(commands.hold(context(false), async { Ok::<_, ()>(()) }).await, Ok(Ok(())));
         let text = std::fs::read_to_string(&log).unwrap();
         assert_eq!(text, "after a db logs monday command no\nafter a db logs monday command yes\n");
     }

@@ -96,8 +96,8 @@ pub mod management {
 
     impl std::fmt::Debug for WebhookAlert {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            let told = gemel_cluster::state::alert::without_credentials(&self.url);
-            write!(f, "WebhookAlert {{ url: {told:?}, .. }}")
+            let shown = gemel_cluster::state::alert::without_credentials(&self.url);
+            write!(f, "WebhookAlert {{ url: {shown:?}, .. }}")
         }
     }
 

@@ -153,8 +153,8 @@ mod tests {
         assert_eq!(command_bytes(&of("512M", "1M")), 32 << 20);
         assert_eq!(command_bytes(&of("512M", "33M")), 33 << 20);
         assert_eq!(conflict(&of("480M", "1M"), 512 << 20), None);
-        let told = conflict(&of("512G", "128M"), 64 << 30).unwrap();
-        assert!(told.contains("add up to 512.1G, but the service has only 64G"), "{told}");
+        let message = conflict(&of("512G", "128M"), 64 << 30).unwrap();
+        assert!(message.contains("add up to 512.1G, but the service has only 64G"), "{message}");
     }
 
     #[test]

@@ -209,6 +209,11 @@ pub enum Request {
     Stop(Reply<()>),
 }
 
+// The library has released these variants under older names.
+pub use Request::{
+    DropMoments as DropRecoveryPoints, ListMoments as ListRecoveryPoints, TakeMoment as TakeRecoveryPoint,
+};
+
 /// The result of [`Request::CopyInherited`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InheritedCopy {

@@ -77,7 +77,7 @@ impl Contents {
     /// Whether writes must stall until flushes and compaction have caught up.
     pub(super) fn is_map_behind(&self) -> bool {
         self.tree().map(TreeMap::tree).is_some_and(|tree| {
-            tree.memtables() >= TreeOptions::MOST_MEMTABLES || tree.merges_behind() >= MAX_BEHIND
+            tree.memtables() >= TreeOptions::MAX_MEMTABLES || tree.merges_behind() >= MAX_BEHIND
         })
     }
 

@@ -214,7 +214,7 @@ fn tokens(
     own: &PeerAddress,
     peers: &[PeerAddress],
 ) -> Result<Vec<Token>, CliError> {
-    let desk = JoinService::new(JoinServiceSetup {
+    let join_service = JoinService::new(JoinServiceSetup {
         cluster: cluster.clone(),
         own: own.name.clone(),
         settings: settings(places, uuid, own, peers)?,
@@ -222,7 +222,7 @@ fn tokens(
         report: Box::new(|_| {}),
     });
     let token = |peer: &PeerAddress| {
-        let token = desk.issue(&peer.name, DEFAULT_VALIDITY).map_err(|error| local(&error))?;
+        let token = join_service.issue(&peer.name, DEFAULT_VALIDITY).map_err(|error| local(&error))?;
         Ok(Token { name: peer.name.to_string(), kind: token.kind.to_string(), token: token.to_string() })
     };
     peers.iter().map(token).collect()

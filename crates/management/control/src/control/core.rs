@@ -47,7 +47,7 @@ impl Core {
     }
 
     /// Whether the witness reports that the other node is up and able to serve, even if this node cannot reach it.
-    pub(super) fn is_told_of_other_node(&self) -> bool {
+    pub(super) fn witness_reaches_other_node(&self) -> bool {
         self.quorum().is_some_and(|quorum| quorum.status().view.is_told_of_other_node)
     }
 

@@ -43,12 +43,12 @@ impl Control {
         registration_count: u32,
         encoded: Vec<u8>,
     ) -> Result<(), Refusal> {
-        let life = self.core.quorum().map(QuorumHandle::life);
+        let incarnation = self.core.quorum().map(QuorumHandle::incarnation);
         let mut tries = 0;
         loop {
             let (present, revision) = self.core.look(|state| {
                 let record = state.volume_by_id(volume).ok_or(Rejection::NoSuchVolumeId(volume))?;
-                let present = record.epoch_of_server(epoch, &self.core.node, life);
+                let present = record.epoch_of_server(epoch, &self.core.node, incarnation);
                 Ok::<_, Rejection>((present, record.reservations.revision))
             })?;
             epoch = present.ok_or_else(|| Refusal::Elsewhere(message!("reservations-epoch-ended").into()))?;

@@ -168,11 +168,11 @@ impl Users {
     ) -> Result<messages::ApiToken, Refusal> {
         let (user, name): (UserName, TokenName) = (request.user.parse()?, request.name.parse()?);
         let users = self.core.look(|state| state.user(&user).map(|user| user.role));
-        let most = users.ok_or_else(|| Rejection::NoSuchUser(user.clone()))?.min(asking);
-        let role = if request.role.is_empty() { most } else { request.role.parse()? };
-        if role > most {
+        let max_role = users.ok_or_else(|| Rejection::NoSuchUser(user.clone()))?.min(asking);
+        let role = if request.role.is_empty() { max_role } else { request.role.parse()? };
+        if role > max_role {
             let message =
-                message!("api-token-role-too-high", user, max = role_name(most), role = role_name(role));
+                message!("api-token-role-too-high", user, max = role_name(max_role), role = role_name(role));
             return Err(Refusal::Impossible(message.into()));
         }
         self.count_token_change(&user, asking)?;

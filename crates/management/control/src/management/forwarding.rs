@@ -83,7 +83,9 @@ impl ManagementService {
             };
             match tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok().flatten() {
                 // An older release ignores `only_here` and returns the volume's regular snapshots.
-                Some(told) => snapshots.extend(told.into_iter().filter(|told| !told.only_on.is_empty())),
+                Some(theirs) => {
+                    snapshots.extend(theirs.into_iter().filter(|theirs| !theirs.only_on.is_empty()))
+                }
                 None => silent = Some(node),
             }
         }
@@ -111,8 +113,8 @@ impl ManagementService {
         for node in others.into_iter().filter(|node| self.control.core.is_reachable(node)) {
             let asked = async {
                 let mut other = self.forwarding_client(Some(node), false).await.ok()??;
-                let told = other.get_activity(forwarded(messages::GetActivityRequest {})).await.ok()?;
-                serde_json::from_slice::<Activity>(&told.into_inner().activity).ok()
+                let theirs = other.get_activity(forwarded(messages::GetActivityRequest {})).await.ok()?;
+                serde_json::from_slice::<Activity>(&theirs.into_inner().activity).ok()
             };
             activities.extend(tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok().flatten());
         }

@@ -23,7 +23,7 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
     // The blocks to request now; those that could not be fetched, because the other node was down or lacked them too;
     // and when to retry those.
     let (mut damaged, mut left, mut again) = (BTreeSet::new(), pool.awaited(), Instant::now());
-    let (mut pause, mut noted, mut is_told) = (MIN_PAUSE, None::<Instant>, false);
+    let (mut pause, mut noted, mut is_reported) = (MIN_PAUSE, None::<Instant>, false);
     while pool.health() != StoreHealth::Gone {
         let found = pool.take_damaged();
         if !found.is_empty() {
@@ -41,12 +41,12 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
             // Persist the list: a restart would lose it, and a scrub cannot find blocks that the cleaner has discarded.
             let written = pool.note_awaited(&damaged.union(&left).copied().collect()).await;
             if let Err(reason) = &written
-                && !is_told
+                && !is_reported
             {
                 let message = message!("disk-registry-repairs-not-saved", reason);
                 events.log_warning("disk-book", message, &[]);
             }
-            (noted, is_told) = (Some(Instant::now()), written.is_err());
+            (noted, is_reported) = (Some(Instant::now()), written.is_err());
         }
         for _ in 0..BATCH_BLOCKS {
             let Some((volume, address)) = damaged.pop_first() else { break };

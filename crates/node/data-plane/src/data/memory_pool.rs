@@ -169,10 +169,10 @@ impl Pool for MemoryPool {
     fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
         let snapshots = self.store.snapshots(volume).unwrap_or_default();
         let records: Vec<&Bytes> = snapshots.iter().map(|entry| &entry.record).collect();
-        let moments = records.iter().filter_map(|record| recovery_point_of(record));
+        let points = records.iter().filter_map(|record| recovery_point_of(record));
         SnapshotSummary {
-            moment_count: moments.clone().count(),
-            kept_since_unix_ms: kept_since(moments),
+            moment_count: points.clone().count(),
+            kept_since_unix_ms: kept_since(points),
             records: records
                 .into_iter()
                 .filter(|record| recovery_point_of(record).is_none())

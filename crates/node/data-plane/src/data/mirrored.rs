@@ -85,7 +85,7 @@ pub struct Mirrored<P: Pool> {
     quorum: QuorumHandle,
     spec: fn(&ControlState, &VolumeRecord) -> VolumeSpec,
     explicit_alua: bool,
-    patience: Timeouts,
+    timeouts: Timeouts,
     /// The index of the last control state that the replicas have received.
     seen_index: Rc<Cell<u64>>,
     /// The health of the store at the last check.
@@ -124,12 +124,12 @@ impl<P: Pool> Mirrored<P> {
         buffers: BufferPool,
         events: EventReporter,
     ) -> Rc<Self> {
-        let PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience } = setup;
+        let PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience: timeouts } = setup;
         let pool = volumes.pool().clone();
         let seen_index = Rc::new(Cell::new(0));
         let health = Rc::new(Cell::new(StoreHealth::Well));
         let luns = ExportedLuns::new(own.clone(), runtime.clone());
-        let around = NodeContext {
+        let context = NodeContext {
             own: own.clone(),
             peer: peer.clone(),
             quorum: quorum.clone(),
@@ -154,19 +154,19 @@ impl<P: Pool> Mirrored<P> {
         let node = Node::new(NodeServices {
             own: own.clone(),
             peer,
-            life: quorum.life(),
+            life: quorum.incarnation(),
             store: pool.clone(),
             records: Rc::new(kept),
             newest: Box::new(newest),
             runtime,
             buffers: buffers.clone(),
-            surroundings: Rc::new(around),
+            surroundings: Rc::new(context),
             hosts: Rc::new(HostAccess {
                 luns: luns.clone(),
                 pool: pool.clone(),
                 access: volumes.access().clone(),
             }),
-            patience,
+            patience: timeouts,
         });
         let is_leaving = Cell::new(false);
         Rc::new(Self {
@@ -183,7 +183,7 @@ impl<P: Pool> Mirrored<P> {
             quorum,
             spec,
             explicit_alua,
-            patience,
+            timeouts,
             seen_index,
             health,
             is_leaving,
@@ -230,7 +230,7 @@ impl<P: Pool> Mirrored<P> {
             setup,
             Rc::new(self.node.clone()),
             Some(forwards),
-            self.patience.replica,
+            self.timeouts.replica,
             self.buffers.clone(),
         )
         .map_err(|error| error.to_string())
@@ -271,8 +271,8 @@ impl<P: Pool> Mirrored<P> {
             self.records.clone(),
         );
         tokio::task::spawn_local(exchange);
-        let mut told_at = tokio::time::Instant::now();
-        let mut lease_seen_at = told_at;
+        let mut recorded_at = tokio::time::Instant::now();
+        let mut lease_seen_at = recorded_at;
         let (mut states, mut statuses) = (self.quorum.watch(), self.quorum.watch_status());
         loop {
             let state = states.borrow_and_update().clone();
@@ -286,10 +286,10 @@ impl<P: Pool> Mirrored<P> {
             // Set this before the replicas detach their devices, so that hosts are directed to the other node.
             self.luns
                 .is_isolated
-                .set(lease_seen_at.elapsed() >= self.patience.isolation() - self.patience.tick * 4);
+                .set(lease_seen_at.elapsed() >= self.timeouts.isolation() - self.timeouts.tick * 4);
             self.node.look_again();
-            if told_at.elapsed() >= WATERMARK_PERIOD {
-                told_at = tokio::time::Instant::now();
+            if recorded_at.elapsed() >= WATERMARK_PERIOD {
+                recorded_at = tokio::time::Instant::now();
                 self.record_watermarks();
             }
             self.luns.update_all_states();

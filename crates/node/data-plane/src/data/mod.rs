@@ -58,7 +58,7 @@ use gemel_message::{Message, argument, message};
 use gemel_mirror_stream::MirrorConnections;
 use gemel_node::config::{Config, EngineChoice};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
-use gemel_node::engine::{AccessRules, EngineError, EngineReport, Reply, Request, VolumeSpec};
+use gemel_node::engine::{self, AccessRules, EngineError, EngineReport, Reply, Request, VolumeSpec};
 use gemel_node::event_log::EventReporter;
 use gemel_node::pool_recreation;
 use gemel_pair::ForceRefused;
@@ -302,7 +302,7 @@ impl<P: Pool> DataThread<P> {
         }
         let opened = volumes.open_known(specs, &events).await;
         opened.map_err(|error| message!("start-cannot-open-volumes", error))?;
-        let told = events.clone();
+        let healing_events = events.clone();
         let other = pair.as_ref().and_then(|pair| OtherNode::new(&config, pair));
         let mirrored = pair.map(|pair| {
             let (volumes, runtime, buffers) = (volumes.clone(), runtime.clone(), buffers.clone());
@@ -312,7 +312,11 @@ impl<P: Pool> DataThread<P> {
             (Some(mirrored), Some(settings)) => {
                 let connections = mirrored.connect(settings).map_err(StartError)?;
                 tokio::task::spawn_local(mirrored.clone().follow());
-                tokio::task::spawn_local(healing::heal_from_peer(pool.clone(), mirrored.clone(), told));
+                tokio::task::spawn_local(healing::heal_from_peer(
+                    pool.clone(),
+                    mirrored.clone(),
+                    healing_events,
+                ));
                 Some(connections)
             }
             _ => None,
@@ -407,18 +411,20 @@ impl<P: Pool> DataThread<P> {
                         thread.drop_snapshot(id, snapshot, now_unix_ms).await
                     });
                 }
-                Request::TakeMoment(id, due_unix_ms, cloned, reply) => {
+                engine::TakeRecoveryPoint(id, due_unix_ms, cloned, reply) => {
+                    let thread = self.clone();
+                    self.spawn_request(reply, async move {
+                        thread.take_recovery_point(id, due_unix_ms, &cloned).await
+                    });
+                }
+                engine::DropRecoveryPoints(id, rule, needed, reply) => {
                     let thread = self.clone();
                     self.spawn_request(
                         reply,
-                        async move { thread.take_moment(id, due_unix_ms, &cloned).await },
+                        async move { thread.drop_recovery_points(id, rule, &needed).await },
                     );
                 }
-                Request::DropMoments(id, surplus, needed, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move { thread.drop_moments(id, surplus, &needed).await });
-                }
-                Request::ListMoments(id, reply) => answer(reply, self.moments(id)),
+                engine::ListRecoveryPoints(id, reply) => answer(reply, self.recovery_points(id)),
                 Request::RollBack(id, to, before, reply) => {
                     let thread = self.clone();
                     self.spawn_request(reply, async move { thread.roll_back(id, to, before).await });
@@ -564,9 +570,9 @@ impl<P: Pool> DataThread<P> {
     async fn stop(&self) -> Result<(), EngineError> {
         if let Some(mirrored) = self.mirrored.clone() {
             // A command that waits for the other node must not block the shutdown.
-            let patience = self.drain_timeout;
+            let timeout = self.drain_timeout;
             tokio::task::spawn_local(async move {
-                tokio::time::sleep(patience).await;
+                tokio::time::sleep(timeout).await;
                 mirrored.stop_forwarding();
             });
         }

@@ -47,7 +47,7 @@ impl<P: Pool> DataThread<P> {
 
     /// Takes a recovery point if one is due and there is enough space. Returns whether space is short, or a write has
     /// failed for lack of space since the last call.
-    pub(super) async fn take_moment(
+    pub(super) async fn take_recovery_point(
         &self,
         id: VolumeId,
         due_unix_ms: Option<u64>,
@@ -60,24 +60,24 @@ impl<P: Pool> DataThread<P> {
             return Ok(true);
         }
         if let Some(now_unix_ms) = due_unix_ms {
-            with_snapshot_timeout(volume.take_moment(now_unix_ms, cloned)).await?;
+            with_snapshot_timeout(volume.take_recovery_point(now_unix_ms, cloned)).await?;
         }
         Ok(false)
     }
 
     /// Drops recovery points that are no longer needed.
-    pub(super) async fn drop_moments(
+    pub(super) async fn drop_recovery_points(
         &self,
         id: VolumeId,
-        surplus: PruneRule,
+        rule: PruneRule,
         needed: &[Version],
     ) -> Result<usize, EngineError> {
         let volume = self.device(id)?;
-        with_snapshot_timeout(volume.drop_moments(surplus, needed)).await
+        with_snapshot_timeout(volume.drop_recovery_points(rule, needed)).await
     }
 
     /// The recovery points in a volume's retention window, oldest first.
-    pub(super) fn moments(&self, id: VolumeId) -> Result<Vec<RecoveryPoint>, EngineError> {
+    pub(super) fn recovery_points(&self, id: VolumeId) -> Result<Vec<RecoveryPoint>, EngineError> {
         Ok(self.device(id)?.window().map_err(SnapshotError::from)?)
     }
 

@@ -187,7 +187,7 @@ fn with_limit_notice(event: Message, is_last: bool) -> Message {
 #[derive(Debug, Default)]
 struct RateLimit {
     /// When each rejection was last reported, and how long it is suppressed after that.
-    told: HashMap<String, (Instant, Duration)>,
+    reported: HashMap<String, (Instant, Duration)>,
     /// The start of the current hour, and the number of events in it.
     hour: (Instant, u32),
 }
@@ -195,8 +195,8 @@ struct RateLimit {
 impl RateLimit {
     /// `None` if the event is suppressed. Otherwise, whether it is the last one allowed in this hour.
     fn admit(&mut self, what: &str, now: Instant) -> Option<bool> {
-        self.told.retain(|_, (at, pause)| now.since(*at) < 2 * *pause);
-        let pause = match self.told.get(what) {
+        self.reported.retain(|_, (at, pause)| now.since(*at) < 2 * *pause);
+        let pause = match self.reported.get(what) {
             Some((at, pause)) if now.since(*at) < *pause => return None,
             Some((_, pause)) => (2 * *pause).min(MAX_PAUSE),
             None => MIN_PAUSE,
@@ -208,7 +208,7 @@ impl RateLimit {
             return None;
         }
         self.hour.1 += 1;
-        self.told.insert(what.to_owned(), (now, pause));
+        self.reported.insert(what.to_owned(), (now, pause));
         Some(self.hour.1 == MAX_PER_HOUR)
     }
 }
@@ -237,8 +237,9 @@ mod tests {
     fn repeated_rejections_back_off() {
         let mut pace = RateLimit::default();
         let day = 0..24 * 60;
-        let told: Vec<u64> = day.filter(|minute| pace.admit("a host", after(*minute)).is_some()).collect();
-        assert_eq!(told, [0, 10, 30, 70, 150, 310, 630, 1270]);
+        let reported: Vec<u64> =
+            day.filter(|minute| pace.admit("a host", after(*minute)).is_some()).collect();
+        assert_eq!(reported, [0, 10, 30, 70, 150, 310, 630, 1270]);
         assert!(pace.admit("another host", after(1271)).is_some());
         // After a long time without rejections, the backoff starts again.
         assert!(pace.admit("a host", after(10_000)).is_some());
@@ -248,12 +249,13 @@ mod tests {
     #[test]
     fn a_flood_of_names_fills_neither_log_nor_memory() {
         let mut pace = RateLimit::default();
-        let told = (0..100_000).filter_map(|name| pace.admit(&format!("host {name}"), after(name / 1000)));
-        let told: Vec<bool> = told.collect();
-        assert_eq!(told.len(), 2 * MAX_PER_HOUR as usize);
-        let event = |index: usize| with_limit_notice(Message::plain("rejected"), told[index]);
+        let reported =
+            (0..100_000).filter_map(|name| pace.admit(&format!("host {name}"), after(name / 1000)));
+        let reported: Vec<bool> = reported.collect();
+        assert_eq!(reported.len(), 2 * MAX_PER_HOUR as usize);
+        let event = |index: usize| with_limit_notice(Message::plain("rejected"), reported[index]);
         assert!(event(18) == "rejected" && event(19).contains("the service log"));
-        assert!(pace.told.len() <= 2 * MAX_PER_HOUR as usize);
+        assert!(pace.reported.len() <= 2 * MAX_PER_HOUR as usize);
     }
 
     #[test]

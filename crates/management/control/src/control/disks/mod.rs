@@ -224,7 +224,7 @@ impl Disks {
             Health::Failing(detail) => Some((disk, detail)),
             _ => None,
         });
-        let matter = |(disk, detail): (&DiskReport, String)| {
+        let alert = |(disk, detail): (&DiskReport, String)| {
             let DiskReport { id, path, .. } = disk;
             let message = message!("status-disk-failing", disk = id, path, node = self.core.node, detail);
             let action = match disk.state {
@@ -238,7 +238,7 @@ impl Disks {
             let item = Kind::DiskFailing.item(messages::Severity::Warning, id, message, action);
             messages::Attention { node: self.core.node.to_string(), ..item }
         };
-        failing.map(matter).collect()
+        failing.map(alert).collect()
     }
 
     /// The alert for unencrypted disks in a pool that is configured for encryption.

@@ -240,7 +240,7 @@ impl Members {
     /// The other nodes of the cluster.
     pub(super) fn other_nodes(&self, state: &ControlState) -> Vec<messages::Node> {
         let others = state.nodes().filter(|(name, _)| **name != self.core.node);
-        let is_told = self.core.is_told_of_other_node();
+        let is_reached = self.core.witness_reaches_other_node();
         let node = others.map(|(name, node)| {
             let peer = self.core.peer(name);
             let is_up = peer.as_ref().is_some_and(|peer| peer.is_reachable);
@@ -254,7 +254,7 @@ impl Members {
                 .into(),
                 version: peer.map_or_else(String::new, |peer| peer.build),
                 portal_group_tag: node.portal_group_tag.into(),
-                reaches_witness: is_told.then_some(true),
+                reaches_witness: is_reached.then_some(true),
                 room: room(state, name),
                 ..messages::Node::default()
             }

@@ -252,10 +252,10 @@ impl Monitor {
     /// The alert about this node's power, if any.
     fn power_alert(&self) -> Option<messages::Attention> {
         let node = self.core.node.to_string();
-        let matter = self.power()?.matter(&node)?;
-        let kind = if matter.is_silence { Kind::UpsSilent } else { Kind::OnBattery };
-        let severity = if matter.is_error { messages::Severity::Error } else { messages::Severity::Warning };
-        let item = kind.item(severity, &node, matter.message.into(), matter.action.into());
+        let alert = self.power()?.matter(&node)?;
+        let kind = if alert.is_silence { Kind::UpsSilent } else { Kind::OnBattery };
+        let severity = if alert.is_error { messages::Severity::Error } else { messages::Severity::Warning };
+        let item = kind.item(severity, &node, alert.message.into(), alert.action.into());
         Some(messages::Attention { node, ..item })
     }
 }

@@ -264,7 +264,7 @@ impl Monitor {
         }
         let is_on_both = mirrored().all(|record| record.in_sync.len() == 2);
         let has_witness = witness.state() == WitnessState::Up;
-        if !self.core.is_reachable(other) && self.core.is_told_of_other_node() {
+        if !self.core.is_reachable(other) && self.core.witness_reaches_other_node() {
             return Some(NextLoss::NodesApart);
         }
         Some(match (self.core.is_reachable(other), is_on_both, has_witness) {

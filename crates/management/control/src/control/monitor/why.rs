@@ -13,12 +13,12 @@ const MAX_CAUSES: usize = 3;
 
 impl Monitor {
     /// Adds the causing events to each alert that has none yet.
-    pub(super) fn explain(&self, matters: &mut [Attention], pool: &PoolReport) {
-        for matter in matters.iter_mut().filter(|matter| matter.why.is_empty()) {
+    pub(super) fn explain(&self, alerts: &mut [Attention], pool: &PoolReport) {
+        for alert in alerts.iter_mut().filter(|alert| alert.why.is_empty()) {
             // Disk events identify a disk by its path.
-            let disk = pool.disks.iter().find(|disk| disk.id == matter.about).map_or("", |disk| &disk.path);
-            if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == matter.kind) {
-                matter.why = self.why(kind, &[&matter.about, disk]);
+            let disk = pool.disks.iter().find(|disk| disk.id == alert.about).map_or("", |disk| &disk.path);
+            if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == alert.kind) {
+                alert.why = self.why(kind, &[&alert.about, disk]);
             }
         }
     }

@@ -31,7 +31,7 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
-use gemel_node::engine::{EngineReport, Request};
+use gemel_node::engine::{self, EngineReport};
 use gemel_peer::quorum::clock_ms;
 use gemel_rpc::management as messages;
 use gemel_rpc::time::{show_duration, show_seconds};
@@ -134,7 +134,7 @@ impl Retention {
             0 => progress.ended(),
             _ => {
                 progress.finds_orphans(clocks, true, false);
-                self.take_moment(kept, progress, clocks).await
+                self.take_recovery_point(kept, progress, clocks).await
             }
         }
         let Some(report) = report else { return };
@@ -149,10 +149,10 @@ impl Retention {
         if let Some(common) = resync.and_then(|resync| resync.common)
             && volume.moments > MAX_RESYNC_POINTS as u64
         {
-            self.drop_moments(kept, PruneRule::Lacked { common, most: MAX_RESYNC_POINTS }).await;
+            self.drop_recovery_points(kept, PruneRule::Lacked { common, most: MAX_RESYNC_POINTS }).await;
         }
         let (is_short, used_bytes) = (self.is_short_of_space(kept, report), report.pool.used_bytes);
-        let look = WindowUsage { window_ms: kept.window_ms, moments: volume.moments, is_short, used_bytes };
+        let look = WindowUsage { window_ms: kept.window_ms, points: volume.moments, is_short, used_bytes };
         match progress.due(clocks, look) {
             Due::Nothing => {}
             Due::Shorten
@@ -174,8 +174,8 @@ impl Retention {
                     );
                 }
             }
-            Due::Drop(surplus) => {
-                if self.drop_moments(kept, surplus).await.is_some() {
+            Due::Drop(rule) => {
+                if self.drop_recovery_points(kept, rule).await.is_some() {
                     progress.dropped(clocks);
                 }
             }
@@ -183,16 +183,17 @@ impl Retention {
     }
 
     /// Takes a recovery point if one is due, and closes the window if there is no space for it.
-    async fn take_moment(&self, kept: &VolumeWindow, progress: &mut Progress, clocks: Clocks) {
+    async fn take_recovery_point(&self, kept: &VolumeWindow, progress: &mut Progress, clocks: Clocks) {
         let is_due = progress.is_point_due(clocks, kept.interval_ms);
         let (due_ms, cloned) = (is_due.then_some(clocks.unix_ms), self.snapshots.cloned_snapshots(kept.id));
-        let asked = self.data_plane.ask(|reply| Request::TakeMoment(kept.id, due_ms, cloned, reply)).await;
+        let asked =
+            self.data_plane.ask(|reply| engine::TakeRecoveryPoint(kept.id, due_ms, cloned, reply)).await;
         let volume = &kept.name;
         let evidence = [("volume", volume.to_string())];
         match asked.map_err(|error| refusal(volume, "", error)) {
             Ok(true) => {
                 if progress.ran_out_of_space(clocks) {
-                    self.drop_moments(kept, PruneRule::All).await;
+                    self.drop_recovery_points(kept, PruneRule::All).await;
                     self.core.events.log_warning(
                         "window-closed",
                         message!("retention-window-closed", volume),
@@ -222,19 +223,19 @@ impl Retention {
 
     /// Drops the older half of a window. Returns the window's new start if anything was dropped.
     async fn shorten(&self, kept: &VolumeWindow) -> Option<u64> {
-        let moments = self.data_plane.ask(|reply| Request::ListMoments(kept.id, reply)).await.ok()?;
-        let since_ms = newer_half_since(&moments)?;
-        self.drop_moments(kept, PruneRule::Before(since_ms)).await.filter(|dropped| *dropped > 0)?;
+        let points = self.data_plane.ask(|reply| engine::ListRecoveryPoints(kept.id, reply)).await.ok()?;
+        let since_ms = newer_half_since(&points)?;
+        self.drop_recovery_points(kept, PruneRule::Before(since_ms)).await.filter(|dropped| *dropped > 0)?;
         Some(since_ms)
     }
 
     /// Drops recovery points that no clone needs. Returns how many, or `None` on failure.
-    async fn drop_moments(&self, kept: &VolumeWindow, surplus: PruneRule) -> Option<usize> {
+    async fn drop_recovery_points(&self, kept: &VolumeWindow, rule: PruneRule) -> Option<usize> {
         // The lock keeps them from being cloned meanwhile.
         let _change_lock = self.core.change_lock().await;
         let needed = self.snapshots.cloned_snapshots(kept.id);
         let dropped =
-            self.data_plane.ask(|reply| Request::DropMoments(kept.id, surplus, needed, reply)).await;
+            self.data_plane.ask(|reply| engine::DropRecoveryPoints(kept.id, rule, needed, reply)).await;
         dropped
             .inspect_err(|error| tracing::debug!(volume = %kept.name, %error, "cannot drop recovery points"))
             .ok()

@@ -153,10 +153,10 @@ impl Retention {
             steady_ms: self.snapshots.protection_now_ms(),
             uptime_ms: clock_ms(),
         };
-        let superfluous = rotation::expired_snapshots(schedules, &taken, (past, clocks), |record| {
+        let expired = rotation::expired_snapshots(schedules, &taken, (past, clocks), |record| {
             self.snapshots.time_for(record)
         });
-        for (version, record) in superfluous {
+        for (version, record) in expired {
             let snapshot = VolumeSnapshot { volume: id, version: *version, record: record.clone() };
             if !self.snapshots.is_cloned(&snapshot) {
                 // The rotation has already checked that its protection has expired.

@@ -14,7 +14,7 @@ pub(super) struct WindowUsage {
     /// Zero if the volume has no window.
     pub window_ms: u64,
     /// The number of recovery points; at least one.
-    pub moments: u64,
+    pub points: u64,
     /// Space is low: recovery points must be dropped so that hosts can write.
     pub is_short: bool,
     /// The space used in the pool.
@@ -161,7 +161,7 @@ impl Progress {
         } else if is_past(self.shortened.map(|(then_ms, _)| then_ms), RECOUNT_MS) {
             return Due::Shorten;
         }
-        if look.moments >= THINNING_THRESHOLD {
+        if look.points >= THINNING_THRESHOLD {
             return Due::Drop(PruneRule::EverySecond);
         }
         match is_past(self.dropped_ms, (look.window_ms / DROPS_PER_WINDOW).min(MAX_DROP_INTERVAL_MS)) {
@@ -214,7 +214,7 @@ mod tests {
     }
 
     fn look() -> WindowUsage {
-        WindowUsage { window_ms: 8 * HOUR, moments: 100, is_short: false, used_bytes: 90 }
+        WindowUsage { window_ms: 8 * HOUR, points: 100, is_short: false, used_bytes: 90 }
     }
 
     #[test]
@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn thinning_leaves_headroom_for_new_recovery_points() {
         let mut progress = Progress::default();
-        let look = WindowUsage { window_ms: 720 * HOUR, moments: THINNING_THRESHOLD, ..look() };
+        let look = WindowUsage { window_ms: 720 * HOUR, points: THINNING_THRESHOLD, ..look() };
         assert_eq!(progress.due(clocks(0, 0), look), Due::Drop(PruneRule::EverySecond));
         assert!(THINNING_THRESHOLD < MAX_RECOVERY_POINTS as u64 - 1000);
         for (hours, step) in [(1, 1), (8, 1), (9, 2), (24, 3), (168, 21), (720, 90)] {

@@ -129,8 +129,8 @@ impl Snapshots {
             let has_begun = AtomicBool::new(false);
             let stepping = async {
                 while own.arrived.next().await.is_some() && service.is_placement_unchanged(&members) {
-                    let told = sender.send(Ok(JoinSnapshotGroupResponse::default())).await;
-                    if told.is_err() || !matches!(done.next().await, Some(Ok(_))) {
+                    let sent = sender.send(Ok(JoinSnapshotGroupResponse::default())).await;
+                    if sent.is_err() || !matches!(done.next().await, Some(Ok(_))) {
                         break;
                     }
                     has_begun.store(true, Ordering::Relaxed);

@@ -146,8 +146,8 @@ impl Snapshots {
         taking: impl Future<Output = Result<T, Refusal>>,
     ) -> Result<T, Refusal> {
         let volumes = volumes.iter().map(|volume| volume.as_str()).collect::<Vec<_>>().join(" ");
-        let occasion = SnapshotContext { volumes, snapshot: name.to_owned(), is_scheduled };
-        match self.snapshot_commands.hold(occasion, taking).await {
+        let context = SnapshotContext { volumes, snapshot: name.to_owned(), is_scheduled };
+        match self.snapshot_commands.hold(context, taking).await {
             Ok(taken) => taken,
             Err(reason) => Err(Refusal::Impossible(message!("snapshot-not-quiesced", reason).into())),
         }

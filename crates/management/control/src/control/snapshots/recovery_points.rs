@@ -5,7 +5,7 @@ use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_message::message;
-use gemel_node::engine::{Request, VolumeSnapshot};
+use gemel_node::engine::{self, VolumeSnapshot};
 use gemel_rpc::time::{show as show_time, show_seconds};
 use gemel_store_api::{RecoveryPointTimes, kept_since};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
@@ -19,8 +19,8 @@ impl Snapshots {
         volume: &VolumeName,
         at_ms: u64,
     ) -> Result<VolumeSnapshot, Refusal> {
-        let moments = self.data_plane.ask(|reply| Request::ListMoments(id, reply)).await;
-        let moments = moments.map_err(|error| refusal(volume, "", error))?;
+        let points = self.data_plane.ask(|reply| engine::ListRecoveryPoints(id, reply)).await;
+        let points = points.map_err(|error| refusal(volume, "", error))?;
         let now_ms = now_ms();
         if at_ms > now_ms {
             return Err(Refusal::Invalid(
@@ -31,8 +31,8 @@ impl Snapshots {
         let has_window = self
             .core
             .look(|state| state.volume(volume).is_some_and(|record| record.retention_seconds.is_some()));
-        let moments = if has_window { moments } else { Vec::new() };
-        let RecoveryPoint { version, times } = select_recovery_point(volume, &moments, at_ms, now_ms)?;
+        let points = if has_window { points } else { Vec::new() };
+        let RecoveryPoint { version, times } = select_recovery_point(volume, &points, at_ms, now_ms)?;
         let RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms } = times;
         let record = SnapshotRecord {
             id: taken_unix_ms.max(1),
@@ -49,25 +49,25 @@ impl Snapshots {
 /// Selects the recovery point that shows the volume as it was at `at_ms`.
 fn select_recovery_point(
     volume: &VolumeName,
-    moments: &[RecoveryPoint],
+    points: &[RecoveryPoint],
     at_ms: u64,
     now_ms: u64,
 ) -> Result<RecoveryPoint, Refusal> {
-    let Some(since_ms) = kept_since(moments.iter().map(|moment| moment.times)) else {
+    let Some(since_ms) = kept_since(points.iter().map(|point| point.times)) else {
         return Err(Refusal::NotFound(message!("retention-window-empty", volume).into()));
     };
-    let mut shown = recovery_point_at(moments, at_ms).ok_or_else(|| {
+    let mut shown = recovery_point_at(points, at_ms).ok_or_else(|| {
         Refusal::NotFound(
             message!("recovery-time-before-window", volume, since = show_seconds(since_ms)).into(),
         )
     })?;
-    if let Some(other) = ambiguous_recovery_point(moments, shown, at_ms, now_ms) {
-        shown = named(moments, at_ms).ok_or_else(|| ambiguous_time(volume, at_ms, other, shown))?;
+    if let Some(other) = ambiguous_recovery_point(points, shown, at_ms, now_ms) {
+        shown = named(points, at_ms).ok_or_else(|| ambiguous_time(volume, at_ms, other, shown))?;
     }
     if !shown.times.begins_gap() {
         return Ok(shown);
     }
-    let next = moments.iter().find(|moment| moment.version > shown.version && !moment.times.begins_gap());
+    let next = points.iter().find(|point| point.version > shown.version && !point.times.begins_gap());
     let before = show_seconds(shown.times.taken_unix_ms);
     let message = match next {
         Some(next) => {
@@ -81,9 +81,9 @@ fn select_recovery_point(
 
 /// The one recovery point that was taken at exactly this millisecond. A whole second is treated as an approximate time,
 /// and matches none.
-fn named(moments: &[RecoveryPoint], at_ms: u64) -> Option<RecoveryPoint> {
+fn named(points: &[RecoveryPoint], at_ms: u64) -> Option<RecoveryPoint> {
     let mut named =
-        moments.iter().filter(|moment| moment.times.taken_unix_ms == at_ms && !at_ms.is_multiple_of(1000));
+        points.iter().filter(|point| point.times.taken_unix_ms == at_ms && !at_ms.is_multiple_of(1000));
     named.next().filter(|_| named.next().is_none()).copied()
 }
 
@@ -100,31 +100,31 @@ mod tests {
 
     #[test]
     fn a_time_during_a_rollback_is_refused() {
-        let moment = |sequence, taken_unix_ms, kept_since_unix_ms| RecoveryPoint {
+        let point = |sequence, taken_unix_ms, kept_since_unix_ms| RecoveryPoint {
             version: Version { epoch: 1, sequence },
             times: RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms },
         };
         let volume = "v".parse().unwrap();
-        let gap = moment(4, 30_000, u64::MAX);
-        let moments = [moment(1, 10_000, 10_000), moment(2, 20_000, 10_000), gap, moment(5, 50_000, 10_000)];
-        let shown = |moments: &[RecoveryPoint], at_ms| {
-            select_recovery_point(&volume, moments, at_ms, 60_000)
-                .map(|moment| moment.version.sequence)
+        let gap = point(4, 30_000, u64::MAX);
+        let points = [point(1, 10_000, 10_000), point(2, 20_000, 10_000), gap, point(5, 50_000, 10_000)];
+        let shown = |points: &[RecoveryPoint], at_ms| {
+            select_recovery_point(&volume, points, at_ms, 60_000)
+                .map(|point| point.version.sequence)
                 .map_err(|why| why.to_string())
         };
-        assert_eq!([10_000, 29_999, 50_000].map(|at_ms| shown(&moments, at_ms)), [Ok(1), Ok(2), Ok(5)]);
-        for (moments, later) in [(&moments[..], "from 1970-01-01T00:00:50Z on"), (&moments[..3], "wait")] {
-            let why = shown(moments, 49_999).unwrap_err();
+        assert_eq!([10_000, 29_999, 50_000].map(|at_ms| shown(&points, at_ms)), [Ok(1), Ok(2), Ok(5)]);
+        for (points, later) in [(&points[..], "from 1970-01-01T00:00:50Z on"), (&points[..3], "wait")] {
+            let why = shown(points, 49_999).unwrap_err();
             assert!(why.contains("before 1970-01-01T00:00:30Z") && why.contains(later), "{why}");
         }
-        assert!(shown(&moments, 9_999).unwrap_err().contains("starts at 1970-01-01T00:00:10Z"));
+        assert!(shown(&points, 9_999).unwrap_err().contains("starts at 1970-01-01T00:00:10Z"));
         assert!(shown(&[], 9_999).unwrap_err().contains("no retention window"));
     }
 
     #[test]
     fn an_ambiguous_time_is_refused() {
         let dates = [10_001, 20_002, 30_003, 40_004, 15_005, 16_006, 50_007];
-        let moments: Vec<RecoveryPoint> = (1..)
+        let points: Vec<RecoveryPoint> = (1..)
             .zip(dates)
             .map(|(sequence, taken_unix_ms)| RecoveryPoint {
                 version: Version { epoch: 1, sequence },
@@ -132,24 +132,24 @@ mod tests {
             })
             .collect();
         let volume = "v".parse().unwrap();
-        let shown = |moments: &[RecoveryPoint], at_ms, now_ms| {
-            select_recovery_point(&volume, moments, at_ms, now_ms)
-                .map(|moment| moment.version.sequence)
+        let shown = |points: &[RecoveryPoint], at_ms, now_ms| {
+            select_recovery_point(&volume, points, at_ms, now_ms)
+                .map(|point| point.version.sequence)
                 .map_err(|why| why.to_string())
         };
         for (at_ms, first) in [(15_500, "10.001"), (30_000, "20.002"), (39_000, "30.003"), (45_000, "40.004")]
         {
-            let why = shown(&moments, at_ms, 60_000).unwrap_err();
+            let why = shown(&points, at_ms, 60_000).unwrap_err();
             let second = if at_ms == 15_500 { "15.005" } else { "16.006" };
             assert!(why.contains(&format!(":{first}Z")) && why.contains(&format!(":{second}Z")), "{why}");
         }
-        let why = shown(&moments[3..6], 17_000, 60_000).unwrap_err();
+        let why = shown(&points[3..6], 17_000, 60_000).unwrap_err();
         assert!(why.contains(":40.004Z") && why.contains(":16.006Z"), "{why}");
         for (sequence, date) in (1..).zip(dates) {
-            assert_eq!(shown(&moments, date, 60_000), Ok(sequence), "named by its own time");
+            assert_eq!(shown(&points, date, 60_000), Ok(sequence), "named by its own time");
         }
-        assert_eq!([12_000, 55_000].map(|at_ms| shown(&moments, at_ms, 60_000)), [Ok(1), Ok(7)]);
+        assert_eq!([12_000, 55_000].map(|at_ms| shown(&points, at_ms, 60_000)), [Ok(1), Ok(7)]);
         // Timestamps in the future came from a wrong clock.
-        assert_eq!(shown(&moments[..6], 17_000, 18_000), Ok(6));
+        assert_eq!(shown(&points[..6], 17_000, 18_000), Ok(6));
     }
 }

@@ -103,7 +103,7 @@ impl Volumes {
             true => served.is_some() && is_served && !report.pool.offline,
             // Only the primary knows for sure. This node only knows whether the primary is up, directly or through the
             // witness.
-            false => self.core.is_reachable(&record.primary) || self.core.is_told_of_other_node(),
+            false => self.core.is_reachable(&record.primary) || self.core.witness_reaches_other_node(),
         };
         let is_resyncing = part.is_some_and(|part| part.resync.is_some());
         volume_state(record, is_online, is_resyncing)

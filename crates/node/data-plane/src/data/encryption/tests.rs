@@ -167,9 +167,12 @@ async fn a_hung_disk_is_reported_and_does_not_block_key_rotation() {
     dead.is_silent.set(true);
     for _ in 0..2 {
         rig.change_key();
-        let told = rig.rewrap().await;
-        assert_eq!((told.len(), told[0].kind.as_str()), (1, "pool-key-trouble"));
-        assert!(told[0].message.contains("/dev/dead") && !told[0].message.contains("/dev/well"), "{told:?}");
+        let events = rig.rewrap().await;
+        assert_eq!((events.len(), events[0].kind.as_str()), (1, "pool-key-trouble"));
+        assert!(
+            events[0].message.contains("/dev/dead") && !events[0].message.contains("/dev/well"),
+            "{events:?}"
+        );
         let present = rig.encryption.keys.borrow().as_ref().unwrap().present().name();
         assert_eq!(record_of(&well).await.key, present);
         assert!(rig.rewrap().await.is_empty(), "it is reported once");
