@@ -1,6 +1,9 @@
 # shellcheck shell=sh
 # Sourced by verify.sh and test-full.sh: runs named steps, and ends with how long each took and what was skipped.
 
+# These builds are not repeated after small changes, so they take the least processor time and disk space instead.
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+
 mkdir -p target/tmp
 summary=$(mktemp target/tmp/summary.XXXXXX)
 GEMEL_SKIP_LOG=$PWD/$summary.skipped
