@@ -13,6 +13,7 @@ pub mod history;
 mod images;
 pub mod management;
 pub mod metrics;
+mod opaque;
 pub mod pool_watch;
 pub mod power;
 mod quota_watch;

@@ -37,6 +37,7 @@ use super::control::{Control, Refusal, properties_of};
 use super::history::History;
 use super::images::Answers;
 use super::replication::ReplicationHandle;
+use crate::opaque::Opaque;
 use gemel_cluster::name::NameError;
 use gemel_cluster::state::user::Role;
 use gemel_message::{Message, ToMessage, message};
@@ -50,14 +51,14 @@ use gemel_rpc::management::management_server::Management;
 /// The management service.
 pub struct ManagementService {
     pub(super) control: Arc<Control>,
-    events: EventLog,
-    alerts: Arc<Alerts>,
-    join_service: Option<Arc<JoinService>>,
-    others: Option<PeerClients>,
+    events: Opaque<EventLog>,
+    alerts: Opaque<Arc<Alerts>>,
+    join_service: Opaque<Option<Arc<JoinService>>>,
+    others: Opaque<Option<PeerClients>>,
     /// Addresses of this node's console.
     consoles: Vec<String>,
-    history: Arc<History>,
-    pub(super) replication: ReplicationHandle,
+    history: Opaque<Arc<History>>,
+    pub(super) replication: Opaque<ReplicationHandle>,
 }
 
 impl ManagementService {
@@ -74,13 +75,13 @@ impl ManagementService {
     ) -> Self {
         Self {
             control,
-            events,
-            alerts,
-            join_service,
-            others,
+            events: events.into(),
+            alerts: alerts.into(),
+            join_service: join_service.into(),
+            others: others.into(),
             consoles,
-            history,
-            replication: ReplicationHandle::default(),
+            history: history.into(),
+            replication: ReplicationHandle::default().into(),
         }
     }
 }

@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::Refusal;
 use super::machine::{Machine, applied};
+use crate::opaque::Opaque;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::format::LIFECYCLE_FORMAT;
@@ -24,9 +25,9 @@ use gemel_peer::quorum::{PeerStatus, QuorumHandle};
 pub(crate) struct Core {
     /// The name of this node.
     pub(super) node: NodeName,
-    pub(crate) events: EventReporter,
-    pub(super) records: Arc<StateDirectory>,
-    machine: Machine,
+    pub(crate) events: Opaque<EventReporter>,
+    pub(super) records: Opaque<Arc<StateDirectory>>,
+    machine: Opaque<Machine>,
     // Several calls issue commands concurrently, and each must be applied and take effect as a unit.
     changing: Mutex<()>,
 }
@@ -38,7 +39,13 @@ impl Core {
         records: Arc<StateDirectory>,
         events: EventReporter,
     ) -> Self {
-        Self { node, events, records, machine, changing: Mutex::default() }
+        Self {
+            node,
+            events: events.into(),
+            records: records.into(),
+            machine: machine.into(),
+            changing: Mutex::default(),
+        }
     }
 
     pub(super) fn record_of(&self, name: &VolumeName) -> Result<VolumeRecord, Rejection> {

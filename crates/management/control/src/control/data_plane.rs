@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::Refusal;
 use super::core::Core;
 use super::secrets::Secrets;
+use crate::opaque::Opaque;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_node::engine::{AccessRules, EngineError, EngineHandle, EngineReport, PoolReport, Reply, Request};
@@ -17,12 +18,12 @@ use gemel_node::internal_requests::{InternalRequest, PoolOutlook};
 pub(crate) struct DataPlane {
     core: Arc<Core>,
     secrets: Arc<Secrets>,
-    engine: EngineHandle,
+    engine: Opaque<EngineHandle>,
     /// The access rules that the data plane has. Locked while new ones are sent, so that they arrive in order.
-    sent_rules: tokio::sync::Mutex<Option<AccessRules>>,
+    sent_rules: Opaque<tokio::sync::Mutex<Option<AccessRules>>>,
     /// The last pool report, and the outlook that came with it.
-    pool: Mutex<PoolReport>,
-    outlook: Mutex<Arc<PoolOutlook>>,
+    pool: Opaque<Mutex<PoolReport>>,
+    outlook: Opaque<Mutex<Arc<PoolOutlook>>>,
     is_stopping: AtomicBool,
 }
 
@@ -31,10 +32,10 @@ impl DataPlane {
         Self {
             core: core.clone(),
             secrets: secrets.clone(),
-            engine,
-            sent_rules: tokio::sync::Mutex::default(),
-            pool: Mutex::default(),
-            outlook: Mutex::default(),
+            engine: engine.into(),
+            sent_rules: tokio::sync::Mutex::default().into(),
+            pool: Mutex::default().into(),
+            outlook: Mutex::default().into(),
             is_stopping: AtomicBool::new(false),
         }
     }

@@ -15,7 +15,7 @@ use gemel_rpc::management as messages;
 
 impl ManagementService {
     pub(super) fn backup(&self) -> Result<messages::Backup, Status> {
-        let Some(join_service) = &self.join_service else {
+        let Some(join_service) = &*self.join_service else {
             return Err(failed_precondition(message!("backup-needs-pair")));
         };
         let authority = join_service.authority().map_err(|error| internal(argument!(error)))?;
@@ -27,7 +27,7 @@ impl ManagementService {
 
     pub(super) fn new_administrator(&self, name: &str) -> Result<messages::Administrator, Status> {
         let name: NodeName = name.parse().map_err(invalid_name)?;
-        let Some(join_service) = &self.join_service else {
+        let Some(join_service) = &*self.join_service else {
             return Err(failed_precondition(message!("identities-need-pair")));
         };
         if self.control.look(|state| state.is_revoked(name.as_str())) {
@@ -52,7 +52,7 @@ impl ManagementService {
     ) -> Result<messages::JoinToken, Status> {
         let messages::CreateJoinTokenRequest { name, valid_seconds } = request;
         let name: NodeName = name.parse().map_err(invalid_name)?;
-        let Some(join_service) = &self.join_service else {
+        let Some(join_service) = &*self.join_service else {
             return Err(failed_precondition(message!("single-node-has-no-members")));
         };
         let validity = match valid_seconds {

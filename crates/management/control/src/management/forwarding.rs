@@ -27,7 +27,7 @@ impl ManagementService {
         is_forwarded: bool,
     ) -> Result<Option<ManagementClient<Channel>>, Status> {
         let node = node.filter(|node| !is_forwarded && *node != *self.control.node());
-        match (node, &self.others) {
+        match (node, &*self.others) {
             (Some(node), Some(others)) => others.client(&node).await.map(Some),
             _ => Ok(None),
         }

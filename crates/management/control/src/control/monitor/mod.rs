@@ -22,6 +22,7 @@ use super::remotes::Remotes;
 use super::snapshots::Snapshots;
 use super::volumes::Volumes;
 use super::{NextLoss, Refusal};
+use crate::opaque::Opaque;
 use crate::power::PowerReport;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -46,7 +47,7 @@ pub(crate) struct Monitor {
     disks: Arc<Disks>,
     remotes: Arc<Remotes>,
     /// Explains active alerts.
-    log: EventLog,
+    log: Opaque<EventLog>,
     started: Instant,
     power: Mutex<Option<PowerReport>>,
     findings: Mutex<watchdog::Findings>,
@@ -78,7 +79,7 @@ impl Monitor {
             hosts: hosts.clone(),
             disks: disks.clone(),
             remotes: remotes.clone(),
-            log,
+            log: log.into(),
             started: Instant::now(),
             power: Mutex::default(),
             findings: Mutex::default(),

@@ -13,6 +13,7 @@ use super::imports::streams::BLOCK_BYTES;
 use super::refusal::random_failed;
 use super::snapshots::refusal as snapshot_refusal;
 use super::{Refusal, now_ms};
+use crate::opaque::Opaque;
 use crate::snapshot_commands::{SnapshotCommands, SnapshotContext};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
@@ -31,7 +32,7 @@ pub(crate) struct Snapshots {
     data_plane: Arc<DataPlane>,
     /// Decides when protection expires.
     clock: Arc<SteadyClock>,
-    snapshot_commands: SnapshotCommands,
+    snapshot_commands: Opaque<SnapshotCommands>,
     cloning: Mutex<for_clones::Cloning>,
     /// Held for the whole exchange of messages in which a group snapshot is taken together with the other node.
     grouping: tokio::sync::Mutex<()>,
@@ -48,7 +49,7 @@ impl Snapshots {
             core: core.clone(),
             data_plane: data_plane.clone(),
             clock: Arc::new(clock),
-            snapshot_commands,
+            snapshot_commands: snapshot_commands.into(),
             cloning: Mutex::default(),
             grouping: tokio::sync::Mutex::default(),
         }
