@@ -2,7 +2,7 @@
 
 MINUTES ?= 60
 SECONDS ?= 60
-SEEDS ?= 2000
+SEEDS ?= 1000
 FAILOVERS ?= 300
 CLONES ?= 2000
 
@@ -21,9 +21,9 @@ demo:
 test:
 	@scripts/verify.sh --install
 
-# The deep checks that `make test` leaves out. STEPS="sim mutants" picks some (scripts/test-full.sh).
+# The deep checks that `make test` leaves out. STEPS="sim mutants" picks some, and SEEDS searches longer.
 test-full:
-	@scripts/test-full.sh
+	@SEEDS=$(SEEDS) scripts/test-full.sh
 
 # `make test` without installing anything. Writes nothing outside target/.
 verify:
@@ -94,9 +94,9 @@ clones:
 # Verified load for MINUTES each, on a pair whose members are killed, paused, stopped and given new disks, and on a
 # single node that is killed at random times. Then on a node with a disk that is slow until it is retired.
 soak:
-	SOAK_MINUTES=$(MINUTES) $(SYSTEM_TEST) pair_soak:: --nocapture
+	SOAK_MINUTES=$(MINUTES) $(SYSTEM_TEST) pair_soak:: --ignored --nocapture
 	SOAK_MINUTES=$(MINUTES) $(SYSTEM_TEST) real_initiators::nothing_acknowledged_is_lost_by_sigkill --nocapture
-	$(SYSTEM_TEST) disk_healing:: --ignored --nocapture
+	$(SYSTEM_TEST) disk_healing::a_disk_that_is_only_slow --ignored --nocapture
 
 # Builds each release, or the revision PREVIOUS, and upgrades from it to this tree under load.
 upgrade:

@@ -37,6 +37,11 @@ step() {
     fi
 }
 
+# idle COMMAND...: runs it on the processor time that the other steps leave.
+idle() {
+    if chrt --idle 0 true 2>/dev/null; then chrt --idle 0 "$@"; else nice -n 19 "$@"; fi
+}
+
 summarize() {
     status=$?
     if [ ! -s "$summary" ]; then

@@ -1,5 +1,6 @@
 #!/bin/sh
 # The deep checks that `make test` leaves out. All steps run, even after one has failed; STEPS="sim mutants" picks some.
+# shellcheck disable=SC2086 # $make and $nextest are commands with arguments
 set -u
 cd "$(dirname "$0")/.."
 scripts/prerequisites.sh test && scripts/prerequisites.sh deny && scripts/prerequisites.sh api || exit
@@ -7,10 +8,28 @@ scripts/prerequisites.sh test && scripts/prerequisites.sh deny && scripts/prereq
 . scripts/steps.sh
 
 make="make --no-print-directory"
-# ignored FILTER: the tests marked #[ignore] that match a nextest filter
-ignored() {
-    cargo nextest run --locked --workspace --profile full --no-fail-fast --run-ignored only -E "$1"
+# Only the simulators' steps take it: other tests read the same variable.
+seeds=${SEEDS:-1000}
+unset SEEDS
+nextest="cargo nextest run --locked --workspace --profile full --no-fail-fast"
+
+# These only compute, so they run beside the others, which mostly wait. Their output follows at the end.
+searches() {
+    step sim idle $make sim SEEDS="$seeds"
+    step sim-parts idle env SEEDS=$((seeds / 4)) $nextest \
+        -E 'package(gemel-mirror) & test(random_runs) | package(gemel-scsi) & test(random_runs_keep)'
+    step mutants idle $make mutants
+    step model idle $make model
+    # The ignored tests that no other step runs. The last exclusion is the child process of another test.
+    step long-tests idle $nextest --run-ignored only -E \
+        'not (binary(system) | package(gemel-protocol-model) | test(/every_.*_is_(found|caught)/) | test(holds_a_disk_for_another_test))'
 }
+
+step build cargo test --locked --workspace --no-run || exit
+# A background job ignores Ctrl-C.
+trap 'trap "" TERM; kill 0; exit 130' INT
+searches >"$summary.searches" 2>&1 &
+echo "the searches write to $summary.searches"
 
 step deny cargo deny --log-level error --workspace check licenses bans sources
 step advisories scripts/advisories.sh
@@ -19,17 +38,13 @@ step rustdoc env RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" 
     cargo doc --locked --workspace --lib --no-deps --document-private-items --keep-going \
     --exclude gemel-cluster-sim --exclude gemel-protocol-model
 step compat scripts/compat.sh
-step sim $make sim
-step sim-parts env SEEDS=500 cargo nextest run --locked --workspace --profile full --no-fail-fast \
-    -E 'package(gemel-mirror) & test(random_runs) | package(gemel-scsi) & test(random_runs_keep)'
-step mutants $make mutants
-step model $make model
-# The ignored tests that no other step runs. The last exclusion is the child process of another test.
-step long-tests ignored 'not (binary(system) | package(gemel-protocol-model) | test(/every_.*_is_found/) | test(holds_a_disk_for_another_test))'
-# Includes libiscsi's Sanitize suite and schemathesis. The steps `soak` and `upgrade` run the two excluded modules.
-step long-system-tests ignored 'binary(system) & not test(/^(disk_healing|mixed_versions)::/)'
+# Includes libiscsi's Sanitize suite and schemathesis. The steps `soak` and `upgrade` run the excluded tests.
+step long-system-tests $nextest --run-ignored only -E 'binary(system) & not test(/is_only_slow|^pair_soak::|older_release/)'
 step failovers $make failovers FAILOVERS=30
 step soak $make soak MINUTES="${SOAK_MINUTES:-2}"
 step upgrade $make upgrade
 step packages sh -c "$make deb try-deb && scripts/try-demo.sh target/deb/*.deb"
+wait
+cat "$summary.searches"
+rm "$summary.searches"
 exit 0

@@ -28,9 +28,6 @@ build_tests() {
 run_tests() {
     cargo nextest run --binaries-metadata "$binaries" --no-fail-fast
 }
-idle() {
-    if chrt --idle 0 true 2>/dev/null; then chrt --idle 0 "$@"; else nice -n 19 "$@"; fi
-}
 
 step format cargo fmt --all --check
 step build build_tests

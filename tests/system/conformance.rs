@@ -50,24 +50,26 @@ const TEST_BY_TEST: [&str; 2] = ["Sanitize", "GetLBAStatus"];
 
 #[test]
 fn every_test_of_libiscsi_passes_without_sanitize() {
-    run_all(&["Sanitize"]);
+    // `conformance_pair` has 512-byte sectors.
+    run_all(&["512n", "512e"], &["Sanitize"]);
 }
 
 #[test]
 #[ignore = "the Sanitize suite sleeps for minutes; make test-full runs it"]
 fn every_test_of_libiscsi_passes() {
-    check_documentation(&run_all(&[]).table());
+    check_documentation(&run_all(&[], &[]).table());
 }
 
-/// Runs all suites but these on every kind of volume, and checks the results.
-fn run_all(without_suites: &[&str]) -> Results {
+/// Runs all suites but these on all kinds of volume but these, and checks the results.
+fn run_all(without_kinds: &[&str], without_suites: &[&str]) -> Results {
     let runs = std::thread::scope(|scope| {
-        let runs = SUBJECTS.map(|subject| scope.spawn(|| run(subject, without_suites)));
-        runs.map(|run| run.join().expect("a run without a panic of its own"))
+        let subjects = SUBJECTS.into_iter().filter(|subject| !without_kinds.contains(&subject.kind));
+        let runs: Vec<_> = subjects.map(|subject| scope.spawn(|| run(subject, without_suites))).collect();
+        runs.into_iter().map(|run| run.join().expect("a run without a panic of its own")).collect()
     });
-    let results = Results { runs: runs.into() };
+    let results = Results { runs };
     println!("{}", results.table());
-    let problems = results.problems(without_suites);
+    let problems = results.problems(without_kinds, without_suites);
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
     results
 }

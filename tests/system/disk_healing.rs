@@ -371,6 +371,7 @@ fn a_disk_that_is_only_slow_is_retired_while_a_spare_waits() {
 }
 
 #[test]
+#[ignore = "takes minutes; make test-full runs it"]
 fn ten_thousand_rotten_blocks_are_found_and_repaired_under_load() {
     let mut site = Site::start();
     let mut filled = site.filled(44_000);

@@ -115,6 +115,7 @@ fn read_block(path: &mut Session, block: u64) -> Bytes {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_01_a_primary_dies_before_the_other_node_has_a_second_write() {
     let site = Site::start();
     for round in 0..4_u8 {
@@ -204,6 +205,7 @@ fn a_paused_node_forwards_nothing_that_waited_in_its_sockets() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_08_both_rooms_die_and_come_back_one_after_the_other() {
     let site = Site::start();
     let load = site.load();
@@ -240,6 +242,7 @@ fn scenario_09_only_the_stale_node_comes_back() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_10_both_die_in_sync_and_one_comes_back_with_the_witness() {
     let site = Site::start();
     let mut hosts = site.load().finish();
@@ -256,6 +259,7 @@ fn scenario_10_both_die_in_sync_and_one_comes_back_with_the_witness() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_11_a_witness_without_its_log_forms_no_quorum_with_a_stale_node() {
     let site = Site::start();
     let load = site.load();
@@ -290,6 +294,7 @@ fn scenario_11_a_witness_without_its_log_forms_no_quorum_with_a_stale_node() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_14_a_primary_that_comes_back_within_its_lease() {
     let site = Site::start();
     let load = site.load();
@@ -307,6 +312,7 @@ fn scenario_14_a_primary_that_comes_back_within_its_lease() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_16_the_source_of_a_resync_dies() {
     let site = Site::start();
     site.cluster.kill("b");
@@ -324,6 +330,7 @@ fn scenario_16_the_source_of_a_resync_dies() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_18_a_replica_stops_cleanly_and_is_back_within_seconds() {
     let site = Site::start();
     let load = site.load();

@@ -171,6 +171,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_20_what_two_disks_of_a_node_have_lost_comes_from_the_other_one() {
     let site = Site::start();
     let mut filled = site.host(2, 4096);
@@ -243,6 +244,7 @@ fn ten_thousand_rotten_blocks_on_two_disks_of_a_node_come_from_the_other_one() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_22_rot_on_a_disk_of_each_node_is_repaired() {
     let site = Site::start();
     let mut filled = site.host(2, 8192);
@@ -512,6 +514,7 @@ impl Site {
 
 /// Recovery needs no command from an administrator.
 #[test]
+#[ignore = "takes minutes; make test-full runs it"]
 fn a_node_whose_map_is_damaged_beyond_parity_is_resynced_automatically() {
     let site = Site::start();
     let mut filled = site.host(2, 2048);

@@ -78,6 +78,7 @@ fn host(cluster: &Cluster, target: &str, number: u64) -> Host {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_02_the_rooms_lose_sight_of_each_other() {
     let Some(site) = Site::start() else { return };
     for round in 0..2 {
@@ -114,6 +115,7 @@ fn scenario_03_a_primary_that_only_its_hosts_can_reach() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn a_node_that_receives_but_cannot_send() {
     let Some(site) = Site::start() else { return };
     for (from, to) in [("a", "b"), ("b", "a")] {
@@ -268,6 +270,7 @@ fn a_floating_address_follows_the_volume() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn a_flapping_link_between_the_rooms() {
     let Some(site) = Site::start() else { return };
     for round in 0..12 {

@@ -76,6 +76,7 @@ fn is_served_by(cluster: &Cluster, node: &str) -> bool {
 /// The primary and the witness commit the command. Its GOOD status waits for a write of the old holder, which waits for
 /// the paused other node. Then the primary is killed.
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_26_preempt_and_abort_commits_and_the_primary_dies_before_good() {
     let cluster = Cluster::start(ClusterSettings::default());
     let target = cluster.create_volume(VOLUME, "16M", &["--primary", "a"]);

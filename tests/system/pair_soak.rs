@@ -63,6 +63,7 @@ const EVENTS: [Event; 10] = [
 const CALM_EVENTS: [Event; 4] = [Event::Pause, Event::Snapshots, Event::Move, Event::DiskFails];
 
 #[test]
+#[ignore = "no seed replays its timing; make soak runs it"]
 fn a_pair_survives_random_faults() {
     let minutes: Option<u64> = std::env::var("SOAK_MINUTES").ok().and_then(|text| text.parse().ok());
     let seed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();

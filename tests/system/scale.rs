@@ -41,6 +41,7 @@ const TASK_SET_FULL: u8 = 0x28;
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "takes a minute; make test-full runs it"]
 fn a_thousand_sessions_with_full_queues_are_served_in_bounded_memory() {
     raise_descriptor_limit();
     // The node inherits this. With huge pages its memory grows in steps of 2 MiB, which is 2 KiB for each session.

@@ -144,6 +144,7 @@ fn a_protected_snapshot_outlives_a_force() {
 
 /// The primary is killed during the snapshot, slightly later in each round.
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_28_a_snapshot_races_a_failover() {
     let (cluster, mut host) = start();
     let (mut acknowledged, mut there) = (Vec::new(), 0);

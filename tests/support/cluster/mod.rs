@@ -582,14 +582,19 @@ impl Drop for Cluster {
 
 /// Whether `condition` becomes true within `limit`.
 pub fn holds_within(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + limit;
+    let started = Instant::now();
     while !condition() {
-        if Instant::now() > deadline {
+        if started.elapsed() > limit {
             return false;
         }
-        std::thread::sleep(Duration::from_millis(20));
+        pause_since(started);
     }
     true
+}
+
+/// Sleeps between two checks of a condition, longer as the wait goes on: most checks start a program.
+pub fn pause_since(started: Instant) {
+    std::thread::sleep((started.elapsed() / 4).clamp(Duration::from_millis(20), Duration::from_millis(200)));
 }
 
 /// The other data node.

@@ -159,9 +159,14 @@ pub struct Results {
 impl Results {
     /// Compares the results with the checked-in list of skips, and returns the problems. The suites in `without_suites`
     /// were left out, so their skips are not expected.
-    pub fn problems(&self, without_suites: &[&str]) -> Vec<String> {
+    pub fn problems(&self, without_kinds: &[&str], without_suites: &[&str]) -> Vec<String> {
         let mut skips = listed(SKIPS);
         skips.retain(|skip| !without_suites.contains(&suite_of(skip.name)));
+        skips.retain_mut(|skip| {
+            let is_for_all = skip.kinds.is_empty();
+            skip.kinds.retain(|kind| !without_kinds.contains(kind));
+            is_for_all || !skip.kinds.is_empty()
+        });
         self.problems_by(&skips)
     }
 

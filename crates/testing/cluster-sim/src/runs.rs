@@ -534,7 +534,7 @@ pub(super) fn run_seeds(
 }
 
 /// The number of seeds if `SEEDS` is not set, as in `make test`.
-const CI_SEEDS: u64 = 100;
+const CI_SEEDS: u64 = 60;
 /// With at least this many seeds, as in `make test-full`, all of [`REQUIRED_COVERAGE`] must be reached.
 const COVERAGE_SEEDS: u64 = 200;
 

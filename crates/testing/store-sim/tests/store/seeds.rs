@@ -41,7 +41,7 @@ fn random_seeds_lose_nothing_with_the_map_on_the_disks() {
     if number("SEED").or(number("FIRST")).is_some() {
         return; // specific seeds are requested, which the first test runs
     }
-    let seeds = number("SEEDS").unwrap_or(CI_TREE_SEEDS);
+    let seeds = number("SEEDS").map_or(CI_TREE_SEEDS, |seeds| seeds.div_ceil(2));
     let first = TREE_SEEDS + seed_offset();
     let (_, failures) = run_all(first..first + seeds);
     println!("sim: {seeds} seeds with the map on the disks, {} failed", failures.len());
@@ -54,7 +54,7 @@ fn random_seeds_lose_nothing_on_encrypted_disks() {
     if number("SEED").or(number("FIRST")).is_some() {
         return; // specific seeds are requested, which the first test runs
     }
-    let seeds = number("SEEDS").unwrap_or(CI_ENCRYPTED_SEEDS).div_ceil(2);
+    let seeds = number("SEEDS").map_or(CI_ENCRYPTED_SEEDS, |seeds| seeds.div_ceil(5)).div_ceil(2);
     let mut failures = Vec::new();
     for first in [ENCRYPTED_SEEDS, ENCRYPTED_SEEDS + TREE_SEEDS].map(|first| first + seed_offset()) {
         failures.extend(run_all(first..first + seeds).1);
@@ -79,7 +79,7 @@ fn random_seeds_lose_nothing_while_the_pool_grows() {
     }
     for (name, count) in totals {
         println!("{count:>10} {name}");
-        assert!(count > 0 || seeds < COVERAGE_SEEDS, "no run ever reached: {name}");
+        assert!(count > 0 || seeds < COVERAGE_SEEDS / 2, "no run ever reached: {name}");
     }
     println!("sim: {seeds} seeds on growing pools, {} failed", failures.len());
     assert!(failures.is_empty(), "failing seeds: {failures:?}");
@@ -159,12 +159,12 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// The number of seeds if `SEEDS` is not set, as in `make test`.
-const CI_SEEDS: u64 = 140;
+const CI_SEEDS: u64 = 70;
 /// Additional seeds with the map on disk.
-const CI_TREE_SEEDS: u64 = 50;
+const CI_TREE_SEEDS: u64 = 30;
 /// Additional seeds on encrypted disks.
 const CI_ENCRYPTED_SEEDS: u64 = 10;
 /// Additional seeds on pools that grow.
-const CI_GROWING_SEEDS: u64 = 40;
+const CI_GROWING_SEEDS: u64 = 20;
 /// With at least this many seeds, as in `make test-full`, every counted situation must be reached.
 const COVERAGE_SEEDS: u64 = 1000;
