@@ -1,9 +1,9 @@
 //! Requests to the data plane that are no part of the `gemel` library's interface, and may change with any release.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::engine::{EngineError, Reply};
+use crate::engine::Reply;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_message::Message;
@@ -11,9 +11,8 @@ use gemel_store_api::outlook::SpaceOutlook;
 
 /// A request within [`crate::engine::Request::Internal`].
 pub enum InternalRequest {
-    /// Follow the control state up to this one at least. The reply comes when the pool has stored the volumes' labels, and has
-    /// the errors of those that it could not store.
-    Follow(Arc<ControlState>, Reply<BTreeMap<VolumeId, EngineError>>),
+    /// Follow the control state up to this one at least, and wait until the pool has stored the labels of these volumes.
+    Follow(Arc<ControlState>, Vec<VolumeId>, Reply<()>),
     /// Report the pool's outlook.
     Outlook(Reply<PoolOutlook>),
     /// Make the pool's space counts exact. This reads and writes a map that is on disk.

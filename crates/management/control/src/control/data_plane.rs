@@ -1,6 +1,6 @@
 //! The control thread's link to the data plane: requests, the last reports, and keeping it in step with the control state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -98,17 +98,26 @@ impl DataPlane {
         Ok(report)
     }
 
-    /// Waits until the data plane has followed the control state as it is now. Returns the errors of the volumes whose label
-    /// the pool could not store.
-    pub(super) async fn catch_up(&self) -> Result<BTreeMap<VolumeId, EngineError>, Refusal> {
-        let follow = |reply| Request::Internal(InternalRequest::Follow(self.core.state(), reply));
+    /// Waits until the data plane has followed the control state as it is now. It does not wait for the pool.
+    pub(super) async fn catch_up(&self) -> Result<(), Refusal> {
+        let follow = |reply| Request::Internal(InternalRequest::Follow(self.core.state(), Vec::new(), reply));
         // Started first: writes that wait for the space of a deleted volume must not wait for sessions to end.
         let followed = self.engine.start(follow).await?;
         self.follow_access().await?;
         Ok(followed.await.map_err(|_| EngineError::Ended)??)
     }
 
-    /// The part of [`Self::catch_up`] that never waits for the pool: the access rules. They are derived here, because only this
+    /// Waits until the pool has stored the current labels of these volumes.
+    pub(super) async fn store_labels(&self, volumes: Vec<VolumeId>) -> Result<(), Refusal> {
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        Ok(self
+            .ask(|reply| Request::Internal(InternalRequest::Follow(self.core.state(), volumes, reply)))
+            .await?)
+    }
+
+    /// The part of [`Self::catch_up`] that passes the access rules. They are derived here, because only this
     /// thread can open the CHAP secrets.
     pub(super) async fn follow_access(&self) -> Result<(), Refusal> {
         let mut sent = self.sent_rules.lock().await;

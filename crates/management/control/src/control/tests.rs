@@ -138,9 +138,9 @@ fn on_a_node(test: impl AsyncFnOnce(&Control)) -> Vec<TierPolicy> {
                     policies.push(spec.tier);
                     drop(reply.send(Ok(())));
                 }
-                Request::Internal(InternalRequest::Follow(state, reply)) => {
+                Request::Internal(InternalRequest::Follow(state, _, reply)) => {
                     policies.extend(state.volumes().map(|record| TierPolicy::from(record.tier)));
-                    drop(reply.send(Ok(Default::default())));
+                    drop(reply.send(Ok(())));
                 }
                 Request::SetAccess(_, reply) => drop(reply.send(Ok(()))),
                 Request::ExpandPool(_, reply) => {
@@ -213,4 +213,24 @@ fn a_node_joins_no_group_whose_leader_knows_another_epoch() {
     };
     assert!(join(Some("1:0")).is_ok() && join(None).is_ok());
     assert!(matches!(join(Some("1:1")), Err(Refusal::Elsewhere(_))));
+}
+
+#[test]
+fn a_new_volume_is_opened_although_its_caller_has_left() {
+    let place = tempfile::tempdir().unwrap();
+    let (control, mut requests, _writer, runtime) = node(place.path());
+    let create =
+        messages::CreateVolumeRequest { name: "data".to_owned(), size_bytes: 1 << 30, ..Default::default() };
+    let leave_at_first_wait = async {
+        while let Some(Request::Inventory(reply)) = requests.recv().await {
+            reply.send(Ok(None)).unwrap();
+        }
+    };
+    runtime.block_on(futures::future::select(
+        Box::pin(control.create_volume(create)),
+        Box::pin(leave_at_first_wait),
+    ));
+    assert!(control.primary_of("data").is_some());
+    let mut queued = std::iter::from_fn(|| requests.try_recv().ok());
+    assert!(queued.any(|request| matches!(request, Request::OpenVolume(..))));
 }

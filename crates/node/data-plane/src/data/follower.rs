@@ -47,8 +47,8 @@ impl<P: Pool> Follower<P> {
         Rc::new(Self { node, volumes, newest, applied, pending_labels })
     }
 
-    /// Applies `state`, or a newer one that was passed before. Returns whether there are new labels to store.
-    pub(super) fn follow(&self, state: &Arc<ControlState>) -> bool {
+    /// Applies `state`, or a newer one that was passed before. Labels are stored in the background.
+    pub(super) fn follow(self: &Rc<Self>, state: &Arc<ControlState>) {
         let newer = self.newest.take().filter(|known| known.applied_index() > state.applied_index());
         let state = newer.unwrap_or_else(|| state.clone());
         let deleted = state.deleted_volumes().map(|record| record.id);
@@ -64,7 +64,11 @@ impl<P: Pool> Follower<P> {
             has_new_labels |= self.apply(&state, record);
         }
         self.newest.replace(Some(state));
-        has_new_labels
+        if has_new_labels {
+            let (follower, pending) =
+                (self.clone(), Vec::from_iter(self.pending_labels.borrow().keys().copied()));
+            tokio::task::spawn_local(async move { follower.store_labels(&pending).await });
+        }
     }
 
     /// Follows the states of a quorum until it has ended.
@@ -72,37 +76,31 @@ impl<P: Pool> Follower<P> {
         states.mark_changed();
         while states.changed().await.is_ok() {
             let state = states.borrow_and_update().clone();
-            self.follow_and_store(&state);
-        }
-    }
-
-    fn follow_and_store(self: &Rc<Self>, state: &Arc<ControlState>) {
-        if self.follow(state) {
-            let follower = self.clone();
-            tokio::task::spawn_local(async move { follower.store_labels().await });
+            self.follow(&state);
         }
     }
 
     /// Applies the newest state to the volumes that were just opened: it may have changed during the opening.
     pub(super) fn follow_again(self: &Rc<Self>) {
         let newest = self.newest.borrow().clone();
-        newest.inspect(|state| self.follow_and_store(state));
+        if let Some(state) = newest {
+            self.follow(&state);
+        }
     }
 
-    /// Stores the pending labels. Returns the errors of those that could not be stored.
-    pub(super) async fn store_labels(&self) -> BTreeMap<VolumeId, EngineError> {
-        let store = async |(id, label): (VolumeId, VolumeLabel)| {
-            if let Err(error) = self.volumes.pool().set_label(id, label.clone()).await {
-                return Some((id, error.into()));
-            }
-            let mut pending = self.pending_labels.borrow_mut();
-            if pending.get(&id) == Some(&label) {
-                pending.remove(&id);
-            }
-            None
-        };
-        let pending = self.pending_labels.borrow().clone();
-        join_all(pending.into_iter().map(store)).await.into_iter().flatten().collect()
+    /// Stores the labels of these volumes, if they are pending.
+    pub(super) async fn store_labels(&self, volumes: &[VolumeId]) -> Result<(), EngineError> {
+        join_all(volumes.iter().map(|id| self.store_label(*id))).await.into_iter().collect()
+    }
+
+    async fn store_label(&self, id: VolumeId) -> Result<(), EngineError> {
+        let Some(label) = self.pending_labels.borrow().get(&id).cloned() else { return Ok(()) };
+        self.volumes.pool().set_label(id, label.clone()).await?;
+        let mut pending = self.pending_labels.borrow_mut();
+        if pending.get(&id) == Some(&label) {
+            pending.remove(&id);
+        }
+        Ok(())
     }
 
     /// Returns whether the volume has a new label.

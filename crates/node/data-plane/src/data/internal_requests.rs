@@ -8,10 +8,10 @@ use gemel_node::internal_requests::InternalRequest;
 impl<P: Pool> DataThread<P> {
     pub(super) fn handle_internal(&self, request: InternalRequest) {
         match request {
-            InternalRequest::Follow(state, reply) => {
+            InternalRequest::Follow(state, labelled, reply) => {
                 let follower = self.follower.clone();
                 follower.follow(&state);
-                self.spawn_request(reply, async move { Ok(follower.store_labels().await) });
+                self.spawn_request(reply, async move { follower.store_labels(&labelled).await });
             }
             InternalRequest::Outlook(reply) => answer(reply, Ok(self.pool.outlook())),
             InternalRequest::Recount(reply) => {

@@ -39,9 +39,15 @@ impl Remotes {
                 old != new
             })
         }));
+        let changed: Vec<VolumeId> = match &command {
+            ReplicationCommand::Swap(changes) => changes.keys().copied().collect(),
+            _ => Vec::new(),
+        };
         self.propose_replication(command).await?;
         if affects_hosts {
             let _change_lock = self.core.change_lock().await;
+            // A promotion is in the label. If the pool is offline, opening the volume stores it.
+            let _ = self.data_plane.store_labels(changed).await;
             self.data_plane.catch_up().await?;
         }
         Ok(())

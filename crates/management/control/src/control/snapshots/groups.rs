@@ -315,8 +315,8 @@ fn moved() -> Refusal {
     Refusal::Elsewhere(message!("group-volume-moved").into())
 }
 
-/// The refusal for a group whose first step timed out, because a move or a resync held a volume. No host has had to wait yet, so
-/// the call is repeated.
+/// The refusal for a group whose first step timed out, because a move or a resync held a volume. No write has been delayed yet, so
+/// the call is repeated, with the site's snapshot commands.
 fn not_ready() -> Refusal {
     Refusal::Elsewhere(message!("group-volume-busy").into())
 }

@@ -26,6 +26,7 @@ impl Volumes {
         self.core.apply(commands).await?;
         self.inventory.reconcile().await?;
         self.data_plane.catch_up().await?;
+        self.data_plane.store_labels(namesakes.iter().flatten().copied().collect()).await?;
         let mut volumes = Vec::new();
         for (name, namesake) in names.into_iter().zip(namesakes) {
             self.report_new_name(namesake, &name);

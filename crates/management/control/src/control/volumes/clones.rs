@@ -86,6 +86,7 @@ impl Volumes {
         self.report_new_name(namesake, &name);
         let is_mirrored = of.redundancy == Redundancy::Mirrored;
         self.serve_new(&name, is_mirrored).await?;
+        self.data_plane.store_labels(Vec::from_iter(namesake)).await?;
         let message = message!("volume-cloned", clone = name, volume, snapshot = snapshot.record.name);
         self.core.events.log_info("volume-created", message, &[("volume", name.to_string())]);
         self.volume(name.as_str()).await

@@ -67,6 +67,8 @@ impl Volumes {
         let name: VolumeName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
         self.core.apply(vec![Command::UndeleteVolume { name: name.clone() }]).await?;
+        // If the pool is offline, opening the volume stores the label.
+        let _ = self.data_plane.store_labels(vec![self.core.record_of(&name)?.id]).await;
         self.data_plane.catch_up().await?;
         let message = message!("volume-undeleted", volume = name);
         self.core.events.log_info("volume-undeleted", message, &[("volume", name.to_string())]);

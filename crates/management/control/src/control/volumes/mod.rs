@@ -135,6 +135,7 @@ impl Volumes {
         self.core.apply(commands).await?;
         self.report_new_name(namesake, &name);
         self.serve_new(&name, is_mirrored).await?;
+        self.data_plane.store_labels(Vec::from_iter(namesake)).await?;
         let size = show_size(size_bytes);
         let message = match is_mirrored {
             true => message!("mirrored-volume-created", volume = name, size),
@@ -146,9 +147,8 @@ impl Volumes {
 
     /// Brings a newly created volume online. The caller holds the change lock.
     pub(super) async fn serve_new(&self, name: &VolumeName, is_mirrored: bool) -> Result<(), Refusal> {
-        // A deleted volume may have given up its target name.
-        self.data_plane.catch_up().await?;
         if is_mirrored {
+            self.data_plane.catch_up().await?;
             // Its primary starts to serve it as soon as it sees the record.
             let begun = |record: &VolumeRecord| record.epoch > 0;
             if !self.core.wait_for_volume(name, begun).await {
@@ -158,14 +158,17 @@ impl Volumes {
         }
         let spec = self.core.look(|state| state.volume(name).map(|record| volume_spec(state, record)));
         let spec = spec.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
-        if let Err(error) = self.open_local(spec).await {
+        // In this order, because a deleted volume may have given up its target name. Both are queued before the first wait: on
+        // a single node, nothing else would open the volume if the call were cancelled.
+        let (followed, opened) = futures::join!(self.data_plane.catch_up(), self.open_local(spec));
+        if let Err(error) = opened {
             // Do not leave a record of a volume that cannot be served.
             let deleted_unix_ms = now_ms();
             let delete = Command::DeleteVolume { name: name.clone(), force: true, deleted_unix_ms };
             self.core.apply(vec![delete]).await?;
             return Err(error.into());
         }
-        Ok(())
+        followed
     }
 
     async fn open_local(&self, spec: VolumeSpec) -> Result<(), EngineError> {
@@ -256,9 +259,7 @@ impl Volumes {
             }
             error => error,
         })?;
-        if let Some(error) = self.data_plane.catch_up().await?.remove(&id) {
-            return Err(error.into());
-        }
+        self.data_plane.store_labels(vec![id]).await?;
         let resized = self.data_plane.ask(|reply| Request::ResizeVolume(id, size_bytes, reply)).await;
         resized.map_err(refusal)?;
         let (from, to) = (show_size(before_bytes), show_size(size_bytes));
@@ -283,7 +284,7 @@ impl Volumes {
             let message = message!("volume-renamed", volume = name, new_name);
             self.core.events.log_info("volume-renamed", message, &[("volume", new_name.to_string())]);
             self.report_new_name(namesake, &new_name);
-            self.data_plane.catch_up().await?;
+            self.data_plane.store_labels(namesake.into_iter().chain([id]).collect()).await?;
         }
         self.volume(new_name.as_str()).await
     }
