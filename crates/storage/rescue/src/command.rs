@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -121,11 +122,12 @@ impl Common {
         };
         let keys = self.key_files.iter().map(load).collect::<Result<Vec<_>, RescueError>>()?;
         let (mut seen, mut disks, mut unopened) = (BTreeSet::new(), Vec::<Rc<dyn Disk>>::new(), Vec::new());
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
         for path in &self.disks {
             if !seen.insert(identity(path).map_err(RescueError::of_file("open disk", path))?) {
                 continue;
             }
-            match ReadOnlyDisk::open(path, !self.no_mmap) {
+            match ReadOnlyDisk::open(path, !self.no_mmap, deadline) {
                 Ok(disk) => disks.push(Rc::new(disk)),
                 Err(error) => {
                     let (path, reason) = (path.display().to_string(), error.to_string());
@@ -165,3 +167,6 @@ fn identity(path: &Path) -> io::Result<(u64, Option<u64>)> {
 
 const EXIT_CODES: &str =
     "Exit codes: 0 whole, 2 partial (data is lost or uncertain), 1 failed, 64 usage error.";
+
+/// How long to wait for disks that are in use, in all.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

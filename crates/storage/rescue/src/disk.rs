@@ -9,6 +9,7 @@ use std::future::ready;
 use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use memmap2::Mmap;
@@ -29,8 +30,20 @@ pub(crate) struct ReadOnlyDisk {
 }
 
 impl ReadOnlyDisk {
-    /// Opens `path`. An image is mapped if `may_map` is set and its file system allows it.
-    pub(crate) fn open(path: &Path, may_map: bool) -> io::Result<Self> {
+    /// Opens `path`. An image is mapped if `may_map` is set and its file system allows it. A disk that is in use is tried until
+    /// `deadline`: a killed `gemeld` holds its disks until the kernel has completed its operations.
+    pub(crate) fn open(path: &Path, may_map: bool, deadline: Instant) -> io::Result<Self> {
+        loop {
+            match Self::try_open(path, may_map) {
+                Err(error) if error.kind() == io::ErrorKind::ResourceBusy && Instant::now() < deadline => {
+                    std::thread::sleep(Duration::from_millis(20));
+                }
+                opened => return opened,
+            }
+        }
+    }
+
+    fn try_open(path: &Path, may_map: bool) -> io::Result<Self> {
         let kind = path.metadata()?.file_type();
         let flags = match kind.is_file() {
             true => OFlags::empty(),
@@ -38,7 +51,8 @@ impl ReadOnlyDisk {
             false if kind.is_block_device() => OFlags::EXCL | OFlags::DIRECT,
             false => return Err(io::Error::other("it is neither a block device nor a regular file")),
         };
-        let in_use = || io::Error::other("it is in use: stop gemeld, or unmount it");
+        let in_use =
+            || io::Error::new(io::ErrorKind::ResourceBusy, "it is in use: stop gemeld, or unmount it");
         let mut file = match rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC | flags, Mode::empty()) {
             Err(Errno::BUSY) => return Err(in_use()),
             opened => File::from(opened?),
@@ -128,7 +142,7 @@ mod tests {
         let bytes: Vec<u8> = (0..2 * BLOCK_SIZE + 100).map(|index| (index / 17) as u8).collect();
         std::fs::write(image.path(), &bytes).unwrap();
         for may_map in [true, false] {
-            let disk = ReadOnlyDisk::open(image.path(), may_map).unwrap();
+            let disk = ReadOnlyDisk::open(image.path(), may_map, Instant::now()).unwrap();
             assert_eq!(disk.properties().size_bytes, 8192);
             let read = |offset| complete(disk.read(offset, AlignedBuf::zeroed(BLOCK_SIZE)));
             for _ in 0..2 * MAX_TOUCHED_BYTES / FAULT_AROUND_BYTES {
@@ -147,6 +161,24 @@ mod tests {
     fn an_image_that_gemeld_has_locked_is_refused() {
         let image = tempfile::NamedTempFile::new().unwrap();
         rustix::fs::flock(image.as_file(), FlockOperation::LockExclusive).unwrap();
-        assert!(ReadOnlyDisk::open(image.path(), true).err().unwrap().to_string().contains("in use"));
+        assert!(
+            ReadOnlyDisk::open(image.path(), true, Instant::now())
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("in use")
+        );
+    }
+
+    #[test]
+    fn a_lock_that_is_about_to_be_released_is_awaited() {
+        let image = tempfile::NamedTempFile::new().unwrap();
+        let held = image.reopen().unwrap();
+        rustix::fs::flock(&held, FlockOperation::LockExclusive).unwrap();
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(200));
+            drop(held);
+        });
+        ReadOnlyDisk::open(image.path(), true, Instant::now() + Duration::from_secs(60)).unwrap();
     }
 }
