@@ -17,7 +17,8 @@ pub enum InternalRequest {
     Outlook(Reply<PoolOutlook>),
     /// Make the pool's space counts exact. This reads and writes a map that is on disk.
     Recount(Reply<()>),
-    /// Report whether a write to a volume that this node serves has lacked space since the last such request.
+    /// Report whether a write to a volume that this node serves is waiting for space, or has failed for lack of it since
+    /// the last such request.
     PollStarved(VolumeId, Reply<bool>),
 }
 

@@ -16,8 +16,19 @@ pub(super) struct SpaceWait {
     polled_at: Cell<Option<Instant>>,
     /// When the first write was refused after the last snapshot.
     began_at: Cell<Option<Instant>>,
-    /// Whether a write was refused since the last poll.
-    is_starved: Cell<bool>,
+    /// Whether a write has failed since the last poll.
+    has_failed: Cell<bool>,
+    /// The writes that are waiting. One that has got its space no longer counts, or the next snapshot would give way too.
+    waiting_count: Cell<usize>,
+}
+
+/// Counts a write as waiting until it is dropped.
+struct Waiting<'a>(&'a SpaceWait);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waiting_count.set(self.0.waiting_count.get() - 1);
+    }
 }
 
 impl SpaceWait {
@@ -26,27 +37,34 @@ impl SpaceWait {
         self.began_at.take();
     }
 
-    /// Notes a refused write. Returns whether it should wait.
-    fn refuse(&self, now: Instant) -> bool {
+    /// Notes a refused write. Returns `None` if it should fail instead of waiting.
+    fn refuse(&self, now: Instant) -> Option<Waiting<'_>> {
         if self.polled_at.get().is_none_or(|polled_at| now.since(polled_at) > MAX_POLL_INTERVAL) {
-            return false;
+            return None;
         }
-        self.is_starved.set(true);
         let began_at = self.began_at.get().unwrap_or(now);
         self.began_at.set(Some(began_at));
-        now.since(began_at) < MAX_WAIT
+        if now.since(began_at) >= MAX_WAIT {
+            self.has_failed.set(true);
+            return None;
+        }
+        self.waiting_count.set(self.waiting_count.get() + 1);
+        Some(Waiting(self))
+    }
+
+    fn poll(&self, now: Instant) -> bool {
+        self.polled_at.set(Some(now));
+        self.has_failed.take() || self.waiting_count.get() > 0
     }
 }
 
 impl<S: BlockStore + 'static> Volume<S> {
-    /// Whether a write has lacked space since the last call. While the calls go on, such writes wait for the caller to
+    /// Whether a write is waiting for space, or has failed for lack of it since the last call. While the calls go on, such writes wait for the caller to
     /// delete snapshots.
     #[doc(hidden)]
     #[must_use]
     pub fn poll_starved(&self) -> bool {
-        let wait = &self.shared.space_wait;
-        wait.polled_at.set(Some(self.shared.services.runtime.now()));
-        wait.is_starved.take()
+        self.shared.space_wait.poll(self.shared.services.runtime.now())
     }
 
     /// Runs `work`, and repeats it while it lacks space that may be freed. It must hold no locks in between.
@@ -55,9 +73,14 @@ impl<S: BlockStore + 'static> Volume<S> {
         work: impl AsyncFn() -> Result<T, DeviceError>,
     ) -> Result<T, DeviceError> {
         let runtime = &self.shared.services.runtime;
+        let mut waiting = None;
         loop {
             match work().await {
-                Err(DeviceError::OutOfSpace) if self.shared.space_wait.refuse(runtime.now()) => {}
+                Err(DeviceError::OutOfSpace) => {
+                    waiting.replace(
+                        self.shared.space_wait.refuse(runtime.now()).ok_or(DeviceError::OutOfSpace)?,
+                    );
+                }
                 outcome => return outcome,
             }
             runtime.sleep(PAUSE).await;
@@ -79,12 +102,24 @@ mod tests {
     #[test]
     fn writes_wait_only_while_polled_and_once_for_each_snapshot() {
         let (wait, at) = (SpaceWait::default(), |seconds: u64| Instant(seconds * 1_000_000_000));
-        assert!(!wait.refuse(at(1)) && !wait.is_starved.get());
-        wait.polled_at.set(Some(at(1)));
-        assert_eq!([2, 6, 7, 9].map(|seconds| wait.refuse(at(seconds))), [true, true, false, false]);
+        let waits = |seconds| wait.refuse(at(seconds)).is_some();
+        assert!(!waits(1) && !wait.poll(at(1)));
+        assert_eq!([2, 6, 7, 9].map(waits), [true, true, false, false]);
+        assert!(wait.poll(at(9)) && !wait.poll(at(9)), "a failed write is reported once");
         wait.rearm();
-        assert!(wait.refuse(at(10)) && wait.is_starved.get());
+        assert!(waits(10));
         wait.rearm();
-        assert!(!wait.refuse(at(40)), "the poller is gone");
+        assert!(!waits(40), "the poller is gone");
+    }
+
+    #[test]
+    fn a_write_that_has_got_its_space_is_not_reported() {
+        let (wait, now) = (SpaceWait::default(), Instant(0));
+        assert!(!wait.poll(now));
+        let first = wait.refuse(now);
+        assert!(wait.poll(now));
+        // It is refused once more while the snapshots are being deleted.
+        drop((wait.refuse(now), first));
+        assert!(!wait.poll(now));
     }
 }
