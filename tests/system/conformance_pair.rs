@@ -39,9 +39,9 @@ fn every_test_passes_on_either_path_and_over_both() {
 }
 
 fn run_on_a_pair(runs: &[(&str, &[&str])], is_wanted: fn(&str) -> bool) {
-    // SANITIZE fills all volumes at the same time, and must not trigger a pool space warning to hosts. The machine's
-    // disk, which holds all eight disk files, must not fill up either, or writes would block until the tool times out.
-    let pair = Pair::start_with(&["--disk-size", "128M"]);
+    // SANITIZE fills all volumes at the same time, and must not trigger a pool space warning to hosts. A stall of the disk
+    // under all three members would put the paths in transition: hosts retry such a command, but the tool does not.
+    let pair = Pair::start_in_memory(&["--disk-size", "128M"]);
     for node in ["a", "b"] {
         // The tool sleeps for a minute without answering pings.
         pair.reconfigure(node, "[iscsi]", "[iscsi]\nkeepalive_interval_s = 300");
@@ -113,7 +113,7 @@ fn selection(wanted: impl Fn(&str) -> bool) -> String {
     selected
 }
 
-fn run_once(volume: &str, tests: &str, urls: &[String]) -> Vec<TestResult> {
+fn results_of(volume: &str, tests: &str, urls: &[String]) -> Vec<TestResult> {
     let output = node::bounded("iscsi-test-cu", TIME_LIMIT_S)
         .args(["--dataloss", "--allow-sanitize", "-V", "-t", tests])
         .args(urls)
@@ -130,20 +130,9 @@ fn run_once(volume: &str, tests: &str, urls: &[String]) -> Vec<TestResult> {
     })
 }
 
-/// Runs tests of the tool, and repeats those that hit a path in transition: hosts retry such a command, but the tool
-/// does not. A path is also briefly in transition when the disk under both nodes stalls for a second.
+/// Runs tests of the tool. Returns the failures and the unexpected skips.
 fn run(volume: &str, tests: &str, urls: &[String]) -> Vec<String> {
-    let was_in_transition =
-        |result: &TestResult| result.outcome == Outcome::Failed && result.details.contains("(0x040a)");
-    let (again, mut results): (Vec<_>, Vec<_>) =
-        run_once(volume, tests, urls).into_iter().partition(was_in_transition);
-    if !again.is_empty() {
-        let names: String = again.iter().map(|result| format!("ALL.{}\n", result.name)).collect();
-        println!("{volume}: once more, as the path was in transition: {names}");
-        let tests = format!("{tests} again on {volume}");
-        std::fs::write(&tests, names).unwrap();
-        results.extend(run_once(volume, &tests, urls));
-    }
+    let results = results_of(volume, tests, urls);
     let failed = |result: &TestResult| result.outcome == Outcome::Failed;
     let is_expected = |result: &TestResult| {
         let wants_two_paths = result.name.starts_with("MultipathIO.") && urls.len() == 1;

@@ -28,7 +28,17 @@ impl Pair {
 
     /// With more arguments of `gemel demo`.
     pub fn start_with(more: &[&str]) -> Self {
-        let place = tempfile::tempdir().unwrap();
+        Self::start_in(tempfile::tempdir().unwrap(), more)
+    }
+
+    /// With its files in shared memory, if that has 2 GiB free, so that other tests' I/O cannot stall its disks.
+    pub fn start_in_memory(more: &[&str]) -> Self {
+        let free = rustix::fs::statvfs("/dev/shm").map_or(0, |found| found.f_bavail * found.f_frsize);
+        let place = if free >= 2 << 30 { tempfile::tempdir_in("/dev/shm") } else { tempfile::tempdir() };
+        Self::start_in(place.unwrap(), more)
+    }
+
+    fn start_in(place: tempfile::TempDir, more: &[&str]) -> Self {
         let dir = place.path().join("demo");
         let folder = dir.display().to_string();
         let demo = Demo::start(&[&["--nodes", "2", "--dir", &folder], more].concat());
