@@ -74,9 +74,7 @@ impl Mutant {
             Self::Mirror(mirror::Mutant::RollbackInFlightShown) => {
                 Some(scenarios::reads_while_a_rollback_is_in_flight)
             }
-            Self::Pair(pair::Mutant::NoDrain) => {
-                Some(|| scenarios::try_scenario(1, scenarios::a_late_local_snapshot))
-            }
+            Self::Pair(pair::Mutant::NoDrain) => Some(scenarios::a_late_local_snapshot),
             Self::Pair(pair::Mutant::ServeAfterFollow) => {
                 Some(|| scenarios::try_scenario(1, scenarios::a_paused_primary))
             }

@@ -458,7 +458,13 @@ fn a_read_succeeds_only_while_its_node_may_serve() {
 /// A deposed primary still has a local write in flight when the new primary's stream begins. It is a snapshot, because
 /// the logical unit already waits for host commands. If the node reported its newest version before the snapshot is on
 /// disk, the next write would hide the divergence.
-pub(crate) async fn a_late_local_snapshot(cluster: Rc<Cluster>) {
+pub(crate) fn a_late_local_snapshot() -> Result<(), String> {
+    // How soon a stream begins depends on when the nodes reconnect, so one lead time alone can miss the race.
+    (1..=8).try_for_each(|lead_ms| try_scenario(1, |cluster| late_local_snapshot(cluster, lead_ms)))
+}
+
+/// The network is restored `lead_ms` before the disks resume.
+async fn late_local_snapshot(cluster: Rc<Cluster>, lead_ms: u64) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     assert!(one.write(P, sectors(0)).await);
     pass(&cluster, 5).await;
@@ -470,7 +476,7 @@ pub(crate) async fn a_late_local_snapshot(cluster: Rc<Cluster>) {
     assert!(other.read(S, sectors(0)).await.is_some());
     // The first stream must begin before the disks resume, and no second stream may follow.
     let left = arrives_at.since(cluster.clock.now());
-    cluster.clock.sleep(left - Duration::from_millis(5)).await;
+    cluster.clock.sleep(left - Duration::from_millis(lead_ms)).await;
     cluster.hold_next_of_first[S].set(Some(Duration::from_millis(10)));
     cluster.restore_network();
     let is_level = || {
@@ -489,7 +495,7 @@ pub(crate) async fn a_late_local_snapshot(cluster: Rc<Cluster>) {
 
 #[test]
 fn a_late_local_snapshot_ends_before_a_node_reports_its_version() {
-    scenario(a_late_local_snapshot);
+    a_late_local_snapshot().unwrap();
 }
 
 /// The file system of the primary's log is full or read-only, so the node loses its vote and gets no lease.
