@@ -147,8 +147,9 @@ fn a_solo_volume_keeps_room_for_the_resync_until_an_administrator_lifts_that() {
     cluster.wait_until("the volume grows again", || write(&data, "a", end..end + 4) == end + 4);
     assert!(says("node b cannot resync") && says("they keep growing") && !says("resyncs automatically"));
     cluster.spawn("b");
-    cluster.wait_until("b is full", || says("node b is full"));
-    assert!(says("these keep growing on the other node"));
+    // Node b words its own alert, and learns that the reserve is off only when it has caught up with the Raft log.
+    cluster
+        .wait_until("b is full", || says("node b is full") && says("these keep growing on the other node"));
     cluster.administer("a", &["cluster", "set", "--resync-reserve", "on"]);
     cluster.wait_until("the volume has stopped growing", || says("Writes to them that need new space fail"));
     expand("b");
