@@ -22,7 +22,7 @@ pub(crate) struct Pending {
 #[derive(Clone)]
 pub(crate) struct Item {
     pub(crate) entry: Entry,
-    /// The payload block, if the entry has one: [`BLOCK_SIZE`] bytes, block-aligned.
+    /// The payload block, if the entry has one: `BLOCK_SIZE` bytes, block-aligned.
     pub(crate) payload: Option<Bytes>,
     /// The number of blocks for which new space was reserved.
     pub(crate) new_blocks: u32,
