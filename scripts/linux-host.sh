@@ -4,8 +4,9 @@
 #
 # Usage: linux-host.sh prepare    builds it under target/tools/linux-host, once; downloads about 90 MB
 #        linux-host.sh [run [PROGRAM...]]
-#                                 starts it with a shell on standard input and output, and with these programs; kernel
-#                                 messages go to the file that CONSOLE names; port FORWARD of 127.0.0.1 leads to its 3260
+#                                 starts it with a shell on standard input and output, with these programs, and with the
+#                                 files under the folder FILES; kernel messages go to the file that CONSOLE names; port
+#                                 FORWARD of 127.0.0.1 leads to its 3260
 #
 # The host can reach only this machine's 127.0.0.0/8, through its network card. It prints "ready" when it has booted.
 set -eu
@@ -14,17 +15,19 @@ tools=$PWD/target/tools/linux-host
 
 if [ "${1:-run}" = run ]; then
     # KVM can run an arbitrary kernel only with hardware virtualization.
-    accelerator=tcg
-    ! grep -q -w -e vmx -e svm /proc/cpuinfo || ! [ -w /dev/kvm ] || accelerator=kvm
+    # Programs run slower where they find vector instructions that have to be emulated.
+    accelerator=tcg processor=Westmere
+    ! grep -q -w -e vmx -e svm /proc/cpuinfo || ! [ -w /dev/kvm ] || accelerator=kvm processor=max
     initrd=$tools/initrd memory=512
     if [ $# -gt 1 ]; then
         shift
         # The kernel unpacks concatenated archives.
         added=$(mktemp -d) memory=1536
         mkdir -p "$added/usr/bin" "$added/usr/lib"
+        [ -z "${FILES:-}" ] || { cp -R "$FILES/." "$added" && memory=3072; }
         cp "$@" "$added/usr/bin"
         ldd "$@" | sed -n 's/.*=> \(\/[^ ]*\) (.*/\1/p' | sort -u | xargs cp -L -t "$added/usr/lib"
-        (cd "$added" && { cat "$initrd" && find usr | cpio --quiet -o -H newc -R 0:0; } >initrd)
+        (cd "$added" && { cat "$initrd" && find . -mindepth 1 ! -path ./initrd | cpio --quiet -o -H newc -R 0:0; } >initrd)
         exec 3<"$added/initrd"
         rm -r "$added"
         initrd=/dev/fd/3
@@ -32,7 +35,7 @@ if [ "${1:-run}" = run ]; then
     PATH=$tools/qemu/usr/bin:$PATH
     LD_LIBRARY_PATH=$(echo "$tools"/qemu/usr/lib/*-linux-gnu)
     export PATH LD_LIBRARY_PATH
-    exec qemu-system-x86_64 -accel "$accelerator" -cpu max -m "$memory" -nodefaults -display none -no-reboot \
+    exec qemu-system-x86_64 -accel "$accelerator" -cpu "$processor" -m "$memory" -nodefaults -display none -no-reboot \
         -L "$tools/qemu/usr/share/qemu" -L "$tools/qemu/usr/share/seabios" \
         -kernel "$tools/vmlinuz" -initrd "$initrd" -append "console=ttyS0 panic=-1 mitigations=off quiet" \
         -serial "file:${CONSOLE:-/dev/null}" -serial stdio \
@@ -88,7 +91,8 @@ mkdir -p root/usr/lib/udev/rules.d
 cp /lib/udev/rules.d/*-dm*.rules /lib/udev/rules.d/*scsi*.rules /lib/udev/rules.d/*multipath*.rules \
     /lib/udev/rules.d/60-persistent-storage.rules /lib/udev/rules.d/50-udev-default.rules root/usr/lib/udev/rules.d/
 
-modules="virtio_pci virtio_net iscsi_tcp sd_mod sg dm_multipath dm_service_time scsi_dh_alua ext4 crc32c_generic nbd"
+modules="virtio_pci virtio_net iscsi_tcp sd_mod sg dm_multipath dm_service_time scsi_dh_alua ext4 crc32c_generic nbd
+    xfs loop overlay"
 version=$(ls host/lib/modules)
 depmod -b host "$version"
 for module in $modules; do
@@ -103,6 +107,10 @@ find root/usr/lib/modules -name '*.xz' -exec xz -d {} +
 
 cat >root/init <<'INIT'
 #!/bin/busybox sh
+# A container runtime cannot leave the kernel's initial root, only a mount of it.
+if [ $# = 0 ]; then
+    /bin/busybox mount --bind / /mnt && cd /mnt && /bin/busybox mount --move . / && exec /bin/busybox chroot . /init again
+fi
 /bin/busybox --install -s /bin
 export PATH=/usr/sbin:/usr/bin HOME=/ LD_LIBRARY_PATH=/usr/lib
 mount -t proc proc /proc

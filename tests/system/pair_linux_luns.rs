@@ -44,11 +44,14 @@ fn add(pair: &Pair, node: &str, name: &str) -> String {
     format!("/dev/mapper/{}", allowed[0]["wwid"].as_str().unwrap())
 }
 
+/// The kernel's disks must be there at once. The emulated host's udev and multipath need seconds for each.
 fn wait_for_paths(host: &mut LinuxHost, count: usize) {
-    // After a rescan, the emulated host's udev works through every disk again before it gets to a new one.
-    let active = "sleep 5; multipathd show paths format '%t %T' | grep -c 'active *ready' || true";
+    let disks = host.run("ls /sys/class/scsi_disk");
+    assert_eq!(disks.split_whitespace().count(), count, "{disks}\n{}", host.kernel_log());
+    let active =
+        "udevadm settle -t 60 && multipathd show paths format '%t %T' | grep -c 'active *ready' || sleep 5";
     let are_there = || host.run(active).trim() == count.to_string();
-    assert!(holds_within(Duration::from_secs(600), are_there), "{}", host.run("multipathd show paths"));
+    assert!(holds_within(Duration::from_secs(900), are_there), "{}", host.run("multipathd show paths"));
 }
 
 #[test]
@@ -74,6 +77,11 @@ fn a_linux_host_uses_a_hundred_luns_through_a_failover() {
         "#!/bin/sh\nshift 2; for name; do pidof $name >/dev/null || { $name; sleep 3; }; done",
     );
     host.run("chmod +x /usr/bin/systemctl");
+    // Otherwise udev probes a disk after each of the writes below, which come faster than an emulated processor can do that.
+    host.run(
+        "mkdir -p /etc/udev/rules.d; echo 'OPTIONS:=\"nowatch\"' >/etc/udev/rules.d/99-nowatch.rules
+         udevadm control --reload",
+    );
     let steps = commands(&mut web, "first");
     assert_eq!(steps.len(), 2);
     // Pasting them again does no harm.
@@ -83,11 +91,12 @@ fn a_linux_host_uses_a_hundred_luns_through_a_failover() {
     let mut devices = Vec::new();
     for number in 1..LUNS {
         devices.push(add(&pair, "a", &format!("v{number}")));
-        // The emulated host's udev needs seconds for each disk, and `udevadm settle` waits two minutes.
-        if number % 11 == 0 {
+        if number == 2 {
             host.run(&commands(&mut web, "v1")[1]);
         }
     }
+    // Not with the console's commands, whose `udevadm settle` waits only two minutes.
+    host.run("iscsiadm -m session --rescan");
     wait_for_paths(&mut host, 2 * LUNS);
     assert_eq!(host.run("iscsiadm -m session | wc -l").trim(), "2");
 
