@@ -93,7 +93,8 @@ mod tests {
     use gemel_test_support::mutant_search::{self as search, Found};
 
     /// Each mutant with the test that finds it.
-    const FOUND_BY: [(Mutant, fn()); 11] = [
+    const FOUND_BY: [(Mutant, fn()); 12] = [
+        (Mutant::LostNexusIsServed, logical_unit::tests::a_nexus_that_is_gone_has_no_effect_any_more),
         (Mutant::AttentionsForgotten, forward::world::tests::what_is_pending_comes_back_when_forwarding_ends),
         (
             Mutant::ReservationNotDrained,

@@ -19,6 +19,7 @@ use super::forward::Management;
 use super::identity::{Nexus, NexusId};
 use super::inquiry;
 use super::logical_unit::LogicalUnit;
+use super::mutant::{self, Mutant};
 use super::sense::{AdditionalSense, Sense, SenseKey};
 use super::target::{answer_missing, lun_of};
 use super::task_set::{Drain, Task, TaskAttribute};
@@ -208,11 +209,10 @@ impl<D: BlockDevice + 'static> Session<D> {
         if let Some(path) = self.paths.borrow().get(&lun) {
             return Ok((path.clone(), false));
         }
+        let is_open = !self.is_closed.get() || mutant::is(Mutant::LostNexusIsServed);
         let (volume, unit) = match self.inventory.find(lun) {
             Presence::Missing => return Err(None),
-            Presence::Online(volume, unit) if !self.is_closed.get() && self.inventory.open_path() => {
-                (volume, unit)
-            }
+            Presence::Online(volume, unit) if is_open && self.inventory.open_path() => (volume, unit),
             _ => return Err(Some(OFFLINE)),
         };
         let id = unit.attach_through(self.nexus.clone(), self.target.clone());

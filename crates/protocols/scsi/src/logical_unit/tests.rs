@@ -122,7 +122,7 @@ pub(crate) fn an_aborted_task_that_has_not_started_never_writes() {
 }
 
 #[test]
-fn a_nexus_that_is_gone_has_no_effect_any_more() {
+pub(crate) fn a_nexus_that_is_gone_has_no_effect_any_more() {
     let bench = Bench::new();
     run(bench.unit.detach(bench.nexus).wait());
     let task = bench.unit.admit(bench.nexus, 1, TaskAttribute::Simple).unwrap();
