@@ -24,6 +24,7 @@ host-removed = host { $host } was removed
 host-exists = host { $host } already exists with other initiators: `gemel host set` changes them
 named-host-not-found = there is no host { $host }: `gemel host list` shows all hosts
 lun-text-invalid = "{ $lun }" is not a LUN: use auto, none, or a number from 0 to { $max }
+lun-condition-without-lun = exclusive and if_released need a lun: use auto or a number
 chap-would-end = initiator { $initiator } would keep its access to volume { $volume }, but no longer need CHAP. Revoke that access, purge the volume if it is deleted, or give the initiator credentials of its own first (`gemel access chap set { $initiator }`)
 change-not-confirmed = the change is recorded, but node { $node } has not confirmed that it has taken effect for its hosts. Repeat the request
 status-host-limit = Host { $host } was turned away by node { $node }, which has reached a limit of sessions or paths

@@ -23,6 +23,7 @@ host-removed = l’hôte { $host } a été supprimé
 host-exists = l’hôte { $host } existe déjà avec d’autres initiateurs : `gemel host set` les modifie
 named-host-not-found = il n’y a pas d’hôte { $host } : `gemel host list` affiche tous les hôtes
 lun-text-invalid = « { $lun } » n’est pas un LUN : indiquer auto, none ou un nombre de 0 à { $max }
+lun-condition-without-lun = exclusive et if_released demandent un lun : utilisez auto ou un numéro
 chap-would-end = l’initiateur { $initiator } garderait son accès au volume { $volume }, mais sans CHAP. Révoquer cet accès, purger le volume s’il est supprimé, ou donner d’abord à l’initiateur ses propres identifiants (`gemel access chap set { $initiator }`)
 change-not-confirmed = la modification est enregistrée, mais le nœud { $node } n’a pas confirmé qu’elle s’applique à ses hôtes. Répéter la demande
 status-host-limit = L’hôte { $host } a été refusé par le nœud { $node }, qui a atteint une limite de sessions ou de chemins

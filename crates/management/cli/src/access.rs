@@ -38,6 +38,7 @@ pub async fn run(
                     read_only,
                     lun: lun.clone().unwrap_or_default(),
                     force,
+                    ..Default::default()
                 };
                 let AllowAccessResponse { volume, target, wwid, lun } =
                     client.allow_access(request).await?.into_inner();

@@ -3,16 +3,14 @@
 //! Guarantees: pasting a step restarts nothing, and pasting it again does no harm, except for the step that formats the
 //! volume, which stands apart.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use maud::{Markup, html};
 
 use super::layout::Page;
 use super::volume_page::{portals, serving_nodes};
 use super::widgets::tabs;
-use gemel_cluster::state::ControlState;
-use gemel_cluster::state::portals::NodePortal;
-use gemel_node::config::floating::Address;
+use gemel_control::control::{host_and_port, usable_portals};
 use gemel_rpc::management::{AccessEntry, Host, Volume};
 
 /// The kinds of host, by their name in a query.
@@ -71,37 +69,6 @@ pub fn dialog(page: &Page, volume: &Volume, access: &[AccessEntry], hosts: &[Hos
     }
 }
 
-/// The portals of a node that a host at the addresses `from` can use. `all` is for a node that has published none.
-fn usable_portals(state: &ControlState, name: &str, all: &[String], from: &[IpAddr]) -> Vec<String> {
-    let nodes = || state.nodes().filter(|(_, node)| !node.portals.is_empty());
-    let Some((_, node)) = nodes().find(|(own, _)| own.as_str() == name) else { return all.to_vec() };
-    // An address that both machines have belongs to a container bridge.
-    let is_own =
-        |portal: &&NodePortal| nodes().filter(|(_, other)| other.portals.contains(portal)).count() == 1;
-    choose(node.portals.iter().filter(is_own).collect(), &node.description.addresses, from)
-}
-
-/// Prefers the portals in the host's networks, then those that are no cluster `links`, then those that are not the mirror
-/// link, which comes first. A portal that the configuration names is always kept.
-fn choose(portals: Vec<&NodePortal>, links: &[String], from: &[IpAddr]) -> Vec<String> {
-    let is_link =
-        |ip: IpAddr, links: &[String]| links.iter().any(|link| host_and_port(link).0.parse() == Ok(ip));
-    let rules: [&dyn Fn(Address) -> bool; 4] = [
-        &|portal| from.iter().any(|host| portal.is_beside(*host)),
-        &|portal| !is_link(portal.ip, links) && !portal.ip.is_loopback(),
-        &|portal| !is_link(portal.ip, &links[..links.len().min(1)]) && !portal.ip.is_loopback(),
-        &|_| true,
-    ];
-    let select = |rule: &dyn Fn(Address) -> bool| {
-        let is_usable = |portal: &&&NodePortal| match (portal.address.parse::<SocketAddr>(), portal.prefix) {
-            (Ok(address), Some(prefix)) => rule(Address { ip: address.ip(), prefix }),
-            _ => true,
-        };
-        Vec::from_iter(portals.iter().filter(is_usable).map(|portal| portal.address.clone()))
-    };
-    rules.into_iter().map(select).find(|chosen| !chosen.is_empty()).unwrap_or_default()
-}
-
 /// The steps that connect a host of this kind to a volume in `target`.
 fn steps(kind: &str, volume: &Volume, target: &str, portals: &[String]) -> Option<Vec<Step>> {
     let Volume { name, wwid, naa, .. } = volume;
@@ -124,7 +91,8 @@ fn steps(kind: &str, volume: &Volume, target: &str, portals: &[String]) -> Optio
                 log_in(target, portals)
             );
             let format = format!(
-                "vgcreate {name} {device}\npvesm add lvm {name} --vgname {name} --shared 1 --content images\n"
+                "# The plugin gemel-proxmox needs none of these steps, and gives each virtual disk its own volume.\n\
+                 vgcreate {name} {device}\npvesm add lvm {name} --vgname {name} --shared 1 --content images\n"
             );
             [(ONCE, prepare), (EACH_HOST, find)]
                 .into_iter()
@@ -210,11 +178,6 @@ fn without_comments(file: &str) -> String {
     lines.flat_map(|line| [line, "\n"]).collect()
 }
 
-fn host_and_port(portal: &str) -> (&str, &str) {
-    let (host, port) = portal.rsplit_once(':').unwrap_or((portal, "3260"));
-    (host.trim_matches(['[', ']']), port)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -239,18 +202,5 @@ mod tests {
             }
         }
         assert_eq!(steps("", &volume, "", &[]), None);
-    }
-
-    #[test]
-    fn a_host_is_not_sent_to_the_mirror_link() {
-        let portal = |ip: &str| NodePortal { address: format!("{ip}:3260"), prefix: Some(24) };
-        let [mirror, office, storage] = ["10.0.0.1", "192.168.1.1", "172.16.0.1"].map(portal);
-        let links = ["10.0.0.1:3261", "192.168.1.1"].map(str::to_owned);
-        let chosen =
-            |portals: &[&NodePortal], from: &[IpAddr]| choose(portals.to_vec(), &links, from).join(" ");
-        assert_eq!(chosen(&[&mirror, &office, &storage], &[]), storage.address);
-        assert_eq!(chosen(&[&mirror, &office, &storage], &["192.168.1.9".parse().unwrap()]), office.address);
-        assert_eq!(chosen(&[&mirror, &office], &[]), office.address);
-        assert_eq!(chosen(&[&mirror], &[]), mirror.address);
     }
 }

@@ -197,6 +197,26 @@ impl Calls {
         self.tenant(actor)?.map_or(Ok(()), |tenant| tenant.denied(message!("scope-call")))
     }
 
+    /// Waits until this node knows every change that the cluster has acknowledged so far.
+    ///
+    /// # Errors
+    /// Without quorum.
+    #[doc(hidden)]
+    pub async fn refresh(&self) -> Result<(), Status> {
+        self.service.control.core.refresh().await.map_err(status)
+    }
+
+    /// The name of the caller's volume with this WWID. Otherwise `wwid` itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn volume_name(&self, actor: &Actor, wwid: &str) -> String {
+        match self.tenant(actor) {
+            Ok(Some(tenant)) => tenant.identified(wwid),
+            Ok(None) => self.service.control.volumes.volume_name_of(wwid),
+            Err(_) => wwid.to_owned(),
+        }
+    }
+
     /// The scope of the caller's token, if any. A token that has just been removed is refused, not taken as unrestricted.
     #[allow(clippy::result_large_err)] // the type that tonic requires
     fn tenant(&self, actor: &Actor) -> Result<Option<Tenant>, Status> {
@@ -222,6 +242,7 @@ impl Calls {
             Some(need) => control.scopes.provide(&tenant.scope, need).await.map_err(status)?,
             None => None,
         };
+        request.extensions_mut().insert(tenant.scope.clone());
         let answered = run(request).await;
         if let Some(claim) = claim {
             control.scopes.release(claim).await;

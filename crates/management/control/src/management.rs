@@ -13,6 +13,7 @@ mod disks;
 mod events;
 mod hosts;
 mod people;
+mod platforms;
 mod policies;
 mod rebalance;
 mod replication;

@@ -86,6 +86,27 @@ pub enum HostCommand {
         /// The host or group.
         owner: AllowedInitiator,
     },
+    /// Frees retired LUNs at which the hosts have no disks.
+    ReleaseRetired {
+        /// The host or group.
+        owner: AllowedInitiator,
+        /// The numbers. Those that are not retired are ignored.
+        luns: BTreeSet<u16>,
+    },
+    /// Refuses if another entry of a volume's access list may write. It belongs in one batch with `Map`.
+    CheckExclusive {
+        /// The volume.
+        volume: VolumeName,
+        /// The host or group.
+        owner: AllowedInitiator,
+    },
+    /// Refuses if a host or group may still know a volume by a retired LUN. It belongs in one batch with `Map`.
+    CheckReleased {
+        /// The volume.
+        volume: VolumeName,
+        /// The host or group.
+        owner: AllowedInitiator,
+    },
     /// Sets a whole target, from a backup.
     RestoreTarget {
         /// The host or group.
@@ -206,6 +227,9 @@ impl ControlState {
                 next.map_lun(&volume, owner, lun, force)
             }
             HostCommand::Release { volume, owner } => next.release_lun(&volume, &owner),
+            HostCommand::ReleaseRetired { owner, luns } => next.release_retired(&owner, &luns),
+            HostCommand::CheckExclusive { volume, owner } => next.check_exclusive(&volume, &owner),
+            HostCommand::CheckReleased { volume, owner } => next.check_released(&volume, &owner),
             HostCommand::RestoreTarget { owner, target } => next.restore_target(owner, target),
         })
     }

@@ -59,6 +59,11 @@ impl SharedTarget {
         self.luns().find(|(_, own)| *own == volume).map(|(lun, _)| lun)
     }
 
+    /// The retired numbers, ascending, each with the volume that had it.
+    pub fn retired(&self) -> impl Iterator<Item = (u16, VolumeId)> {
+        self.retired.iter().map(|(lun, volume)| (*lun, *volume))
+    }
+
     fn choose(&self, volume: VolumeId, force: bool) -> Option<u16> {
         let former = self.retired.iter().find(|(_, own)| **own == volume).map(|(lun, _)| *lun);
         let unused = || (0..=MAX_LUN).filter(|lun| !self.luns.contains_key(lun));
@@ -157,6 +162,45 @@ impl ControlState {
             Arc::make_mut(target).retired.retain(|_, former| *former != id);
         }
         Ok(())
+    }
+
+    pub(super) fn release_retired(
+        &mut self,
+        owner: &AllowedInitiator,
+        luns: &BTreeSet<u16>,
+    ) -> Result<(), Rejection> {
+        self.check_owner(owner)?;
+        if let Some(target) = self.hosts.targets.get_mut(owner) {
+            Arc::make_mut(target).retired.retain(|lun, _| !luns.contains(lun));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_exclusive(
+        &self,
+        volume: &VolumeName,
+        owner: &AllowedInitiator,
+    ) -> Result<(), Rejection> {
+        let record = self.volume(volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
+        match record.access.difference(&record.read_only).find(|other| *other != owner) {
+            Some(writer) => Err(Category::Conflict.because(message!("volume-has-writer", volume, writer))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn check_released(
+        &self,
+        volume: &VolumeName,
+        owner: &AllowedInitiator,
+    ) -> Result<(), Rejection> {
+        let id = self.volume(volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?.id;
+        let mut retired = self.shared_target(owner).into_iter().flat_map(|target| &target.retired);
+        match retired.find(|(_, former)| **former == id) {
+            Some((lun, _)) => {
+                Err(Category::Conflict.because(message!("lun-not-released", owner, volume, lun)))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Retires a volume's LUN in the target of `owner`, or in all targets.

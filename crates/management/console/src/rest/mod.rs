@@ -60,6 +60,17 @@ pub async fn answer(
             return error(rejection.status(), code, &rejection.body_text());
         }
     };
+    if wants_current(&headers)
+        && let Err(refusal) = console.calls.refresh().await
+    {
+        return status_error(&refusal);
+    }
+    if let Some((_, volume)) = fields.first_mut().filter(|_| route.path.starts_with("/volumes/{")) {
+        let (wwid, snapshot) = volume.split_at(volume.find('@').unwrap_or(volume.len()));
+        if wwid.len() == WWID_DIGITS && wwid.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            *volume = console.calls.volume_name(&actor, wwid) + snapshot;
+        }
+    }
     fields.extend(form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned());
     let read = Selection::take(route, &mut fields)
         .and_then(|selection| Ok((selection, request(route, &fields, &body)?)));
@@ -107,6 +118,14 @@ fn actor(
             "an API token is required: create one with `gemel user token create USER NAME`, or on your account page",
         )),
     }
+}
+
+/// Whether the request must see every earlier change, although this node may lag or be cut off (RFC 9111 section 5.2.1.4).
+fn wants_current(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok());
+    values
+        .flat_map(|value| value.split(','))
+        .any(|directive| directive.trim().eq_ignore_ascii_case("no-cache"))
 }
 
 /// The token of a request (RFC 6750 section 2.1).
@@ -192,6 +211,8 @@ fn request(route: &Route, fields: &[(String, String)], body: &Bytes) -> Result<M
     }
     Ok(request)
 }
+
+const WWID_DIGITS: usize = 33;
 
 /// The errors that pass by themselves, although gRPC has another code for them.
 const TRANSIENT: [&str; 14] = [

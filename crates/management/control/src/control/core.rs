@@ -80,6 +80,11 @@ impl Core {
         Ok(changed(&self.apply(if is_batch { vec![Command::Batch(commands)] } else { commands }).await?))
     }
 
+    /// Waits until this node's copy has every change that the cluster has acknowledged so far.
+    pub(crate) async fn refresh(&self) -> Result<(), Refusal> {
+        self.apply(Vec::from_iter(self.quorum().map(|_| Command::Batch(Vec::new())))).await.map(drop)
+    }
+
     /// Checks whether `command` would be accepted, without applying it.
     pub(super) fn check(&self, command: Command) -> Result<(), Refusal> {
         self.check_all(vec![command])

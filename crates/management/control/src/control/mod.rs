@@ -39,6 +39,7 @@ use std::time::SystemTime;
 
 pub(crate) use self::data_plane::CATCH_UP_TIMEOUT;
 pub(crate) use self::hosts::access::lun_choice;
+pub use self::hosts::portals::{host_and_port, usable_portals};
 pub use self::imports::streams as images;
 pub use self::members::portals::OwnPortals;
 pub use self::monitor::next_loss::NextLoss;

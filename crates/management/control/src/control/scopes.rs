@@ -36,11 +36,7 @@ impl Scopes {
         match need {
             Need::Commands(commands) => self.core.apply_together(commands).await.map(|_| None),
             _ if scope.quota_bytes.is_none() => Ok(None),
-            Need::Room => {
-                let bytes =
-                    self.snapshot_bytes(scope).await? + self.core.look(|state| state.scope_bytes(scope));
-                Ok(scope.check_quota(bytes).map(|()| None)?)
-            }
+            Need::Room => Ok(scope.check_quota(self.used_bytes(scope).await?).map(|()| None)?),
             Need::Size(volume, size_bytes) => {
                 let (id, snapshot_bytes) =
                     (getrandom::u64().map_err(random_failed)?, self.snapshot_bytes(scope).await?);
@@ -51,6 +47,11 @@ impl Scopes {
                 Ok(Some(id))
             }
         }
+    }
+
+    /// What counts against a scope's quota.
+    pub(crate) async fn used_bytes(&self, scope: &Scope) -> Result<u64, Refusal> {
+        Ok(self.snapshot_bytes(scope).await? + self.core.look(|state| state.scope_bytes(scope)))
     }
 
     /// Ends a claim. If that fails, it expires.

@@ -298,6 +298,8 @@ impl Call for messages::AllowAccessRequest {
     ) -> Answer<messages::AllowAccessResponse> {
         if lun_choice(&request.get_ref().lun).map_err(status)?.is_some() {
             service.control.core.check_format(SITE_FORMAT).map_err(status)?;
+        } else if request.get_ref().exclusive || request.get_ref().if_released {
+            return Err(error::status(Code::InvalidArgument, message!("lun-condition-without-lun")));
         }
         let allow = async |mut message: messages::AllowAccessRequest| {
             if let Some((volume, snapshot)) = message.volume.split_once('@') {

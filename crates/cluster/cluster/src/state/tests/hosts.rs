@@ -172,3 +172,34 @@ fn a_new_host_of_an_old_name_has_another_target() {
     assert_eq!(machine.auto("y"), 0);
     assert!(first.starts_with("iqn.2026-11.io.gemel:demo:host:h.") && machine.target() != first);
 }
+
+#[test]
+fn a_volume_goes_to_another_writer_only_after_fencing_and_comes_back_only_after_a_release() {
+    let mut machine = Machine::with_host();
+    machine.must(host("g", &[TWO], &[]));
+    let publish = |owner: &str| {
+        let names = || ("x".parse().unwrap(), owner.parse().unwrap());
+        Command::Batch(vec![
+            Command::Hosts(HostCommand::CheckExclusive { volume: names().0, owner: names().1 }),
+            Command::Hosts(HostCommand::CheckReleased { volume: names().0, owner: names().1 }),
+            map("x", owner, LunChoice::Auto, false),
+        ])
+    };
+    let release = |luns: &[u16]| {
+        Command::Hosts(HostCommand::ReleaseRetired {
+            owner: "host:h".parse().unwrap(),
+            luns: luns.iter().copied().collect(),
+        })
+    };
+    machine.must(publish("host:h"));
+    assert_eq!(machine.apply(publish("host:h")), Ok(Outcome::Unchanged));
+    assert_eq!(machine.apply(release(&[0])), Ok(Outcome::Unchanged), "the number is in use");
+    assert_eq!(machine.refused(publish("host:g")), "volume-has-writer");
+    machine.must(deny("x", "host:h"));
+    machine.must(publish("host:g"));
+    machine.must(deny("x", "host:g"));
+    assert_eq!((machine.refused(publish("host:h")), machine.auto("y")), ("lun-not-released".to_owned(), 1));
+    machine.must(release(&[0, 1]));
+    assert_eq!(machine.auto("z"), 0);
+    machine.must(publish("host:h"));
+}

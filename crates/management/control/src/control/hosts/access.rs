@@ -31,11 +31,22 @@ impl Hosts {
                 (None, false) => Command::AllowInitiator { volume, initiator },
             }
         };
-        self.core.check(command.clone())?;
-        if !changed(&self.core.apply(vec![command]).await?) {
+        let conditions = [
+            request
+                .exclusive
+                .then(|| HostCommand::CheckExclusive { volume: volume.clone(), owner: initiator.clone() }),
+            request
+                .if_released
+                .then(|| HostCommand::CheckReleased { volume: volume.clone(), owner: initiator.clone() }),
+        ];
+        let commands = Vec::from_iter(conditions.into_iter().flatten().map(Command::Hosts).chain([command]));
+        self.core.check_all(commands.clone())?;
+        let is_changed = self.core.apply_together(commands).await?;
+        // Also without a change: this may repeat a request that was interrupted.
+        self.data_plane.catch_up().await?;
+        if !is_changed {
             return Ok(());
         }
-        self.data_plane.catch_up().await?;
         let events = &self.core.events;
         if initiator == AllowedInitiator::Everyone {
             events.log_warning("access-allowed", message!("access-allowed-to-all", volume), &[]);

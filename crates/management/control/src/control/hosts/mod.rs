@@ -6,7 +6,9 @@
 
 pub(super) mod access;
 mod load;
+mod luns;
 mod names;
+pub(super) mod portals;
 mod reach;
 mod reservations;
 

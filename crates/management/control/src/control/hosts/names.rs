@@ -279,11 +279,11 @@ fn texts(items: impl IntoIterator<Item = impl Display>) -> Vec<String> {
     items.into_iter().map(|item| item.to_string()).collect()
 }
 
-fn host_name(text: &str) -> Result<HostName, NameError> {
+pub(super) fn host_name(text: &str) -> Result<HostName, NameError> {
     text.strip_prefix("host:").unwrap_or(text).parse()
 }
 
-fn no_such_host(host: &HostName) -> Refusal {
+pub(super) fn no_such_host(host: &HostName) -> Refusal {
     Refusal::NotFound(message!("named-host-not-found", host).into())
 }
 

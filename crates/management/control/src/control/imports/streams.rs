@@ -89,6 +89,22 @@ impl Imports {
         Ok(receiver)
     }
 
+    /// Whether a volume that this node serves has no allocated block.
+    pub(crate) async fn is_blank(&self, name: &str) -> Result<bool, Refusal> {
+        let (volume, size_bytes) = self.core.find(&name.parse()?)?;
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let wanted = RangeQuery { volume, at: None, since: None, blocks: from..size_bytes / BLOCK_BYTES };
+            let (runs, rest) =
+                self.data_plane.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)?;
+            if runs.iter().any(|run| run.mapped) {
+                return Ok(false);
+            }
+            next = rest;
+        }
+        Ok(true)
+    }
+
     /// Starts writing `pieces` to a volume that this node serves, with the options in `first`. No host may be logged in
     /// to the volume.
     pub(crate) async fn write_volume(

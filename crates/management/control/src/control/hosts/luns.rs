@@ -1,0 +1,99 @@
+//! What a named host needs to connect its own disks, and its confirmation that it has removed one.
+
+use std::collections::BTreeSet;
+
+use super::Hosts;
+use super::names::{host_name, no_such_host};
+use super::portals::usable_portals;
+use crate::control::core::clamp;
+use crate::control::{Refusal, identity};
+use gemel_cluster::state::access::AllowedInitiator;
+use gemel_cluster::state::host::HostCommand;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_cluster::state::{Command, ControlState};
+use gemel_node::own_addresses::expand_portals;
+use gemel_rpc::management as messages;
+
+impl Hosts {
+    /// A host's target, LUNs and portals.
+    pub(crate) async fn luns(&self, name: &str) -> Result<messages::HostLuns, Refusal> {
+        let (host, state) = (host_name(name)?, self.core.state());
+        state.host(&host).ok_or_else(|| no_such_host(&host))?;
+        let owner = AllowedInitiator::Host(host);
+        let (shared, target) = (state.shared_target(&owner), state.shared_target_name(&owner));
+        let luns = shared.into_iter().flat_map(|shared| shared.luns()).filter_map(|(lun, id)| {
+            let record = state.volume_by_id(id).filter(|record| !record.is_deleted())?;
+            let read_only = record.read_only.contains(&owner) || state.is_replica(id);
+            Some(messages::Lun { lun: lun.into(), read_only, ..self.lun(&state, record) })
+        });
+        let retired =
+            shared.into_iter().flat_map(|shared| shared.retired()).map(|(lun, id)| messages::RetiredLun {
+                lun: lun.into(),
+                wwid: state.volume_by_id(id).map(|record| identity(&state, record).wwid).unwrap_or_default(),
+            });
+        let sessions =
+            self.known_hosts().paths().filter(|path| Some(&path.target) == target.as_ref()).count();
+        Ok(messages::HostLuns {
+            target: target.unwrap_or_default(),
+            luns: Vec::from_iter(luns),
+            retired: retired.collect(),
+            sessions: clamp(sessions as u64),
+            portals: self.portals(&state).await?,
+        })
+    }
+
+    /// Frees retired numbers of a host.
+    pub(crate) async fn release_luns(&self, request: messages::ReleaseLunsRequest) -> Result<(), Refusal> {
+        let owner = AllowedInitiator::Host(host_name(&request.name)?);
+        let luns: BTreeSet<u16> = request.luns.iter().filter_map(|lun| u16::try_from(*lun).ok()).collect();
+        self.core.apply(vec![Command::Hosts(HostCommand::ReleaseRetired { owner, luns })]).await.map(drop)
+    }
+
+    fn lun(&self, state: &ControlState, record: &VolumeRecord) -> messages::Lun {
+        // A node that cannot reach the primary cannot forward commands.
+        let is_linked = state.nodes().all(|(name, _)| self.core.is_reachable(name));
+        let (nodes, missing_nodes): (Vec<_>, Vec<_>) = state
+            .nodes()
+            .filter(|(name, _)| record.redundancy == Redundancy::Mirrored || **name == record.primary)
+            .partition(|(name, node)| **name == record.primary || (is_linked && !node.is_in_maintenance));
+        let exported = record.origin.as_ref().filter(|_| record.is_snapshot_export).and_then(|origin| {
+            Some(format!("{}@{}", state.volume_by_id(origin.volume)?.name, origin.snapshot_name))
+        });
+        messages::Lun {
+            volume: exported.unwrap_or_else(|| record.name.to_string()),
+            wwid: identity(state, record).wwid,
+            size_bytes: record.size_bytes,
+            nodes: nodes.iter().map(|(name, _)| name.to_string()).collect(),
+            missing_nodes: missing_nodes.iter().map(|(name, _)| name.to_string()).collect(),
+            ..Default::default()
+        }
+    }
+
+    async fn portals(&self, state: &ControlState) -> Result<Vec<messages::Portal>, Refusal> {
+        let mut portals = Vec::new();
+        for (name, node) in state.nodes() {
+            let portal = |address: String, prefix: Option<u8>, preferred| messages::Portal {
+                node: name.to_string(),
+                address,
+                prefix: prefix.map(u32::from),
+                preferred,
+            };
+            if node.portals.is_empty() && *name == self.core.node {
+                // A single node publishes none.
+                let own = expand_portals(&self.data_plane.report_in_time().await?.portals);
+                portals.extend(
+                    own.into_iter().map(|(address, prefix)| portal(address.to_string(), prefix, true)),
+                );
+            }
+            let preferred = usable_portals(state, name.as_str(), &[], &[]);
+            // An address that both machines have belongs to a container bridge.
+            let is_own =
+                |own: &&_| state.nodes().filter(|(_, other)| other.portals.contains(own)).count() == 1;
+            let own = node.portals.iter().filter(is_own);
+            portals.extend(
+                own.map(|own| portal(own.address.clone(), own.prefix, preferred.contains(&own.address))),
+            );
+        }
+        Ok(portals)
+    }
+}

@@ -1,0 +1,142 @@
+//! The calls with which a platform's driver learns what it may do, and a host connects its own disks.
+
+use super::*;
+use gemel_cluster::state::scope::Scope;
+use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
+
+impl Call for messages::GetCallerRequest {
+    const ROUTES: &[Route] = &[get("/caller")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    fn restrict(&mut self, _: &Tenant) -> Allowed {
+        Ok(None)
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Caller> {
+        answer(Ok(messages::Caller {
+            name: request.extensions().get::<Actor>().map(|actor| actor.name.clone()).unwrap_or_default(),
+            role: role_of(&request).to_string(),
+            scope: request.extensions().get::<Scope>().map(Scope::label).unwrap_or_default(),
+            cluster_uuid: service.control.members.cluster().uuid,
+        }))
+    }
+}
+
+impl Call for messages::GetCapacityRequest {
+    const ROUTES: &[Route] = &[get("/capacity")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    fn restrict(&mut self, _: &Tenant) -> Allowed {
+        Ok(None)
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Capacity> {
+        let theirs = service.ask_other(|mut other| async move {
+            other.get_pool(forwarded(messages::GetPoolRequest::default())).await
+        });
+        let (own, theirs) = tokio::join!(service.control.disks.look_at_pool(), theirs);
+        let pools = [own.map_err(status)?].into_iter().chain(theirs);
+        let pools = pools.filter(|pool| pool.state() != messages::PoolState::Offline);
+        let mut limits =
+            Vec::from_iter(pools.map(|pool| limit("pool", pool.capacity_bytes, pool.used_bytes)));
+        let mut max_volume_bytes = MAX_VOLUME_BYTES;
+        if let Some(scope @ Scope { quota_bytes: Some(quota_bytes), .. }) = request.extensions().get() {
+            let quota =
+                limit("quota", *quota_bytes, service.control.scopes.used_bytes(scope).await.map_err(status)?);
+            max_volume_bytes = max_volume_bytes.min(quota.available_bytes);
+            limits.push(quota);
+        }
+        let tightest = limits.into_iter().min_by_key(|limit| limit.available_bytes);
+        answer(Ok(messages::Capacity { max_volume_bytes, ..tightest.unwrap_or_else(|| limit("pool", 0, 0)) }))
+    }
+}
+
+impl Call for messages::GetAllocationRequest {
+    const ROUTES: &[Route] = &[get("/volumes/{name}/allocation")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    fn restrict(&mut self, tenant: &Tenant) -> Allowed {
+        tenant.visible(&self.name).map(|_| None)
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Allocation> {
+        // A node that was cut off may still take itself for the primary.
+        service.control.core.refresh().await.map_err(status)?;
+        let ask = async |message: Self| {
+            service.control.imports.is_blank(&message.name).await.map(|blank| messages::Allocation { blank })
+        };
+        route_call!(
+            service,
+            request,
+            get_allocation,
+            |message| service.control.core.primary_of(&message.name),
+            ask
+        )
+    }
+}
+
+impl Call for messages::GetHostLunsRequest {
+    const ROUTES: &[Route] = &[get("/named-hosts/{name}/luns")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    fn restrict(&mut self, tenant: &Tenant) -> Allowed {
+        own_host(tenant, &self.name)
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::HostLuns> {
+        answer(service.control.hosts.luns(&request.get_ref().name).await)
+    }
+}
+
+impl Call for messages::ReleaseLunsRequest {
+    const ROUTES: &[Route] = &[post("/named-hosts/{name}/luns/release")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        let luns: String = self.luns.iter().map(|lun| format!(" {lun}")).collect();
+        audited(format!("host release {}{luns}", self.name))
+    }
+
+    fn restrict(&mut self, tenant: &Tenant) -> Allowed {
+        own_host(tenant, &self.name)
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::ReleaseLunsResponse> {
+        let released = service.control.hosts.release_luns(request.into_inner()).await;
+        answer(released.map(|()| messages::ReleaseLunsResponse {}))
+    }
+}
+
+#[allow(clippy::result_large_err)] // the type that tonic requires
+fn own_host(tenant: &Tenant, name: &str) -> Allowed {
+    tenant.own_host(&format!("host:{}", name.trim_start_matches("host:")))
+}
+
+fn limit(limited_by: &str, capacity_bytes: u64, used_bytes: u64) -> messages::Capacity {
+    let available_bytes = capacity_bytes.saturating_sub(used_bytes);
+    messages::Capacity {
+        capacity_bytes,
+        used_bytes,
+        available_bytes,
+        limited_by: limited_by.to_owned(),
+        max_volume_bytes: 0,
+    }
+}
