@@ -31,7 +31,7 @@ verify:
 
 # The tests on real processes (tests/system) whose names contain one of the words in ONLY.
 system:
-	@. scripts/steps.sh && step system cargo nextest run --locked --workspace --test system --no-fail-fast $(ONLY)
+	@. scripts/steps.sh && step system cargo nextest run --locked --workspace --test system --test csi_program --no-fail-fast $(ONLY)
 
 # The whole of libiscsi's iscsi-test-cu with both sector sizes; ends with a table.
 conformance:

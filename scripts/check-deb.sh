@@ -26,6 +26,8 @@ mount -t overlay overlay -o "lowerdir=/,upperdir=$place/upper,workdir=$place/wor
 mount -t proc proc "$place/root/proc"
 mkdir -p "$place/root/opt/deb"
 cp target/deb/*.deb "$place/root/opt/deb/"
+mv "$place"/root/opt/deb/gemel-proxmox_* "$place/root/opt/plugin.deb"
+cp -R tests/support/proxmox "$place/root/opt/stand-in"
 exec chroot "$place/root" sh -eu <<'END'
 fail() { echo "check-deb: $*" >&2; exit 1; }
 is_enabled() { [ -L "/etc/systemd/system/multi-user.target.wants/$1" ]; }
@@ -50,6 +52,14 @@ for file in man/man1/gemel-volume-create.1.gz man/man8/gemeld.8.gz bash-completi
     doc/gemel/examples/floating.conf doc/gemel/examples/grafana/gemel.json; do
     dpkg -L gemel gemel-tools | grep -q "^/usr/share/$file$" || fail "$file is missing"
 done
+
+# Debian has no Proxmox packages, so the plugin is loaded with the stand-in of the tests.
+dpkg -i --ignore-depends=libpve-storage-perl,open-iscsi /opt/plugin.deb >/dev/null
+perl -T -I/opt/stand-in -MPVE::Storage::Custom::GemelPlugin -e 1 || fail "the Proxmox plugin does not load"
+dpkg -P gemel-proxmox >/dev/null
+[ ! -e /usr/share/perl5/PVE/Storage/Custom ] || fail "the Proxmox plugin is left behind"
+! command -v systemd-analyze >/dev/null || systemd-analyze verify "$units/gemel-repair.timer" gemel-attach@data.service ||
+    fail "the units for hosts are invalid"
 
 # The example is a valid configuration, and an invalid one is rejected with its line number.
 said=$(gemeld --config /usr/share/doc/gemel/examples/gemeld.toml 2>&1) && fail "a node without disks starts"

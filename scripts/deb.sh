@@ -65,23 +65,26 @@ service() {
     done
 }
 
-# finish DEPENDENCIES SUMMARY DESCRIPTION
+# relations DEPENDENCIES: those of a package with a program
+relations() {
+    printf '%s\n' "Depends: libc6 (>= $libc), libgcc-s1$1" "Recommends: qemu-utils, xz-utils, zstd" "Suggests: smartmontools"
+}
+
+# finish RELATIONS SUMMARY DESCRIPTION [ARCHITECTURE]
 finish() {
     cat >"$root/DEBIAN/control" <<END
 Package: $package
 Version: $version
-Architecture: $architecture
+Architecture: ${4:-$architecture}
 Maintainer: gemel maintainers <maintainers@gemel.invalid>
 Section: admin
 Priority: optional
-Depends: libc6 (>= $libc), libgcc-s1$1
-Recommends: qemu-utils, xz-utils, zstd
-Suggests: smartmontools
+$1
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f 1)
 Description: $2
  $3
 END
-    dpkg-deb --root-owner-group -Zxz --build "$root" "$out/${package}_${version}_$architecture.deb" >/dev/null
+    dpkg-deb --root-owner-group -Zxz --build "$root" "$out/${package}_${version}_${4:-$architecture}.deb" >/dev/null
     rm -rf "$root"
 }
 
@@ -101,7 +104,8 @@ for file in docs/*.md docs/*/*.md; do
 done
 # Alerts name this path, which every release has.
 ln -s manual/runbook.md "$root/usr/share/doc/$package/runbook.md"
-finish "" "command-line tool for the gemel storage array" \
+install -D -m 644 -t "$root/usr/lib/systemd/system" deploy/gemel-attach@.service deploy/gemel-repair.*
+finish "$(relations "")" "command-line tool for the gemel storage array" \
     "Administers a gemel cluster, and runs a demo cluster on one machine."
 
 start gemel
@@ -113,7 +117,7 @@ service gemeld.service gemeld.toml leave
 for file in floating.conf prometheus/rules.yml prometheus/scrape.yml grafana/gemel.json; do
     install -D -m 644 "deploy/$file" "$root/usr/share/doc/$package/examples/$file"
 done
-finish "$with_tools" "storage node of a gemel array" \
+finish "$(relations "$with_tools")" "storage node of a gemel array" \
     "Two nodes and a witness form one iSCSI array that survives the loss of either room."
 
 start gemel-witness
@@ -122,7 +126,17 @@ program gemel-witness
 manual 8 "$out/gemel-witness.8"
 rm "$out/gemel-witness.8"
 service gemel-witness.service witness.toml try-restart
-finish "$with_tools" "quorum witness of a gemel array" \
+finish "$(relations "$with_tools")" "quorum witness of a gemel array" \
     "Provides the third vote. Runs on a small machine in a third room and stores no volume data."
+
+start gemel-proxmox
+rm "$root/usr/share/doc/$package/copyright.uplot"
+(cd deploy/proxmox && find PVE -name '*.pm') | while read -r file; do
+    install -D -m 644 "deploy/proxmox/$file" "$root/usr/share/perl5/$file"
+done
+# Proxmox then restarts the services that load storage plugins.
+echo 'activate-noawait pve-api-updates' >"$root/DEBIAN/triggers"
+finish "Depends: gemel-tools (= $version), libpve-storage-perl (>= 8.0), libjson-perl, multipath-tools, open-iscsi" \
+    "Proxmox VE storage plugin for a gemel array" "Makes each virtual disk a mirrored thin volume, with snapshots and linked clones." all
 
 ls -l "$out"

@@ -74,6 +74,9 @@ elif [ "$1" != demo ]; then
     need chromedriver chromium-driver
     # A simulated UPS. The tests run the programs directly, not the service.
     [ -x /lib/nut/upsd ] && [ -x /lib/nut/dummy-ups ] || missing="$missing nut-server"
+    # For the Proxmox plugin.
+    need perlcritic libperl-critic-perl
+    /usr/bin/perl -MJSON -e 1 2>/dev/null || missing="$missing libjson-perl"
     # A mail server for alerts.
     /usr/bin/python3 -c 'import aiosmtpd' 2>/dev/null || missing="$missing python3-aiosmtpd"
 fi

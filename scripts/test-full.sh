@@ -3,7 +3,7 @@
 # shellcheck disable=SC2086 # $make and $nextest are commands with arguments
 set -u
 cd "$(dirname "$0")/.."
-scripts/prerequisites.sh test && scripts/prerequisites.sh deny && scripts/prerequisites.sh api || exit
+scripts/prerequisites.sh test && scripts/prerequisites.sh deny && scripts/prerequisites.sh api && scripts/platform-tools.sh || exit
 # shellcheck source=scripts/steps.sh
 . scripts/steps.sh
 
@@ -20,6 +20,9 @@ searches() {
     step sim-parts idle env SEEDS=$((seeds / 4)) $nextest \
         -E 'package(gemel-mirror) & test(random_runs) | package(gemel-scsi) & test(random_runs_keep)'
     step mutants idle $make mutants
+}
+# After the searches, these would leave a processor idle.
+proofs() {
     step model idle $make model
     # The ignored tests that no other step runs. The last exclusion is the child process of another test.
     step long-tests idle $nextest --run-ignored only -E \
@@ -30,7 +33,8 @@ step build cargo test --locked --workspace --no-run || exit
 # A background job ignores Ctrl-C.
 trap 'trap "" TERM; kill 0; exit 130' INT
 searches >"$summary.searches" 2>&1 &
-echo "the searches write to $summary.searches"
+proofs >"$summary.proofs" 2>&1 &
+echo "the searches write to $summary.searches and $summary.proofs"
 
 step deny cargo deny --log-level error --workspace check licenses bans sources
 step advisories scripts/advisories.sh
@@ -46,6 +50,6 @@ step soak $make soak MINUTES="${SOAK_MINUTES:-2}"
 step upgrade $make upgrade
 step packages sh -c "$make deb try-deb && scripts/try-demo.sh target/deb/*.deb"
 wait
-cat "$summary.searches"
-rm "$summary.searches"
+cat "$summary.searches" "$summary.proofs"
+rm "$summary.searches" "$summary.proofs"
 exit 0

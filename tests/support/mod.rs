@@ -11,6 +11,7 @@ pub mod initiator;
 pub mod linux_host;
 pub mod node;
 pub mod pair;
+pub mod platform;
 pub mod ports;
 pub mod service;
 pub mod site;

@@ -17,6 +17,7 @@ mod cluster_setup;
 mod conformance;
 mod conformance_pair;
 mod console;
+mod csi;
 mod daemon_command_line;
 mod daemon_demo;
 mod daemon_start;
@@ -48,6 +49,11 @@ mod pair_disks;
 mod pair_links;
 #[cfg(target_arch = "x86_64")] // as the virtual machine is
 mod pair_linux_host;
+#[cfg(target_arch = "x86_64")]
+mod pair_linux_initiator;
+#[cfg(target_arch = "x86_64")]
+mod pair_linux_kubelet;
+#[cfg(target_arch = "x86_64")]
 mod pair_linux_luns;
 mod pair_management;
 mod pair_many_volumes;
@@ -62,6 +68,7 @@ mod pool_space;
 mod power;
 #[cfg(target_arch = "x86_64")]
 mod power_cuts;
+mod proxmox;
 mod quorum_processes;
 mod real_initiators;
 mod real_initiators_options;

@@ -29,6 +29,11 @@ impl LinuxHost {
         Self::start_with(&[("FORWARD", &port.to_string())], programs)
     }
 
+    /// The same with these files too.
+    pub fn serving_with(port: u16, programs: &[&str], files: &Path) -> Self {
+        Self::start_with(&[("FORWARD", &port.to_string()), ("FILES", files.to_str().unwrap())], programs)
+    }
+
     fn start_with(variables: &[(&str, &str)], programs: &[&str]) -> Self {
         let sources = Path::new(env!("CARGO_MANIFEST_DIR"));
         let is_made = sources.join("target/tools/linux-host/initrd").exists();

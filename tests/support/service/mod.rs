@@ -253,7 +253,7 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
         assert!(started.elapsed() < LIMIT, "timed out waiting until {what}");
-        crate::support::cluster::pause_since(started);
+        super::cluster::pause_since(started);
     }
 }
 

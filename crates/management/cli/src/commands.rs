@@ -16,8 +16,8 @@ use super::error::{CliError, REFUSED};
 use super::snapshot::CloneVerb;
 use super::support::{self, SupportVerb};
 use super::{
-    RunSetup, access, alert, bench, client, cluster, demo, drill, event, expand, host, locate, manual,
-    policy, prompt, remote, replication, show, snapshot, top, upgrade, user, volume,
+    RunSetup, access, alert, bench, client, cluster, demo, drill, event, expand, host, initiator, locate,
+    manual, policy, prompt, remote, replication, show, snapshot, top, upgrade, user, volume,
 };
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_rpc::management::management_client::ManagementClient;
@@ -45,6 +45,8 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
     }
     match &arguments.noun {
         Noun::Demo(demo) => return demo::run(demo).await.map(|()| 0),
+        Noun::Initiator(wanted) => return initiator::run(wanted, output).await.map(|()| 0),
+        Noun::Api(wanted) => return initiator::call(wanted, output).await.map(|()| 0),
         Noun::Completions { shell } => return print(&manual::completions(*shell)).map(|()| 0),
         Noun::Man { directory } => return manual::pages(directory).map(|()| 0),
         Noun::Cluster(ClusterVerb::Init(init)) => {
@@ -197,6 +199,8 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
         Noun::Alert(verb) => return session.alert(verb).await,
         Noun::User(verb) => user::run(&mut session.client, output, verb).await?,
         Noun::Demo(_)
+        | Noun::Initiator(_)
+        | Noun::Api(_)
         | Noun::Setup(_)
         | Noun::Support(_)
         | Noun::Drill(_)

@@ -21,6 +21,7 @@ mod event;
 mod expand;
 mod host;
 mod image;
+mod initiator;
 mod local_socket;
 mod locate;
 mod manual;

@@ -27,6 +27,7 @@ use super::cluster::args::ClusterVerb;
 use super::drill::DrillArguments;
 use super::event::EventVerb;
 use super::host::{HostVerb, ReservationVerb};
+use super::initiator::{ApiArguments, InitiatorArguments};
 use super::policy::PolicyVerb;
 use super::remote::RemoteVerb;
 use super::replication::ReplicationVerb;
@@ -114,6 +115,10 @@ pub enum Noun {
     /// Show the connected hosts and their paths.
     #[command(subcommand)]
     Host(HostVerb),
+    /// Attach volumes to this Linux host, with multipath and CHAP (run as root).
+    Initiator(InitiatorArguments),
+    /// Send a request to the REST API, through whichever node answers.
+    Api(ApiArguments),
     /// Show and clear SCSI reservations.
     #[command(subcommand)]
     Reservation(ReservationVerb),

@@ -11,12 +11,12 @@ use toml::{Table, Value};
 const LAYERS: &[&[&str]] = &[
     &["message"],
     &["base", "service", "admission", "threads", "protocol-model"],
-    &["store-api", "disk", "iscsi", "test-support"],
-    &["array", "volume", "testkit", "load"],
+    &["store-api", "disk", "iscsi", "test-support", "client"],
+    &["array", "volume", "testkit", "load", "initiator"],
     &["map"],
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "replication", "rpc", "peer", "store-sim"],
-    &["mirror-stream", "witness", "image", "cluster-sim"],
+    &["mirror-stream", "witness", "image", "cluster-sim", "csi"],
     &["node"],
     &["data-plane", "control", "cli"],
     &["console", "rescue"],
@@ -29,6 +29,7 @@ const LAYERS: &[&[&str]] = &[
 const FORBIDDEN: &[(&[&str], &[&str])] = &[
     (&["daemon", "setup", "witness"], &["testkit", "store-sim", "test-support"]),
     (&["setup", "control", "witness"], &["data-plane", "store", "array", "disk"]),
+    (&["csi", "initiator"], &["node", "peer"]),
     (&["witness", "cli", "data-plane"], &["console", "control"]),
 ];
 

@@ -52,6 +52,9 @@ const EDGES: &[&str] = &[
     "witness",
     "cli",
     "setup",
+    "client",
+    "initiator",
+    "csi",
     "gemel",
 ];
 /// Crates for tests, which use what they need.

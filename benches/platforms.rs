@@ -1,0 +1,97 @@
+//! What the Kubernetes driver and the Proxmox plugin wait for, with few volumes and with 1,000, and 50 disks at once.
+//!
+//! Build `gemel-csi` with the same profile first. With the argument `host`, an emulated Linux host attaches the 50 disks too.
+
+#![allow(clippy::unwrap_used, dead_code)] // a failure here ends the benchmark, which uses a part of each helper
+
+#[path = "../tests/support/cluster/mod.rs"]
+mod cluster;
+#[path = "../tests/support/demo/mod.rs"]
+mod demo;
+#[cfg(target_arch = "x86_64")]
+#[path = "../tests/support/linux_host/mod.rs"]
+mod linux_host;
+#[path = "../tests/support/node/mod.rs"]
+mod node;
+#[path = "../tests/support/pair/mod.rs"]
+mod pair;
+#[path = "../tests/support/platform/mod.rs"]
+mod platform;
+#[path = "../tests/support/ports/mod.rs"]
+mod ports;
+#[path = "../tests/support/service/mod.rs"]
+mod service;
+#[path = "../tests/support/web/mod.rs"]
+mod web;
+
+use std::process::Command;
+use std::time::Instant;
+
+use futures::future::join_all;
+use gemel_csi::proto::controller_client::ControllerClient;
+use gemel_csi::proto::node_client::NodeClient;
+use gemel_csi::proto::{Empty, Mode};
+
+use self::platform::{Platform, create, new_volume, output, publish, sources};
+
+const AT_ONCE: usize = 50;
+const SAMPLES: usize = 9;
+
+/// Prints the median time of the plugin's allocation, which runs under Proxmox's storage lock.
+const ALLOCATE: &str = r#"
+    use Time::HiRes 'time'; use PVE::Storage::Custom::GemelPlugin;
+    ($PVE::Storage::Custom::Gemel::Array::PROGRAM, $PVE::Storage::Custom::Gemel::Array::SECRETS) = splice @ARGV, 0, 2;
+    my ($plugin, @storage) = ('PVE::Storage::Custom::GemelPlugin', san => { 'gemel-api' => $ARGV[0], fingerprint => $ARGV[1] });
+    $plugin->on_add_hook(@storage, password => $ARGV[2]);
+    my @times = map { my $start = time; $plugin->alloc_image(@storage, 100, 'raw', undef, 1024); time - $start } 1 .. 9;
+    print +(sort { $a <=> $b } @times)[4];
+"#;
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let platform = Platform::start(&[]);
+    let ((_controller, channel), (_node, node)) = (platform.driver(None), platform.driver(Some("k1")));
+    let node = NodeClient::new(node).node_get_info(Empty {}).await.unwrap().into_inner().node_id;
+    let provide = async |number: usize| {
+        let (controller, start) = (&mut ControllerClient::new(channel.clone()), Instant::now());
+        let id = create(controller, new_volume(&format!("v{number}"), 64, None)).await;
+        controller.controller_publish_volume(publish(&id, &node, Mode::SingleNodeWriter)).await.unwrap();
+        start.elapsed().as_secs_f64()
+    };
+    println!(
+        "{:>8}{:>24}{:>24}{:>24}",
+        "volumes", "create and map, s", "50 of those at once, s", "Proxmox allocation, s"
+    );
+    let mut numbers = 0..;
+    for present in [0, 1000] {
+        while numbers.start < present {
+            join_all(numbers.by_ref().take(10).map(&provide)).await;
+        }
+        let mut times = Vec::new();
+        for number in numbers.by_ref().take(SAMPLES) {
+            times.push(provide(number).await);
+        }
+        times.sort_by(f64::total_cmp);
+        let together =
+            join_all(numbers.by_ref().take(AT_ONCE).map(&provide)).await.into_iter().fold(0.0, f64::max);
+        let mut perl = Command::new("/usr/bin/perl");
+        perl.current_dir(sources()).args(["-Ideploy/proxmox", "-Itests/support/proxmox", "-e", ALLOCATE]);
+        perl.arg(env!("CARGO_BIN_EXE_gemel")).arg(&platform.pair.dir);
+        perl.args([&platform.api, &platform.fingerprint, &platform.token]);
+        let allocation: f64 = output(perl).parse().unwrap();
+        println!("{present:>8}{:>24.2}{together:>24.2}{allocation:>24.2}", times[SAMPLES / 2]);
+    }
+    #[cfg(target_arch = "x86_64")]
+    if std::env::args().any(|word| word == "host") {
+        let ((mut host, _), start) = (platform.host("host", |_| {}), Instant::now());
+        host.run(&format!(
+            "for n in $(seq {AT_ONCE}); do (gemel initiator attach --guest --timeout 1800 v$n; echo $? >>/tmp/codes) >>/tmp/log 2>&1 & done"
+        ));
+        while host.run("sleep 5; cat /tmp/codes 2>/dev/null | wc -l").trim() != AT_ONCE.to_string() {}
+        host.run("cat /tmp/log; ! grep -v '^0$' /tmp/codes");
+        println!(
+            "the emulated host attached {AT_ONCE} disks at once in {:.0?}, without an error",
+            start.elapsed()
+        );
+    }
+}

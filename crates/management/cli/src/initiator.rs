@@ -1,0 +1,188 @@
+//! `gemel initiator` and `gemel api`, which run on hosts and use the REST API with a token.
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::commands::Output;
+use super::error::CliError;
+use super::show::table;
+use gemel_client::{ApiError, ApiOptions, Client, Method};
+use gemel_initiator::{Disk, Host, HostError, Machine, Owner, Unattached};
+use gemel_rpc::size::show as size;
+use gemel_service::terminal;
+
+/// `gemel initiator`
+#[derive(Debug, Args)]
+pub struct InitiatorArguments {
+    #[command(flatten)]
+    api: ApiOptions,
+    /// The name of this machine (default: its host name).
+    #[arg(long, global = true, value_name = "NAME", env = "GEMEL_HOST_NAME")]
+    name: Option<String>,
+    #[command(subcommand)]
+    verb: InitiatorVerb,
+}
+
+#[derive(Debug, Subcommand)]
+enum InitiatorVerb {
+    /// Register this host, and set up iSCSI and multipath for gemel's disks. The first attach also does this.
+    Setup {
+        /// Also keep this host's LVM away from the disks of guests.
+        #[arg(long)]
+        guest: bool,
+    },
+    /// Attach a volume as /dev/gemel/VOLUME, with a path to each node.
+    Attach {
+        /// Volume name or WWID, or VOLUME@SNAPSHOT, which is read-only.
+        volume: String,
+        /// Attach it read-only.
+        #[arg(long)]
+        read_only: bool,
+        /// It is a guest's disk: attach it as /dev/gemel-guest/VOLUME, and hide its contents from this host's LVM and udev.
+        #[arg(long)]
+        guest: bool,
+    },
+    /// Remove a volume's disk from this host, and revoke the host's access. A disk that is in use is refused.
+    Detach {
+        /// Volume name or WWID, or VOLUME@SNAPSHOT.
+        volume: String,
+    },
+    /// Take up the new size of a volume, if it is attached.
+    Grow {
+        /// Volume name or WWID.
+        volume: String,
+    },
+    /// List the attached volumes and their paths.
+    List,
+    /// Restore missing paths, take up new sizes, and remove the disks of volumes that this host no longer has.
+    Repair,
+}
+
+/// `gemel api`
+#[derive(Debug, Args)]
+pub struct ApiArguments {
+    #[command(flatten)]
+    api: ApiOptions,
+    /// HTTP method.
+    #[arg(value_parser = ["GET", "POST", "PUT", "PATCH", "DELETE"], ignore_case = true)]
+    method: String,
+    /// Path below /api/v1, with its query, such as /volumes?state=solo.
+    path: String,
+    /// Request body, a JSON object.
+    body: Option<String>,
+    /// Also repeat a POST whose outcome is unknown. Use this only if sending it twice does no harm.
+    #[arg(long)]
+    repeat: bool,
+    /// Accept the answer of a node that lags or has no quorum.
+    #[arg(long)]
+    stale: bool,
+}
+
+/// Runs `gemel initiator`.
+pub async fn run(arguments: &InitiatorArguments, output: Output) -> Result<(), CliError> {
+    let (settings, machine) = (arguments.api.settings().map_err(api_error)?, Machine::at("/"));
+    if matches!(arguments.verb, InitiatorVerb::Repair) && !machine.has_sessions() {
+        return output.done_with_text("repaired", "", "no volume is attached");
+    }
+    let name = arguments.name.clone().unwrap_or_else(Machine::name);
+    let host = Host::open(&settings, machine.clone(), &name).await.map_err(host_error)?;
+    match &arguments.verb {
+        InitiatorVerb::Setup { guest } => {
+            machine.prepare().await.map_err(host_error)?;
+            hide_from_lvm(&machine, *guest).await;
+            host.register().await.map_err(host_error)?;
+            output.one(host.identity(), |own| {
+                format!("host       {}\ninitiator  {}\n", own.host, own.initiator)
+            })
+        }
+        InitiatorVerb::Attach { volume, read_only, guest } => {
+            hide_from_lvm(&machine, *guest).await;
+            let owner = if *guest { Owner::Guest } else { Owner::Host };
+            let disk = host.attach(volume.trim(), *read_only, owner).await.map_err(host_error)?;
+            warn(&disk);
+            output.one(&disk, |disk| format!("{}\n", disk.device.display()))
+        }
+        InitiatorVerb::Detach { volume } => {
+            host.detach(volume.trim()).await.map_err(host_error)?;
+            output.done("detached", volume)
+        }
+        InitiatorVerb::Grow { volume } => match host.grow(volume.trim()).await.map_err(host_error)? {
+            Some(disk) => {
+                warn(&disk);
+                output.one(&disk, |disk| format!("{} has {}\n", disk.volume, size(disk.size_bytes)))
+            }
+            None => output.done_with_text(
+                "not-attached",
+                volume,
+                &format!("{volume} is not attached to this host"),
+            ),
+        },
+        InitiatorVerb::List => output.list(&host.disks().await.map_err(host_error)?, disks),
+        InitiatorVerb::Repair => match host.repair(Unattached::Unmap).await.map_err(host_error)?[..] {
+            [] => output.done("repaired", &host.identity().host),
+            ref problems => Err(CliError::Local(problems.join("\n"))),
+        },
+    }
+}
+
+/// Runs `gemel api`. With `--json`, a refusal is printed too, so that a script can read its code.
+pub async fn call(arguments: &ApiArguments, output: Output) -> Result<(), CliError> {
+    let client = Client::new(&arguments.api.settings().map_err(api_error)?).map_err(api_error)?;
+    let method = Method::from_bytes(arguments.method.to_ascii_uppercase().as_bytes()).unwrap_or_default();
+    let mut request = client.request(method, arguments.path.trim_start_matches("/api/v1"));
+    if let Some(body) = &arguments.body {
+        let invalid = |error| CliError::Usage(format!("the body is not JSON: {error}"));
+        request = request.body(serde_json::from_str(body).map_err(invalid)?);
+    }
+    request = if arguments.repeat { request.repeatable() } else { request };
+    request = if arguments.stale { request.may_be_stale() } else { request };
+    match request.send::<Value>().await {
+        Ok(answer) => output.one(&answer, |answer| format!("{answer:#}\n")),
+        Err(error) => {
+            if let ApiError::Refused { status, code, text } = &error {
+                output.one(&json!({ "status": status, "code": code, "error": text }), |_| String::new())?;
+            }
+            Err(api_error(error))
+        }
+    }
+}
+
+/// udev's rule already keeps the volume groups from being activated, so a failure is only a warning.
+async fn hide_from_lvm(machine: &Machine, is_wanted: bool) {
+    if is_wanted && let Err(error) = machine.hide_guests_from_lvm().await {
+        terminal::notice(&format!("warning: LVM can see the disks of guests: {error}"));
+    }
+}
+
+fn warn(disk: &Disk) {
+    if !disk.warning.is_empty() {
+        terminal::notice(&format!("warning: volume {} depends on one node: {}", disk.volume, disk.warning));
+    }
+}
+
+fn disks(disks: &[Disk]) -> String {
+    let row = |disk: &Disk| {
+        let mode = if disk.read_only { "read-only" } else { "read-write" };
+        [&disk.volume, &disk.wwid, &size(disk.size_bytes), mode, &disk.nodes.join(", "), &disk.warning]
+            .map(str::to_owned)
+            .to_vec()
+    };
+    table(&["VOLUME", "WWID", "SIZE", "MODE", "PATHS TO", "WARNING"], disks.iter().map(row))
+}
+
+fn api_error(error: ApiError) -> CliError {
+    let text = error.to_string();
+    match error {
+        ApiError::Settings(_) => CliError::Usage(text),
+        ApiError::Refused { .. } => CliError::Refused(text),
+        ApiError::Unavailable(_) => CliError::Unreachable(text),
+    }
+}
+
+fn host_error(error: HostError) -> CliError {
+    match error {
+        HostError::Api(error) => api_error(error),
+        HostError::NotMapped { .. } => CliError::Refused(error.to_string()),
+        HostError::InUse(_) | HostError::Local(_) => CliError::Local(error.to_string()),
+    }
+}

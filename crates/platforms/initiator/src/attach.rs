@@ -1,0 +1,361 @@
+//! Attaching: from a LUN in the host's target to a multipath device with a path to each node.
+//!
+//! Each round looks at what exists and does what is missing. It asks the array again, because a node may fail meanwhile.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+use tokio::time::{Duration, Instant, sleep};
+
+use crate::machine::file_error;
+use crate::sysfs::{Device, Session};
+use crate::{Disk, Host, HostError, Owner, POLL, device_of, portals, setup};
+use gemel_client::models::{Allowed, HostLuns, Lun, Portal, Volume};
+use gemel_client::{Method, escaped};
+
+impl Host {
+    /// Maps a volume or `VOLUME@SNAPSHOT` to this host, and attaches it. Returns the disk with a link that has its name.
+    ///
+    /// # Errors
+    /// A volume that was not mapped before is then unmapped again.
+    pub async fn attach(&self, volume: &str, is_read_only: bool, owner: Owner) -> Result<Disk, HostError> {
+        self.machine.prepare().await?;
+        if self.luns_if_registered().await?.is_none() {
+            self.register().await?;
+        }
+        let users = self.use_sessions().await?;
+        let is_snapshot = volume.contains('@');
+        let (name, wwid) = match is_snapshot {
+            // A snapshot has a WWID only once it is exported.
+            true => (volume.to_owned(), self.map(volume, true).await?),
+            false => self
+                .client
+                .get(format!("volumes/{}", escaped(volume)))
+                .await
+                .map(|own: Volume| (own.name, own.wwid))?,
+        };
+        // Both become names of files.
+        if name.contains('/') || !gemel_client::is_wwid(&wwid) {
+            return Err(HostError::Local(format!(
+                "the array has named the volume {name:?}, with the WWID {wwid:?}"
+            )));
+        }
+        let (lock, is_read_only) = (self.lock(&wwid).await?, is_read_only || is_snapshot);
+        let is_mapped = self.find(&self.luns().await?, &wwid).is_ok_and(|lun| lun.read_only == is_read_only);
+        if !is_mapped {
+            // A disk that has lost access has an outdated cache, and a change of the mode would fail its writes.
+            self.remove_disk(&wwid, None).await?;
+        }
+        let is_new = self.machine.sysfs().map(&wwid).is_none();
+        let attach = async {
+            if !is_mapped {
+                self.map(&wwid, is_read_only).await?;
+            }
+            // The link comes first, because LVM's filter goes by it.
+            let link = self.link(&name, &wwid, owner)?;
+            Ok(Disk { device: link, ..self.connect(&wwid, owner).await? })
+        };
+        let attached = attach.await;
+        if attached.is_err() && is_new {
+            // The first error says more, and `repair` completes this.
+            if self.remove_disk(&wwid, None).await.is_ok() {
+                let _ = self.unmap(&wwid).await;
+            }
+            drop((lock, users));
+            let _ = self.log_out_if_unused().await;
+        }
+        attached
+    }
+
+    /// Attaches a volume that something else has mapped to this host, or takes up its new size.
+    ///
+    /// # Errors
+    /// [`HostError::NotMapped`] and others.
+    pub async fn attach_mapped(&self, wwid: &str, owner: Owner) -> Result<Disk, HostError> {
+        self.find(&self.luns().await?, wwid)?;
+        self.machine.prepare().await?;
+        let _locks = (self.use_sessions().await?, self.lock(wwid).await?);
+        self.connect(wwid, owner).await
+    }
+
+    /// Takes up the new size of an attached volume. Returns `None` if it is not attached.
+    ///
+    /// # Errors
+    /// If a path does not show the new size.
+    pub async fn grow(&self, volume: &str) -> Result<Option<Disk>, HostError> {
+        let luns = self.luns_if_registered().await?.unwrap_or_default();
+        let Ok(Lun { wwid, .. }) = self.find(&luns, volume) else { return Ok(None) };
+        let _locks = (self.use_sessions().await?, self.lock(wwid).await?);
+        match self.machine.sysfs().map(wwid) {
+            Some(_) => self.connect(wwid, Owner::Host).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// The attached volumes.
+    ///
+    /// # Errors
+    /// If the array cannot be asked.
+    pub async fn disks(&self) -> Result<Vec<Disk>, HostError> {
+        let paths = self.paths();
+        if paths.is_empty() {
+            return Ok(Vec::new());
+        }
+        let luns =
+            self.client.request(Method::GET, self.luns_path()).may_be_stale().send::<HostLuns>().await?;
+        Ok(luns.luns.iter().filter_map(|lun| self.disk(&luns, lun, &paths)).collect())
+    }
+
+    /// The caller holds the disk's lock.
+    async fn connect(&self, wwid: &str, owner: Owner) -> Result<Disk, HostError> {
+        let deadline = Instant::now() + self.timeout;
+        if owner == Owner::Guest {
+            self.machine.install(&setup::guest_marker(wwid), "")?;
+        }
+        loop {
+            let luns = self.luns().await?;
+            let lun = self.find(&luns, wwid)?;
+            let outcome = self.reach_nodes(&luns, lun).await;
+            let outcome = match self.connect_once(&luns, lun).await {
+                Err(error @ HostError::InUse(_)) => Err(error),
+                connected => outcome.and(connected),
+            };
+            let paths = self.paths();
+            let disk = self.disk(&luns, lun, &paths).filter(|disk| is_complete(disk, lun));
+            match (disk, outcome) {
+                (_, Err(error @ (HostError::InUse(_) | HostError::Api(_)))) => return Err(error),
+                // One of several portals of a node may be unreachable.
+                (Some(disk), _) if self.is_usable(&luns, lun, &paths) => return Ok(disk),
+                (_, outcome) if Instant::now() >= deadline => {
+                    let reason = outcome
+                        .err()
+                        .map_or_else(|| "multipath has not set it up".to_owned(), |error| error.to_string());
+                    let (volume, nodes) = (&lun.volume, lun.nodes.join(" and "));
+                    return Err(HostError::Local(format!(
+                        "volume {volume} needs a path to node {nodes}: {reason}"
+                    )));
+                }
+                _ => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Logs in to the nodes with which there is no session. `repair` keeps trying a node's other portals.
+    async fn reach_nodes(&self, luns: &HostLuns, lun: &Lun) -> Result<(), HostError> {
+        let sessions = self.sessions();
+        let is_used = |portal: &&Portal| {
+            sessions.iter().any(|own| own.target == luns.target && own.portal == Some(portal.address))
+        };
+        let is_reached =
+            |node: &String| luns.portals.iter().filter(is_used).any(|portal| portal.node == *node);
+        self.log_in(&luns.target, &self.portals_of(luns, lun.nodes.iter().filter(|node| !is_reached(node)))?)
+            .await
+    }
+
+    pub(crate) fn portals_of<'a>(
+        &self,
+        luns: &HostLuns,
+        nodes: impl IntoIterator<Item = &'a String>,
+    ) -> Result<Vec<SocketAddr>, HostError> {
+        let portals = nodes.into_iter().map(|node| portals::of_node(&luns.portals, node, &self.portals));
+        Ok(portals.collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
+    /// Does what is missing, with the sessions that there are. Goes on after a step has failed for one path, and returns the first error.
+    pub(crate) async fn connect_once(&self, luns: &HostLuns, lun: &Lun) -> Result<(), HostError> {
+        self.remove_outdated(luns, lun).await?;
+        if self.machine.sysfs().map(&lun.wwid).is_none() {
+            self.machine.claim(&lun.wwid).await?;
+        }
+        let mut outcome = Ok(());
+        for session in self.sessions().iter().filter(|own| own.target == luns.target && own.is_logged_in) {
+            outcome = outcome.and(self.scan(session, lun).await);
+        }
+        outcome.and(self.assemble(luns, lun).await)
+    }
+
+    /// Removes the devices that an earlier mapping has left at this LUN or of this volume. They lead nowhere, or elsewhere.
+    async fn remove_outdated(&self, luns: &HostLuns, lun: &Lun) -> Result<(), HostError> {
+        for (session, device) in self.paths() {
+            let (is_here, is_ours) = (
+                session.target == luns.target && device.lun == lun.lun,
+                device.wwid.as_ref() == Some(&lun.wwid),
+            );
+            let has_other_mode = device.size_bytes() > 0 && device.is_read_only() != lun.read_only;
+            if is_ours && (!is_here || has_other_mode) {
+                // Whoever has it open would go on with an outdated cache.
+                return self.remove_devices(&lun.wwid, None).await;
+            }
+            if is_here && !is_ours {
+                device.delete().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a session a device for the LUN, with the volume's WWID and size.
+    async fn scan(&self, session: &Session, lun: &Lun) -> Result<(), HostError> {
+        let find = || session.devices().into_iter().find(|device| device.lun == lun.lun);
+        let portal = session.portal.map(|portal| portal.to_string()).unwrap_or_default();
+        let failed = |what: &str| HostError::Local(format!("LUN {} at {portal} {what}", lun.lun));
+        // The kernel does not bring back a device that its error handling has given up.
+        if let Some(device) = find().filter(Device::is_offline) {
+            device.delete().await?;
+        }
+        if find().is_none() {
+            session.scan(lun.lun).await?;
+        }
+        let device = find().ok_or_else(|| failed("was not found"))?;
+        if device.wwid.as_ref() != Some(&lun.wwid) {
+            device.delete().await?;
+            return Err(failed(&format!("is another disk, {}", device.wwid.unwrap_or_default())));
+        }
+        // The disk driver takes up a new device in the background.
+        wait_for(|| find().is_none_or(|device| device.size_bytes() > 0)).await;
+        match find() {
+            Some(device) if device.size_bytes() != lun.size_bytes => device.rescan().await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Brings the multipath device in line with the paths.
+    async fn assemble(&self, luns: &HostLuns, lun: &Lun) -> Result<(), HostError> {
+        let own = self.paths().into_iter().filter(|(session, device)| is_path_of(session, device, luns, lun));
+        let (current, outdated): (Vec<_>, Vec<_>) =
+            own.partition(|(_, device)| device.size_bytes() == lun.size_bytes);
+        if current.is_empty() {
+            return Err(HostError::Local("no path shows the volume with its size".to_owned()));
+        }
+        let map = || self.machine.sysfs().map(&lun.wwid);
+        // Multipath needs one size on all paths, and a path to a node that is down keeps the old one. It is restored later.
+        for (_, device) in &outdated {
+            if let Some(name) = &device.name {
+                let _ = self.machine.multipathd(&["del", "path", name]).await;
+            }
+            device.delete().await?;
+        }
+        if let Some(map) = map().filter(|map| map.size_bytes != lun.size_bytes) {
+            self.machine.multipathd(&["resize", "map", &map.name]).await?;
+        }
+        let missing = || {
+            let known = map().map(|map| map.paths).unwrap_or_default();
+            Vec::from_iter(
+                current
+                    .iter()
+                    .filter_map(|(_, device)| device.name.clone())
+                    .filter(|name| !known.contains(name)),
+            )
+        };
+        // multipathd normally does this by itself, on udev's events.
+        wait_for(|| missing().is_empty()).await;
+        for name in missing() {
+            self.machine.multipathd(&["add", "path", &name]).await?;
+        }
+        wait_for(|| self.has_device_file(&lun.wwid)).await;
+        Ok(())
+    }
+
+    /// Whether the device file exists, and the multipath device has no path that leads elsewhere.
+    fn is_usable(&self, luns: &HostLuns, lun: &Lun, paths: &[(Session, Device)]) -> bool {
+        let Some(map) = self.machine.sysfs().map(&lun.wwid) else { return false };
+        let mut used = paths
+            .iter()
+            .filter(|(_, device)| device.name.as_ref().is_some_and(|name| map.paths.contains(name)));
+        used.all(|(session, device)| is_path_of(session, device, luns, lun))
+            && self.has_device_file(&lun.wwid)
+    }
+
+    fn has_device_file(&self, wwid: &str) -> bool {
+        let target = std::fs::read_link(self.machine.path(device_of(wwid)));
+        self.machine
+            .sysfs()
+            .map(wwid)
+            .zip(target.ok())
+            .is_some_and(|(map, target)| target.ends_with(map.node))
+    }
+
+    /// The state of a volume that has a multipath device.
+    pub(crate) fn disk(&self, luns: &HostLuns, lun: &Lun, paths: &[(Session, Device)]) -> Option<Disk> {
+        let map = self.machine.sysfs().map(&lun.wwid)?;
+        let works = |(session, device): &&(Session, Device)| {
+            is_path_of(session, device, luns, lun)
+                && session.is_logged_in
+                && device.is_running()
+                && device.name.as_ref().is_some_and(|name| map.paths.contains(name))
+        };
+        let portals: Vec<SocketAddr> =
+            paths.iter().filter(works).filter_map(|(session, _)| session.portal).collect();
+        let has_path = |node: &&String| {
+            luns.portals.iter().any(|own| own.node == **node && portals.contains(&own.address))
+        };
+        let down = lun.missing_nodes.iter().map(|node| format!("node {node} is down or in maintenance"));
+        let lost = lun
+            .nodes
+            .iter()
+            .filter(|node| !has_path(node))
+            .map(|node| format!("there is no path to node {node}"));
+        Some(Disk {
+            volume: lun.volume.clone(),
+            wwid: lun.wwid.clone(),
+            device: device_of(&lun.wwid),
+            size_bytes: map.size_bytes,
+            read_only: map.is_read_only,
+            nodes: lun.nodes.iter().filter(has_path).cloned().collect(),
+            warning: Vec::from_iter(down.chain(lost)).join("; "),
+        })
+    }
+
+    /// The devices of all of the host's sessions.
+    pub(crate) fn paths(&self) -> Vec<(Session, Device)> {
+        let of_session =
+            |session: Session| session.devices().into_iter().map(move |device| (session.clone(), device));
+        self.sessions().into_iter().flat_map(of_session).collect()
+    }
+
+    pub(crate) fn find<'a>(&self, luns: &'a HostLuns, volume: &str) -> Result<&'a Lun, HostError> {
+        luns.luns
+            .iter()
+            .find(|lun| lun.wwid == volume || lun.volume == volume)
+            .ok_or_else(|| self.not_mapped(volume))
+    }
+
+    async fn map(&self, volume: &str, read_only: bool) -> Result<String, HostError> {
+        let request = self.client.request(Method::PUT, self.access_path(volume));
+        Ok(request.body(json!({ "lun": "auto", "read_only": read_only })).send::<Allowed>().await?.wwid)
+    }
+
+    /// Makes the link with a volume's name.
+    fn link(&self, volume: &str, wwid: &str, owner: Owner) -> Result<PathBuf, HostError> {
+        let link = Path::new(setup::link_directory(owner)).join(volume);
+        let file = self.machine.path(&link);
+        if std::fs::read_link(&file).is_ok_and(|target| target == device_of(wwid)) {
+            return Ok(link);
+        }
+        self.machine.remove(&link)?;
+        let made = std::fs::create_dir_all(self.machine.path(setup::link_directory(owner)));
+        made.and_then(|()| std::os::unix::fs::symlink(device_of(wwid), &file))
+            .map_err(|error| file_error(&file, &error))?;
+        Ok(link)
+    }
+}
+
+/// Whether a disk has its size, and a path to each node that is up.
+pub(crate) fn is_complete(disk: &Disk, lun: &Lun) -> bool {
+    disk.nodes == lun.nodes && disk.size_bytes == lun.size_bytes && disk.read_only == lun.read_only
+}
+
+pub(crate) fn is_path_of(session: &Session, device: &Device, luns: &HostLuns, lun: &Lun) -> bool {
+    session.target == luns.target && device.lun == lun.lun && device.wwid.as_ref() == Some(&lun.wwid)
+}
+
+/// Waits for a few seconds at most. The caller looks at the result.
+async fn wait_for(is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + SETTLE_TIME;
+    while !is_done() && Instant::now() < deadline {
+        sleep(POLL).await;
+    }
+}
+
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(500);

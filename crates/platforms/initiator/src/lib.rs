@@ -1,0 +1,186 @@
+//! The host's side of a volume on Linux: logging in with open-iscsi, scanning one LUN, multipath, growing and detaching.
+//!
+//! It keeps no state of its own. The array says which LUNs the host has, and sysfs says which disks exist, so every
+//! operation can be repeated after a crash at any step. It logs in under an initiator name of its own, and so leaves the
+//! host's other sessions and disks alone.
+//!
+//! Guarantees:
+//! - A disk is returned only if each of its paths has the volume's WWID, and there is a path to each node that is up.
+//! - A disk that is in use is never removed.
+//! - A LUN number is released only while the host has no disk at it.
+
+mod attach;
+mod detach;
+mod identity;
+mod iscsi;
+mod lock;
+mod machine;
+mod multipath;
+mod portals;
+mod repair;
+mod setup;
+mod sysfs;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::json;
+
+pub use self::identity::{Identity, short_name};
+pub use self::machine::{Machine, run};
+pub use self::repair::Unattached;
+pub use self::sysfs::{Mount, mounts};
+use gemel_client::models::{Caller, HostLuns};
+use gemel_client::{ApiError, Client, Method, Settings};
+
+/// This machine as a host of one cluster.
+pub struct Host {
+    client: Client,
+    machine: Machine,
+    caller: Caller,
+    identity: Identity,
+    portals: Vec<String>,
+    timeout: Duration,
+}
+
+/// Whose data a disk holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// The host's.
+    Host,
+    /// A guest's. The host does not look for partitions, RAID members or volume groups on it.
+    Guest,
+}
+
+/// An attached volume.
+#[derive(Clone, Debug, Serialize)]
+pub struct Disk {
+    /// The volume's name, or `VOLUME@SNAPSHOT`.
+    pub volume: String,
+    /// Its WWID.
+    pub wwid: String,
+    /// The multipath device, by a name that never leads to another volume.
+    pub device: PathBuf,
+    /// The size of that device.
+    pub size_bytes: u64,
+    /// Whether the host may only read it.
+    pub read_only: bool,
+    /// The nodes to which it has a working path.
+    pub nodes: Vec<String>,
+    /// Why it is not fully redundant; empty if it is.
+    pub warning: String,
+}
+
+/// Why an operation failed.
+#[derive(Debug, thiserror::Error)]
+pub enum HostError {
+    /// The array refused, or is unavailable.
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    /// The volume is not mapped to this host.
+    #[error("volume {volume} is not mapped to host {host}")]
+    NotMapped {
+        /// Its name or WWID.
+        volume: String,
+        /// The host's name.
+        host: String,
+    },
+    /// A program has the disk open.
+    #[error("the disk {0} is in use: unmount it, or stop what has it open")]
+    InUse(String),
+    /// A program or a file of the host failed.
+    #[error("{0}")]
+    Local(String),
+}
+
+impl Host {
+    /// Finds out what the cluster calls the machine `name`. Nothing is changed yet.
+    ///
+    /// # Errors
+    /// If the cluster cannot be reached with these settings.
+    pub async fn open(settings: &Settings, machine: Machine, name: &str) -> Result<Self, HostError> {
+        let client = Client::new(settings)?;
+        let explain = |error: ApiError| match error.status() {
+            Some(404) => ApiError::Settings("the storage array runs an older release: upgrade it".to_owned()),
+            _ => error,
+        };
+        let caller: Caller =
+            client.request(Method::GET, "caller").may_be_stale().send().await.map_err(explain)?;
+        let identity = Identity::new(name, &caller);
+        let (portals, timeout) = (settings.portals.clone(), Duration::from_secs(settings.timeout_seconds));
+        Ok(Self { client, machine, caller, identity, portals, timeout })
+    }
+
+    /// The client of the cluster's API.
+    #[must_use]
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The token's name, role and scope.
+    #[must_use]
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// The host's names in the cluster.
+    #[must_use]
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Creates the host in the cluster, unless it exists. It gets CHAP secrets at once, because a host without them would
+    /// admit anyone who knows its initiator name.
+    ///
+    /// # Errors
+    /// If another scope or an administrator has a host of this name.
+    pub async fn register(&self) -> Result<(), HostError> {
+        let _lock = self.lock("sessions").await?;
+        let Identity { host, initiator } = &self.identity;
+        let created = self.client.request(Method::POST, "named-hosts").repeatable();
+        created.body(json!({ "name": host, "initiators": [initiator] })).run().await?;
+        if self.sessions().is_empty() && self.luns().await?.sessions == 0 {
+            self.set_chap(&iscsi::Chap::random()?).await?;
+        }
+        Ok(())
+    }
+
+    /// The host's LUNs, with every change so far.
+    async fn luns(&self) -> Result<HostLuns, ApiError> {
+        self.client.get(self.luns_path()).await
+    }
+
+    /// The same, or none if the host is not registered. A scoped token cannot tell that from a refusal.
+    async fn luns_if_registered(&self) -> Result<Option<HostLuns>, ApiError> {
+        match self.luns().await {
+            Err(error) if matches!(error.status(), Some(403 | 404)) => Ok(None),
+            luns => luns.map(Some),
+        }
+    }
+
+    fn luns_path(&self) -> String {
+        format!("named-hosts/{}/luns", self.identity.host)
+    }
+
+    fn access_path(&self, volume: &str) -> String {
+        format!("volumes/{}/access/host:{}", gemel_client::escaped(volume), self.identity.host)
+    }
+
+    fn sessions(&self) -> Vec<sysfs::Session> {
+        self.machine.sysfs().sessions(&self.identity.initiator)
+    }
+
+    fn not_mapped(&self, volume: &str) -> HostError {
+        HostError::NotMapped { volume: volume.to_owned(), host: self.identity.host.clone() }
+    }
+}
+
+/// The multipath device of the volume with this WWID.
+#[must_use]
+pub fn device_of(wwid: &str) -> PathBuf {
+    format!("/dev/disk/by-id/dm-uuid-mpath-{wwid}").into()
+}
+
+/// How often to look again while waiting for the kernel, udev or multipathd.
+const POLL: Duration = Duration::from_millis(50);

@@ -1,0 +1,154 @@
+//! Sets up iSCSI, multipath, udev and LVM on a host, for gemel's disks only. Nothing is restarted.
+
+use std::path::Path;
+
+use rustix::fs::FlockOperation;
+
+use crate::{HostError, Machine, Owner};
+
+impl Machine {
+    /// Installs the settings and starts the services. After the first time since booting, this only compares files.
+    ///
+    /// # Errors
+    /// If open-iscsi or multipath is missing or does not start.
+    pub async fn prepare(&self) -> Result<(), HostError> {
+        let multipath = multipath_settings();
+        let applied = [multipath.as_str(), UDEV_RULES].concat();
+        let files = [(MULTIPATH_FILE, multipath.as_str()), (UDEV_FILE, UDEV_RULES), (APPLIED_FILE, &applied)];
+        let is_current = || {
+            files
+                .iter()
+                .all(|(path, text)| std::fs::read(self.path(path)).is_ok_and(|own| own == text.as_bytes()))
+        };
+        if is_current() {
+            return Ok(());
+        }
+        let _lock = self.lock("setup", FlockOperation::NonBlockingLockExclusive).await?;
+        if is_current() {
+            return Ok(());
+        }
+        self.remove(APPLIED_FILE)?;
+        self.run(&["iscsiadm", "--version"]).await?;
+        self.install(MULTIPATH_FILE, &multipath)?;
+        self.install(UDEV_FILE, UDEV_RULES)?;
+        if !self.path("/etc/multipath.conf").exists() {
+            // RHEL does not start multipathd without it.
+            self.install("/etc/multipath.conf", MINIMAL_SETTINGS)?;
+        }
+        if self.path("/run/systemd/system").exists() {
+            self.run(&["systemctl", "start", "iscsid", "multipathd"]).await?;
+        }
+        self.multipathd(&["reconfigure"]).await?;
+        self.run(&["udevadm", "control", "--reload"]).await?;
+        self.install(APPLIED_FILE, &applied).map(drop)
+    }
+
+    /// Keeps the host's LVM from seeing the volume groups of guests. Does nothing on a host without LVM.
+    ///
+    /// # Errors
+    /// If the filter cannot be added. The configuration is then as it was.
+    pub async fn hide_guests_from_lvm(&self) -> Result<(), HostError> {
+        let read = || std::fs::read_to_string(self.path(LVM_FILE)).ok().filter(|text| !has_filter(text));
+        if read().is_none() {
+            return Ok(());
+        }
+        let _lock = self.lock("setup", FlockOperation::NonBlockingLockExclusive).await?;
+        let Some(before) = read() else { return Ok(()) };
+        self.install(LVM_FILE, &with_filter(&before))?;
+        match self.run(&["lvmconfig", "devices/global_filter"]).await {
+            Ok(filter) if filter.contains(LVM_FILTER) => Ok(()),
+            _ => {
+                self.install(LVM_FILE, &before)?;
+                Err(HostError::Local(format!("add {LVM_FILTER} at the start of global_filter in {LVM_FILE}")))
+            }
+        }
+    }
+}
+
+/// The directory of the links that have the volumes' names.
+pub(crate) fn link_directory(owner: Owner) -> &'static str {
+    match owner {
+        Owner::Host => "/dev/gemel",
+        Owner::Guest => "/dev/gemel-guest",
+    }
+}
+
+/// The file by which udev knows a guest's disk.
+pub(crate) fn guest_marker(wwid: &str) -> String {
+    Path::new("/run/gemel-initiator/guests").join(format!("mpath-{wwid}")).display().to_string()
+}
+
+/// The section for gemel's disks, without the defaults that would apply to others.
+fn multipath_settings() -> String {
+    let shipped = include_str!("../../../../deploy/hosts/multipath-gemel.conf");
+    format!("{MULTIPATH_HEAD}{}", &shipped[shipped.find("devices {").unwrap_or(0)..])
+}
+
+fn active_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with('#'))
+}
+
+fn has_filter(text: &str) -> bool {
+    active_lines(text).any(|line| line.contains(LVM_FILTER))
+}
+
+/// Puts the pattern at the start of each `global_filter`, or adds one.
+fn with_filter(text: &str) -> String {
+    let is_filter = |line: &str| line.trim_start().starts_with("global_filter") && line.contains('[');
+    if text.lines().any(is_filter) {
+        let changed = |line: &str| match is_filter(line) {
+            true => line.replacen('[', &format!("[ {LVM_FILTER}, "), 1),
+            false => line.to_owned(),
+        };
+        return text.split_inclusive('\n').map(changed).collect();
+    }
+    format!("{text}\ndevices {{\n\tglobal_filter = [ {LVM_FILTER} ]\n}}\n")
+}
+
+const MULTIPATH_FILE: &str = "/etc/multipath/conf.d/gemel-initiator.conf";
+const MULTIPATH_HEAD: &str = "\
+# Written by gemel. Put changes into a file whose name sorts after this one.
+blacklist_exceptions {
+    wwid \"^3602676d\"
+    device {
+        vendor  \"GEMEL\"
+        product \"VOLUME\"
+    }
+}
+";
+const MINIMAL_SETTINGS: &str =
+    "# Written by gemel, because there was none. See also /etc/multipath/conf.d.\n";
+const UDEV_FILE: &str = "/etc/udev/rules.d/59-gemel-guests.rules";
+const UDEV_RULES: &str = "\
+# Written by gemel: the host does not look for partitions, RAID members or volume groups on the disks of guests.
+SUBSYSTEM==\"block\", ENV{DM_UUID}==\"mpath-3602676d*\", TEST==\"/run/gemel-initiator/guests/$env{DM_UUID}\", \\
+  ENV{DM_NOSCAN}=\"1\", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}=\"1\", ENV{DM_SUBSYSTEM_UDEV_FLAG1}=\"1\", \\
+  ENV{ID_FS_TYPE}=\"\", OPTIONS:=\"nowatch\"
+";
+/// What the services have loaded since the machine booted.
+const APPLIED_FILE: &str = "/run/gemel-initiator/applied";
+const LVM_FILE: &str = "/etc/lvm/lvm.conf";
+const LVM_FILTER: &str = "\"r|^/dev/gemel-guest/|\"";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_filter_of_lvm_keeps_its_other_patterns() {
+        let proxmox = "devices {\n\t# global_filter = [ \"a|.*|\" ]\n}\ndevices {\n\t global_filter=[\"r|/dev/zd.*|\"]\n}\n";
+        let changed = with_filter(proxmox);
+        assert_eq!(changed, proxmox.replace("=[", &format!("=[ {LVM_FILTER}, ")));
+        assert!(has_filter(&changed) && !has_filter(proxmox) && has_filter(&with_filter("devices {\n}\n")));
+    }
+
+    #[test]
+    fn multipath_is_set_up_for_no_other_disks() {
+        let settings = multipath_settings();
+        assert!(
+            settings.contains("prio")
+                && !settings.contains("defaults")
+                && !settings.contains("find_multipaths")
+        );
+    }
+}

@@ -1,0 +1,248 @@
+//! What the kernel knows of iSCSI sessions, SCSI disks, multipath devices and mounts.
+//!
+//! Reading never waits for a disk. Writing can, so it runs on a thread of its own, with a timeout.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::HostError;
+use crate::iscsi::Chap;
+use crate::machine::file_error;
+
+pub(crate) struct Sysfs(PathBuf);
+
+/// An iSCSI session.
+#[derive(Clone, Debug)]
+pub(crate) struct Session {
+    pub(crate) id: u32,
+    pub(crate) target: String,
+    pub(crate) portal: Option<SocketAddr>,
+    pub(crate) is_logged_in: bool,
+    directory: PathBuf,
+}
+
+/// A SCSI device: one path to a LUN.
+#[derive(Clone, Debug)]
+pub(crate) struct Device {
+    pub(crate) lun: u16,
+    /// Such as `sdb`; `None` until the disk driver has it, or if it is no disk.
+    pub(crate) name: Option<String>,
+    /// As it was when the device was scanned.
+    pub(crate) wwid: Option<String>,
+    directory: PathBuf,
+}
+
+/// A multipath device.
+#[derive(Clone, Debug)]
+pub(crate) struct Map {
+    /// Such as `dm-3`.
+    pub(crate) node: String,
+    /// The WWID or an alias.
+    pub(crate) name: String,
+    pub(crate) size_bytes: u64,
+    pub(crate) is_read_only: bool,
+    /// The names of its SCSI devices.
+    pub(crate) paths: Vec<String>,
+    /// `MAJOR:MINOR`.
+    pub(crate) number: String,
+}
+
+/// A line of `/proc/self/mountinfo`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mount {
+    /// `MAJOR:MINOR` of the file system.
+    pub device: String,
+    /// The mounted directory or file, within its file system.
+    pub root: PathBuf,
+    /// Where it is mounted.
+    pub point: PathBuf,
+    /// Whether it was mounted read-only.
+    pub is_read_only: bool,
+    /// The type of the file system.
+    pub kind: String,
+}
+
+impl Sysfs {
+    pub(crate) fn at(root: PathBuf) -> Self {
+        Self(root)
+    }
+
+    /// The initiator name of each session.
+    pub(crate) fn initiators(&self) -> impl Iterator<Item = String> + use<> {
+        entries(&self.0.join("class/iscsi_session"))
+            .filter_map(|(_, session)| read(&session, "initiatorname"))
+    }
+
+    pub(crate) fn sessions(&self, initiator: &str) -> Vec<Session> {
+        let session = |(name, directory): (String, PathBuf)| {
+            read(&directory, "initiatorname").filter(|own| own == initiator)?;
+            let id: u32 = name.strip_prefix("session")?.parse().ok()?;
+            let connection = self.0.join(format!("class/iscsi_connection/connection{id}:0"));
+            let ip = read(&connection, "persistent_address").and_then(|text| text.parse::<IpAddr>().ok());
+            let port = read(&connection, "persistent_port").and_then(|text| text.parse().ok());
+            Some(Session {
+                id,
+                target: read(&directory, "targetname")?,
+                portal: ip.zip(port).map(SocketAddr::from),
+                is_logged_in: read(&directory, "state")? == "LOGGED_IN",
+                directory,
+            })
+        };
+        entries(&self.0.join("class/iscsi_session")).filter_map(session).collect()
+    }
+
+    /// The multipath device of a volume.
+    pub(crate) fn map(&self, wwid: &str) -> Option<Map> {
+        let uuid = format!("mpath-{wwid}");
+        let is_it = |(name, directory): &(String, PathBuf)| {
+            name.starts_with("dm-") && read(directory, "dm/uuid").is_some_and(|own| own == uuid)
+        };
+        let (node, directory) = entries(&self.0.join("block")).find(is_it)?;
+        Some(Map {
+            node,
+            name: read(&directory, "dm/name")?,
+            size_bytes: size_bytes(&directory),
+            is_read_only: read(&directory, "ro")? == "1",
+            paths: entries(&directory.join("slaves"))
+                .filter(|(_, link)| link.exists())
+                .map(|(name, _)| name)
+                .collect(),
+            number: read(&directory, "dev")?,
+        })
+    }
+}
+
+impl Session {
+    pub(crate) fn devices(&self) -> Vec<Device> {
+        let targets = entries(&self.directory.join("device")).filter(|(name, _)| name.starts_with("target"));
+        let device = |(address, directory): (String, PathBuf)| {
+            let number: u64 = address.split(':').nth(3)?.parse().ok()?;
+            let wwid =
+                read(&directory, "wwid").and_then(|text| Some(format!("3{}", text.strip_prefix("naa.")?)));
+            Some(Device {
+                lun: u16::try_from(number & !FLAT_SPACE).ok()?,
+                name: entries(&directory.join("block")).next().map(|(name, _)| name),
+                wwid: wwid.filter(|wwid| gemel_client::is_wwid(wwid)),
+                directory,
+            })
+        };
+        targets.flat_map(|(_, target)| entries(&target)).filter_map(device).collect()
+    }
+
+    /// The secrets with which it logs in again after a failure.
+    pub(crate) fn chap(&self) -> Option<Chap> {
+        let secret =
+            |name| read(&self.directory, name).filter(|secret| secret != "(null)" && !secret.is_empty());
+        Some(Chap { incoming: secret("password")?, outgoing: secret("password_in")? })
+    }
+
+    /// Looks for one LUN, and for no other.
+    pub(crate) async fn scan(&self, lun: u16) -> Result<(), HostError> {
+        let gone = |error| file_error(&self.directory, &error);
+        let session = self.directory.join("device").canonicalize().map_err(gone)?;
+        let host = session.parent().unwrap_or(&session);
+        let file = host.join("scsi_host").join(host.file_name().unwrap_or_default()).join("scan");
+        let number = if lun < 256 { u64::from(lun) } else { u64::from(lun) | FLAT_SPACE };
+        write(file, format!("- - {number}")).await
+    }
+}
+
+impl Device {
+    pub(crate) fn is_running(&self) -> bool {
+        read(&self.directory, "state").is_some_and(|state| state == "running")
+    }
+
+    pub(crate) fn is_offline(&self) -> bool {
+        read(&self.directory, "state").is_some_and(|state| state == "offline")
+    }
+
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.name.as_ref().map_or(0, |name| size_bytes(&self.directory.join("block").join(name)))
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.name
+            .as_ref()
+            .is_some_and(|name| read(&self.directory, &format!("block/{name}/ro")).as_deref() == Some("1"))
+    }
+
+    /// Reads the size again.
+    pub(crate) async fn rescan(&self) -> Result<(), HostError> {
+        write(self.directory.join("rescan"), "1".to_owned()).await
+    }
+
+    pub(crate) async fn delete(&self) -> Result<(), HostError> {
+        let deleted = write(self.directory.join("delete"), "1".to_owned()).await;
+        if self.directory.exists() { deleted } else { Ok(()) }
+    }
+}
+
+/// The mounts that this process sees, oldest first.
+///
+/// # Errors
+/// If the kernel's list cannot be read.
+pub fn mounts() -> Result<Vec<Mount>, HostError> {
+    let text = std::fs::read("/proc/self/mountinfo");
+    let text = text.map_err(|error| HostError::Local(format!("cannot read the list of mounts: {error}")))?;
+    Ok(String::from_utf8_lossy(&text).lines().filter_map(mount).collect())
+}
+
+fn mount(line: &str) -> Option<Mount> {
+    let (own, file_system) = line.split_once(" - ")?;
+    let [_, _, device, root, point, options, ..] = Vec::from_iter(own.split(' '))[..] else { return None };
+    let path = |text: &str| {
+        let text = text.strip_suffix("//deleted").unwrap_or(text);
+        text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\").into()
+    };
+    Some(Mount {
+        device: device.to_owned(),
+        root: path(root),
+        point: path(point),
+        is_read_only: options.split(',').any(|option| option == "ro"),
+        kind: file_system.split(' ').next()?.to_owned(),
+    })
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()))
+}
+
+fn read(directory: &Path, name: &str) -> Option<String> {
+    std::fs::read_to_string(directory.join(name)).ok().map(|text| text.trim().to_owned())
+}
+
+fn size_bytes(block: &Path) -> u64 {
+    read(block, "size").and_then(|text| text.parse::<u64>().ok()).unwrap_or(0) * 512
+}
+
+async fn write(file: PathBuf, text: String) -> Result<(), HostError> {
+    let (sender, written) = tokio::sync::oneshot::channel();
+    let own = file.clone();
+    // Not a task of the runtime, which would wait for it when the program ends.
+    std::thread::spawn(move || sender.send(std::fs::write(own, text)));
+    let written = tokio::time::timeout(WRITE_TIMEOUT, written).await.ok().and_then(Result::ok);
+    written
+        .unwrap_or_else(|| Err(std::io::ErrorKind::TimedOut.into()))
+        .map_err(|error| file_error(&file, &error))
+}
+
+/// Linux keeps the addressing method in the numbers of LUNs from 256 on (SAM-5 section 4.7.7).
+const FLAT_SPACE: u64 = 0x4000;
+const WRITE_TIMEOUT: Duration = Duration::from_secs(45);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_is_read_with_its_escapes() {
+        let line = r"41 25 0:5 /dm-3//deleted /var/a\040b ro,relatime shared:2 master:1 - devtmpfs udev rw";
+        let (device, kind) = ("0:5".to_owned(), "devtmpfs".to_owned());
+        assert_eq!(
+            mount(line),
+            Some(Mount { device, root: "/dm-3".into(), point: "/var/a b".into(), is_read_only: true, kind })
+        );
+    }
+}

@@ -1,0 +1,34 @@
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata:
+  name: csi.gemel.io
+spec:
+  attachRequired: true
+  fsGroupPolicy: File
+  volumeLifecycleModes: [Persistent]
+{{- range $name, $class := .Values.storageClasses }}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: {{ $name }}
+  annotations:
+    storageclass.kubernetes.io/is-default-class: {{ $class.default | default false | quote }}
+provisioner: csi.gemel.io
+allowVolumeExpansion: true
+reclaimPolicy: {{ $class.reclaimPolicy | default "Delete" }}
+mountOptions: {{ $class.mountOptions | default list | toJson }}
+parameters:
+  {{- range $key, $value := $class.parameters }}
+  {{ $key }}: {{ kindIs "float64" $value | ternary (int64 $value) $value | quote }}
+  {{- end }}
+{{- end }}
+{{- if .Values.snapshots }}
+---
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: gemel
+driver: csi.gemel.io
+deletionPolicy: Delete
+{{- end }}

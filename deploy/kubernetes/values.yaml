@@ -1,0 +1,51 @@
+# Both storage nodes, as HOST or HOST:PORT. Required.
+api: []
+# The SHA-256 fingerprint of the cluster's CA. Required.
+fingerprint: ""
+# The iSCSI addresses to use, with one of each storage node. Default: those in the networks of each Kubernetes node.
+portals: []
+
+# The secret with the API tokens, which must have the same scope. Its key `controller` has one with the role
+# administrator, and `node` one with the role operator.
+tokenSecret: gemel-csi
+
+# The image that was built from the Dockerfile beside this file. Required.
+image: ""
+imagePullSecrets: []
+
+sidecars:
+  # Where the images of Kubernetes SIG Storage come from, as REGISTRY/sig-storage. Required.
+  repository: ""
+  provisioner: v5.3.0
+  attacher: v4.9.0
+  resizer: v1.14.0
+  snapshotter: v8.3.0
+  healthMonitor: v0.15.0
+
+# These need the snapshot controller and its resource definitions.
+snapshots: false
+groupSnapshots: false
+# Changing a volume's tier, limits and policy needs this feature of Kubernetes.
+volumeAttributesClasses: false
+# Events on claims whose volumes are not in sync.
+healthMonitor: false
+
+kubeletDirectory: /var/lib/kubelet
+
+controller:
+  replicas: 2
+  nodeSelector: {}
+  tolerations: []
+node:
+  nodeSelector: {}
+  tolerations:
+    - operator: Exists
+
+# By name. Parameters: mirrored, tier, iops, bandwidth, policy and csi.storage.k8s.io/fstype.
+storageClasses:
+  gemel:
+    default: false
+    reclaimPolicy: Delete
+    mountOptions: []
+    parameters:
+      csi.storage.k8s.io/fstype: ext4

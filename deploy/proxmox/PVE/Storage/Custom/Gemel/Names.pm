@@ -1,0 +1,42 @@
+package PVE::Storage::Custom::Gemel::Names;
+
+# The names of disks in Proxmox and in the array. Each follows from the other, so renaming a disk is one step.
+#
+# In the array, a name is PREFIX.NAME. A dot stands before what the array does not allow: `.a` is `A`, `.0` is `_`, `.1` is
+# `.`, and `.2` is a `-` at the end.
+
+use 5.036;
+use Exporter qw(import);
+
+our @EXPORT_OK = qw(array_name default_prefix parse_name proxmox_name);
+
+my %ESCAPED = (q{_} => '0', q{.} => '1', q{-} => '2', map { uc() => $_ } 'a' .. 'z');
+my %UNESCAPED = reverse %ESCAPED;
+my $REST = qr/[\w.-]+/xa;
+
+# The parts of a volume's name in Proxmox, untainted. That of a linked clone starts with its template's.
+sub parse_name ($volname) {
+    my ($base, $base_vmid, $name, $kind, $vmid) =
+        $volname =~ m{\A (?: (base-(\d+)-$REST) / )? ((vm|base)-(\d+)-$REST) \z}xa
+        or die "'$volname' is not the name of a gemel disk\n";
+    return { name => $name, vmid => $vmid, base => $base, base_vmid => $base_vmid, is_base => $kind eq 'base' };
+}
+
+sub array_name ($prefix, $name) {
+    my ($checked) = $prefix =~ /\A ([a-z\d][a-z\d-]*) \z/xa or die "the gemel-prefix '$prefix' is invalid\n";
+    return "$checked." . $name =~ s/([[:upper:]_.] | -\z)/.$ESCAPED{$1}/gxar;
+}
+
+# Returns nothing for the name of any other volume.
+sub proxmox_name ($prefix, $array_name) {
+    my ($escaped) = $array_name =~ /\A \Q$prefix\E [.] ((?:vm|base)-\d+-$REST) \z/xa or return;
+    my $name = $escaped =~ s{[.](.)}{$UNESCAPED{$1} // q{}}gexr;
+    return if array_name($prefix, $name) ne $array_name;
+    return $name;
+}
+
+sub default_prefix ($storeid) {
+    return substr lc($storeid) =~ s/[^a-z\d]/-/gxar, 0, 24;
+}
+
+1;
