@@ -21,13 +21,12 @@ mod platform;
 mod ports;
 #[path = "../tests/support/service/mod.rs"]
 mod service;
-#[path = "../tests/support/web/mod.rs"]
-mod web;
 
 use std::process::Command;
 use std::time::Instant;
 
 use futures::future::join_all;
+use gemel_counterparts::web;
 use gemel_csi::proto::controller_client::ControllerClient;
 use gemel_csi::proto::node_client::NodeClient;
 use gemel_csi::proto::{Empty, Mode};

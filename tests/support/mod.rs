@@ -2,7 +2,6 @@
 
 pub mod browser;
 pub mod cluster;
-pub mod conformance;
 pub mod demo;
 pub mod guest;
 pub mod host;
@@ -16,7 +15,5 @@ pub mod ports;
 pub mod service;
 pub mod site;
 pub mod visit;
-#[cfg(target_arch = "x86_64")]
-pub mod volatile_disks;
-pub mod web;
-pub mod webhook;
+
+pub use gemel_counterparts::*;

@@ -1,7 +1,7 @@
 //! Conformance: all of libiscsi's `iscsi-test-cu` against a real `gemeld`, over two paths on volumes with 512-byte
 //! sectors (with physical blocks of 512 and of 4096 bytes) and over one path on a volume with 4 KiB sectors.
 //!
-//! It fails if a test fails; if a run skips all or part of a test that `tests/support/conformance/skips.txt` does not
+//! It fails if a test fails; if a run skips all or part of a test that `crates/testing/counterparts/src/skips.txt` does not
 //! list for that run; if a listed skip does not happen; and if `docs/internals/conformance-results.md` is out of date
 //! (`UPDATE_DOCS=1` rewrites it).
 //!
@@ -144,7 +144,7 @@ fn check_documentation(table: &str) {
 const DOCUMENT_HEAD: &str = "# Conformance: iscsi-test-cu\n\n\
     What the whole of libiscsi's `iscsi-test-cu` (Debian's libiscsi-bin) with `--dataloss --allow-sanitize` says about\n\
     `gemeld`. `tests/system/conformance.rs` runs it and holds this page; the reasons for skips are those of\n\
-    `tests/support/conformance/skips.txt`. Each test of the Sanitize suite gets sessions of its own, because the tool does not\n\
+    `crates/testing/counterparts/src/skips.txt`. Each test of the Sanitize suite gets sessions of its own, because the tool does not\n\
     release a reservation that it takes on the second path. GetLBAStatus.UnmapSingle is run on volumes with one logical\n\
     block in a physical one: with eight it asks for the status at *i*+1 and expects a descriptor that begins at *i*+8,\n\
     where SBC-3 demands that the first descriptor begins at the address that was asked for.\n\n";

@@ -2,7 +2,7 @@
 //! whose commands are forwarded, and over both at once, in both orders. The reservation suites run again after the
 //! primary has been killed, and once more when it is back and forwards commands.
 //!
-//! It fails if a test fails, or if a test is skipped that `tests/support/conformance/skips.txt` does not list for 512e
+//! It fails if a test fails, or if a test is skipped that `crates/testing/counterparts/src/skips.txt` does not list for 512e
 //! volumes. Tests that need two paths may be skipped in runs with one path. As in `tests/system/conformance.rs`,
 //! GetLBAStatus.UnmapSingle is left out and the Sanitize suite runs test by test.
 

@@ -3,7 +3,8 @@
 set -eu
 mount --make-rshared /
 mount -t cgroup2 none /sys/fs/cgroup
-mkdir -p /var/lib/kubelet /var/lib/containerd /var/log /etc/cni/net.d
+mkdir -p /dev/shm /dev/pts /var/lib/kubelet /var/lib/containerd /var/log /etc/cni/net.d
+mount -t tmpfs none /dev/shm
 mount -t tmpfs none /var/lib/kubelet
 mount -t tmpfs none /var/lib/containerd
 touch /etc/resolv.conf /etc/hosts

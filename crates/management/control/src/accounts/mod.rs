@@ -8,10 +8,11 @@
 //! - Password guessing is rate-limited, whichever user it targets, without slowing down other clients.
 //! - No secret is logged.
 
-pub mod key;
 pub mod password;
 mod second_factor;
-mod throttle;
+
+pub use gemel_authentication::key;
+use gemel_authentication::throttle;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

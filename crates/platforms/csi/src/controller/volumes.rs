@@ -33,7 +33,9 @@ impl Controller {
             _ => 0,
         };
         let size_bytes = size_in(range, floor)?;
-        let volume = match self.namesake(&name).await? {
+        let known = self.namesake(&name).await?;
+        let is_new = known.is_none();
+        let volume = match known {
             Some(known) => {
                 let fits = size_in(range, known.size_bytes)
                     .is_ok_and(|size| size == known.size_bytes || source != NO_SOURCE);
@@ -63,8 +65,8 @@ impl Controller {
         };
         // A clone gets its settings only now. So does a volume whose creation was interrupted.
         let volume = match self.complete(&volume, &parameters, size_bytes).await {
-            Err(refusal) if refusal.code() == tonic::Code::InvalidArgument => {
-                // Kubernetes takes this refusal to mean that no volume exists. One that hosts use is not deleted.
+            Err(refusal) if is_new && refusal.code() == tonic::Code::InvalidArgument => {
+                // Kubernetes takes this refusal to mean that no volume exists.
                 let _ = self.client.request(Method::DELETE, format!("volumes/{}", volume.wwid)).run().await;
                 return Err(refusal);
             }

@@ -10,12 +10,12 @@ use toml::{Table, Value};
 /// The crates in layers. A crate may depend only on crates of earlier layers.
 const LAYERS: &[&[&str]] = &[
     &["message"],
-    &["base", "service", "admission", "threads", "protocol-model"],
+    &["base", "service", "admission", "threads", "protocol-model", "counterparts"],
     &["store-api", "disk", "iscsi", "test-support", "client"],
     &["array", "volume", "testkit", "load", "initiator"],
     &["map"],
     &["store", "scsi", "mirror", "cluster"],
-    &["pair", "replication", "rpc", "peer", "store-sim"],
+    &["pair", "replication", "rpc", "peer", "store-sim", "authentication"],
     &["mirror-stream", "witness", "image", "cluster-sim", "csi"],
     &["node"],
     &["data-plane", "control", "cli"],

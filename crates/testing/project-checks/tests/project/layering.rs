@@ -20,7 +20,7 @@ const RESERVED: &[(&str, &[&str])] = &[
     ("socket2", &[EDGE]),
     ("io_uring", &["disk"]),
     ("libc", &["disk", "service", "mirror-stream", "node", "data-plane", "control", "cli", "load"]),
-    ("std::net", &[EDGE]),
+    ("std::net", &[EDGE, "authentication"]),
     ("std::env", &[EDGE]),
     ("std::process", &[EDGE]),
     ("std::fs", &[EDGE, "disk"]),
@@ -31,7 +31,7 @@ const RESERVED: &[(&str, &[&str])] = &[
     ("rcgen", &["peer"]),
     ("p256", &["peer"]),
     ("webpki", &["peer"]),
-    ("getrandom", &[EDGE]),
+    ("getrandom", &[EDGE, "authentication"]),
 ];
 const EDGE: &str = "an edge";
 const EDGES: &[&str] = &[
@@ -59,7 +59,7 @@ const EDGES: &[&str] = &[
 ];
 /// Crates for tests, which use what they need.
 const FOR_TESTS: &[&str] =
-    &["test-support", "testkit", "store-sim", "cluster-sim", "rescue-sim", "protocol-model"];
+    &["test-support", "testkit", "store-sim", "cluster-sim", "rescue-sim", "protocol-model", "counterparts"];
 
 /// Lines above which a file has to say why it is not split, in a line that starts with this marker.
 const MAX_FILE_LINES: usize = 800;

@@ -1,7 +1,5 @@
 //! A small HTTPS client for the console's tests. It trusts the certificates in one file, and keeps the session cookie.
 
-#![allow(dead_code)] // each test binary uses a part
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;

@@ -1,7 +1,5 @@
 //! A webhook that receives the alerts of real nodes.
 
-#![allow(dead_code)] // each test binary uses a part
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU16, Ordering};

@@ -1,0 +1,4 @@
+//! The keys by which callers prove who they are, and the limit on guessing. The accounts themselves are in `gemel-control`.
+
+pub mod key;
+pub mod throttle;

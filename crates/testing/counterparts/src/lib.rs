@@ -1,0 +1,8 @@
+//! What the system tests put opposite the programs: clients, servers and disks. None of it uses gemel's own code.
+
+#![allow(missing_docs, clippy::unwrap_used)] // what fails here fails the test
+
+pub mod conformance;
+pub mod volatile_disks;
+pub mod web;
+pub mod webhook;
