@@ -18,7 +18,7 @@ impl Host {
     /// Maps a volume or `VOLUME@SNAPSHOT` to this host, and attaches it. Returns the disk with a link that has its name.
     ///
     /// # Errors
-    /// A volume that was not mapped before is then unmapped again.
+    /// A volume that was not attached before is then unmapped again.
     pub async fn attach(&self, volume: &str, is_read_only: bool, owner: Owner) -> Result<Disk, HostError> {
         self.machine.prepare().await?;
         if self.luns_if_registered().await?.is_none() {
