@@ -21,7 +21,8 @@ impl Host {
     /// A volume that was not attached before is then unmapped again.
     pub async fn attach(&self, volume: &str, is_read_only: bool, owner: Owner) -> Result<Disk, HostError> {
         self.machine.prepare().await?;
-        if self.luns_if_registered().await?.is_none() {
+        // Without a session, an earlier registration may have ended before it set the CHAP secrets.
+        if self.sessions().is_empty() || self.luns_if_registered().await?.is_none() {
             self.register().await?;
         }
         let users = self.use_sessions().await?;

@@ -111,6 +111,10 @@ fn probe(device: &Path, size_bytes: u64, marker: &[u8]) -> io::Result<Probe> {
         (.., [0x53, 0xef]) => Some(FileSystem::Ext4),
         _ => None,
     };
+    // An interrupted mkfs leaves nothing else in the first block, so something has used the volume since.
+    if file_system.is_none() && !first.starts_with(b"XFSB") && first != [0; BLOCK_BYTES] {
+        return Ok(Probe { file_system, markers: Vec::new() });
+    }
     let mut markers = Vec::new();
     for offset in offsets(size_bytes) {
         markers.extend((read(offset)? == marker).then_some(offset));
@@ -166,5 +170,8 @@ mod tests {
                 Probe { file_system, markers: vec![7 << 20, 13 << 20] }
             );
         }
+        write_blocks(file.path(), [0], b"LUKS").unwrap();
+        write_blocks(file.path(), [EXT4_MAGIC as u64], &[0, 0]).unwrap();
+        assert_eq!(probe(file.path(), size, &own).unwrap(), Probe { file_system: None, markers: vec![] });
     }
 }
