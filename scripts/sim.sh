@@ -14,12 +14,14 @@ failed=0
 for world in ${WORLD:-store cluster replication}; do
     log="$logs/sim-$world.log"
     case $world in
-        store) set -- -p gemel-store-sim --test store random ;;
-        cluster) set -- -p gemel-cluster-sim random_runs_of_the_cluster ;;
-        replication) set -- -p gemel-cluster-sim random_runs_of_two_sites ;;
+        store) set -- --test store random ;;
+        cluster) set -- --lib random_runs_of_the_cluster ;;
+        replication) set -- --lib random_runs_of_two_sites ;;
         *) echo "unknown WORLD $world: use store, cluster or replication" >&2 && exit 2 ;;
     esac
-    { cargo test --locked "$@" -- --nocapture 2>&1 || echo "the run failed"; } | tee "$log"
+    # `--workspace` selects the features that `make test` builds with, so that nothing is compiled twice.
+    { cargo test --locked --workspace "$@" -- --nocapture 2>&1 || echo "the run failed"; } |
+        grep --line-buffered -v -e '^$' -e '^ *Running unittests' -e '^running 0 tests' -e ' 0 passed; 0 failed' | tee "$log"
     grep -q '^the run failed$' "$log" && status=1
     count=$(sed -n 's/^.*: [0-9]* seeds, \([0-9]*\) failed$/\1/p' "$log" | tail -1)
     failed=$((failed + ${count:-1}))
