@@ -20,10 +20,15 @@ fn a_host_attaches_grows_and_detaches_through_the_loss_of_a_node() {
     }
     let mut run = |script: &str| host.run(&format!("exec 2>&1; {FAILS}{script}"));
     assert!(run("fails gemel initiator attach demo").contains("no volume demo"));
+    run("mkdir -p /usr/local/sbin; cd /usr/local/sbin; real=$(command -v iscsiadm)
+         printf '#!/bin/sh\\necho \"$*\" >>/tmp/arguments; exec %s \"$@\"' $real >iscsiadm; chmod +x iscsiadm; cd /");
     run(
         "gemel initiator attach data & one=$!; gemel initiator attach data & two=$!; gemel initiator attach gone; wait $one; wait $two",
     );
     assert_eq!(run("gemel initiator list").matches("a, b").count(), 2);
+    run(
+        "grep -q password /tmp/arguments; cat /sys/class/iscsi_session/*/password* | fails grep -F -f - /tmp/arguments",
+    );
     let hosts = pair.list("a", &["host", "list"]);
     assert!(
         hosts.len() == 1 && hosts[0]["chap"] == true && hosts[0]["paths"].as_array().unwrap().len() == 2,

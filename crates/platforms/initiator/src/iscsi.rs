@@ -3,11 +3,16 @@
 //! The host chooses its own CHAP secrets, for both directions. It keeps them while it has a session, because iscsid logs in
 //! again with what it had. Otherwise it takes new ones, so they need not be stored.
 
+use std::fs::{File, Permissions};
+use std::io::Write;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 
 use futures::future::join_all;
 use serde_json::json;
 
+use crate::machine::file_error;
 use crate::sysfs::Session;
 use crate::{Host, HostError, lock};
 use gemel_client::Method;
@@ -111,19 +116,41 @@ impl Host {
         }
     }
 
-    /// Writes the record from which iscsid logs in.
+    /// Writes the record from which iscsid logs in. All users can see a program's arguments, so iscsiadm gets placeholders
+    /// for the secrets.
     async fn describe(&self, target: &str, portal: SocketAddr, chap: &Chap) -> Result<(), HostError> {
+        let placeholders = Chap::random()?;
         let secrets = [
             ("node.session.auth.username", self.identity.host.as_str()),
-            ("node.session.auth.password", &chap.incoming),
+            ("node.session.auth.password", &placeholders.incoming),
             ("node.session.auth.username_in", TARGET_USER),
-            ("node.session.auth.password_in", &chap.outgoing),
+            ("node.session.auth.password_in", &placeholders.outgoing),
         ];
         let settings = SETTINGS.into_iter().chain(secrets).flat_map(|(key, value)| ["-n", key, "-v", value]);
         if self.node(target, portal, &[], &[]).await.is_err() {
             self.node(target, portal, &["-o", "new"], &[]).await?;
         }
-        self.node(target, portal, &Vec::from_iter(["-o", "update"].into_iter().chain(settings)), &[]).await
+        self.node(target, portal, &Vec::from_iter(["-o", "update"].into_iter().chain(settings)), &[]).await?;
+        let mut records = RECORDS.iter().flat_map(|folder| files(&self.machine.path(folder).join(target)));
+        let record = records.find_map(|file| {
+            let text =
+                std::fs::read_to_string(&file).ok().filter(|text| text.contains(&placeholders.incoming))?;
+            Some((file, text))
+        });
+        let (file, text) = record.ok_or_else(|| {
+            HostError::Local(format!("iscsiadm's record of {target} is not in {}", RECORDS.join(" or ")))
+        })?;
+        let text = text
+            .replace(&placeholders.incoming, &chap.incoming)
+            .replace(&placeholders.outgoing, &chap.outgoing);
+        // In place, so that it keeps its owner and security label, and is never empty.
+        let write = || {
+            let mut record = File::options().write(true).open(&file)?;
+            record.set_permissions(Permissions::from_mode(0o600))?;
+            record.write_all(text.as_bytes())?;
+            record.set_len(text.len() as u64)
+        };
+        write().map_err(|error| file_error(&file, &error))
     }
 
     async fn node(
@@ -139,6 +166,16 @@ impl Host {
     }
 }
 
+/// The files at or below `path`.
+fn files(path: &Path) -> Vec<PathBuf> {
+    match path.read_dir() {
+        Ok(entries) => entries.flatten().flat_map(|entry| files(&entry.path())).collect(),
+        Err(_) => vec![path.to_owned()],
+    }
+}
+
+/// Where the distributions' builds of open-iscsi keep their records.
+const RECORDS: [&str; 2] = ["/etc/iscsi/nodes", "/var/lib/iscsi/nodes"];
 const SETTINGS: [(&str, &str); 10] = [
     ("node.startup", "manual"),
     ("node.conn[0].startup", "manual"),

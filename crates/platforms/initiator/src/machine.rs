@@ -91,7 +91,6 @@ pub async fn run(words: &[&str], codes: &[i32], timeout: Duration) -> Result<Str
     execute(words[0], words, codes, timeout).await
 }
 
-/// An error never has the arguments, which may be secrets.
 async fn execute(name: &str, words: &[&str], codes: &[i32], timeout: Duration) -> Result<String, HostError> {
     let mut command = Command::new(words[0]);
     command.args(&words[1..]).env("PATH", PATH).env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
