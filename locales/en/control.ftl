@@ -585,3 +585,4 @@ volumes-decision = { $count } volumes: { $decision }
 volumes-decision-with-reason = { $count } volumes: { $decision }: { $reason }
 group-member-through-host = initiator { $initiator } is in group { $group } as part of host { $host }: remove host:{ $host } instead
 move-reason-rebalance = automatic rebalancing
+volume-not-blank = volume { $volume } has data, and is not formatted

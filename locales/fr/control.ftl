@@ -584,3 +584,4 @@ volumes-decision = { $count } volumes : { $decision }
 volumes-decision-with-reason = { $count } volumes : { $decision } : { $reason }
 group-member-through-host = l’initiateur { $initiator } fait partie du groupe { $group } par l’hôte { $host } : retirer plutôt host:{ $host }
 move-reason-rebalance = rééquilibrage automatique
+volume-not-blank = le volume { $volume } contient des données et n’est pas formaté

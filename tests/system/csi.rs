@@ -293,7 +293,14 @@ async fn a_node_is_fenced_before_its_volume_goes_elsewhere() {
         })
     };
     let is_blank = || api(&platform, &["GET", &format!("volumes/{id}/allocation")]).1["blank"] == true;
-    assert!(is_blank() && can_write() == [true; 2] && !is_blank());
+    let format = |host: &str| {
+        let body = serde_json::json!({ "host": host }).to_string();
+        api(&platform, &["PUT", &format!("volumes/{id}/formatting"), &body]).1["formatting"] == true
+    };
+    assert!(is_blank() && !format(&k2) && format(&k1) && can_write() == [true; 2] && !is_blank());
+    assert!(format(&k1), "an interrupted mkfs is repeated");
+    controller.controller_publish_volume(publish(&id, &k1, Mode::MultiNodeMultiWriter)).await.unwrap();
+    assert!(!format(&k1), "it has been a raw disk since");
     for _ in 0..2 {
         controller.controller_unpublish_volume(unpublish(&id, &k1)).await.unwrap();
     }

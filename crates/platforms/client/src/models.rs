@@ -42,6 +42,7 @@ pub struct Volumes {
 #[derive(Clone, Debug, Deserialize)]
 pub struct Allocation {
     pub blank: bool,
+    pub formatting: bool,
 }
 
 #[derive(Clone, Debug, Deserialize)]

@@ -150,7 +150,8 @@ impl ControlState {
             true => record.read_only.insert(initiator.clone()),
             false => record.read_only.remove(&initiator),
         };
-        let is_new = record.access.insert(initiator) | is_mode_new;
+        let (id, is_new) = (record.id, record.access.insert(initiator) | is_mode_new);
+        let is_new = is_new | (!is_read_only && self.formatting.remove(&id));
         Ok(match (is_everyone, is_new) {
             (true, is_new) => Outcome::OpenToEveryone { is_new },
             (false, true) => Outcome::Changed,
@@ -167,6 +168,29 @@ impl ControlState {
         let (id, removed) = (record.id, record.deny(initiator));
         self.retire_luns(id, Some(initiator));
         Ok(if removed { Outcome::Changed } else { Outcome::Unchanged })
+    }
+
+    /// Whether the volume holds nothing but what an unfinished formatting has written.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_formatting(&self, volume: &VolumeName) -> bool {
+        self.volume(volume).is_some_and(|record| self.formatting.contains(&record.id))
+    }
+
+    pub(super) fn set_formatting(
+        &mut self,
+        volume: &VolumeName,
+        owner: Option<&AllowedInitiator>,
+    ) -> Result<(), Rejection> {
+        let id = self.volume(volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?.id;
+        let mut formatting = self.formatting.clone();
+        formatting.retain(|other| *other != id && self.volume_by_id(*other).is_some());
+        if let Some(owner) = owner {
+            self.check_exclusive(volume, owner)?;
+            formatting.insert(id);
+        }
+        self.formatting = formatting;
+        Ok(())
     }
 
     pub(super) fn export_snapshot(&mut self, volume: &VolumeName) -> Result<Outcome, Rejection> {

@@ -78,6 +78,9 @@ pub enum HostCommand {
         is_read_only: bool,
         /// Take the LUN although hosts may still know it as another volume.
         force: bool,
+        /// The host completes an unfinished formatting before it uses the volume.
+        #[serde(default, skip_serializing_if = "is_zero")]
+        keeps_formatting: bool,
     },
     /// Revokes access like `DenyInitiator`. The hosts have removed the disk, so its LUN is free at once.
     Release {
@@ -106,6 +109,13 @@ pub enum HostCommand {
         volume: VolumeName,
         /// The host or group.
         owner: AllowedInitiator,
+    },
+    /// Records that a host formats a blank volume, or has finished.
+    SetFormatting {
+        /// The volume.
+        volume: VolumeName,
+        /// The host, which must be the only one that may write. `None` ends the formatting.
+        owner: Option<AllowedInitiator>,
     },
     /// Sets a whole target, from a backup.
     RestoreTarget {
@@ -222,14 +232,17 @@ impl ControlState {
             HostCommand::Remove { name } => next.remove_host(&name),
             HostCommand::ChangeGroup { name, added, removed } => next.change_members(name, &added, &removed),
             HostCommand::SetChap { owner, chap } => next.set_shared_chap(owner, chap),
-            HostCommand::Map { volume, owner, lun, is_read_only, force } => {
+            HostCommand::Map { volume, owner, lun, is_read_only, force, keeps_formatting } => {
+                let kept = keeps_formatting.then(|| next.formatting.clone());
                 next.allow_initiator(&volume, owner.clone(), is_read_only)?;
+                next.formatting.extend(kept.into_iter().flatten());
                 next.map_lun(&volume, owner, lun, force)
             }
             HostCommand::Release { volume, owner } => next.release_lun(&volume, &owner),
             HostCommand::ReleaseRetired { owner, luns } => next.release_retired(&owner, &luns),
             HostCommand::CheckExclusive { volume, owner } => next.check_exclusive(&volume, &owner),
             HostCommand::CheckReleased { volume, owner } => next.check_released(&volume, &owner),
+            HostCommand::SetFormatting { volume, owner } => next.set_formatting(&volume, owner.as_ref()),
             HostCommand::RestoreTarget { owner, target } => next.restore_target(owner, target),
         })
     }

@@ -137,6 +137,12 @@ pub struct ControlState {
     /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     is_rebalancing: bool,
+    /// Counted while `is_rebalancing`. Since format 21.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    displacements: u64,
+    /// Volumes that were blank when a host began to format them, and that nothing else can have written since. Since format 21.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    formatting: BTreeSet<VolumeId>,
 }
 
 impl ControlState {
@@ -172,6 +178,8 @@ impl ControlState {
             second_factors: BTreeMap::new(),
             used_codes: BTreeMap::new(),
             is_rebalancing: false,
+            displacements: 0,
+            formatting: BTreeSet::new(),
         }
     }
 
@@ -256,6 +264,13 @@ impl ControlState {
     #[must_use]
     pub fn is_rebalancing(&self) -> bool {
         self.is_rebalancing
+    }
+
+    /// Grows whenever a volume leaves a node that fails, stops or is in maintenance, if rebalancing is on.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn displacements(&self) -> u64 {
+        self.displacements
     }
 
     /// Encodes the state; equal states give equal bytes. On a single node, the result contains unencrypted secrets.

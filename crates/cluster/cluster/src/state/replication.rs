@@ -285,6 +285,9 @@ impl ControlState {
             }
         }
         for (id, (_, new)) in changes {
+            if new.as_ref().is_some_and(Replication::is_read_only) {
+                self.formatting.remove(&id);
+            }
             if self.is_replica(id) && new.as_ref().is_some_and(|new| new.role == ReplicationRole::Promoted) {
                 self.raise_revision(id, PROMOTION_REVISIONS);
             }

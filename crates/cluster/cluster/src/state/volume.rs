@@ -380,9 +380,17 @@ impl ControlState {
         if !record.allows(transition, &primary, &in_sync) {
             return Err(Rejection::BadTransition { volume });
         }
+        let (former, was_moved) = (record.primary.clone(), record.began_by == Some(Transition::Move));
         let epoch = record.begin(transition, primary, in_sync, first_sequence)?;
         record.reason = reason.chars().take(MAX_REASON).collect();
         record.proposer_life = incarnation;
+        let is_displaced = match transition {
+            Transition::Move => self.nodes.get(&former).is_some_and(|node| node.is_in_maintenance),
+            // A node that stops hands its volumes over first.
+            Transition::Shrink => was_moved,
+            _ => record.primary != former,
+        };
+        self.displacements += u64::from(is_displaced && self.is_rebalancing);
         Ok(Outcome::EpochBegun { epoch })
     }
 

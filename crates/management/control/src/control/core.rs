@@ -12,6 +12,7 @@ use crate::opaque::Opaque;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::format::{LIFECYCLE_FORMAT, SITE_FORMAT};
+use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection, VolumeKind};
 use gemel_message::{Message, message};
@@ -175,6 +176,15 @@ impl Core {
         if present >= needed { Ok(()) } else { Err(Rejection::NewerFormat { needed, present }.into()) }
     }
 
+    /// Ends a host's formatting of the volume, because it has finished or something else is about to write.
+    pub(crate) async fn end_formatting(&self, volume: &VolumeName) -> Result<(), Refusal> {
+        if self.look(|state| state.is_formatting(volume)) {
+            let command = HostCommand::SetFormatting { volume: volume.clone(), owner: None };
+            self.apply(vec![Command::Hosts(command)]).await?;
+        }
+        Ok(())
+    }
+
     /// Refuses if only replication may change the volume.
     pub(super) fn check_not_replica(&self, volume: &VolumeName) -> Result<(), Refusal> {
         match self.look(|state| state.volume(volume).is_some_and(|record| state.is_replica(record.id))) {
@@ -220,19 +230,6 @@ impl Core {
         quorum
             .state_becomes(PRIMARY_CHANGE_TIMEOUT, |state| state.volume_by_id(id).is_some_and(&is_wanted))
             .await
-    }
-
-    /// Waits until a node is in maintenance mode, or for `timeout`.
-    pub(crate) async fn wait_for_maintenance(&self, timeout: std::time::Duration) {
-        let is_in_maintenance = |state: &ControlState| state.nodes().any(|(_, node)| node.is_in_maintenance);
-        match self.quorum() {
-            // The wait ends at once if the quorum has ended.
-            Some(quorum) => drop(tokio::join!(
-                quorum.state_becomes(timeout, is_in_maintenance),
-                tokio::time::sleep(timeout / 50)
-            )),
-            None => tokio::time::sleep(timeout).await,
-        }
     }
 
     /// The node that serves a volume.

@@ -298,7 +298,10 @@ impl Call for messages::AllowAccessRequest {
     ) -> Answer<messages::AllowAccessResponse> {
         if lun_choice(&request.get_ref().lun).map_err(status)?.is_some() {
             service.control.core.check_format(SITE_FORMAT).map_err(status)?;
-        } else if request.get_ref().exclusive || request.get_ref().if_released {
+        } else if request.get_ref().exclusive
+            || request.get_ref().if_released
+            || request.get_ref().keep_formatting
+        {
             return Err(error::status(Code::InvalidArgument, message!("lun-condition-without-lun")));
         }
         let allow = async |mut message: messages::AllowAccessRequest| {

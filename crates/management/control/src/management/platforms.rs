@@ -1,6 +1,7 @@
 //! The calls with which a platform's driver learns what it may do, and a host connects its own disks.
 
 use super::*;
+use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::scope::Scope;
 use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
 
@@ -71,9 +72,7 @@ impl Call for messages::GetAllocationRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Allocation> {
         // A node that was cut off may still take itself for the primary.
         service.control.core.refresh().await.map_err(status)?;
-        let ask = async |message: Self| {
-            service.control.imports.is_blank(&message.name).await.map(|blank| messages::Allocation { blank })
-        };
+        let ask = async |message: Self| service.control.imports.allocation(&message.name).await;
         route_call!(
             service,
             request,
@@ -81,6 +80,36 @@ impl Call for messages::GetAllocationRequest {
             |message| service.control.core.primary_of(&message.name),
             ask
         )
+    }
+}
+
+impl Call for messages::SetFormattingRequest {
+    const ROUTES: &[Route] = &[put("/volumes/{name}/formatting")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("volume formatting {}{}", self.name, option("host", &self.host)))
+    }
+
+    fn restrict(&mut self, tenant: &Tenant) -> Allowed {
+        tenant.own(&self.name)
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Allocation> {
+        let control = &service.control;
+        control.core.check_format(SITE_FORMAT).map_err(status)?;
+        control.core.refresh().await.map_err(status)?;
+        let set = async |Self { name, host }| {
+            if !host.is_empty() {
+                return control.imports.begin_formatting(&name, &host).await;
+            }
+            control.core.end_formatting(&name.parse()?).await?;
+            control.imports.allocation(&name).await
+        };
+        route_call!(service, request, set_formatting, |message| control.core.primary_of(&message.name), set)
     }
 }
 

@@ -4,7 +4,6 @@ use futures::StreamExt;
 use tokio::time::Instant;
 
 use super::*;
-use gemel_cluster::state::volume::VolumeRecord;
 
 impl Call for messages::RebalanceVolumesRequest {
     const ROUTES: &[Route] = &[post("/cluster/rebalance")];
@@ -28,41 +27,28 @@ impl Call for messages::RebalanceVolumesRequest {
 }
 
 impl ManagementService {
-    /// If this node has taken over volumes, rebalances once the other has been back and in sync for a while. Runs until the task is cancelled.
+    /// Rebalances after volumes were displaced, once the pair has been whole for a while. Runs until the task is cancelled.
     pub async fn rebalance_after_outages(self: Arc<Self>) {
-        // The last state in which the pair was whole, and since when it has been whole after an outage.
-        let (mut before, mut whole_since) = (self.control.core.state(), None);
-        let mut was_whole = true;
+        // Numbers of displacements. Those before this process started may not have been handled.
+        let (mut handled, mut seen, mut whole_since) = (0, 0, Instant::now());
         loop {
-            match was_whole {
-                true => self.control.core.wait_for_maintenance(TICK).await,
-                false => tokio::time::sleep(TICK).await,
-            }
+            tokio::time::sleep(TICK).await;
             let state = self.control.core.state();
-            let is_gained = |record: &VolumeRecord| {
-                let is_own = |record: &VolumeRecord| record.primary == *self.control.node();
-                is_own(record) && !before.volume_by_id(record.id).is_some_and(is_own)
-            };
-            let is_whole = self.control.volumes.check_balanceable(&state).is_ok();
-            if !(is_whole && was_whole) && (whole_since.is_some() || state.live_volumes().any(is_gained)) {
-                whole_since = Some(Instant::now());
-            }
-            was_whole = is_whole;
-            if is_whole {
-                before = state.clone();
-            }
-            if whole_since.take_if(|since| since.elapsed() >= SETTLING_TIME).is_none()
-                || !state.is_rebalancing()
-            {
-                continue;
-            }
-            match self.planned_moves().await {
+            let count = state.displacements();
+            if count == handled || !state.is_rebalancing() {
+                handled = count;
+            } else if count != seen || self.control.volumes.check_balanceable(&state).is_err() {
+                (seen, whole_since) = (count, Instant::now());
+            } else if whole_since.elapsed() >= SETTLING_TIME {
+                let Ok(moves) = self.planned_moves().await else {
+                    whole_since = Instant::now();
+                    continue;
+                };
                 // Only the busier node acts.
-                Ok(moves) if moves.first().is_some_and(|first| first.to != self.control.node().as_str()) => {
-                    drop(self.carry_out(moves, true).await)
+                if moves.first().is_some_and(|first| first.to != self.control.node().as_str()) {
+                    self.carry_out(moves, true).await;
                 }
-                Ok(_) => {}
-                Err(_) => whole_since = Some(Instant::now()),
+                handled = count;
             }
         }
     }

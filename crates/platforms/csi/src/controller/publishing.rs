@@ -52,8 +52,13 @@ impl Controller {
         }
         let is_shared = access.mode == Mode::MultiNodeMultiWriter
             || (access.mode == Mode::MultiNodeSingleWriter && read_only);
-        let body =
-            json!({ "lun": "auto", "read_only": read_only, "exclusive": !is_shared, "if_released": true });
+        let body = json!({
+            "lun": "auto",
+            "read_only": read_only,
+            "exclusive": !is_shared,
+            "if_released": true,
+            "keep_formatting": access.mount.is_some(),
+        });
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
             let allow = self.client.request(Method::PUT, format!("volumes/{id}/access/host:{node}"));

@@ -110,7 +110,7 @@ impl Node {
             );
         }
         let (options, mounted) = match (&access.mount, mounts::of_at(id, path)?) {
-            (None, None) => return format::abandon(&disk).await.map(|()| disk),
+            (None, None) => return format::finish(own.client(), &disk).await.map(|()| disk),
             (Some(options), mounted) => (options, mounted),
             (None, Some(_)) => {
                 return Err(Status::already_exists(format!(
@@ -128,7 +128,7 @@ impl Node {
                 None => Ok(disk),
             };
         }
-        let file_system = format::ensure(own.client(), &disk, options.file_system).await?;
+        let file_system = format::ensure(own, &disk, options.file_system).await?;
         mounts::mount(id, path, file_system, &options.flags, disk.read_only).await?;
         // A clone may be larger than its origin. The data is usable even if this fails.
         if let Some(mount) = mounts::at(path)?.filter(|mount| !mount.is_read_only)

@@ -197,3 +197,28 @@ fn watermarks_only_grow_and_belong_to_their_epoch() {
         .insert(3, KeptThrough { epoch: 2, sequence: 30 });
     assert_eq!(machine.apply(record(2, 42)), Ok(Outcome::Unchanged));
 }
+
+#[test]
+fn volumes_that_leave_a_node_for_an_outage_are_counted() {
+    use Transition::{Expand, Move, Restart, Shrink, TakeOver};
+    let mut machine = Machine::with_nodes(&["a", "b"]);
+    machine.must(create("x", 1 << 30, Redundancy::Mirrored, "a"));
+    let begin = |machine: &mut Machine, transition, primary, in_sync: &[&str]| {
+        machine.must(epoch(1, machine.record("x").epoch, transition, primary, in_sync));
+        machine.state.displacements()
+    };
+    let (machine, both) = (&mut machine, &["a", "b"]);
+    begin(machine, Restart, "a", both);
+    assert_eq!(begin(machine, TakeOver, "b", &["b"]), 0, "older formats lack the number");
+    machine.must(Command::SetRebalance { is_on: true });
+    begin(machine, Expand, "b", both);
+    assert_eq!(begin(machine, Shrink, "b", &["b"]), 0, "the volume has not moved");
+    begin(machine, Expand, "b", both);
+    assert_eq!(begin(machine, TakeOver, "a", &["a"]), 1);
+    begin(machine, Expand, "a", both);
+    assert_eq!(begin(machine, Move, "b", both), 1);
+    assert_eq!(begin(machine, Shrink, "b", &["b"]), 2);
+    begin(machine, Expand, "b", both);
+    machine.must(Command::SetMaintenance { node: "b".parse().unwrap(), is_on: true });
+    assert_eq!(begin(machine, Move, "a", both), 3);
+}

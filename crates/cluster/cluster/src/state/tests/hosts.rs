@@ -30,7 +30,14 @@ fn chap(owner: &str, secret: &str) -> Command {
 
 fn map(volume: &str, owner: &str, lun: LunChoice, force: bool) -> Command {
     let (volume, owner) = (volume.parse().unwrap(), owner.parse().unwrap());
-    Command::Hosts(HostCommand::Map { volume, owner, lun, is_read_only: false, force })
+    Command::Hosts(HostCommand::Map {
+        volume,
+        owner,
+        lun,
+        is_read_only: false,
+        force,
+        keeps_formatting: false,
+    })
 }
 
 fn deny(volume: &str, entry: &str) -> Command {
@@ -202,4 +209,33 @@ fn a_volume_goes_to_another_writer_only_after_fencing_and_comes_back_only_after_
     machine.must(release(&[0, 1]));
     assert_eq!(machine.auto("z"), 0);
     machine.must(publish("host:h"));
+}
+
+#[test]
+fn formatting_ends_when_anything_else_may_write() {
+    let (mut machine, volume) = (Machine::with_host(), || "x".parse().unwrap());
+    machine.must(host("g", &[TWO], &[]));
+    let set = |owner: Option<&str>| {
+        Command::Hosts(HostCommand::SetFormatting {
+            volume: volume(),
+            owner: owner.map(|own| own.parse().unwrap()),
+        })
+    };
+    let publish = |keeps_formatting| {
+        let (owner, lun) = ("host:g".parse().unwrap(), LunChoice::Auto);
+        let (volume, is_read_only, force) = (volume(), false, false);
+        Command::Hosts(HostCommand::Map { volume, owner, lun, is_read_only, force, keeps_formatting })
+    };
+    machine.must(publish(true));
+    assert!(!machine.state.is_formatting(&volume()));
+    assert_eq!(machine.refused(set(Some("host:h"))), "volume-has-writer");
+    let other = Command::AllowInitiator { volume: volume(), initiator: ONE.parse().unwrap() };
+    for ending in [set(None), publish(false), other] {
+        for command in [set(Some("host:g")), publish(true), deny("x", "host:g"), publish(true)] {
+            machine.must(command);
+            assert!(machine.state.is_formatting(&volume()));
+        }
+        machine.must(ending);
+        assert!(!machine.state.is_formatting(&volume()));
+    }
 }

@@ -24,8 +24,16 @@ impl Hosts {
             let (volume, initiator) = (volume.clone(), initiator.clone());
             match (lun_choice(&request.lun)?, request.read_only) {
                 (Some(lun), is_read_only) => {
-                    let force = request.force;
-                    Command::Hosts(HostCommand::Map { volume, owner: initiator, lun, is_read_only, force })
+                    let (owner, force, keeps_formatting) =
+                        (initiator, request.force, request.keep_formatting);
+                    Command::Hosts(HostCommand::Map {
+                        volume,
+                        owner,
+                        lun,
+                        is_read_only,
+                        force,
+                        keeps_formatting,
+                    })
                 }
                 (None, true) => Command::AllowReading { volume, initiator },
                 (None, false) => Command::AllowInitiator { volume, initiator },

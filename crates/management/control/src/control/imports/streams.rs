@@ -19,11 +19,14 @@ use crate::control::Refusal;
 use crate::management::status;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Command;
+use gemel_cluster::state::host::HostCommand;
 use gemel_message::{Message, message};
 use gemel_node::engine::{
     EngineError, EngineHandle, FillData, RangeQuery, RangeQueryResult, Request, VolumeSnapshot,
 };
 use gemel_rpc::management as messages;
+use gemel_rpc::management::Allocation;
 use gemel_rpc::management::{ReadVolumeRequest, VolumePiece, WriteVolumeRequest, WriteVolumeResponse};
 use gemel_store_api::StoreError;
 use gemel_volume::SnapshotError;
@@ -89,8 +92,27 @@ impl Imports {
         Ok(receiver)
     }
 
-    /// Whether a volume that this node serves has no allocated block.
-    pub(crate) async fn is_blank(&self, name: &str) -> Result<bool, Refusal> {
+    /// Whether a volume that this node serves is safe to format.
+    pub(crate) async fn allocation(&self, name: &str) -> Result<Allocation, Refusal> {
+        let (blank, name) = (self.is_blank(name).await?, name.parse()?);
+        Ok(Allocation { blank, formatting: self.core.look(|state| state.is_formatting(&name)) })
+    }
+
+    /// Records that a host formats a volume that this node serves. Refuses unless that is safe.
+    pub(crate) async fn begin_formatting(&self, name: &str, host: &str) -> Result<Allocation, Refusal> {
+        let (volume, owner) =
+            (name.parse()?, Some(format!("host:{}", host.trim_start_matches("host:")).parse()?));
+        match self.allocation(name).await? {
+            Allocation { formatting: true, .. } => {}
+            Allocation { blank: true, .. } => {
+                self.core.apply(vec![Command::Hosts(HostCommand::SetFormatting { volume, owner })]).await?;
+            }
+            _ => return Err(Refusal::Impossible(message!("volume-not-blank", volume).into())),
+        }
+        self.allocation(name).await
+    }
+
+    async fn is_blank(&self, name: &str) -> Result<bool, Refusal> {
         let (volume, size_bytes) = self.core.find(&name.parse()?)?;
         let mut next = Some(0);
         while let Some(from) = next {
@@ -117,6 +139,7 @@ impl Imports {
         self.core.check_not_replica(&name)?;
         let sessions = self.data_plane.report().await?.volume(id).map_or(0, |volume| volume.sessions);
         refuse_in_use(&name, sessions)?;
+        self.core.end_formatting(&name).await?;
         let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
         if first.atomic && first.clear {
             self.check_space_to_undo(id, &name).await?;

@@ -119,6 +119,7 @@ impl Snapshots {
                 message!("rollback-volume-has-sessions", volume, sessions).into(),
             ));
         }
+        self.core.end_formatting(&volume).await?;
         let (listed, stem) =
             (self.list_stored(id, &volume).await?, format!("before-rollback-{}", show_seconds(now_ms())));
         let name = free_name(&listed, &stem);
