@@ -22,7 +22,7 @@ test:
 	@scripts/verify.sh --install
 
 # The deep checks that `make test` leaves out. STEPS="sim mutants" picks some, and SEEDS searches longer.
-test-full: SEEDS = 300
+test-full: SEEDS = 400
 test-full:
 	@SEEDS=$(SEEDS) scripts/test-full.sh
 

@@ -9,7 +9,7 @@ scripts/prerequisites.sh test && scripts/prerequisites.sh deny && scripts/prereq
 
 make="make --no-print-directory"
 # Only the simulators' steps take it: other tests read the same variable.
-seeds=${SEEDS:-300}
+seeds=${SEEDS:-400}
 unset SEEDS
 nextest="cargo nextest run --locked --workspace --profile full --no-fail-fast"
 
