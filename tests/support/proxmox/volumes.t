@@ -78,18 +78,18 @@ refused { $plugin->volume_resize(@reversed, 'vm-100-disk-0', 4096) } qr/shrink/;
 is_deeply([splice @host, 0, 2], ['attach --guest san-1.vm-100-disk-0', 'grow san-1.vm-100-disk-0']);
 is(scalar $plugin->path($scfg, 'vm-100-disk-0', 'San_1', 'Up_1'), '/dev/gemel-guest/san-1.vm-100-disk-0@pve.Up_1');
 
-$plugin->volume_snapshot(@reversed, 'vm-100-disk-0', $_) for qw(Up_1 later vzdump vzdump);
+$plugin->volume_snapshot(@reversed, 'vm-100-disk-0', $_) for qw(Up_1 up_1 later vzdump vzdump);
 refused { $plugin->volume_snapshot(@reversed, 'vm-100-disk-0', 'later') } qr/already/;
 refused { $plugin->volume_rollback_is_possible(@reversed, 'vm-100-disk-0', 'none') } qr/no snapshot/;
 $plugin->volume_snapshot_rollback(@reversed, 'vm-100-disk-0', 'Up_1') for 1 .. 2;
-is_deeply([sort keys $plugin->volume_snapshot_info(@reversed, 'vm-100-disk-0')->%*], [qw(Up_1 later vzdump)]);
+is_deeply([sort keys $plugin->volume_snapshot_info(@reversed, 'vm-100-disk-0')->%*], [qw(Up_1 later up_1 vzdump)]);
 is($plugin->clone_image(@reversed, 'vm-100-disk-0', 103, 'later'), 'vm-103-disk-0');
 
 # Another host has crashed with the disk and a snapshot active.
 $array->call(PUT => 'named-hosts/pve2.test', { initiators => ['iqn.2026-11.io.gemel.host:pve2.test:0'] });
 $array->call(PUT => "volumes/san-1.vm-100-disk-0$_/access/host:pve2.test?lun=auto") for q{}, '@pve.vzdump';
 is_deeply(names(100), ['vm-100-disk-0']);
-$plugin->volume_snapshot_delete(@reversed, 'vm-100-disk-0', $_) for qw(Up_1 later vzdump vzdump);
+$plugin->volume_snapshot_delete(@reversed, 'vm-100-disk-0', $_) for qw(Up_1 up_1 later vzdump vzdump);
 is_deeply($plugin->volume_snapshot_info(@reversed, 'vm-100-disk-0'), {});
 
 is($plugin->create_base(@storage, 'vm-100-disk-0'), 'base-100-disk-0') for 1 .. 2;

@@ -80,10 +80,11 @@ impl Selection {
     fn item(&self, mut answer: Value, (list, fields): &Step) -> Option<Value> {
         let given =
             |parameter: &str| self.wanted.iter().find(|(name, _)| name == parameter).map(|(_, value)| value);
-        // iSCSI names are stored in lower case, and other names have no upper case.
+        // iSCSI names are stored in lower case. Only the names of snapshots have upper case.
+        let is_same = if *list == "snapshots" { str::eq } else { str::eq_ignore_ascii_case };
         let is_it = |item: &&mut Value| {
             fields.iter().all(|(parameter, field)| {
-                given(parameter).is_some_and(|value| value.eq_ignore_ascii_case(&text(&item[field])))
+                given(parameter).is_some_and(|value| is_same(value, &text(&item[field])))
             })
         };
         answer[list].as_array_mut()?.iter_mut().find(is_it).map(Value::take)
