@@ -30,7 +30,7 @@ unpacked() { # unpacked PROGRAM...
 }
 
 # shellcheck disable=SC2046 # lists of files
-add "$tools/host" /usr/bin/perl /usr/bin/mount /usr/bin/umount $(unpacked lvm mkfs.xfs xfs_growfs socat)
+add "$tools/host" /usr/bin/perl /usr/bin/mount /usr/bin/umount /sbin/losetup $(unpacked lvm mkfs.xfs xfs_growfs socat)
 ln -s lvm "$tools/host/usr/sbin/lvmconfig"
 cp "$tools/debian/etc/lvm/lvm.conf" "$tools/host/etc/lvm/"
 cp /etc/mke2fs.conf "$tools/host/etc/"

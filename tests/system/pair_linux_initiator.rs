@@ -42,6 +42,14 @@ fn a_host_attaches_grows_and_detaches_through_the_loss_of_a_node() {
          gemel initiator attach --guest --read-only guest; fails lvm vgs inner; fails dd if=/dev/zero of=/dev/gemel-guest/guest count=1
          udevadm info /dev/gemel-guest/guest | fails grep LVM2_member; gemel initiator detach guest");
 
+    // The links follow names that change hands.
+    let rename = |from, to| pair.list("a", &["volume", "rename", from, to]);
+    let _ = (rename("gone", "old"), rename("guest", "gone"));
+    run(
+        "was=$(readlink /dev/gemel/gone); gemel initiator attach gone; [ $(readlink /dev/gemel/old) = $was ]; gemel initiator detach gone",
+    );
+    let _ = (rename("gone", "guest"), rename("old", "gone"));
+
     pair.kill("a");
     pair.list("b", &["volume", "delete", "gone", "--force"]);
     assert!(run("gemel initiator attach guest").contains("node a is down"));
@@ -50,7 +58,7 @@ fn a_host_attaches_grows_and_detaches_through_the_loss_of_a_node() {
     pair.restart("a");
     platform.wait_until_in_sync();
     run(
-        "until gemel initiator repair && [ $(gemel initiator list | grep -c 'a, b') = 2 ]; do sleep 1; done; [ ! -L /dev/gemel/gone ]",
+        "until gemel initiator repair && [ $(gemel initiator list | grep -c 'a, b') = 2 ]; do sleep 1; done; [ ! -L /dev/gemel/old ]",
     );
     pair.kill("b");
     run("umount /mnt; gemel initiator detach data; gemel initiator attach data; mount /dev/gemel/data /mnt; grep one /mnt/file; umount /mnt
@@ -127,7 +135,15 @@ async fn the_node_service_formats_only_blank_volumes_and_recovers_from_fencing()
             assert!(!stats.volume_condition.unwrap().abnormal);
             stats.usage[0].total >> 20
         };
+    let reader = proto::NodePublishRequest {
+        readonly: true,
+        target_path: "/tmp/reader".to_owned(),
+        ..use_as(&raw, "raw", None)
+    };
+    node.node_publish_volume(reader).await.unwrap();
     assert_eq!(grow(controller, node, &raw, "raw", 32).await, 32);
+    host.run(&format!("{FAILS}fails dd if=/dev/zero of=/tmp/reader count=1 conv=notrunc,fsync; dd if=/tmp/reader bs=1M skip=15 2>&1 | grep -q '^17+0'"));
+    node.node_unpublish_volume(at(&raw, "/tmp/reader".to_owned())).await.unwrap();
     remove(node, &raw, "raw").await;
     let refusal = node.node_stage_volume(stage(&raw, "raw", Some("ext4"))).await.unwrap_err();
     assert!(refusal.message().contains("has data"), "{refusal}");
@@ -155,6 +171,17 @@ async fn the_node_service_formats_only_blank_volumes_and_recovers_from_fencing()
 
         let copy =
             create(controller, new_volume(&format!("{kind}-copy"), 1000, Some(&snapshot.snapshot_id))).await;
+        // Its journal has the file, and cannot be replayed.
+        controller.controller_publish_volume(publish(&copy, &k1, Mode::MultiNodeReaderOnly)).await.unwrap();
+        assert!(
+            node.node_stage_volume(stage(&copy, "copy", Some("")))
+                .await
+                .unwrap_err()
+                .message()
+                .contains("journal")
+        );
+        remove(node, &copy, "copy").await;
+        controller.controller_unpublish_volume(unpublish(&copy, &k1)).await.unwrap();
         controller.controller_publish_volume(publish(&copy, &k1, writer)).await.unwrap();
         node.node_stage_volume(stage(&copy, "copy", Some(""))).await.unwrap();
         node.node_publish_volume(proto::NodePublishRequest {
@@ -166,6 +193,11 @@ async fn the_node_service_formats_only_blank_volumes_and_recovers_from_fencing()
         host.run(&format!("{FAILS}grep {kind} /tmp/copy/file; fails touch /tmp/copy/new"));
         let stats = node.node_get_volume_stats(at(&copy, "/tmp/copy".to_owned())).await.unwrap();
         assert!(stats.get_ref().usage[0].total > 850 << 20, "{stats:?}");
+        remove(node, &copy, "copy").await;
+        controller.controller_unpublish_volume(unpublish(&copy, &k1)).await.unwrap();
+        controller.controller_publish_volume(publish(&copy, &k1, Mode::MultiNodeReaderOnly)).await.unwrap();
+        node.node_stage_volume(stage(&copy, "copy", Some(""))).await.unwrap();
+        host.run(&format!("grep {kind} '/tmp/staged copy/file'"));
         remove(node, &copy, "copy").await;
 
         // The node is fenced with a write in its cache, and is then to get the volume back.

@@ -53,6 +53,7 @@ impl Host {
             if !is_mapped {
                 self.map(&wwid, is_read_only).await?;
             }
+            self.move_link_of_renamed(&name, &wwid, owner).await?;
             // The link comes first, because LVM's filter goes by it.
             let link = self.link(&name, &wwid, owner)?;
             Ok(Disk { device: link, ..self.connect(&wwid, owner).await? })
@@ -324,6 +325,18 @@ impl Host {
     async fn map(&self, volume: &str, read_only: bool) -> Result<String, HostError> {
         let request = self.client.request(Method::PUT, self.access_path(volume));
         Ok(request.body(json!({ "lun": "auto", "read_only": read_only })).send::<Allowed>().await?.wwid)
+    }
+
+    /// If a link with this name leads to another volume, which has been renamed since, gives that one a link with its new name.
+    async fn move_link_of_renamed(&self, name: &str, wwid: &str, owner: Owner) -> Result<(), HostError> {
+        let link = Path::new(setup::link_directory(owner)).join(name);
+        let Some((_, other)) = self.links().find(|(own, other)| *own == link && other != wwid) else {
+            return Ok(());
+        };
+        match self.find(&self.luns().await?, &other) {
+            Ok(Lun { volume, .. }) if !volume.contains('/') => self.link(volume, &other, owner).map(drop),
+            _ => Ok(()),
+        }
     }
 
     /// Makes the link with a volume's name.

@@ -87,7 +87,7 @@ impl Host {
     }
 
     /// The links with volumes' names, each with the WWID that it leads to.
-    fn links(&self) -> impl Iterator<Item = (PathBuf, String)> {
+    pub(crate) fn links(&self) -> impl Iterator<Item = (PathBuf, String)> {
         let in_directory = move |directory: &'static str| {
             std::fs::read_dir(self.machine.path(directory)).into_iter().flatten().flatten().filter_map(
                 move |entry| {

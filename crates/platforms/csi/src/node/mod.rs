@@ -2,6 +2,7 @@
 
 mod format;
 mod mounts;
+mod read_only;
 mod staging;
 mod usage;
 

@@ -21,8 +21,14 @@ pub(super) fn of(wwid: &str) -> Result<Vec<Mount>, Status> {
     let Ok(device) = device_of(wwid).canonicalize() else { return Ok(Vec::new()) };
     let number = rustix::fs::stat(&device).map_err(|error| failed(&device, &error.into()))?.st_rdev;
     let number = format!("{}:{}", rustix::fs::major(number), rustix::fs::minor(number));
-    let is_file = |mount: &Mount| mount.kind == "devtmpfs" && mount.root.file_name() == device.file_name();
-    Ok(mounts().map_err(host)?.into_iter().filter(|mount| mount.device == number || is_file(mount)).collect())
+    let files = Vec::from_iter([device].into_iter().chain(super::read_only::find(wwid)));
+    let is_own = |mount: &Mount| mount.device == number || files.iter().any(|file| is_file(mount, file));
+    Ok(mounts().map_err(host)?.into_iter().filter(is_own).collect())
+}
+
+/// Whether it is a mount of this device file.
+pub(super) fn is_file(mount: &Mount, device: &Path) -> bool {
+    mount.kind == "devtmpfs" && mount.root.file_name() == device.file_name()
 }
 
 /// The mount of a volume at a path. Something else at that path is an error.
@@ -44,16 +50,25 @@ pub(super) async fn mount(
 ) -> Result<(), Status> {
     let own: &[&str] = match (file_system, is_read_only) {
         (FileSystem::Ext4, false) => &["rw"],
-        // The journal cannot be replayed on a read-only disk.
-        (FileSystem::Ext4, true) => &["ro", "noload"],
+        (FileSystem::Ext4, true) => &["ro"],
         // A clone has the UUID of its origin.
         (FileSystem::Xfs, false) => &["nouuid"],
-        (FileSystem::Xfs, true) => &["nouuid", "ro", "norecovery"],
+        (FileSystem::Xfs, true) => &["nouuid", "ro"],
     };
     let flags = flags.iter().map(String::as_str).filter(|flag| !(is_read_only && *flag == "rw"));
     let options = Vec::from_iter(own.iter().copied().chain(flags)).join(",");
     std::fs::create_dir_all(path).map_err(|error| failed(path.as_ref(), &error))?;
-    run(&["mount", "-t", file_system.name(), "-o", &options, &device_of(wwid).to_string_lossy(), path]).await
+    let mounted =
+        run(&["mount", "-t", file_system.name(), "-o", &options, &device_of(wwid).to_string_lossy(), path])
+            .await;
+    // Skipping the journal would hide files without an error.
+    mounted.map_err(|status| match is_read_only {
+        true => Status::failed_precondition(format!(
+            "{}. {JOURNAL_ADVICE}",
+            status.message().trim_end_matches('.')
+        )),
+        false => status,
+    })
 }
 
 /// Mounts a directory or a file at a second path, which it creates.
@@ -105,5 +120,7 @@ pub(super) fn resolved(path: &str) -> PathBuf {
     parent.zip(path.file_name()).map_or_else(|| path.to_owned(), |(parent, name)| parent.join(name))
 }
 
+const JOURNAL_ADVICE: &str = "If it is a copy of a mounted file system, its journal must be replayed first, which a read-only \
+    disk does not allow: use it once as ReadWriteOnce, where the mount option ro is enough";
 /// Formatting or growing the largest volume takes minutes.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(1800);

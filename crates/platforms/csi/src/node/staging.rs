@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use tonic::Status;
 
-use super::{Node, format, mounts};
+use super::{Node, format, mounts, read_only};
 use crate::access::Access;
 use crate::errors::{host, no_volume, required};
 use crate::proto::{self, Empty, Mode};
@@ -26,6 +26,7 @@ impl Node {
             (required(&request.volume_id, "volume ID")?, required(&request.path, "staging path")?);
         mounts::unmount(path).await?;
         if is_wwid(id) {
+            read_only::remove_if_unused(id).await?;
             self.host().await?.detach_mapped(id).await.map_err(host)?;
             self.detached.notify_one();
         }
@@ -43,10 +44,6 @@ impl Node {
         // The kubelet may take the volume for staged although the node has been fenced since.
         let disk = self.ensure_staged(id, staging, &access).await?;
         let is_read_only = request.readonly || access.is_read_only();
-        let source = match &access.mount {
-            Some(_) => PathBuf::from(staging),
-            None => disk.device.canonicalize().map_err(|error| mounts::failed(&disk.device, &error))?,
-        };
         match mounts::of_at(id, target)? {
             Some(mount)
                 if mount.is_read_only
@@ -58,11 +55,29 @@ impl Node {
                     disk.volume
                 )));
             }
+            Some(mount)
+                if is_read_only
+                    && access.mount.is_none()
+                    && !disk.read_only
+                    && !read_only::find(id).is_some_and(|device| mounts::is_file(&mount, &device)) =>
+            {
+                return Err(Status::already_exists(format!(
+                    "volume {} is published writable at {target}",
+                    disk.volume
+                )));
+            }
             Some(_) => {}
             None => {
                 if access.mode == Mode::SingleNodeSingleWriter {
                     self.check_unpublished(&disk, staging)?;
                 }
+                let source = match &access.mount {
+                    Some(_) => PathBuf::from(staging),
+                    None if is_read_only && !disk.read_only => read_only::ensure(id).await?,
+                    None => {
+                        disk.device.canonicalize().map_err(|error| mounts::failed(&disk.device, &error))?
+                    }
+                };
                 mounts::bind(&source, target).await?;
             }
         }
@@ -73,9 +88,12 @@ impl Node {
     }
 
     pub(super) async fn unpublish(&self, request: proto::PathRequest) -> Result<Empty, Status> {
-        let (_, target) =
+        let (id, target) =
             (required(&request.volume_id, "volume ID")?, required(&request.path, "target path")?);
         mounts::unmount(target).await?;
+        if is_wwid(id) {
+            read_only::remove_if_unused(id).await?;
+        }
         // Never recursively: what is left in it is not the driver's.
         let removed = if Path::new(target).is_dir() {
             std::fs::remove_dir(target)

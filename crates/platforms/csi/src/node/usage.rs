@@ -2,7 +2,7 @@
 
 use tonic::Status;
 
-use super::{Node, mounts};
+use super::{Node, mounts, read_only};
 use crate::errors::{host, required};
 use crate::proto::volume_usage::Unit;
 use crate::proto::{self, VolumeUsage};
@@ -44,6 +44,7 @@ impl Node {
                 disk.volume
             )));
         }
+        read_only::grow(id).await?;
         // The pod's own mount may be read-only.
         let writable =
             mounts::of(id)?.into_iter().find(|other| other.device == mount.device && !other.is_read_only);
