@@ -86,7 +86,11 @@ async fn main() {
         host.run(&format!(
             "for n in $(seq {AT_ONCE}); do (gemel initiator attach --guest --timeout 1800 v$n; echo $? >>/tmp/codes) >>/tmp/log 2>&1 & done"
         ));
-        while host.run("sleep 5; cat /tmp/codes 2>/dev/null | wc -l").trim() != AT_ONCE.to_string() {}
+        let mut ended = 0;
+        while ended < AT_ONCE {
+            ended = host.run("sleep 10; cat /tmp/codes 2>/dev/null | wc -l").trim().parse().unwrap();
+            println!("{ended} have ended");
+        }
         host.run("cat /tmp/log; ! grep -v '^0$' /tmp/codes");
         println!(
             "the emulated host attached {AT_ONCE} disks at once in {:.0?}, without an error",

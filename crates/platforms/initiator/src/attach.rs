@@ -10,7 +10,7 @@ use tokio::time::{Duration, Instant, sleep};
 
 use crate::machine::file_error;
 use crate::sysfs::{Device, Session};
-use crate::{Disk, Host, HostError, Owner, POLL, device_of, portals, setup};
+use crate::{Disk, Host, HostError, Owner, device_of, poll_interval, portals, setup};
 use gemel_client::models::{Allowed, HostLuns, Lun, Portal, Volume};
 use gemel_client::{Method, escaped};
 
@@ -365,9 +365,9 @@ pub(crate) fn is_path_of(session: &Session, device: &Device, luns: &HostLuns, lu
 
 /// Waits for a few seconds at most. The caller looks at the result.
 async fn wait_for(is_done: impl Fn() -> bool) {
-    let deadline = Instant::now() + SETTLE_TIME;
-    while !is_done() && Instant::now() < deadline {
-        sleep(POLL).await;
+    let start = Instant::now();
+    while !is_done() && start.elapsed() < SETTLE_TIME {
+        sleep(poll_interval(start)).await;
     }
 }
 

@@ -182,5 +182,10 @@ pub fn device_of(wwid: &str) -> PathBuf {
     format!("/dev/disk/by-id/dm-uuid-mpath-{wwid}").into()
 }
 
+/// Grows with the time waited since `start`, so that many waiting operations leave the processors to the others.
+fn poll_interval(start: tokio::time::Instant) -> Duration {
+    (start.elapsed() / 4).clamp(POLL, 40 * POLL)
+}
+
 /// How often to look again while waiting for the kernel, udev or multipathd.
 const POLL: Duration = Duration::from_millis(50);

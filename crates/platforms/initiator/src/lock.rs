@@ -1,6 +1,6 @@
 //! Locks between the processes and tasks of a host. The kernel releases them when a process dies.
 //!
-//! Their order is: `users`, a disk, `sessions`, `setup`.
+//! Their order is: `users`, a turn, a disk, `sessions`, `setup`.
 
 use std::fs::File;
 use std::os::unix::fs::DirBuilderExt;
@@ -28,9 +28,13 @@ impl Host {
         self.machine.try_lock(&self.lock_name(name), FlockOperation::NonBlockingLockExclusive)
     }
 
-    /// Keeps the sessions from being logged out.
-    pub(crate) async fn use_sessions(&self) -> Result<Lock, HostError> {
-        self.machine.lock(&self.lock_name(USERS), FlockOperation::NonBlockingLockShared).await
+    /// Keeps the sessions from being logged out, and waits for a turn. udev and multipathd work on few disks at a time, and
+    /// further operations would only slow them down and time out.
+    pub(crate) async fn use_sessions(&self) -> Result<[Lock; 2], HostError> {
+        let users = self.machine.lock(&self.lock_name(USERS), FlockOperation::NonBlockingLockShared).await?;
+        let turn =
+            || (0..TURNS).find_map(|turn| self.try_lock(&format!("turn{turn}")).transpose()).transpose();
+        Ok([users, wait(&self.lock_name("turn*"), TIMEOUT.max(self.timeout), turn).await?])
     }
 
     /// Disks share a bounded number of files, which are never removed.
@@ -42,16 +46,7 @@ impl Host {
 
 impl Machine {
     pub(crate) async fn lock(&self, name: &str, operation: FlockOperation) -> Result<Lock, HostError> {
-        let deadline = Instant::now() + TIMEOUT;
-        while Instant::now() < deadline {
-            match self.try_lock(name, operation)? {
-                Some(lock) => return Ok(lock),
-                None => sleep(crate::POLL).await,
-            }
-        }
-        Err(HostError::Local(format!(
-            "another operation on this host still holds the lock {DIRECTORY}/{name}"
-        )))
+        wait(name, TIMEOUT, || self.try_lock(name, operation)).await
     }
 
     fn try_lock(&self, name: &str, operation: FlockOperation) -> Result<Option<Lock>, HostError> {
@@ -67,6 +62,23 @@ impl Machine {
     }
 }
 
+async fn wait(
+    name: &str,
+    timeout: Duration,
+    take: impl Fn() -> Result<Option<Lock>, HostError>,
+) -> Result<Lock, HostError> {
+    let start = Instant::now();
+    while start.elapsed() < timeout {
+        match take()? {
+            Some(lock) => return Ok(lock),
+            None => sleep(crate::poll_interval(start)).await,
+        }
+    }
+    Err(HostError::Local(format!("another operation on this host still holds the lock {DIRECTORY}/{name}")))
+}
+
+/// The operations on disks that run at a time.
+const TURNS: usize = 4;
 /// Shared while disks are attached or detached, and exclusive for logging out.
 pub(crate) const USERS: &str = "users";
 const DIRECTORY: &str = "/run/gemel-initiator/locks";
