@@ -85,7 +85,7 @@ async fn the_node_service_formats_only_blank_volumes_and_recovers_from_fencing()
     host.run(
         "gemel-csi --node k1 --endpoint /tmp/csi.sock >/dev/kmsg 2>&1 &
          socat TCP-LISTEN:3260,fork,reuseaddr UNIX-CONNECT:/tmp/csi.sock >/dev/null 2>&1 &
-         until [ -S /tmp/csi.sock ] && netstat -ltn | grep -q :3260; do sleep 1; done",
+         until socat /dev/null UNIX-CONNECT:/tmp/csi.sock 2>/dev/null && netstat -ltn | grep -q :3260; do sleep 1; done",
     );
     let controller = &mut ControllerClient::new(channel);
     let node =

@@ -61,7 +61,7 @@ impl Platform {
         command.arg("--endpoint").arg(&socket).arg("--host-root").arg(self.pair.dir.join(name));
         command.args(node.map_or(vec!["--controller"], |node| vec!["--node", node]));
         let process = Process::start(command);
-        wait_until("the driver listens", || socket.exists());
+        wait_until("the driver listens", || std::os::unix::net::UnixStream::connect(&socket).is_ok());
         (process, Endpoint::try_from(format!("unix://{}", socket.display())).unwrap().connect_lazy())
     }
 
