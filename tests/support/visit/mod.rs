@@ -83,13 +83,12 @@ impl Visit {
         let action = if call.starts_with('/') { call.to_owned() } else { format!("/act/{call}") };
         let form = format!("//form[@action='{action}']{with}{with_fields}");
         self.browser.find(&form);
-        // A refresh could move the button between aiming and clicking. It leaves a part alone that has a busy form.
-        self.browser.script(
-            "for (const part of document.querySelectorAll('[data-source]'))
-                 part.insertAdjacentHTML('beforeend', '<form hidden aria-busy></form>');",
-        );
         let opener = format!("{form}/parent::dialog/preceding-sibling::button[1]");
         if self.browser.try_find(&opener).is_some() {
+            // A wide table scrolls sideways, and WebDriver leaves a button alone that is partly visible.
+            self.browser.script(&format!(
+                "document.evaluate({opener:?}, document).iterateNext().scrollIntoView({{ inline: 'center' }});"
+            ));
             self.browser.click(&opener);
         }
         self.submit(&form, fields)
