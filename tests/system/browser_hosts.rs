@@ -212,6 +212,11 @@ fn replication(pair: &Pair, visit: &Visit) {
     assert_eq!(third.json(&["replication", "list"])[0]["role"], "replica");
     visit.goto("/replication");
     visit.browser.keep_screenshot("replication");
+    let widen = "const table = document.querySelector('.wide');
+        table.querySelector('td').append('long'.repeat(100));
+        const { right } = table.querySelector('td > .actions').getBoundingClientRect();
+        return table.scrollWidth > table.clientWidth && right <= table.getBoundingClientRect().right + 1;";
+    assert_eq!(visit.browser.script(widen), true, "a table that scrolls keeps its buttons in view");
 }
 
 fn failures(pair: &Pair, visit: &Visit) {

@@ -85,10 +85,6 @@ impl Visit {
         self.browser.find(&form);
         let opener = format!("{form}/parent::dialog/preceding-sibling::button[1]");
         if self.browser.try_find(&opener).is_some() {
-            // A wide table scrolls sideways, and WebDriver leaves a button alone that is partly visible.
-            self.browser.script(&format!(
-                "document.evaluate({opener:?}, document).iterateNext().scrollIntoView({{ inline: 'center' }});"
-            ));
             self.browser.click(&opener);
         }
         self.submit(&form, fields)

@@ -77,7 +77,7 @@ pub fn state(page: &Page, own: &Replication) -> Markup {
     html! {
         span class={ "state " (class) } { (page.language.words().term(&own.state)) }
         @if let Some(transfer) = own.transfer {
-            " " (meter(transfer.percent.into(), 100, format!("{} %, {}", transfer.percent, size(transfer.data_bytes))))
+            small { (meter(transfer.percent.into(), 100, format!("{} %, {}", transfer.percent, size(transfer.data_bytes)))) }
         }
         @if !own.problem.is_empty() { small.long { (page.language.render_field(&own.problem, &own.problem_text)) } }
     }
