@@ -44,3 +44,5 @@ pool-note-fast-tier-hit-rate = fast tier: { $used } of { $capacity } used, hit r
 pool-note-fast-tier-suspended = fast tier suspended: it lacks redundancy, so new writes and its data go to the capacity tier
 pool-note-hard-disks = hard disks: detected
 pool-note-no-hard-disks = hard disks: none detected
+pool-note-cache = read cache: { $used } of { $capacity } used
+pool-note-cache-hit-rate = read cache: { $used } of { $capacity } used, hit rate { $percent } %

@@ -44,3 +44,5 @@ pool-note-fast-tier-hit-rate = niveau rapide : { $used } utilisés sur { $capaci
 pool-note-fast-tier-suspended = niveau rapide suspendu : il n’est plus redondant, donc les nouvelles écritures et ses données vont sur le niveau capacitif
 pool-note-hard-disks = disques durs : détectés
 pool-note-no-hard-disks = disques durs : aucun détecté
+pool-note-cache = cache de lecture : { $used } utilisés sur { $capacity }
+pool-note-cache-hit-rate = cache de lecture : { $used } utilisés sur { $capacity }, { $percent } % des lectures servies

@@ -15,6 +15,8 @@ pub struct Setup {
     pub is_encrypted: bool,
     /// Loop devices instead of files.
     pub has_devices: bool,
+    /// Older releases do not know the key.
+    pub has_small_cache: bool,
 }
 
 impl Setup {
@@ -23,7 +25,7 @@ impl Setup {
         let [has_io_threads, has_thread_engine, discards, is_encrypted, has_devices] =
             std::array::from_fn(|bit| number >> bit & 1 == 1);
         let io_threads = Some(if has_io_threads { 3 } else { 1 });
-        Self { io_threads, has_thread_engine, discards, is_encrypted, has_devices }
+        Self { io_threads, has_thread_engine, discards, is_encrypted, has_devices, has_small_cache: true }
     }
 
     /// The combination of the calling test, or the one that `GEMEL_TEST_SETUP` numbers. Benchmarks get the defaults.
@@ -50,6 +52,8 @@ impl Setup {
     pub fn pool_lines(self, home: &Path, given: &str) -> String {
         let key_file = home.join("pool.key");
         let own = [
+            // Small, so that reads meet what a test has done to the disks.
+            (self.has_small_cache, "cache_memory", "\"256K\"".to_owned()),
             (self.has_thread_engine, "engine", "\"threads\"".to_owned()),
             (self.discards, "discard", "true".to_owned()),
             (self.is_encrypted, "key_file", format!("{key_file:?}")),

@@ -351,6 +351,20 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
         Ok(data)
     }
 
+    async fn read_cached(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        self.shared.check_open()?;
+        match self.shared.local.read_cached(volume, address, count).await {
+            Ok(data) => self.shared.until_settled(address, count).await.map(|()| data),
+            Err(StoreError::Medium { .. }) => Box::pin(self.read(volume, address, count)).await,
+            Err(error) => Err(error),
+        }
+    }
+
     async fn allocation(
         &self,
         volume: VolumeId,

@@ -139,6 +139,20 @@ impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
         }
     }
 
+    async fn read_cached(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        match self {
+            Self::Local(store) => store.read_cached(volume, address, count).await,
+            Self::Mirrored(mirror, permit) => {
+                permit.once_permitted(mirror.read_cached(volume, address, count).await?).await
+            }
+        }
+    }
+
     async fn allocation(
         &self,
         volume: VolumeId,

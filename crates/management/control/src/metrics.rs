@@ -8,7 +8,7 @@ use gemel_node::engine::{
     DiskState, EngineReport, FastTierReport, PerformanceReport, PoolReport, VolumeReport,
 };
 use gemel_rpc::json::name;
-use gemel_rpc::management::{Health, NodeState, Replication, Severity, Status, VolumeState, WitnessState};
+use gemel_rpc::management::{Health, NodeState, ReadCache, Replication, Severity, Status, VolumeState, WitnessState};
 use gemel_volume::statistics::{OperationKind, OperationStatistics};
 
 /// Upper bounds of the latency buckets, as powers of two of nanoseconds (16 us to 34 s). The histogram's counts are
@@ -39,6 +39,7 @@ fn render(report: &EngineReport, status: &Status, is_compact: bool) -> String {
     restripe(&mut page, &report.pool);
     tiers(&mut page, &report.pool);
     performance(&mut page, &report.performance);
+    read_cache(&mut page, status);
     iscsi(&mut page, report);
     process(&mut page);
     page.text
@@ -217,6 +218,15 @@ fn tiers(page: &mut Page, pool: &PoolReport) {
     page.counter("gemel_pool_tier_promoted_bytes_total", "Bytes moved to the fast tier.", promoted);
     let demoted = of(|tier| tier.demoted_bytes);
     page.counter("gemel_pool_tier_demoted_bytes_total", "Bytes moved to the capacity tier.", demoted);
+}
+
+fn read_cache(page: &mut Page, status: &Status) {
+    let cache = status.pools.first().and_then(|own| own.read_cache);
+    let of = |value: fn(ReadCache) -> u64| cache.map(|cache| (Vec::new(), value(cache)));
+    page.gauge("gemel_pool_cache_capacity_bytes", "Memory for the read cache.", of(|own| own.capacity_bytes));
+    page.gauge("gemel_pool_cache_used_bytes", "Memory that the read cache takes.", of(|own| own.used_bytes));
+    page.counter("gemel_pool_cache_hit_bytes_total", "Data read from the cache.", of(|own| own.hit_bytes));
+    page.counter("gemel_pool_cache_missed_bytes_total", "Data that the cache lacked.", of(|own| own.missed_bytes));
 }
 
 /// What limits throughput.

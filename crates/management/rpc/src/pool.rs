@@ -100,11 +100,12 @@ impl Pool {
         lines
     }
 
-    /// Like [`Self::notes`], but also says if no hard disks were detected.
+    /// Like [`Self::notes`], but also says if no hard disks were detected, and describes the read cache.
     #[must_use]
     pub fn details(&self) -> Vec<Message> {
         let mut lines = self.notes();
         lines.extend((self.hard_disks == Some(false)).then(|| message!("pool-note-no-hard-disks")));
+        lines.extend(self.read_cache.as_ref().map(cache_note));
         lines
     }
 }
@@ -126,6 +127,14 @@ fn restripe_note(restripe: &Rebuild) -> Message {
     match restripe.remaining_seconds.map(show_duration) {
         Some(left) => message!("pool-note-restripe-estimate", percent, total, rate, left),
         None => message!("pool-note-restripe", percent, total),
+    }
+}
+
+fn cache_note(cache: &crate::management::ReadCache) -> Message {
+    let (used, capacity) = (size(cache.used_bytes), size(cache.capacity_bytes));
+    match cache.hit_percent {
+        Some(percent) => message!("pool-note-cache-hit-rate", used, capacity, percent),
+        None => message!("pool-note-cache", used, capacity),
     }
 }
 

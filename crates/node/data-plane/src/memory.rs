@@ -29,7 +29,7 @@ fn max_bytes(config: &Config, available_bytes: u64) -> u64 {
     // Commands forwarded by the other node, and writes for which this node is the replica.
     let forwarded = limits::FORWARDED_BYTES + limits::FORWARDED_BYTES / limits::FORWARDED_RESERVE_DIVISOR;
     let pair = forwarded as u64 + MAX_IN_FLIGHT_BYTES + WINDOW_BYTES;
-    PROCESS_BYTES + store + commands + chunks + pair + KEPT_BUFFER_BYTES as u64
+    PROCESS_BYTES + store + cache_bytes(config, available_bytes).min(available_bytes) + commands + chunks + pair + KEPT_BUFFER_BYTES as u64
 }
 
 /// The store's default options, with the memory for the map.
@@ -47,6 +47,19 @@ fn map_cache_bytes(pool: &PoolConfig, available_bytes: u64) -> u64 {
     } else {
         pool.map_memory.0
     }
+}
+
+/// The memory for the read cache: `pool.cache_memory` if it is set. Otherwise a quarter of the available memory beyond 2 GiB,
+/// as far as that leaves another quarter unassigned.
+pub(super) fn cache_bytes(config: &Config, available_bytes: u64) -> u64 {
+    let left = (available_bytes / 4 * 3).saturating_sub(map_and_command_bytes(config, available_bytes));
+    config.pool.cache_memory.map_or((available_bytes.saturating_sub(2 << 30) / 4).min(left), |size| size.0)
+}
+
+fn map_and_command_bytes(config: &Config, available_bytes: u64) -> u64 {
+    // The map is either in memory or on disk.
+    let map = config.pool.map_memory.0.max(map_cache_bytes(&config.pool, available_bytes));
+    map.saturating_add(command_bytes(config))
 }
 
 /// The session limit: `iscsi.max_sessions` if it is set. Otherwise busy sessions may take a sixteenth of the available
@@ -86,9 +99,7 @@ fn limit_of(root: &Path, group: &str) -> Option<u64> {
 /// A warning if the configured limits exceed `available_bytes`.
 #[must_use]
 pub fn conflict(config: &Config, available_bytes: u64) -> Option<String> {
-    // The map is either in memory or on disk.
-    let map = config.pool.map_memory.0.max(map_cache_bytes(&config.pool, available_bytes));
-    let wanted = map.saturating_add(command_bytes(config));
+    let wanted = map_and_command_bytes(config, available_bytes).saturating_add(cache_bytes(config, available_bytes));
     (wanted > available_bytes).then(|| {
         message!(
             "memory-limits-too-high",
@@ -125,7 +136,7 @@ mod tests {
         assert!(most(SMALLEST) <= (11 << 30) / 10, "{} MiB", most(SMALLEST) >> 20);
         assert_eq!(most(include_str!("../../../../deploy/gemeld.toml")), most(SMALLEST));
         assert_eq!(most(&format!("{SMALLEST}map_memory = \"1G\"\n")), most(SMALLEST) + (512 << 20));
-        assert_eq!(max_bytes(&parse(SMALLEST), 4 << 30), most(SMALLEST) + ((512 + 12) << 20));
+        assert_eq!(max_bytes(&parse(SMALLEST), 4 << 30), most(SMALLEST) + ((512 + 512 + 12) << 20));
     }
 
     #[test]
@@ -136,9 +147,18 @@ mod tests {
     }
 
     #[test]
+    fn the_read_cache_follows_the_memory_unless_it_is_set() {
+        let mib = |more: &str| [2, 4, 64].map(|gib: u64| cache_bytes(&parse(&format!("{SMALLEST}{more}\n")), gib << 30) >> 20);
+        assert_eq!(mib(""), [0, 512, 15_872]);
+        assert_eq!(mib("map_memory = \"40G\""), [0, 0, 8064]);
+        assert_eq!(mib("cache_memory = \"1 GiB\""), [1024; 3]);
+        assert!(conflict(&parse(&format!("{SMALLEST}cache_memory = \"60G\"\n")), 64 << 30).is_some());
+    }
+
+    #[test]
     fn a_node_can_be_configured_to_fit_in_1_gib() {
         let most = max_bytes(
-            &parse(&format!("{SMALLEST}map_memory = \"400M\"\n[iscsi]\nmax_sessions = 1024\n")),
+            &parse(&format!("{SMALLEST}map_memory = \"400M\"\ncache_memory = 0\n[iscsi]\nmax_sessions = 1024\n")),
             64 << 30,
         );
         assert!(most <= 1 << 30, "{} MiB", most >> 20);

@@ -8,7 +8,7 @@ use crate::engine::{ChapRule, EngineReport, Reply};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_message::Message;
-use gemel_store_api::outlook::SpaceOutlook;
+use gemel_store_api::outlook::{CacheUsage, SpaceOutlook};
 
 /// A request within [`crate::engine::Request::Internal`].
 pub enum InternalRequest {
@@ -38,11 +38,13 @@ pub enum InternalRequest {
 /// Decrypts the CHAP credentials that are in force in a state.
 pub type ChapSource = Arc<dyn Fn(&ControlState) -> Vec<ChapRule> + Send + Sync>;
 
-/// What the next write or the next disk failure would meet.
+/// What the next read, write or disk failure would meet.
 #[derive(Clone, Debug, Default)]
 pub struct PoolOutlook {
     /// The pool's space.
     pub space: SpaceOutlook,
+    /// Its read cache.
+    pub cache: CacheUsage,
     /// The IDs of the disks whose failure would take the pool offline.
     pub needed_disks: BTreeSet<String>,
     /// The same as a clause of a sentence.

@@ -140,7 +140,11 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let wanted = (expected_in.div_ceil(block_bytes) as u64).min(extent.count);
         let data_in = match wanted {
             0 => Vec::new(),
-            count => self.medium()?.read(extent.address, count).await?,
+            // DPO or FUA. Boxed, because that is rare.
+            count if cdb.opcode() != 0x08 && cdb.byte(1) & 0x18 != 0 => {
+                Box::pin(self.medium()?.read(extent.address, count)).await?
+            }
+            count => self.medium()?.read_cached(extent.address, count).await?,
         };
         self.statistics().count_read(total_length(&data_in));
         Ok(Reply { data_in, whole_length: Some(bytes as u64) })

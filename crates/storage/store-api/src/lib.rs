@@ -100,6 +100,16 @@ pub trait BlockStore {
         address: BlockAddress,
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError>;
+    /// The same for hosts. It may return verified data from memory, and so does not find damage on the disks.
+    #[doc(hidden)]
+    async fn read_cached(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        self.read(volume, address, count).await
+    }
     /// Runs of mapped and unmapped blocks starting at `address`: at most `count` blocks and `limit` runs.
     async fn allocation(
         &self,

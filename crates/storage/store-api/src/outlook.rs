@@ -28,3 +28,16 @@ pub struct SpaceOutlook {
     /// What the other node's pool can hold of them, as it last reported.
     pub peer_capacity_bytes: Option<u64>,
 }
+
+/// The state of the read cache. Counts are totals since the pool was opened, and leave out unwritten blocks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CacheUsage {
+    /// The memory that it may take; zero if it is off.
+    pub capacity_bytes: u64,
+    /// The memory that it takes.
+    pub used_bytes: u64,
+    /// Data that hosts have read from it.
+    pub hit_bytes: u64,
+    /// Data that hosts have read from the disks instead.
+    pub missed_bytes: u64,
+}

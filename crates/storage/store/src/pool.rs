@@ -18,6 +18,7 @@ use gemel_message::{Message, ToMessage};
 
 use super::append::record_block;
 use super::batch::{Content, Entry};
+use super::cache::ReadCache;
 use super::checkpoint::Checkpoints;
 use super::defragment;
 use super::log::{Item, Log};
@@ -25,6 +26,7 @@ use super::mac::Authenticator;
 use super::map::Map;
 use super::map::lsm::TreeUsage;
 use super::options::StoreOptions;
+use super::read::{self, View};
 use super::recovery::{self, RecoveryError, RecoveryReport, Salvage};
 use super::root::{LogPosition, MAX_RECOVERY_BOUNDARIES};
 use super::segments::{Segment, SegmentTable};
@@ -32,6 +34,7 @@ use super::shared::Shared;
 use super::sharing;
 use super::statistics::Statistics;
 use super::{checkpoint, checkpointer, cleaner, compaction, liveness, log, rebuild, restripe, tiering};
+use gemel_store_api::outlook::CacheUsage;
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, StoreError};
 
 /// An open pool. Cheap to clone; all clones refer to the same pool.
@@ -148,6 +151,19 @@ impl Store {
     /// Sets whether small batches may be written as narrow stripes. Earlier releases cannot open such a pool.
     pub fn allow_narrow_stripes(&self, is_allowed: bool) {
         self.shared.log.allow_narrow_stripes(is_allowed);
+    }
+
+    /// Replaces the read cache by an empty one that takes at most `bytes` of memory. A store opens without one.
+    #[doc(hidden)]
+    pub fn set_cache_bytes(&self, bytes: u64) {
+        self.shared.cache.replace(ReadCache::new(bytes));
+    }
+
+    /// The state of the read cache.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cache_usage(&self) -> CacheUsage {
+        self.shared.cache.borrow().usage()
     }
 
     /// Whether the store treats the capacity tier as hard disks.
@@ -342,7 +358,16 @@ impl BlockStore for Store {
         address: BlockAddress,
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError> {
-        super::read::read(&self.shared, volume, None, address, count).await
+        read::read(&self.shared, volume, View::Stored(None), address, count).await
+    }
+
+    async fn read_cached(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        read::read(&self.shared, volume, View::Cached, address, count).await
     }
 
     async fn allocation(

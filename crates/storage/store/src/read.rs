@@ -1,4 +1,4 @@
-//! The read path: map lookup, coalesced disk reads, checksum verification and repair.
+//! The read path: map lookup, the cache, coalesced disk reads, checksum verification and repair.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::message;
 
+use super::cache::Rows;
 use super::runs::{Run, Source};
 use super::segments::{SegmentPin, Segments};
 use super::shared::Shared;
@@ -21,26 +22,50 @@ use super::stripe::zero_block;
 use super::{degraded, narrow, read_ahead, tiering, views};
 use gemel_store_api::StoreError;
 
-/// Reads `count` blocks of a volume, either current or as of a snapshot.
+/// Which data a read returns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum View {
+    /// The current data, from the cache where possible.
+    Cached,
+    /// The current data, or a snapshot's, from the disks. Repairs depend on a read to find damage.
+    Stored(Option<Version>),
+}
+
+/// Reads `count` blocks of a volume.
 pub(super) async fn read(
     shared: &Rc<Shared>,
     volume: VolumeId,
-    at: Option<Version>,
+    view: View,
     address: BlockAddress,
     count: u64,
 ) -> Result<Vec<Bytes>, StoreError> {
     if shared.array.is_offline() {
         return Err(StoreError::Offline);
     }
+    let (at, is_cached) = match view {
+        View::Cached => (None, shared.cache.borrow().is_on()),
+        View::Stored(at) => (at, false),
+    };
     let is_watched = shared.options.has_hard_disks || shared.tiering.is_on();
     // Boxed, because its state would enlarge the future of every read.
     let is_sequential =
         is_watched && Box::pin(read_ahead::follow(shared, (volume, at), address, count)).await;
-    let runs = plan(shared, volume, at, address, count).await?;
+    let mut runs = plan(shared, volume, at, address, count).await?;
+    add(&shared.statistics.read_blocks, count);
+    let mut hits = Vec::new();
+    if is_cached {
+        let mut cache = shared.cache.borrow_mut();
+        runs.retain(|run| {
+            let hit = cached_rows(shared, run).and_then(|rows| cache.get(rows));
+            hit.map(|data| hits.push((run.first, data))).is_none()
+        });
+        if runs.is_empty() {
+            return Ok(hits.into_iter().map(|(_, data)| data).collect());
+        }
+    }
     tiering::note_read(shared, volume, &runs, is_sequential || at.is_some());
     // Pin the segments right after the lookup, without yielding, so that none is reused during the read.
-    let pins: Vec<SegmentPin> = runs.iter().filter_map(|run| pin(&shared.segments, run)).collect();
-    add(&shared.statistics.read_blocks, count);
+    let _pins: Vec<SegmentPin> = runs.iter().filter_map(|run| pin(&shared.segments, run)).collect();
     let pieces = match runs.as_slice() {
         runs if degraded::is_needed(&shared.array, runs) => {
             Box::pin(read_degraded(shared, volume, runs)).await
@@ -48,12 +73,49 @@ pub(super) async fn read(
         [run] => vec![read_run(shared, volume, run).await],
         runs => join_all(runs.iter().map(|run| read_run(shared, volume, run))).await,
     };
-    drop(pins);
-    let mut data = Vec::with_capacity(pieces.len());
-    for piece in pieces {
-        data.extend(piece?);
+    let (mut data, mut hits) = (Vec::with_capacity(hits.len() + pieces.len()), hits.into_iter().peekable());
+    for (run, piece) in runs.iter().zip(pieces) {
+        data.extend(std::iter::from_fn(|| hits.next_if(|(first, _)| *first < run.first)).map(|(_, hit)| hit));
+        let piece = piece?;
+        if is_cached && let Some(rows) = cached_rows(shared, run) {
+            shared.cache.borrow_mut().offer(rows, count, || piece.to_buffer(&shared.array));
+        }
+        match piece {
+            RunData::Buffer(buffer) => data.push(buffer),
+            RunData::Slices(slices) => data.extend(slices),
+        }
     }
+    data.extend(hits.map(|(_, hit)| hit));
     Ok(data)
+}
+
+/// The verified data of a run.
+enum RunData {
+    /// A whole buffer.
+    Buffer(Bytes),
+    Slices(Vec<Bytes>),
+}
+
+impl RunData {
+    fn to_buffer(&self, array: &Array) -> Bytes {
+        match self {
+            Self::Buffer(buffer) => buffer.clone(),
+            Self::Slices(slices) => {
+                let (mut buffer, mut done) = (array.buffers().get(slices.iter().map(Bytes::len).sum()), 0);
+                for slice in slices {
+                    buffer[done..][..slice.len()].copy_from_slice(slice);
+                    done += slice.len();
+                }
+                buffer.freeze()
+            }
+        }
+    }
+}
+
+/// How the cache knows a run. Its segment must have been pinned since the lookup, unless there was no await.
+pub(super) fn cached_rows<'a>(shared: &Shared, run: &'a Run) -> Option<Rows<'a>> {
+    let Source::Rows { place, checksums } = &run.source else { return None };
+    Some(Rows { place: *place, generation: shared.segments.table().get(place.segment()).generation, checksums })
 }
 
 /// The `Crc32::of` a block's data, according to the map.
@@ -117,9 +179,9 @@ async fn read_degraded(
     shared: &Rc<Shared>,
     volume: VolumeId,
     runs: &[Run],
-) -> Vec<Result<Vec<Bytes>, StoreError>> {
+) -> Vec<Result<RunData, StoreError>> {
     let or_alone = async |(run, data): (&Run, Option<Bytes>)| match data {
-        Some(data) => Ok(vec![data]),
+        Some(data) => Ok(RunData::Slices(vec![data])),
         None => read_run(shared, volume, run).await,
     };
     join_all(runs.iter().zip(degraded::read(shared, runs).await).map(or_alone)).await
@@ -130,16 +192,16 @@ pub(super) fn has_checksums(data: &[u8], checksums: &[Crc32]) -> bool {
     data.chunks(BLOCK_SIZE).zip(checksums).all(|(block, checksum)| Crc32::of(block) == *checksum)
 }
 
-async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Vec<Bytes>, StoreError> {
+async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<RunData, StoreError> {
     let (place, checksums) = match &run.source {
-        Source::Zeros => return Ok(vec![zero_block(); run.count as usize]),
+        Source::Zeros => return Ok(RunData::Slices(vec![zero_block(); run.count as usize])),
         Source::Lost => return Err(StoreError::Medium { volume, address: run.first }),
         Source::Rows { place, checksums } => (*place, checksums),
     };
     if shared.read_ahead.has_any()
         && let Some(data) = Box::pin(read_ahead::take(shared, place, checksums)).await
     {
-        return Ok(vec![data]);
+        return Ok(RunData::Slices(vec![data]));
     }
     let array = &shared.array;
     let members = || shared.segments.get(place.segment()).members;
@@ -155,7 +217,7 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ve
     if let Some(rows) =
         array.read_rows_verified(column, (place.row(), run.count), no_members, is_good, from_parity).await
     {
-        return Ok(vec![rows.freeze()]);
+        return Ok(RunData::Buffer(rows.freeze()));
     }
     // Some blocks are unreadable or corrupt, so read them one by one.
     let mut blocks = Vec::with_capacity(checksums.len());
@@ -169,7 +231,7 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ve
         }
         add(&shared.statistics.rebuilt_blocks, 1);
     }
-    Ok(blocks)
+    Ok(RunData::Slices(blocks))
 }
 
 /// Reconstructs a block from the other disks; `None` if the result is corrupt.

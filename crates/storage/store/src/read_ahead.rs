@@ -18,7 +18,7 @@ use gemel_array::{Location, Tier};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
-use super::read::{has_checksums, plan};
+use super::read::{cached_rows, has_checksums, plan};
 use super::runs::{Piece, Run, Source, pieces};
 use super::shared::Shared;
 
@@ -194,7 +194,8 @@ async fn request(shared: Rc<Shared>, ((volume, at), began): (View, u64), blocks:
         let Source::Rows { place, .. } = run.source else { return None };
         let is_useful = array.tier_of(place.segment()) == Tier::Capacity
             && !array.lacks_column(place.slot(), place.segment())
-            && !array.is_bypassed(place.slot());
+            && !array.is_bypassed(place.slot())
+            && !cached_rows(&shared, run).is_some_and(|rows| shared.cache.borrow_mut().has(rows));
         is_useful.then_some((place, run.count))
     };
     let all = pieces(runs.iter().filter_map(rows).collect(), true);

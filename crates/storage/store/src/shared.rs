@@ -10,6 +10,7 @@
 //! | [`HoleRetention`] | The versions through which holes may be purged |
 //! | [`Sharing`] | The copies in flight, and the pruning of shared ranges |
 //! | [`Repair`] | The rebuild's progress and priority, and the damaged blocks |
+//! | [`ReadCache`] | Data that hosts have read |
 //! | [`Restripe`], [`Tiering`], [`ReadAhead`] | The state of these tasks |
 //!
 //! The map and the volumes ([`Contents`]) are plain data that every part may read. All of this belongs to one thread,
@@ -23,6 +24,7 @@ use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
 
+use super::cache::ReadCache;
 use super::changes::HoleRetention;
 use super::checkpoint::Checkpoints;
 use super::compaction::Compaction;
@@ -61,6 +63,7 @@ pub(super) struct Shared {
     pub(super) restripe: Restripe,
     pub(super) tiering: Tiering,
     pub(super) read_ahead: ReadAhead,
+    pub(super) cache: RefCell<ReadCache>,
 }
 
 impl Shared {
@@ -98,6 +101,7 @@ impl Shared {
             restripe: Restripe::default(),
             tiering: Tiering::default(),
             read_ahead: ReadAhead::default(),
+            cache: RefCell::default(),
         }
     }
 

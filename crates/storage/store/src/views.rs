@@ -46,7 +46,7 @@ impl SnapshotStore for Store {
         address: BlockAddress,
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError> {
-        super::read::read(self.shared(), volume, Some(at), address, count).await
+        super::read::read(self.shared(), volume, super::read::View::Stored(Some(at)), address, count).await
     }
 
     async fn allocation_at(

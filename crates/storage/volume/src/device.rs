@@ -17,6 +17,11 @@ pub trait BlockDevice {
     fn geometry(&self) -> DeviceGeometry;
     /// Reads `count` logical blocks starting at `address`, in one or more pieces.
     async fn read(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError>;
+    /// The same, from a cache where possible.
+    #[doc(hidden)]
+    async fn read_cached(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError> {
+        self.read(address, count).await
+    }
     /// Writes `data` starting at `address`. Its length is a multiple of the logical block size.
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError>;
     /// Writes the logical block `pattern` to `count` blocks starting at `address`. After a failure, a prefix of the

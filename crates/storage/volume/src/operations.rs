@@ -26,7 +26,11 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
     }
 
     async fn read(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError> {
-        self.run(OperationKind::Read, address, count, async |range| self.read_range(range).await).await
+        self.run(OperationKind::Read, address, count, async |range| self.read_range(range, false).await).await
+    }
+
+    async fn read_cached(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError> {
+        self.run(OperationKind::Read, address, count, async |range| self.read_range(range, true).await).await
     }
 
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError> {
@@ -158,8 +162,8 @@ impl<S: BlockStore + 'static> Volume<S> {
         result
     }
 
-    async fn read_range(&self, range: ByteRange) -> Result<Vec<Bytes>, DeviceError> {
-        let pieces = self.read_blocks(range).await?;
+    async fn read_range(&self, range: ByteRange, is_cached: bool) -> Result<Vec<Bytes>, DeviceError> {
+        let pieces = self.read_blocks(range, is_cached).await?;
         if range.is_whole() {
             return Ok(pieces);
         }
@@ -198,7 +202,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         data: &Bytes,
     ) -> Result<CompareOutcome, DeviceError> {
         let guard = self.shared.locks.acquire(range.blocks(), LockMode::Exclusive).await;
-        let present = self.read_blocks(range).await?;
+        let present = self.read_blocks(range, true).await?;
         let mut cursor = Cursor::new(&present);
         cursor.skip(range.head_offset());
         if let Some(offset) = cursor.first_difference(compare) {
@@ -292,12 +296,13 @@ impl<S: BlockStore + 'static> Volume<S> {
     }
 
     /// All blocks that `range` touches.
-    async fn read_blocks(&self, range: ByteRange) -> Result<Vec<Bytes>, DeviceError> {
+    async fn read_blocks(&self, range: ByteRange, is_cached: bool) -> Result<Vec<Bytes>, DeviceError> {
         let blocks = range.blocks();
         let (first, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
         let pin = self.shared.pin.borrow().clone();
         let read = match pin {
             Some(pin) => pin.read(first, count).await,
+            None if is_cached => self.shared.services.store.read_cached(self.shared.id, first, count).await,
             None => self.shared.services.store.read(self.shared.id, first, count).await,
         };
         read.map_err(|error| self.device_error(error, range.start()))
@@ -319,7 +324,7 @@ impl<S: BlockStore + 'static> Volume<S> {
     /// A writable copy of one block at an edge of `range`.
     async fn read_edge(&self, range: ByteRange, block: u64) -> Result<AlignedBuf, DeviceError> {
         let services = &self.shared.services;
-        let read = services.store.read(self.shared.id, BlockAddress(block), 1).await;
+        let read = services.store.read_cached(self.shared.id, BlockAddress(block), 1).await;
         let pieces = read.map_err(|error| self.device_error(error, range.start()))?;
         let mut edge = services.pool.get(BLOCK_SIZE);
         Cursor::new(&pieces).copy_to(&mut edge);

@@ -208,6 +208,8 @@ impl Room {
         let (store, _) = opened.map_err(|error| format!("open: {error}"))?;
         self.is_formatted.set(true);
         incarnation.claim_pool(&store, is_stale).await?;
+        // Small, so that most reads still meet the disks' faults.
+        store.set_cache_bytes(48 << 10);
         Ok(store)
     }
 }

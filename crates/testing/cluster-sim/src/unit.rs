@@ -361,6 +361,10 @@ impl BlockDevice for Device {
         self.volume.read(address, count).await
     }
 
+    async fn read_cached(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError> {
+        self.volume.read_cached(address, count).await
+    }
+
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError> {
         let _use = self.begin();
         self.volume.write(address, data).await

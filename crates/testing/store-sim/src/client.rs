@@ -339,7 +339,7 @@ impl Client {
         let floor = |n| self.site.oracle.borrow().floor(extent.volume, extent.address + n);
         let floors: Vec<u64> = (0..extent.count).map(floor).collect();
         let (volume, address) = (VolumeId(extent.volume), self.site.block_address(extent.address));
-        let data = match self.store.read(volume, address, extent.count).await {
+        let data = match self.store.read_cached(volume, address, extent.count).await {
             Ok(data) => data.concat(),
             Err(error) => {
                 if matches!(error, StoreError::Medium { .. }) && self.site.tolerates(&error) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use gemel_rpc::management::{Performance, ThreadTime, TimedOperations};
+use gemel_rpc::pool::percent;
 
 /// A node's figures for one case. Latencies are means, and zero if there was no such operation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -19,6 +20,8 @@ pub struct NodeFigures {
     pub map_cache_hits_per_second: f64,
     /// Map blocks per second that were read from disk.
     pub map_cache_misses_per_second: f64,
+    /// The share of the data read that came from the read cache; `None` without either.
+    pub cache_hit_percent: Option<u32>,
     /// The larger of the cleaner's debts before and after.
     pub cleaner_debt_bytes: u64,
     /// The rate at which the cleaner copied data.
@@ -62,12 +65,15 @@ impl NodeFigures {
         };
         let (reads, writes) = (timed(|node| node.reads)?, timed(|node| node.writes)?);
         let disks = timed(|node| node.disk_operations)?;
+        let [was, cache] = [before, after].map(|node| node.read_cache.unwrap_or_default());
+        let (hit, missed) = (cache.hit_bytes.checked_sub(was.hit_bytes)?, cache.missed_bytes.checked_sub(was.missed_bytes)?);
         Some(Self {
             node: after.node.clone(),
             cores: after.cores,
             threads: before.threads.iter().zip(&after.threads).map(share).collect::<Option<_>>()?,
             map_cache_hits_per_second: rate(|node| node.map_cache_hits)?,
             map_cache_misses_per_second: rate(|node| node.map_cache_misses)?,
+            cache_hit_percent: percent(hit, hit + missed),
             cleaner_debt_bytes: before.cleaner_debt_bytes.max(after.cleaner_debt_bytes),
             cleaned_bytes_per_second: rate(|node| node.cleaned_bytes)?,
             latency_us: mean((reads.0 + writes.0, reads.1 + writes.1)),

@@ -161,6 +161,8 @@ impl DiskPool {
             "the pool is open"
         );
         store.set_rebuild_priority(known.rebuild_priority.into());
+        let available_bytes = memory::available_bytes();
+        store.set_cache_bytes(memory::cache_bytes(node, available_bytes).min(available_bytes));
         for spare in spares {
             let path = spare.properties().path.clone();
             let uuid = new_uuid().map_err(|error| error.to_message())?;

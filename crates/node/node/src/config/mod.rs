@@ -123,6 +123,10 @@ pub struct PoolConfig {
     /// Memory for the block map. See also [`PoolConfig::is_map_memory_automatic`].
     #[serde(default = "default_map_memory")]
     pub map_memory: ByteSize,
+    /// Memory for the read cache. `None` follows the machine's memory.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub cache_memory: Option<ByteSize>,
     /// Whether the file lacks the key `map_memory`.
     #[serde(skip)]
     lacks_map_memory: bool,

@@ -44,6 +44,7 @@ impl Disks {
             writes: Some(served(OperationKind::Write)),
             disks: disks.clone().count() as u32,
             disk_operations: Some(sum(disks)),
+            read_cache: self.read_cache(),
         })
     }
 }

@@ -14,6 +14,7 @@ use gemel_node::engine::{DiskState, PoolReport};
 use gemel_node::unused_disks;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::PoolState;
+use gemel_rpc::pool::percent;
 
 impl Disks {
     /// Stores the pool's space forecast.
@@ -69,7 +70,20 @@ impl Disks {
             hard_disks: Some(pool.has_hard_disks),
             deleted_bytes: pool.deleted_bytes,
             peer_capacity_bytes: self.data_plane.outlook().space.peer_capacity_bytes,
+            read_cache: self.read_cache(),
         }
+    }
+
+    /// The read cache as of the last report, if it is on.
+    pub(super) fn read_cache(&self) -> Option<messages::ReadCache> {
+        let cache = self.data_plane.outlook().cache;
+        (cache.capacity_bytes > 0).then(|| messages::ReadCache {
+            capacity_bytes: cache.capacity_bytes,
+            used_bytes: cache.used_bytes,
+            hit_bytes: cache.hit_bytes,
+            missed_bytes: cache.missed_bytes,
+            hit_percent: percent(cache.hit_bytes, cache.hit_bytes + cache.missed_bytes),
+        })
     }
 }
 

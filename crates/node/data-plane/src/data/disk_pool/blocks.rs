@@ -49,6 +49,15 @@ impl BlockStore for DiskPool {
         self.store.read(volume, address, count).await
     }
 
+    async fn read_cached(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        self.store.read_cached(volume, address, count).await
+    }
+
     async fn allocation(
         &self,
         volume: VolumeId,

@@ -57,6 +57,7 @@ impl DiskPool {
         };
         PoolOutlook {
             space: self.store.space_outlook(),
+            cache: self.store.cache_usage(),
             needed_disks: ids(&|slot| needed.contains(slot)),
             next_failure: array.next_failure(),
             disks_with_spare: ids(&|slot| array.has_spare_for(slot)),

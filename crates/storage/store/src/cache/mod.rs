@@ -1,0 +1,270 @@
+//! The read cache: verified data in memory, by location, so that clones and copies share it.
+//!
+//! Invariant: an entry is returned only for the generation of the segment and the checksums with which it was read.
+//! Sealed rows never change within a generation, so nothing has to be invalidated.
+//!
+//! Eviction is S3-FIFO. New entries go to a small queue, and move on to the main queue only if they are read again, so a
+//! scan displaces only the small one. Large reads are admitted only the second time.
+
+mod history;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use foldhash::HashMap;
+
+use gemel_array::{Location, SegmentIndex};
+use gemel_base::checksum::Crc32;
+use gemel_base::units::BLOCK_SIZE;
+use gemel_store_api::outlook::CacheUsage;
+
+use history::History;
+
+#[derive(Default)]
+pub(super) struct ReadCache {
+    /// By segment, because rehashing one table of millions of entries would stall all I/O.
+    entries: HashMap<SegmentIndex, BTreeMap<Location, Entry>>,
+    /// Each entry is in one of them.
+    queues: [Queue; 2],
+    history: History,
+    usage: CacheUsage,
+}
+
+/// Consecutive rows of one column, as the map describes them.
+#[derive(Clone, Copy)]
+pub(super) struct Rows<'a> {
+    pub(super) place: Location,
+    pub(super) generation: u64,
+    pub(super) checksums: &'a [Crc32],
+}
+
+struct Entry {
+    data: Bytes,
+    checksums: Box<[Crc32]>,
+    generation: u64,
+    /// The hits that will each save it from eviction once.
+    hits: u8,
+    queue: u8,
+}
+
+#[derive(Default)]
+struct Queue {
+    places: VecDeque<Location>,
+    bytes: u64,
+}
+
+impl ReadCache {
+    /// A cache that takes at most `bytes` of memory.
+    pub(super) fn new(bytes: u64) -> Self {
+        let usage = CacheUsage { capacity_bytes: bytes, ..CacheUsage::default() };
+        Self { history: History::new(bytes), usage, ..Self::default() }
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.usage.capacity_bytes > 0
+    }
+
+    pub(super) fn usage(&self) -> CacheUsage {
+        CacheUsage { used_bytes: self.used_bytes(), ..self.usage }
+    }
+
+    /// Whether it has the rows. This does not count as a use.
+    pub(super) fn has(&mut self, rows: Rows<'_>) -> bool {
+        self.find(rows).is_some()
+    }
+
+    /// The data of the rows, if one entry has all of them.
+    pub(super) fn get(&mut self, rows: Rows<'_>) -> Option<Bytes> {
+        let bytes = rows.checksums.len() * BLOCK_SIZE;
+        let data = self.find(rows).map(|(entry, skipped)| {
+            // Reading a large entry in parts is one use.
+            entry.hits = (entry.hits + u8::from(skipped == 0)).clamp(1, MAX_HITS);
+            entry.data.slice(skipped * BLOCK_SIZE..skipped * BLOCK_SIZE + bytes)
+        });
+        *if data.is_some() { &mut self.usage.hit_bytes } else { &mut self.usage.missed_bytes } += bytes as u64;
+        data
+    }
+
+    /// Offers rows that were missed and have passed their checksums, as part of a read of `read_blocks`. `data` must return
+    /// a whole buffer of the pool, because a slice would keep more memory than is counted.
+    pub(super) fn offer(&mut self, rows: Rows<'_>, read_blocks: u64, data: impl FnOnce() -> Bytes) {
+        let cost = cost(rows.checksums.len());
+        let is_repeated = self.history.take(rows.place, rows.generation);
+        if cost > self.usage.capacity_bytes / SMALL_PART || (read_blocks >= LARGE_BLOCKS && !is_repeated) {
+            return self.history.add(rows.place, rows.generation, cost);
+        }
+        let Rows { place, generation, checksums } = rows;
+        let queue = if is_repeated { MAIN } else { SMALL };
+        let mut entry = Entry { data: data(), checksums: checksums.into(), generation, hits: 0, queue };
+        let entries = self.entries.entry(place.segment()).or_default();
+        match entries.get(&place) {
+            Some(replaced) => {
+                entry.queue = replaced.queue;
+                self.queues[usize::from(entry.queue)].bytes -= replaced.cost();
+            }
+            None => self.queues[usize::from(queue)].places.push_back(place),
+        }
+        self.queues[usize::from(entry.queue)].bytes += cost;
+        entries.insert(place, entry);
+        self.evict();
+    }
+
+    /// The entry that has the rows, and the number of its rows before them.
+    fn find(&mut self, rows: Rows<'_>) -> Option<(&mut Entry, usize)> {
+        let Rows { place, generation, checksums } = rows;
+        let column = Location::of_row(place.segment(), place.slot(), 0)..=place;
+        let before = self.entries.get_mut(&place.segment())?.range_mut(column).rev();
+        before.take(MAX_CANDIDATES).find_map(|(first, entry)| {
+            let skipped = (place.row() - first.row()) as usize;
+            let is_it = entry.generation == generation
+                && entry.data.len() >= (skipped + checksums.len()) * BLOCK_SIZE
+                && entry.checksums[skipped..].starts_with(checksums);
+            is_it.then_some((entry, skipped))
+        })
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.queues.iter().map(|queue| queue.bytes).sum()
+    }
+
+    fn evict(&mut self) {
+        let capacity = self.usage.capacity_bytes;
+        // In a cache full of entries that were hit, finding one that was not could take seconds.
+        let mut chances = MAX_CHANCES;
+        while self.used_bytes() > capacity {
+            let is_small = self.queues[usize::from(SMALL)].bytes > capacity / SMALL_PART;
+            let queue = &mut self.queues[usize::from(if is_small { SMALL } else { MAIN })];
+            let place = queue.places.pop_front().expect("a queue that has bytes has entries");
+            let entries = self.entries.get_mut(&place.segment()).expect("a queued entry exists");
+            let entry = entries.get_mut(&place).expect("a queued entry exists");
+            let (cost, generation) = (entry.cost(), entry.generation);
+            queue.bytes -= cost;
+            if entry.hits > 0 && chances > 0 {
+                (entry.hits, entry.queue, chances) = (entry.hits - 1, MAIN, chances - 1);
+                self.queues[usize::from(MAIN)].places.push_back(place);
+                self.queues[usize::from(MAIN)].bytes += cost;
+                continue;
+            }
+            entries.remove(&place);
+            if entries.is_empty() {
+                self.entries.remove(&place.segment());
+            }
+            if is_small {
+                self.history.add(place, generation, cost);
+            }
+        }
+    }
+}
+
+impl Entry {
+    fn cost(&self) -> u64 {
+        cost(self.checksums.len())
+    }
+}
+
+/// The memory of an entry. The sizes of buffers are powers of two.
+fn cost(blocks: usize) -> u64 {
+    (blocks.next_power_of_two() * BLOCK_SIZE + blocks * BLOCK_OVERHEAD + ENTRY_OVERHEAD) as u64
+}
+
+/// Its node in the index, its place in a queue, and the header of its buffer.
+const ENTRY_OVERHEAD: usize = 248;
+/// A checksum, and a slot of the history.
+const BLOCK_OVERHEAD: usize = 8;
+const SMALL: u8 = 0;
+const MAIN: u8 = 1;
+/// The small queue keeps a tenth of the cache.
+const SMALL_PART: u64 = 10;
+const MAX_HITS: u8 = 3;
+/// The entries that one eviction may pass over.
+const MAX_CHANCES: u32 = 1024;
+/// Entries may overlap. A lookup tries this many that begin at or before its first row.
+const MAX_CANDIDATES: usize = 4;
+/// Reads from 128 KiB on are mostly parts of a scan.
+const LARGE_BLOCKS: u64 = 32;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_array::Slot;
+
+    const CAPACITY: u64 = 1000;
+
+    fn cache() -> ReadCache {
+        ReadCache::new(CAPACITY * cost(1))
+    }
+
+    fn place(block: u32) -> Location {
+        Location::of_row(SegmentIndex(block / 256), Slot(1), block % 256)
+    }
+
+    /// Reads blocks whose bytes and checksums are their numbers. Returns whether it was a hit.
+    fn read(cache: &mut ReadCache, first: u32, count: u32) -> bool {
+        let checksums = Vec::from_iter((first..first + count).map(Crc32));
+        let data = || Bytes::from_iter(checksums.iter().flat_map(|own| [own.0 as u8; BLOCK_SIZE]));
+        let rows = Rows { place: place(first), generation: 1, checksums: &checksums };
+        let found = cache.get(rows);
+        match &found {
+            Some(found) => assert!(*found == data()),
+            None => cache.offer(rows, count.into(), data),
+        }
+        assert!(cache.usage().used_bytes <= cache.usage().capacity_bytes);
+        found.is_some()
+    }
+
+    fn hits(cache: &mut ReadCache, blocks: std::ops::Range<u32>, count: u32) -> usize {
+        blocks.step_by(count as usize).filter(|first| read(cache, *first, count)).count()
+    }
+
+    #[test]
+    fn only_the_same_generation_and_checksums_are_a_hit() {
+        let mut cache = cache();
+        assert_eq!([(8, 8), (10, 2), (15, 2), (8, 8)].map(|(first, count)| read(&mut cache, first, count)), [false, true, false, true]);
+        let rows = Rows { place: place(9), generation: 1, checksums: &[Crc32(9)] };
+        assert!(cache.has(rows) && !cache.has(Rows { generation: 2, ..rows }));
+        assert!(!cache.has(Rows { checksums: &[Crc32(10)], ..rows }));
+        assert!(!cache.has(Rows { place: Location::of_row(SegmentIndex(0), Slot(2), 9), ..rows }));
+        assert_eq!((cache.usage().hit_bytes, cache.usage().missed_bytes), (10 * 4096, 10 * 4096));
+    }
+
+    #[test]
+    fn repeated_scans_leave_the_working_set_in_the_cache() {
+        for count in [1, 16, 64] {
+            let mut cache = cache();
+            assert_eq!([(); 2].map(|()| hits(&mut cache, 0..800, 1)), [0, 800]);
+            for _ in 0..3 {
+                hits(&mut cache, 1024..6144, count);
+            }
+            assert_eq!(hits(&mut cache, 0..800, 1), 800, "reads of {count} blocks");
+        }
+    }
+
+    #[test]
+    fn large_reads_are_kept_from_the_second_time_on() {
+        let mut cache = cache();
+        assert_eq!((hits(&mut cache, 0..512, 64), cache.usage().used_bytes), (0, 0));
+        assert_eq!([(); 2].map(|()| hits(&mut cache, 0..512, 64)), [0, 8]);
+    }
+
+    #[test]
+    fn a_new_working_set_replaces_the_old_one() {
+        let mut cache = cache();
+        for first in [0, 2000, 4000] {
+            let rounds = [(); 10].map(|()| hits(&mut cache, first..first + 800, 1));
+            assert_eq!(rounds[9], 800, "{rounds:?}");
+        }
+    }
+
+    #[test]
+    fn overlapping_entries_are_counted_exactly() {
+        let (mut cache, mut random) = (cache(), 1u64);
+        for _ in 0..20_000 {
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            let first = (random >> 40) as u32 % 4096;
+            read(&mut cache, first, (1 + (random >> 33) as u32 % 5).min(256 - first % 256));
+        }
+        let entries = || cache.entries.values().flat_map(BTreeMap::values);
+        assert_eq!(entries().map(Entry::cost).sum::<u64>(), cache.used_bytes());
+        assert_eq!(entries().count(), cache.queues.iter().map(|queue| queue.places.len()).sum::<usize>());
+    }
+}
