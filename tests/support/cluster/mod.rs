@@ -290,7 +290,11 @@ impl Cluster {
                 format!(
                     "{threads}node = \"{member}\"\ncluster = \"test\"\nstate_dir = {state:?}\n[pool]\ndisks = {disks:?}\n{map}\n{wait}\n{}\n\
                      [iscsi]\nportals = [\"{}\"]\n[management]\nsocket = {:?}\n[console]\nlisten = []\n{}",
-                    Setup { has_small_cache: self.settings.setup.has_small_cache && !wait.is_empty(), ..self.settings.setup }.pool_lines(&home, &self.settings.pool),
+                    Setup {
+                        has_small_cache: self.settings.setup.has_small_cache && !wait.is_empty(),
+                        ..self.settings.setup
+                    }
+                    .pool_lines(&home, &self.settings.pool),
                     self.settings.portal.unwrap_or_else(|| self.network.portal(member)),
                     home.join("gemeld.sock"),
                     self.settings.sections,

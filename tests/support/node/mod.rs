@@ -92,7 +92,10 @@ impl Node {
             (0..settings.disks).map(|n| node_folder.join(format!("disk-{n}.img"))).collect();
         let paths: Vec<String> =
             disks.iter().map(|disk| format!("{:?}", disk.display().to_string())).collect();
-        let setup = Setup { has_small_cache: settings.setup.has_small_cache && settings.program.is_none(), ..settings.setup };
+        let setup = Setup {
+            has_small_cache: settings.setup.has_small_cache && settings.program.is_none(),
+            ..settings.setup
+        };
         // Older releases do not know the key.
         let threads = if settings.program.is_some() {
             String::new()

@@ -8,7 +8,9 @@ use gemel_node::engine::{
     DiskState, EngineReport, FastTierReport, PerformanceReport, PoolReport, VolumeReport,
 };
 use gemel_rpc::json::name;
-use gemel_rpc::management::{Health, NodeState, ReadCache, Replication, Severity, Status, VolumeState, WitnessState};
+use gemel_rpc::management::{
+    Health, NodeState, ReadCache, Replication, Severity, Status, VolumeState, WitnessState,
+};
 use gemel_volume::statistics::{OperationKind, OperationStatistics};
 
 /// Upper bounds of the latency buckets, as powers of two of nanoseconds (16 us to 34 s). The histogram's counts are
@@ -226,7 +228,11 @@ fn read_cache(page: &mut Page, status: &Status) {
     page.gauge("gemel_pool_cache_capacity_bytes", "Memory for the read cache.", of(|own| own.capacity_bytes));
     page.gauge("gemel_pool_cache_used_bytes", "Memory that the read cache takes.", of(|own| own.used_bytes));
     page.counter("gemel_pool_cache_hit_bytes_total", "Data read from the cache.", of(|own| own.hit_bytes));
-    page.counter("gemel_pool_cache_missed_bytes_total", "Data that the cache lacked.", of(|own| own.missed_bytes));
+    page.counter(
+        "gemel_pool_cache_missed_bytes_total",
+        "Data that the cache lacked.",
+        of(|own| own.missed_bytes),
+    );
 }
 
 /// What limits throughput.

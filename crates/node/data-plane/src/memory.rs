@@ -29,7 +29,13 @@ fn max_bytes(config: &Config, available_bytes: u64) -> u64 {
     // Commands forwarded by the other node, and writes for which this node is the replica.
     let forwarded = limits::FORWARDED_BYTES + limits::FORWARDED_BYTES / limits::FORWARDED_RESERVE_DIVISOR;
     let pair = forwarded as u64 + MAX_IN_FLIGHT_BYTES + WINDOW_BYTES;
-    PROCESS_BYTES + store + cache_bytes(config, available_bytes).min(available_bytes) + commands + chunks + pair + KEPT_BUFFER_BYTES as u64
+    PROCESS_BYTES
+        + store
+        + cache_bytes(config, available_bytes).min(available_bytes)
+        + commands
+        + chunks
+        + pair
+        + KEPT_BUFFER_BYTES as u64
 }
 
 /// The store's default options, with the memory for the map.
@@ -99,7 +105,8 @@ fn limit_of(root: &Path, group: &str) -> Option<u64> {
 /// A warning if the configured limits exceed `available_bytes`.
 #[must_use]
 pub fn conflict(config: &Config, available_bytes: u64) -> Option<String> {
-    let wanted = map_and_command_bytes(config, available_bytes).saturating_add(cache_bytes(config, available_bytes));
+    let wanted =
+        map_and_command_bytes(config, available_bytes).saturating_add(cache_bytes(config, available_bytes));
     (wanted > available_bytes).then(|| {
         message!(
             "memory-limits-too-high",
@@ -148,7 +155,9 @@ mod tests {
 
     #[test]
     fn the_read_cache_follows_the_memory_unless_it_is_set() {
-        let mib = |more: &str| [2, 4, 64].map(|gib: u64| cache_bytes(&parse(&format!("{SMALLEST}{more}\n")), gib << 30) >> 20);
+        let mib = |more: &str| {
+            [2, 4, 64].map(|gib: u64| cache_bytes(&parse(&format!("{SMALLEST}{more}\n")), gib << 30) >> 20)
+        };
         assert_eq!(mib(""), [0, 512, 15_872]);
         assert_eq!(mib("map_memory = \"40G\""), [0, 0, 8064]);
         assert_eq!(mib("cache_memory = \"1 GiB\""), [1024; 3]);
@@ -158,7 +167,9 @@ mod tests {
     #[test]
     fn a_node_can_be_configured_to_fit_in_1_gib() {
         let most = max_bytes(
-            &parse(&format!("{SMALLEST}map_memory = \"400M\"\ncache_memory = 0\n[iscsi]\nmax_sessions = 1024\n")),
+            &parse(&format!(
+                "{SMALLEST}map_memory = \"400M\"\ncache_memory = 0\n[iscsi]\nmax_sessions = 1024\n"
+            )),
             64 << 30,
         );
         assert!(most <= 1 << 30, "{} MiB", most >> 20);

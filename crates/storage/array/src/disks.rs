@@ -518,7 +518,8 @@ impl Array {
     }
 
     /// Like [`Array::read_rows`], and runs `inspect` on the thread that did the I/O.
-    pub(super) async fn read_rows_inspected(
+    #[doc(hidden)]
+    pub async fn read_rows_inspected(
         &self,
         column: (SegmentIndex, Slot),
         rows: (u32, u32),

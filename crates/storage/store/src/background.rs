@@ -55,7 +55,7 @@ pub(super) fn pace(shared: &Shared, segment: SegmentIndex, is_urgent: bool) -> P
     }
 }
 
-fn is_on_hard_disks(shared: &Shared, tier: Tier) -> bool {
+pub(super) fn is_on_hard_disks(shared: &Shared, tier: Tier) -> bool {
     shared.options.has_hard_disks && tier == Tier::Capacity
 }
 

@@ -115,7 +115,11 @@ impl RunData {
 /// How the cache knows a run. Its segment must have been pinned since the lookup, unless there was no await.
 pub(super) fn cached_rows<'a>(shared: &Shared, run: &'a Run) -> Option<Rows<'a>> {
     let Source::Rows { place, checksums } = &run.source else { return None };
-    Some(Rows { place: *place, generation: shared.segments.table().get(place.segment()).generation, checksums })
+    Some(Rows {
+        place: *place,
+        generation: shared.segments.table().get(place.segment()).generation,
+        checksums,
+    })
 }
 
 /// The `Crc32::of` a block's data, according to the map.

@@ -66,7 +66,8 @@ impl NodeFigures {
         let (reads, writes) = (timed(|node| node.reads)?, timed(|node| node.writes)?);
         let disks = timed(|node| node.disk_operations)?;
         let [was, cache] = [before, after].map(|node| node.read_cache.unwrap_or_default());
-        let (hit, missed) = (cache.hit_bytes.checked_sub(was.hit_bytes)?, cache.missed_bytes.checked_sub(was.missed_bytes)?);
+        let (hit, missed) =
+            (cache.hit_bytes.checked_sub(was.hit_bytes)?, cache.missed_bytes.checked_sub(was.missed_bytes)?);
         Some(Self {
             node: after.node.clone(),
             cores: after.cores,

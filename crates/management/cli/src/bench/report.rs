@@ -69,11 +69,17 @@ impl Report {
                 format!("{:.1}", case.bytes_per_second / f64::from(1 << 20)),
                 format!("{:.2}", case.latency_mean_us / 1000.0),
                 format!("{:.2}", case.latency_p99_us / 1000.0),
-                case.primary.as_ref().and_then(|node| node.cache_hit_percent).map_or("-".to_owned(), |percent| format!("{percent} %")),
+                case.primary
+                    .as_ref()
+                    .and_then(|node| node.cache_hit_percent)
+                    .map_or("-".to_owned(), |percent| format!("{percent} %")),
                 case.diagnosis.limit.title().to_owned(),
             ]
         };
-        text += &table(&["CASE", "IOPS", "MiB/s", "MEAN ms", "P99 ms", "CACHED", "LIMIT"], self.cases.iter().map(row));
+        text += &table(
+            &["CASE", "IOPS", "MiB/s", "MEAN ms", "P99 ms", "CACHED", "LIMIT"],
+            self.cases.iter().map(row),
+        );
         for CaseResult { title, diagnosis: Diagnosis { reason, advice, .. }, .. } in &self.cases {
             let _ = write!(text, "\n{title}\n  {reason}\n  {advice}\n");
         }

@@ -81,7 +81,8 @@ impl ReadCache {
             entry.hits = (entry.hits + u8::from(skipped == 0)).clamp(1, MAX_HITS);
             entry.data.slice(skipped * BLOCK_SIZE..skipped * BLOCK_SIZE + bytes)
         });
-        *if data.is_some() { &mut self.usage.hit_bytes } else { &mut self.usage.missed_bytes } += bytes as u64;
+        *if data.is_some() { &mut self.usage.hit_bytes } else { &mut self.usage.missed_bytes } +=
+            bytes as u64;
         data
     }
 
@@ -219,7 +220,10 @@ mod tests {
     #[test]
     fn only_the_same_generation_and_checksums_are_a_hit() {
         let mut cache = cache();
-        assert_eq!([(8, 8), (10, 2), (15, 2), (8, 8)].map(|(first, count)| read(&mut cache, first, count)), [false, true, false, true]);
+        assert_eq!(
+            [(8, 8), (10, 2), (15, 2), (8, 8)].map(|(first, count)| read(&mut cache, first, count)),
+            [false, true, false, true]
+        );
         let rows = Rows { place: place(9), generation: 1, checksums: &[Crc32(9)] };
         assert!(cache.has(rows) && !cache.has(Rows { generation: 2, ..rows }));
         assert!(!cache.has(Rows { checksums: &[Crc32(10)], ..rows }));

@@ -9,8 +9,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::is_mostly_live;
+use super::sparse::{self, Victim};
 use crate::background::{self, Block};
-use crate::batch::{BatchHeader, BatchKind, Content};
+use crate::batch::{BatchHeader, Content};
 use crate::image::SegmentImage;
 use crate::liveness;
 use crate::log::Item;
@@ -39,21 +40,37 @@ pub(super) struct Collected {
     pub(super) may_be_more: bool,
 }
 
-/// Collects the live blocks of a pinned segment. `on_read` is called with the number of blocks of each disk read.
+/// Collects the live blocks of a pinned segment. `on_progress` is called with parts of the number of its blocks.
 pub(super) async fn collect(
     shared: &Rc<Shared>,
     segment: SegmentIndex,
-    on_read: &dyn Fn(usize),
+    on_progress: &dyn Fn(usize),
 ) -> Result<Collected, StoreError> {
     liveness::rebuild_for(shared, segment);
-    let info = shared.segments.get(segment);
-    let pace = background::pace(shared, segment, shared.log.is_cleaning_urgent());
-    let image = SegmentImage::read_paced(&shared.array, segment, pace, on_read).await;
-    let image = Arc::new(image.map_err(|_| StoreError::Offline)?);
-    let (listing, live) = (image.clone(), shared.array.live());
-    let header_bytes = shared.array.geometry().data_blocks(info.members) as usize * ENTRY_COST_BYTES;
-    let (listed, has_all_headers) =
-        compute(&*shared.runtime, header_bytes, move || list(&listing, &info, live)).await;
+    let (array, info) = (&shared.array, shared.segments.get(segment));
+    let victim = Victim { array, segment, info, on_progress };
+    let read_whole = async || {
+        let pace = background::pace(shared, segment, shared.log.is_cleaning_urgent());
+        let image = SegmentImage::read_paced(array, segment, pace, on_progress).await;
+        image.map(Arc::new).map_err(|_| StoreError::Offline)
+    };
+    let header_bytes = array.geometry().data_blocks(info.members) as usize * ENTRY_COST_BYTES;
+    let is_sparse = !background::is_on_hard_disks(shared, array.tier_of(segment))
+        && info.members.iter().all(|slot| !array.lacks_column(slot, segment));
+    let mut listed = None;
+    if is_sparse {
+        let headers = victim.read_headers().await;
+        listed =
+            compute(&*shared.runtime, header_bytes, move || Some(blocks_of(&headers.batches(&info)?))).await;
+    }
+    let ((listed, has_all_headers), image) = match listed {
+        Some(listed) => ((listed, true), None),
+        None => {
+            let image = read_whole().await?;
+            let (listing, live) = (image.clone(), array.live());
+            (compute(&*shared.runtime, header_bytes, move || list(&listing, &info, live)).await, Some(image))
+        }
+    };
     let (mut referenced, unknown) = drop_dead(shared, segment, listed);
     // On hard disks, a lookup takes a seek, which costs more than the move that it may save.
     if is_mostly_live(&shared.array, &info) && !shared.options.has_hard_disks {
@@ -76,6 +93,13 @@ pub(super) async fn collect(
     }
     let not_looked_up = referenced.chunk_by(|one, other| one.identity.volume == other.identity.volume);
     let not_looked_up = not_looked_up.map(|blocks| blocks[0].identity.volume).collect();
+    let image = match image {
+        Some(image) => image,
+        None => match victim.read_blocks([&live[..], &referenced].concat()).await {
+            Some(moves) => return Ok(Collected { moves, not_looked_up, older, may_be_more: false }),
+            None => read_whole().await?,
+        },
+    };
     let (mut moves, mut lost) = copy_out(shared, &image, info.members, &live).await;
     let (more, unverified) = copy_out(shared, &image, info.members, &referenced).await;
     lost.extend(look_up(shared, &unverified).await?.0);
@@ -85,18 +109,19 @@ pub(super) async fn collect(
 
 /// The blocks that the segment's headers list, in address order, and whether every header was found.
 fn list(image: &SegmentImage, segment: &Segment, live: MemberSet) -> (Vec<Block>, bool) {
-    // A batch that recovery discarded may follow the last one.
-    let accept = |header: &BatchHeader| {
-        header.kind == BatchKind::Log && segment.has_header(header) && header.number <= segment.last_batch
-    };
-    let batches = image.batches(&[segment.members, live], accept);
+    let batches = image.batches(&[segment.members, live], |header| sparse::is_of(segment, header));
+    (blocks_of(&batches), batches.last().is_some_and(|last| last.number >= segment.last_batch))
+}
+
+/// The blocks that headers list, in address order.
+fn blocks_of(batches: &[BatchHeader]) -> Vec<Block> {
     let blocks = batches.iter().flat_map(BatchHeader::entries_with_places).filter_map(|(entry, place)| {
         let (Content::Data { checksum } | Content::Moved { checksum }) = entry.content else { return None };
         Some(Block { identity: entry.identity(), place: place?, checksum })
     });
     let mut blocks: Vec<Block> = blocks.collect();
     blocks.sort_unstable_by_key(|block| (block.identity.volume, block.identity.address, block.place));
-    (blocks, batches.last().is_some_and(|last| last.number >= segment.last_batch))
+    blocks
 }
 
 /// Drops the blocks that are known to be dead. Returns those that can be moved without a lookup, and the others.

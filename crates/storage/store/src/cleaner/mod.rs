@@ -4,8 +4,8 @@
 //! It works in rounds. While the moves of one round are written, the victims of the next are read.
 
 mod collect;
-
 mod round;
+mod sparse;
 mod victims;
 
 use std::rc::Rc;

@@ -98,6 +98,19 @@ impl HeaderSearch {
         rebuilt.find_map(|decoded| authentic(decoded, &mut legacy)).or_else(|| legacy.best(accept))
     }
 
+    /// The same, if it has a valid MAC and needs no reconstruction.
+    pub(super) fn authentic_at(
+        &self,
+        blocks: Blocks<'_>,
+        row: u32,
+        accept: &dyn Fn(&BatchHeader) -> bool,
+    ) -> Option<BatchHeader> {
+        self.direct(blocks, row).find_map(|decoded| match decoded {
+            Decoded::Authentic(Found { header, .. }) => Some(header).filter(accept),
+            Decoded::Legacy(_) => None,
+        })
+    }
+
     /// The headers in `row` that count as written by the pool, whether or not they are part of the chain.
     pub(super) fn strays(&self, blocks: Blocks<'_>, row: u32) -> Vec<BatchHeader> {
         // Any disk will do: the parity of a header and padding is a copy of the header.

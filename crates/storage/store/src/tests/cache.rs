@@ -50,7 +50,8 @@ fn reused_segments_show_their_new_data() {
         let pool = pool(options);
         for _ in 0..20 {
             pool.write(VOLUME, 0..1000).unwrap();
-            let cached = Vec::from_iter((0..1000).step_by(8).flat_map(|first| read(&pool, VOLUME, first, 8).0));
+            let cached =
+                Vec::from_iter((0..1000).step_by(8).flat_map(|first| read(&pool, VOLUME, first, 8).0));
             assert!(cached == stored(&pool, 0, 1000).unwrap());
         }
     }

@@ -119,6 +119,8 @@ struct Cost {
     written: f64,
     moved: f64,
     checkpoints: f64,
+    /// Blocks read from the disks per block received.
+    read: f64,
     /// How many of the random reads afterwards needed 0, 1, 2 and more extra disk reads.
     reads: [u32; 4],
 }
@@ -152,10 +154,13 @@ fn measure(full: Full, is_skewed: bool, segments: u64, options: StoreOptions) ->
         let load = Load { store, blocks, is_skewed };
         load.fill().await;
         load.overwrite(3 * load.blocks).await; // until cleaning reaches a steady state
-        let before = load.counts();
+        let read_blocks =
+            || media.iter().map(|medium| medium.counters().bytes_read).sum::<u64>() / BLOCK_SIZE as u64;
+        let (before, read_before) = (load.counts(), read_blocks());
         load.overwrite(2 * load.blocks).await;
         let after = load.counts();
         let received = after[0] - before[0];
+        let read = (read_blocks() - read_before) as f64 / received;
         let share = |index: usize| (after[index] - before[index]) / received;
         world.sleep(Duration::from_secs(10)).await; // until background reads have ended
         let (mut reads, random) = ([0; 4], Random::new(percent));
@@ -164,7 +169,7 @@ fn measure(full: Full, is_skewed: bool, segments: u64, options: StoreOptions) ->
             load.store.read(VOLUME, BlockAddress(random.below(blocks)), 1).await.unwrap();
             reads[(disk_reads() - before - 1).min(3) as usize] += 1;
         }
-        Cost { written: share(1) + share(3), moved: share(2), checkpoints: share(3), reads }
+        Cost { written: share(1) + share(3), moved: share(2), checkpoints: share(3), read, reads }
     };
     executor.block_on(run).unwrap()
 }
