@@ -15,7 +15,14 @@ fn a_node_that_discards_on_block_devices_stops_and_keeps_its_data() {
         [(1, false, false), (3, false, true), (1, true, true), (3, true, false)]
     {
         let io_threads = Some(io_threads);
-        let setup = Setup { io_threads, has_thread_engine, is_encrypted, discards: true, has_devices: true, has_small_cache: true };
+        let setup = Setup {
+            io_threads,
+            has_thread_engine,
+            is_encrypted,
+            discards: true,
+            has_devices: true,
+            has_small_cache: true,
+        };
         let folder = tempfile::tempdir().unwrap();
         let mut node = Node::start(
             folder.path(),

@@ -38,6 +38,7 @@ mod queue;
 mod socket;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 use std::any::Any;
 use std::cell::RefCell;
