@@ -15,13 +15,16 @@ use crate::tgtd::{self, Tgtd};
 use crate::{GIB, Result, process, setting};
 
 pub const GROUP: Group = Group { name: "aged", cases: CASES, space_gib, run };
-pub const TARGETS: &[&str] = &[gemeld::CURRENT, gemeld::BEFORE, tgtd::DIRECT, raw::NAME];
+pub const TARGETS: &[&str] = &[gemeld::CURRENT, gemeld::BEFORE, tgtd::DIRECT, tgtd::DURABLE, raw::NAME];
 /// The current release before ageing.
 pub const FRESH: &str = "gemeld-fresh";
+/// The same after ageing, with its map in the cache.
+const MAP_CACHED: &str = "gemeld-map-cached";
 
 /// Sequential writes come last, because they undo the ageing.
 const CASES: &[Case] =
     &[RANDOM_READ_32, RANDOM_READ_1, READ_1M, RANDOM_WRITE_1, MIXED_8K, RANDOM_WRITE_32, WRITE_1M];
+const CACHED_CASES: &[Case] = &[RANDOM_READ_32, RANDOM_READ_1, RANDOM_WRITE_32];
 /// Random writes come last, because they begin it.
 const FRESH_CASES: &[Case] = &[RANDOM_READ_32, READ_1M, WRITE_1M, RANDOM_WRITE_32];
 
@@ -72,20 +75,33 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
     for peer in &mut peers {
         targets.push(peer.as_mut());
     }
-    suite.compare(CASES, &mut targets)
+    suite.compare(CASES, &mut targets)?;
+
+    let (Some(site), Some(volume)) = (sites.first_mut(), volumes.first()) else { return Ok(()) };
+    if releases[0].0 != gemeld::CURRENT || suite.selection.cases_of(CACHED_CASES).is_empty() {
+        return Ok(());
+    }
+    site.cache_map()?;
+    let portal = Portal { processes: vec![site.node.process_id()], ..volume.portal.clone() };
+    age(suite, MAP_CACHED, site, &portal)?;
+    let mut cached =
+        Volume::new(MAP_CACHED, portal).variant(MAP_CACHED, Condition::Aged { rounds: suite.rounds });
+    suite.compare(CACHED_CASES, &mut [&mut cached])
 }
 
 /// tgtd and the raw disk. They take turns, and neither caches, so they share one file.
 fn start_peers(suite: &mut Suite, folder: &Path, bytes: u64) -> Result<Vec<Box<dyn Target>>> {
-    let (has_tgtd, has_raw) =
-        (suite.selection.has_target(tgtd::DIRECT), suite.selection.has_target(raw::NAME));
+    let modes = Vec::from_iter(
+        [tgtd::DIRECT, tgtd::DURABLE].into_iter().filter(|name| suite.selection.has_target(name)),
+    );
+    let has_raw = suite.selection.has_target(raw::NAME);
     let (file, mut peers) = (folder.join("plain.img"), Vec::<Box<dyn Target>>::new());
-    if has_tgtd || has_raw {
+    if !modes.is_empty() || has_raw {
         suite.note(&format!("tgtd and the raw disk use a file of {} MiB", bytes >> 20));
         process::prewrite(&file, bytes)?;
     }
-    if has_tgtd {
-        peers.push(Box::new(Tgtd::start(folder, tgtd::DIRECT, &file)?));
+    for mode in modes {
+        peers.push(Box::new(Tgtd::start(folder, mode, &file)?));
     }
     if has_raw {
         peers.push(Box::new(Raw::open(&file)?));

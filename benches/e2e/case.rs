@@ -32,6 +32,9 @@ pub const RANDOM_READ_4X32: Case =
     Case::new("random-read-4x32", Workload { sessions: 4, ..RANDOM_READ_32.workload });
 pub const RANDOM_WRITE_4X32: Case =
     Case::new("random-write-4x32", Workload { sessions: 4, ..RANDOM_WRITE_32.workload });
+/// Nine tenths of the reads go to one tenth of the volume.
+pub const SKEWED_READ_32: Case =
+    Case::new("skewed-read-32", Workload { hot_percent: 89, ..RANDOM_READ_32.workload });
 /// 70 % reads and 30 % writes.
 pub const MIXED_8K: Case = Case::new("mixed-8k", Workload::random(30, 8192, 32));
 pub const READ_128K: Case = Case::new("read-128k", Workload::sequential(0, 128 << 10, 8));

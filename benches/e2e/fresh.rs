@@ -16,8 +16,16 @@ use crate::tgtd::{self, Tgtd};
 use crate::{GIB, Result, TARGET_CPU, gemeld, process, setting};
 
 pub const GROUP: Group = Group { name: "fresh", cases: CASES, space_gib, run };
-pub const TARGETS: &[&str] =
-    &[gemeld::CURRENT, MEMORY, gemeld::BEFORE, tgtd::CACHE, tgtd::DIRECT, tgtd::SYNC, raw::NAME];
+pub const TARGETS: &[&str] = &[
+    gemeld::CURRENT,
+    MEMORY,
+    gemeld::BEFORE,
+    tgtd::CACHE,
+    tgtd::DIRECT,
+    tgtd::SYNC,
+    tgtd::DURABLE,
+    raw::NAME,
+];
 
 /// The target with a pool in memory, which shows what the protocol alone costs.
 const MEMORY: &str = "gemeld-memory";

@@ -27,16 +27,24 @@ const MIN_MAP_MEMORY_BYTES: u64 = 1 << 20;
 /// What differs between nodes.
 pub struct Shape {
     pub disk_gib: u64,
-    /// Another release's `gemeld`, which has no `io_threads`.
+    /// Another release's `gemeld`.
     pub program: Option<PathBuf>,
     pub io_threads: usize,
     pub cpu: Option<usize>,
     pub is_encrypted: bool,
+    pub cache_bytes: u64,
 }
 
 impl Default for Shape {
     fn default() -> Self {
-        Self { disk_gib: 1, program: None, io_threads: 1, cpu: Some(TARGET_CPU), is_encrypted: false }
+        Self {
+            disk_gib: 1,
+            program: None,
+            io_threads: 1,
+            cpu: Some(TARGET_CPU),
+            is_encrypted: false,
+            cache_bytes: 0,
+        }
     }
 }
 
@@ -51,13 +59,18 @@ impl Site {
         process::check_interrupt()?;
         let initial = pool_settings(0)?;
         let key = if shape.is_encrypted { create_key(folder)? } else { String::new() };
+        let cache = if shape.program.is_none() {
+            format!("cache_memory = {}", shape.cache_bytes)
+        } else {
+            String::new()
+        };
         let settings = NodeSettings {
             program: shape.program.clone(),
             disk_bytes: shape.disk_gib * GIB - TAIL_BYTES,
             hole_bytes: HOLE_BYTES,
             cpu: shape.cpu,
             io_threads: Some(shape.io_threads),
-            pool: format!("{initial}\n{key}"),
+            pool: format!("{initial}\n{key}\n{cache}"),
             ..NodeSettings::default()
         };
         let disks = settings.disks;
@@ -67,10 +80,26 @@ impl Site {
         site.node.stop();
         let path = site.node.disk_path(0).with_file_name("gemeld.toml");
         let text = std::fs::read_to_string(&path)?.replace(&initial, &site.pool_settings);
-        std::fs::write(&path, text)?;
+        // The test harness leaves this key out for other releases.
+        let lacks_threads = shape.program.is_some() && shape.io_threads > 1;
+        std::fs::write(
+            &path,
+            if lacks_threads { format!("io_threads = {}\n{text}", shape.io_threads) } else { text },
+        )?;
         (0..disks).try_for_each(|number| process::drop_cache(&site.node.disk_path(number)))?;
         site.node.restart();
         Ok(site)
+    }
+
+    /// Restarts the node with the memory for the map that it has by default.
+    pub fn cache_map(&mut self) -> Result<()> {
+        self.node.stop();
+        let path = self.node.disk_path(0).with_file_name("gemeld.toml");
+        let text = std::fs::read_to_string(&path)?;
+        let lines = text.lines().filter(|line| !line.starts_with("map_memory"));
+        std::fs::write(&path, Vec::from_iter(lines).join("\n"))?;
+        self.node.restart();
+        Ok(())
     }
 
     /// The pool's capacity and settings, as text.

@@ -2,13 +2,15 @@
 
 use serde_json::{Value, json};
 
-use crate::case::{Case, RANDOM_READ_1, RANDOM_READ_32, RANDOM_WRITE_1, RANDOM_WRITE_32, READ_1M, WRITE_1M};
-use crate::report::{CPU_US, Figure, IOPS, ORDERING_PERCENT, P99_US, Report};
+use crate::case::{
+    Case, RANDOM_READ_1, RANDOM_READ_32, RANDOM_WRITE_1, RANDOM_WRITE_32, READ_1M, SKEWED_READ_32, WRITE_1M,
+};
+use crate::report::{CPU_US, Figure, IOPS, ORDERING_PERCENT, ORDERING_US, P99_US, READ_PERCENT, Report};
 use crate::variants::{
     ALONE, BESIDE_BULK, DEGRADED, DISK_GONE, ENCRYPTED_ONE_THREAD, ENCRYPTED_TWO_THREADS, FAIRNESS, HEALTHY,
-    MANY_VOLUMES, NO_VOLUMES, ONE_THREAD, THREADS, TWO_THREADS, VOLUMES,
+    MANY_VOLUMES, NO_VOLUMES, ONE_THREAD, THREADS, TWO_THREADS, TWO_THREADS_BEFORE, VOLUMES,
 };
-use crate::{aged, gemeld, pair, tgtd};
+use crate::{aged, cache, gemeld, pair, tgtd};
 
 /// A goal and its measured values.
 pub struct Row {
@@ -52,12 +54,37 @@ pub fn evaluate(report: &Report) -> Vec<Row> {
     let mirrored = rate(pair::GROUP.name, pair::MIRRORED, pair::LOCAL);
     let threads = rate(THREADS.name, TWO_THREADS, ONE_THREAD);
     vec![
-        row("4 KiB random write, depth 32, to tgtd O_DIRECT", to_tgtd, &[(RANDOM_WRITE_32, 1.5, Some(3.0))]),
+        row("4 KiB random write, depth 32, to tgtd O_DIRECT", to_tgtd, &[(RANDOM_WRITE_32, 2.0, Some(3.0))]),
         row("4 KiB random read, depth 32, to tgtd", to_tgtd, &[(RANDOM_READ_32, 2.5, Some(4.0))]),
         row(
-            "4 KiB write and read, depth 1, to tgtd",
-            to_tgtd,
-            &[(RANDOM_WRITE_1, 0.6, Some(1.0)), (RANDOM_READ_1, 1.0, Some(1.3))],
+            "Skewed 4 KiB reads, to tgtd on the page cache",
+            rate(cache::GROUP.name, gemeld::CURRENT, tgtd::CACHE),
+            &[(SKEWED_READ_32, 2.0, Some(4.0))],
+        ),
+        row(
+            "4 KiB write, depth 1, to durable tgtd",
+            rate(aged::GROUP.name, gemeld::CURRENT, tgtd::DURABLE),
+            &[(RANDOM_WRITE_1, 0.85, Some(1.2))],
+        ),
+        row("4 KiB read, depth 1, to tgtd", to_tgtd, &[(RANDOM_READ_1, 1.0, Some(1.3))]),
+        row(
+            "Bytes read, to those that hosts write",
+            cost(READ_PERCENT, Comparison { base: None, ..to_tgtd }),
+            &[(RANDOM_WRITE_32, 100.0, Some(70.0))],
+        ),
+        row(
+            "Ordering thread, to before (read, write, 1 MiB)",
+            cost(ORDERING_US, rate(THREADS.name, TWO_THREADS, TWO_THREADS_BEFORE)),
+            &[
+                (RANDOM_READ_32, 0.5, Some(0.1)),
+                (RANDOM_WRITE_32, 0.65, Some(0.4)),
+                (WRITE_1M, 0.4, Some(0.25)),
+            ],
+        ),
+        row(
+            "CPU of a mirrored MiB, to before",
+            cost(CPU_US, rate(pair::GROUP.name, pair::MIRRORED, pair::MIRRORED_BEFORE)),
+            &[(WRITE_1M, 0.7, Some(0.5))],
         ),
         row("1 MiB write, to tgtd", to_tgtd, &[(WRITE_1M, 1.0, Some(1.5))]),
         row(

@@ -5,6 +5,7 @@
 //! the environment variables.
 
 mod aged;
+mod cache;
 mod case;
 mod cleaning;
 #[path = "../../tests/support/cluster/mod.rs"]
@@ -19,7 +20,6 @@ mod pair;
 mod plot;
 #[path = "../../tests/support/ports/mod.rs"]
 mod ports;
-mod process;
 mod profile;
 mod raw;
 mod replication;
@@ -41,19 +41,24 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
 
+use gemel_counterparts::process::{self, LOAD_CPU, TARGET_CPU};
 use selection::Selection;
 use suite::{Group, Suite};
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
-/// CPU of the targets, and that of the load.
-const TARGET_CPU: usize = 0;
-const LOAD_CPU: usize = 1;
 const GIB: u64 = 1 << 30;
 
 /// The groups of the default run.
-const DEFAULT_GROUPS: &[Group] =
-    &[aged::GROUP, variants::DEGRADED, variants::VOLUMES, variants::FAIRNESS, pair::GROUP, variants::THREADS];
+const DEFAULT_GROUPS: &[Group] = &[
+    aged::GROUP,
+    cache::GROUP,
+    variants::DEGRADED,
+    variants::VOLUMES,
+    variants::FAIRNESS,
+    pair::GROUP,
+    variants::THREADS,
+];
 /// The groups that run only by name.
 const OTHER_GROUPS: &[Group] = &[
     fresh::GROUP,

@@ -9,22 +9,23 @@ use gemel::disk::file::Allocation;
 use gemel_load::Endpoint;
 
 use crate::case::{RANDOM_READ_32, RANDOM_WRITE_1, RANDOM_WRITE_32, READ_1M, WRITE_1M};
-use crate::cluster::{Cluster, ClusterSettings, NODES};
+use crate::cluster::{Cluster, ClusterSettings, NODES, Release};
 use crate::gemeld::{self, HOLE_BYTES, LARGE_DISK_BYTES, TAIL_BYTES};
 use crate::suite::{Group, Suite};
-use crate::target::{Portal, Volume};
+use crate::target::{Portal, Target, Volume};
 use crate::{GIB, LOAD_CPU, Result, TARGET_CPU, process};
 
 pub const GROUP: Group = Group {
     name: "mirror",
     cases: &[READ_1M, RANDOM_READ_32, WRITE_1M, RANDOM_WRITE_1, RANDOM_WRITE_32],
-    space_gib: || Ok(8),
+    space_gib: || Ok(16),
     run,
 };
 
 /// The names of the targets.
 pub const LOCAL: &str = "pair-local";
 pub const MIRRORED: &str = "pair-mirrored";
+pub const MIRRORED_BEFORE: &str = "pair-before";
 const FORWARDED: &str = "pair-forwarded";
 
 /// The size of each volume. Together they fill about half of node a's pool.
@@ -32,14 +33,16 @@ const VOLUME_BYTES: u64 = 320 << 20;
 
 const CPUS: [(&str, usize); 3] = [("a", TARGET_CPU), ("b", LOAD_CPU), ("w", LOAD_CPU)];
 
-fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
+fn start(suite: &Suite, folder: &Path, release: Release) -> Result<Cluster> {
+    let cache = if matches!(release, Release::Present) { "\ncache_memory = 0" } else { "" };
     let settings = ClusterSettings {
+        release,
         disk_bytes: GIB - TAIL_BYTES,
         hole_bytes: HOLE_BYTES,
         allocation: Allocation::Preallocated,
         io_threads: Some(1),
         // The capacity is a little more than one disk's.
-        pool: gemeld::pool_settings(GIB)?,
+        pool: gemeld::pool_settings(GIB)? + cache,
         cpus: CPUS.into(),
         ..ClusterSettings::default()
     };
@@ -49,6 +52,11 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
     for node in NODES {
         (0..disks).try_for_each(|number| process::drop_cache(&cluster.disk_path(node, number)))?;
     }
+    Ok(cluster)
+}
+
+fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
+    let cluster = start(suite, &folder.join("current"), Release::Present)?;
     let mut local = Volume::new(LOCAL, volume(&cluster, LOCAL, VOLUME_BYTES, false));
     let mut mirrored = Volume::new(MIRRORED, volume(&cluster, MIRRORED, VOLUME_BYTES, true));
     let mut forwarded = Volume::new(FORWARDED, mirrored.portal.clone());
@@ -56,7 +64,18 @@ fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
     local.portal.fill()?;
     mirrored.portal.fill()?;
     suite.settle(&mirrored.portal.processes)?;
-    suite.compare(GROUP.cases, &mut [&mut local, &mut mirrored, &mut forwarded])
+    let mut targets: Vec<&mut dyn Target> = vec![&mut local, &mut mirrored, &mut forwarded];
+    let (earlier, mut before);
+    if let Some(program) = gemeld::before() {
+        earlier = start(suite, &folder.join("before"), Release::Programs(program.with_file_name("")))?;
+        // Both pools are equally full.
+        volume(&earlier, LOCAL, VOLUME_BYTES, false).fill()?;
+        before = Volume::new(MIRRORED_BEFORE, volume(&earlier, MIRRORED, VOLUME_BYTES, true));
+        before.portal.fill()?;
+        suite.settle(&before.portal.processes)?;
+        targets.push(&mut before);
+    }
+    suite.compare(GROUP.cases, &mut targets)
 }
 
 /// Starts a pair with pools of 16 TiB, whose first gigabytes are prewritten.

@@ -33,6 +33,8 @@ pub const P99_US: Figure = |round| round.load.latency(0.99).as_secs_f64() * 1e6;
 pub const CPU_US: Figure = |round| round.usage.cpu_ns as f64 / 1000.0 / round.load.operations as f64;
 pub const ORDERING_PERCENT: Figure =
     |round| 100.0 * round.usage.ordering_ns as f64 / round.usage.cpu_ns as f64;
+pub const ORDERING_US: Figure = |round| CPU_US(round) * ORDERING_PERCENT(round) / 100.0;
+pub const READ_PERCENT: Figure = |round| 100.0 * round.usage.disk_read_bytes as f64 / round.load.bytes as f64;
 const MB_PER_SECOND: Figure = |round| round.load.bytes_per_second() / 1e6;
 
 /// The heading, JSON key, decimal places and figure of each column.
@@ -42,10 +44,8 @@ const COLUMNS: &[(&str, &str, usize, Figure)] = &[
     ("mean us", "mean_us", 0, |round| round.load.mean_latency().as_secs_f64() * 1e6),
     ("p99 us", "p99_us", 0, P99_US),
     ("CPU us", "cpu_us_per_io", 1, CPU_US),
-    ("order us", "ordering_us_per_io", 1, |round| CPU_US(round) * ORDERING_PERCENT(round) / 100.0),
-    ("read/B", "disk_read_per_host_byte", 2, |round| {
-        round.usage.disk_read_bytes as f64 / round.load.bytes as f64
-    }),
+    ("order us", "ordering_us_per_io", 1, ORDERING_US),
+    ("read/B", "disk_read_per_host_byte", 2, |round| READ_PERCENT(round) / 100.0),
     ("write/B", "disk_written_per_host_byte", 2, |round| {
         round.usage.disk_write_bytes as f64 / round.load.bytes as f64
     }),

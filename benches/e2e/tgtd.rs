@@ -1,4 +1,4 @@
-//! Debian's tgtd on a plain file, in the three ways it can treat that file.
+//! Debian's tgtd on a plain file, in the ways it can treat that file.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,10 +12,11 @@ use crate::process::{Server, free_port};
 use crate::profile::Profile;
 use crate::target::{Portal, Sample, Target, Volume};
 
-/// The names of the targets: through the page cache, with O_DIRECT, and with O_SYNC.
+/// The names of the targets: through the page cache, with O_DIRECT, with O_SYNC, and with both, which is what gemel promises.
 pub const CACHE: &str = "tgtd-cache";
 pub const DIRECT: &str = "tgtd-direct";
 pub const SYNC: &str = "tgtd-sync";
+pub const DURABLE: &str = "tgtd-durable";
 
 pub struct Tgtd {
     volume: Volume,
@@ -55,6 +56,7 @@ impl Tgtd {
         match name {
             DIRECT => unit.extend(["--bsoflags", "direct"]),
             SYNC => unit.extend(["--bsoflags", "sync"]),
+            DURABLE => unit.extend(["--bsoflags", "direct:sync"]),
             _ => {}
         }
         administer(&unit)?;
@@ -63,6 +65,10 @@ impl Tgtd {
         let endpoint = Endpoint { lun: 1, ..Endpoint::new(([127, 0, 0, 1], port).into(), &target_name) };
         let portal = Portal { endpoint, bytes: file.metadata()?.len(), processes: vec![server.id()] };
         Ok(Self { volume: Volume::new(name, portal), _server: server })
+    }
+
+    pub fn portal(&self) -> &Portal {
+        &self.volume.portal
     }
 }
 

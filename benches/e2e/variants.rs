@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use crate::case::{RANDOM_READ_1, RANDOM_READ_32, RANDOM_WRITE_1, RANDOM_WRITE_32, READ_1M, WRITE_1M};
-use crate::gemeld::{Shape, Site};
+use crate::gemeld::{self, Shape, Site};
 use crate::suite::{Group, Suite};
 use crate::target::{Condition, Target, Volume};
 use crate::{Result, process};
@@ -18,7 +18,7 @@ pub const FAIRNESS: Group =
 pub const THREADS: Group = Group {
     name: "threads",
     cases: &[READ_1M, WRITE_1M, RANDOM_READ_1, RANDOM_READ_32, RANDOM_WRITE_1, RANDOM_WRITE_32],
-    space_gib: || Ok(16),
+    space_gib: || Ok(20),
     run: threads,
 };
 
@@ -31,6 +31,7 @@ pub const ALONE: &str = "alone";
 pub const BESIDE_BULK: &str = "beside-bulk";
 pub const ONE_THREAD: &str = "threads-1";
 pub const TWO_THREADS: &str = "threads-2";
+pub const TWO_THREADS_BEFORE: &str = "threads-2-before";
 pub const ENCRYPTED_ONE_THREAD: &str = "encrypted-threads-1";
 pub const ENCRYPTED_TWO_THREADS: &str = "encrypted-threads-2";
 
@@ -80,12 +81,20 @@ fn threads(suite: &mut Suite, folder: &Path) -> Result<()> {
     let (large, small) = THREADS.cases.split_at(2);
     let (_first, mut one) = start(suite, folder, ONE_THREAD, &shape(1, false))?;
     let (_second, mut two) = start(suite, folder, TWO_THREADS, &shape(2, false))?;
+    let start_before = |program| {
+        start(suite, folder, TWO_THREADS_BEFORE, &Shape { program: Some(program), ..shape(2, false) })
+    };
+    let mut before = gemeld::before().map(start_before).transpose()?;
+    let mut plain: Vec<&mut dyn Target> = vec![&mut one, &mut two];
+    plain.extend(before.as_mut().map(|(_, volume)| volume as &mut dyn Target));
     if !suite.selection.cases_of(large).is_empty() {
         let (_third, mut encrypted_one) = start(suite, folder, ENCRYPTED_ONE_THREAD, &shape(1, true))?;
         let (_fourth, mut encrypted_two) = start(suite, folder, ENCRYPTED_TWO_THREADS, &shape(2, true))?;
-        suite.compare(large, &mut [&mut one, &mut two, &mut encrypted_one, &mut encrypted_two])?;
+        let mut all = Vec::from_iter(plain.iter_mut().map(|target| &mut **target as &mut dyn Target));
+        all.extend([&mut encrypted_one as &mut dyn Target, &mut encrypted_two]);
+        suite.compare(large, &mut all)?;
     }
-    suite.compare(small, &mut [&mut one, &mut two])
+    suite.compare(small, &mut plain)
 }
 
 /// A node with a sequentially written volume.

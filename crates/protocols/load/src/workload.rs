@@ -9,6 +9,8 @@ pub struct Workload {
     pub write_percent: u8,
     /// Uniformly random addresses; otherwise sequential.
     pub random: bool,
+    /// The share of random accesses that go to the first tenth of the range in any case.
+    pub hot_percent: u8,
     /// Bytes per command, a multiple of the logical block size.
     pub block_bytes: u32,
     /// Commands in flight in each session.
@@ -24,7 +26,7 @@ impl Workload {
     /// Random addresses in one session.
     #[must_use]
     pub const fn random(write_percent: u8, block_bytes: u32, queue_depth: usize) -> Self {
-        Self { write_percent, random: true, block_bytes, queue_depth, sessions: 1 }
+        Self { write_percent, random: true, hot_percent: 0, block_bytes, queue_depth, sessions: 1 }
     }
 
     /// Sequential addresses in one session.
@@ -71,12 +73,19 @@ impl Accesses {
         let block_bytes = u64::from(self.workload.block_bytes);
         let writes = self.random.below(100) < self.workload.write_percent.into();
         let offset = match self.workload.random {
+            true if self.is_hot() => {
+                self.random.below((self.range_bytes / block_bytes / 10).max(1)) * block_bytes
+            }
             true => self.random.below(self.range_bytes / block_bytes) * block_bytes,
             false => self.position,
         };
         let bytes = block_bytes.min(self.range_bytes - offset);
         self.position = if offset + bytes == self.range_bytes { 0 } else { offset + bytes };
         Access { offset, bytes: bytes as u32, writes }
+    }
+
+    fn is_hot(&mut self) -> bool {
+        self.workload.hot_percent > 0 && self.random.below(100) < self.workload.hot_percent.into()
     }
 
     /// The offset of the next sequential access.
@@ -159,6 +168,12 @@ mod tests {
         let accesses = take(Workload::sequential(100, 4096, 1), 2 * 4096 + 512, 4);
         let extents: Vec<_> = accesses.iter().map(|access| (access.offset, access.bytes)).collect();
         assert_eq!(extents, [(0, 4096), (4096, 4096), (8192, 512), (0, 4096)]);
+    }
+
+    #[test]
+    fn a_skewed_workload_prefers_the_first_tenth() {
+        let accesses = take(Workload { hot_percent: 89, ..Workload::random(0, 4096, 1) }, 4_096_000, 10_000);
+        assert!((8900..9100).contains(&accesses.iter().filter(|access| access.offset < 409_600).count()));
     }
 
     #[test]

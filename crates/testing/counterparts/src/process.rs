@@ -1,4 +1,4 @@
-//! The processes under test: starting and stopping them, CPU affinity, and resource usage.
+//! The processes of a benchmark: starting and stopping them, CPU affinity, and resource usage.
 
 use std::io;
 use std::net::TcpStream;
@@ -7,7 +7,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::{LOAD_CPU, TARGET_CPU};
+/// The CPU of the targets.
+pub const TARGET_CPU: usize = 0;
+/// The CPU of the load.
+pub const LOAD_CPU: usize = 1;
 
 /// A child on the targets' CPU that is killed when it goes out of scope.
 pub struct Server {
