@@ -72,20 +72,16 @@ impl Accesses {
     pub fn next_access(&mut self) -> Access {
         let block_bytes = u64::from(self.workload.block_bytes);
         let writes = self.random.below(100) < self.workload.write_percent.into();
+        let is_hot =
+            self.workload.hot_percent > 0 && self.random.below(100) < self.workload.hot_percent.into();
         let offset = match self.workload.random {
-            true if self.is_hot() => {
-                self.random.below((self.range_bytes / block_bytes / 10).max(1)) * block_bytes
-            }
+            true if is_hot => self.random.below((self.range_bytes / block_bytes / 10).max(1)) * block_bytes,
             true => self.random.below(self.range_bytes / block_bytes) * block_bytes,
             false => self.position,
         };
         let bytes = block_bytes.min(self.range_bytes - offset);
         self.position = if offset + bytes == self.range_bytes { 0 } else { offset + bytes };
         Access { offset, bytes: bytes as u32, writes }
-    }
-
-    fn is_hot(&mut self) -> bool {
-        self.workload.hot_percent > 0 && self.random.below(100) < self.workload.hot_percent.into()
     }
 
     /// The offset of the next sequential access.

@@ -26,16 +26,18 @@ use gemel_testkit::random::Random;
 
 #[test]
 fn random_overwrites_cost_no_more_than_they_should() {
-    println!("{:>6} {:>8} {:>8} {:>8} {:>8}", "full", "load", "written", "moved", "maps");
+    println!("{:>6} {:>8} {:>8} {:>8} {:>8} {:>8}", "full", "load", "written", "moved", "maps", "read");
     for (percent, is_skewed, max_written) in
         [(50, false, 1.6), (70, false, 2.5), (70, true, 2.5), (80, false, 3.0)]
     {
         let cost = measure(Full::OfUsable(percent), is_skewed, SEGMENTS, StoreOptions::default());
         let load = if is_skewed { "skewed" } else { "uniform" };
         println!(
-            "{percent:>5}% {load:>8} {:>8.2} {:>8.2} {:>8.2}",
-            cost.written, cost.moved, cost.checkpoints
+            "{percent:>5}% {load:>8} {:>8.2} {:>8.2} {:>8.2} {:>8.2}",
+            cost.written, cost.moved, cost.checkpoints, cost.read
         );
+        // What it moves, and the rows in which it looks for headers.
+        assert!(cost.read <= cost.moved + 0.2 * cost.written, "{percent} % full, {load}: {cost:?}");
         assert!(cost.written <= max_written, "{percent} % full, {load}: {cost:?}");
         // Relative to host writes; in a pool above the recommended fill level, relative to all writes.
         let written = if percent <= 70 { 1.0 } else { cost.written };
