@@ -52,6 +52,8 @@ pub(super) fn cache_mode(device: &File) -> CacheMode {
         CacheMode::WriteThrough
     } else if is("fua", "1") {
         CacheMode::ForcedUnitAccess
+    } else if is("write_cache", "write back") {
+        CacheMode::OwnWriteBack
     } else {
         CacheMode::WriteBack
     }

@@ -198,7 +198,7 @@ impl Opened {
             size_bytes,
             flush_group,
             discard,
-            cache_mode: CacheMode::WriteBack,
+            cache_mode: if flush_group.is_some() { CacheMode::WriteBack } else { CacheMode::OwnWriteBack },
         })
     }
 }

@@ -10,8 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// How writes to a device become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CacheMode {
-    /// By a flush. This includes all disks whose flush also covers other disks.
+    /// By a flush that may also cover other disks.
     WriteBack,
+    /// By a flush that covers no other disk. The kernel issues that of a lone small write together with the write.
+    OwnWriteBack,
     /// Small writes by FUA, large ones by a flush.
     ForcedUnitAccess,
     /// On completion.
@@ -36,6 +38,7 @@ impl WriteCache {
     pub(super) fn is_bypassed(&self, length: u64) -> bool {
         match self.mode {
             CacheMode::WriteBack => false,
+            CacheMode::OwnWriteBack => length <= MAX_LONE_BYTES,
             CacheMode::ForcedUnitAccess => length <= MAX_FUA_BYTES,
             CacheMode::WriteThrough => true,
         }
@@ -64,6 +67,8 @@ impl WriteCache {
 
 /// Larger writes go through the cache, where several of them share one flush.
 const MAX_FUA_BYTES: u64 = 128 << 10;
+/// A batch has larger columns only if more writes are in flight, or a large one.
+const MAX_LONE_BYTES: u64 = 8 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -84,6 +89,9 @@ mod tests {
             cache.unflushed().is_some()
         };
         assert!(needs_flush(CacheMode::WriteBack, 4096));
+        assert!(
+            !needs_flush(CacheMode::OwnWriteBack, 4096) && needs_flush(CacheMode::OwnWriteBack, 16 << 10)
+        );
         assert!(!needs_flush(CacheMode::ForcedUnitAccess, 4096));
         assert!(needs_flush(CacheMode::ForcedUnitAccess, 1 << 20));
         assert!(!needs_flush(CacheMode::WriteThrough, 1 << 20));
