@@ -342,6 +342,27 @@ impl QuorumHandle {
         let _ = self.inputs.send(Input::Resume).await;
     }
 
+    /// Repeats `request` until the status `is_wanted`, for at most `timeout`. Returns whether it is. A request to change
+    /// the voters is lost if the leader changes.
+    #[doc(hidden)]
+    pub async fn request_until<F: Future<Output = ()>>(
+        &self,
+        timeout: Duration,
+        request: impl Fn() -> F,
+        is_wanted: impl Fn(&QuorumStatus) -> bool,
+    ) -> bool {
+        const INTERVAL: Duration = Duration::from_millis(500);
+        let began = std::time::Instant::now();
+        while !is_wanted(&self.status()) {
+            if began.elapsed() >= timeout {
+                return false;
+            }
+            request().await;
+            self.status_becomes(INTERVAL, &is_wanted).await;
+        }
+        true
+    }
+
     /// Replaces the old incarnation of a member that lost its log with the current one.
     pub async fn replace_member(&self, seat: NodeName) {
         let _ = self.inputs.send(Input::Replace(seat)).await;

@@ -248,7 +248,15 @@ fn a_blank_log_has_no_vote_until_it_is_replaced() {
     trio.wait("it is linked", |trio| trio.member(2).status().peers.iter().all(|peer| peer.is_reachable));
     std::thread::sleep(Duration::from_millis(1500));
     assert!(!trio.member(2).status().view.is_voter());
-    trio.runtime.block_on(trio.member(1).replace_member(name(2)));
+    // The first request is lost, as in an election.
+    let (member, is_first) = (trio.member(1), &std::cell::Cell::new(true));
+    let request = || async move {
+        if !is_first.replace(false) {
+            member.replace_member(name(2)).await;
+        }
+    };
+    let is_voter = |_: &_| trio.member(2).status().view.is_voter();
+    assert!(trio.runtime.block_on(member.request_until(Duration::from_secs(60), request, is_voter)));
     trio.wait_for_all();
     trio.apply(2, create("v"));
 }

@@ -135,10 +135,10 @@ impl Members {
         let is_accepted = |status: &QuorumStatus| {
             status.view.voters.contains_key(&member) && !status.view.is_changing_voters
         };
-        if !is_accepted(&status) {
-            quorum.replace_member(name.clone()).await;
-        }
-        if !quorum.status_becomes(MEMBERSHIP_TIMEOUT, is_accepted).await {
+        if !quorum
+            .request_until(MEMBERSHIP_TIMEOUT, || quorum.replace_member(name.clone()), is_accepted)
+            .await
+        {
             return Err(Refusal::Impossible(message!("replace-member-timed-out", name).into()));
         }
         self.core.events.log_warning("member-replaced", message!("member-replaced", name), &[]);
@@ -189,10 +189,7 @@ impl Members {
         let is_gone = |status: &QuorumStatus| {
             status.view.voters.values().all(|seat| seat != name.as_str()) && !status.view.is_changing_voters
         };
-        if !is_gone(&quorum.status()) {
-            quorum.remove_member(name.clone()).await;
-        }
-        if !quorum.status_becomes(MEMBERSHIP_TIMEOUT, is_gone).await {
+        if !quorum.request_until(MEMBERSHIP_TIMEOUT, || quorum.remove_member(name.clone()), is_gone).await {
             return Err(Refusal::Impossible(message!("remove-member-incomplete", name).into()));
         }
         self.core.events.log_warning("member-removed", message!("member-removed", name), &[]);
