@@ -36,6 +36,21 @@ struct Group {
 
 thread_local! {
     static CURRENT: OnceCell<IoThreads> = const { OnceCell::new() };
+    static AFTER_WAIT: Cell<Option<fn()>> = const { Cell::new(None) };
+}
+
+/// The event loop for one thread of the data path.
+///
+/// # Errors
+/// If the system is out of file descriptors or memory.
+pub fn event_loop() -> io::Result<tokio::runtime::Runtime> {
+    let after_wait = || AFTER_WAIT.get().into_iter().for_each(|check| check());
+    tokio::runtime::Builder::new_current_thread().enable_all().on_thread_unpark(after_wait).build()
+}
+
+/// Makes the calling thread's [`event_loop`] call `check` each time that it has slept, for whatever reason it woke.
+pub fn after_each_wait(check: fn()) {
+    AFTER_WAIT.set(Some(check));
 }
 
 impl IoThreads {
@@ -52,7 +67,7 @@ impl IoThreads {
         let (prepare, mut group) = (Arc::new(prepare), Group::default());
         for index in 0..count {
             let ((stop, stopped), (started, starting)) = (oneshot::channel(), oneshot::channel());
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let runtime = event_loop()?;
             let prepare = prepare.clone();
             let serve = async move {
                 let _ = started.send(prepare().map(|()| Thread::adopt_current()));

@@ -71,6 +71,13 @@ impl Engine {
         }
     }
 
+    /// Whether [`Self::reap`] is known to have work. Makes no system call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_completions(&self) -> bool {
+        matches!(self, Self::Uring(engine) if engine.has_completions())
+    }
+
     /// Operations that were started and not yet completed.
     #[must_use]
     pub fn in_flight(&self) -> usize {

@@ -101,6 +101,12 @@ impl UringEngine {
         self.inner.borrow().slots.len()
     }
 
+    pub(super) fn has_completions(&self) -> bool {
+        let ring = &mut self.inner.borrow_mut().ring;
+        let has_entries = !ring.completion().is_empty();
+        has_entries || ring.submission().taskrun()
+    }
+
     /// Whether a worker is running a blocking operation: a flush or a discard.
     pub(super) fn has_blocking_work(&self) -> bool {
         self.inner.borrow().blocking > 0

@@ -1,6 +1,5 @@
 //! The data plane's view of a disk: each operation goes to the ordering thread's engine or to an I/O thread's.
 
-use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +11,10 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_disk::{Disk, DiskFuture, DiskProperties, Engine, EnginePreference, Inspect, Prepare, SharedDisk};
 use gemel_threads::IoThreads;
 
-thread_local! {
-    /// The engine of an I/O thread.
-    static ENGINE: OnceCell<(Engine, Kick)> = const { OnceCell::new() };
-}
-
 /// Gives the calling I/O thread an engine. It never busy-polls, because it gets work only in batches.
 pub(super) fn start_engine(preference: EnginePreference) -> std::io::Result<()> {
     let engine = Engine::start(preference).map_err(std::io::Error::other)?;
-    let kick = driver::spawn(engine.clone(), Duration::ZERO);
-    ENGINE.with(|own| _ = own.set((engine, kick)));
+    driver::spawn(engine, Duration::ZERO);
     Ok(())
 }
 
@@ -55,11 +48,8 @@ impl DrivenDisk {
         };
         let shared = shared.clone();
         Box::pin(self.threads.pick(bytes).call(bytes, move || {
-            let operation = ENGINE.with(|own| {
-                let (engine, kick) = own.get().expect("every I/O thread has an engine");
-                kick.kick();
-                start(&SharedDisk::clone(&shared).on(engine))
-            });
+            let operation = driver::on_own_engine(|engine| start(&SharedDisk::clone(&shared).on(engine)));
+            let operation = operation.expect("every I/O thread has an engine");
             async move {
                 let result = operation.await;
                 drop(shared);

@@ -7,7 +7,7 @@
 //! worker executes a flush, the driver yields the processor before each poll. It also stops polling when other threads
 //! compete for its processor, because the scheduler penalizes a thread that never sleeps.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::future::poll_fn;
 use std::os::fd::{AsRawFd, RawFd};
 use std::rc::Rc;
@@ -65,9 +65,33 @@ impl Kick {
     }
 }
 
-/// Starts a task that drives `engine`, and returns the handle that wakes it.
+thread_local! {
+    static ENGINE: OnceCell<(Engine, Kick)> = const { OnceCell::new() };
+}
+
+/// Starts an operation on the calling thread's engine, if it has one.
+pub(super) fn on_own_engine<T>(start: impl FnOnce(&Engine) -> T) -> Option<T> {
+    ENGINE.with(|own| {
+        let (engine, kick) = own.get()?;
+        kick.kick();
+        Some(start(engine))
+    })
+}
+
+/// A completion interrupts the wait for sockets. Finding the ring readable would take a second wait.
+fn check_completions() {
+    ENGINE.with(|own| {
+        if let Some((_, kick)) = own.get().filter(|(engine, _)| engine.has_completions()) {
+            kick.kick();
+        }
+    });
+}
+
+/// Makes `engine` the calling thread's, starts a task that drives it, and returns the handle that wakes that.
 pub(super) fn spawn(engine: Engine, spin: Duration) -> Kick {
     let kick = Kick::default();
+    ENGINE.with(|own| _ = own.set((engine.clone(), kick.clone())));
+    gemel_threads::after_each_wait(check_completions);
     let driven = drive(engine, kick.clone(), spin);
     tokio::task::spawn_local(async move {
         if let Err(error) = driven.await {

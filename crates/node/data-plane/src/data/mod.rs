@@ -120,7 +120,7 @@ pub fn spawn(
     started: oneshot::Sender<Result<(), StartError>>,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
     std::thread::Builder::new().name("data".to_owned()).spawn(move || {
-        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        let runtime = match gemel_threads::event_loop() {
             Ok(runtime) => runtime,
             Err(error) => {
                 let _ = started.send(Err(StartError(format!("cannot start the data service: {error}"))));

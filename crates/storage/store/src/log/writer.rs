@@ -31,6 +31,8 @@ pub(crate) fn start(shared: &Rc<Shared>) {
 }
 
 async fn run_writer(shared: Rc<Shared>) {
+    // The timer outlasts batches, because setting one after each lone write costs two system calls.
+    let (mut quiet_since, mut seal_timer) = (None, None);
     while !shared.is_stopped() {
         let work = shared.log.work.wait();
         if shared.array.is_offline() {
@@ -41,13 +43,20 @@ async fn run_writer(shared: Rc<Shared>) {
             continue;
         }
         if [FOREGROUND, CLEANING, PROMOTION].into_iter().any(|queue| start_batch(&shared, queue)) {
+            quiet_since = None;
             continue;
         }
         // No batch was started: there is nothing to write, or no space until the cleaner is done.
         if shared.log.chain.borrow().needs_seal() {
-            match select(work, shared.runtime.sleep(shared.options.seal_delay)).await {
-                Either::Left(_) => {}
-                Either::Right(_) => seal(&shared),
+            let now = shared.runtime.now();
+            let left = shared.options.seal_delay.saturating_sub(now.since(*quiet_since.get_or_insert(now)));
+            let timer = seal_timer.get_or_insert_with(|| shared.runtime.sleep(left));
+            if matches!(select(work, timer).await, Either::Right(_)) {
+                seal_timer = None;
+                let is_due = |since: &mut _| shared.runtime.now().since(*since) >= shared.options.seal_delay;
+                if quiet_since.take_if(is_due).is_some() {
+                    seal(&shared);
+                }
             }
         } else if let Some(hold) = shared.log.pacing.hold(shared.runtime.now()) {
             select(work, shared.runtime.sleep(hold)).await;
