@@ -96,6 +96,51 @@ pub(super) fn get_rice(bytes: &[u8], at: usize, parameter: u32) -> Option<(u64, 
     Some(((ones << parameter) + get(bytes, at + length, parameter), length + parameter as usize))
 }
 
+/// The Rice codes from a bit on. It reads a word at a time, which holds several.
+pub(super) struct RiceCodes<'a> {
+    bytes: &'a [u8],
+    at: usize,
+    parameter: u32,
+    /// The bits from `at` on, of which the lowest `valid` are known.
+    word: u64,
+    valid: u32,
+}
+
+impl<'a> RiceCodes<'a> {
+    pub(super) fn new(bytes: &'a [u8], at: usize, parameter: u32) -> Self {
+        Self { bytes, at, parameter, word: 0, valid: 0 }
+    }
+
+    #[inline(always)]
+    fn next_in_word(&mut self) -> Option<u64> {
+        let ones = self.word.trailing_ones();
+        let length = ones + 1 + self.parameter;
+        self.valid = self.valid.checked_sub(length)?;
+        let code = u64::from(ones) << self.parameter | self.word >> (ones + 1) & ((1 << self.parameter) - 1);
+        self.word >>= length;
+        self.at += length as usize;
+        Some(code)
+    }
+}
+
+impl Iterator for RiceCodes<'_> {
+    type Item = u64;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<u64> {
+        self.next_in_word().or_else(|| {
+            let word = self.bytes.get(self.at / 8..).and_then(<[u8]>::first_chunk);
+            (self.word, self.valid) =
+                word.map_or((0, 0), |word| (u64::from_le_bytes(*word) >> (self.at % 8), 57));
+            self.next_in_word().or_else(|| {
+                let (code, length) = get_rice(self.bytes, self.at, self.parameter)?;
+                (self.at, self.valid) = (self.at + length, 0);
+                Some(code)
+            })
+        })
+    }
+}
+
 /// Bits that a number takes.
 pub(super) fn width_of(value: u64) -> u32 {
     64 - value.leading_zeros()

@@ -315,15 +315,16 @@ fn split_gaps(bytes: &[u8]) -> Option<(u32, usize, &[u8])> {
 fn gaps_have(bytes: &[u8], marks: &Marks, wanted: Range<u64>) -> bool {
     let Some((parameter, count, gaps)) = split_gaps(bytes) else { return true };
     let passed = (0..MARKS).rev().find(|mark| u64::from(marks.distances[*mark]) <= wanted.start);
-    let (mut distance, mut at, mut index) = match passed {
+    let (mut distance, at, mut index) = match passed {
         Some(mark) if marks.bits[mark] > 0 => {
             (u64::from(marks.distances[mark]), usize::from(marks.bits[mark]), (mark + 1) * mark_step(count))
         }
         _ => (0, 0, 0),
     };
+    let mut gaps = bits::RiceCodes::new(gaps, at, parameter);
     while distance < wanted.start && index + 1 < count {
-        let Some((gap, length)) = bits::get_rice(gaps, at, parameter) else { return true };
-        (distance, at, index) = (gap.saturating_add(distance).saturating_add(1), at + length, index + 1);
+        let Some(gap) = gaps.next() else { return true };
+        (distance, index) = (gap.saturating_add(distance).saturating_add(1), index + 1);
     }
     wanted.contains(&distance)
 }
