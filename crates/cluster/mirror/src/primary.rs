@@ -40,6 +40,7 @@ use super::resync_target::ResyncRequests;
 use super::stream::Stream;
 use super::window::{Window, WindowLimits};
 use gemel_base::histogram::Histogram;
+use gemel_base::read_plan::{self, ReadPlan};
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -363,6 +364,13 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
             Err(StoreError::Medium { .. }) => Box::pin(self.read(volume, address, count)).await,
             Err(error) => Err(error),
         }
+    }
+
+    async fn plan_read(&self, volume: VolumeId, address: BlockAddress, count: u64) -> Option<ReadPlan> {
+        let plan = self.shared.local.plan_read(volume, address, count).await?;
+        let is_settled = self.shared.chain.borrow().newest_in(address, count).is_none()
+            || read_plan::is(read_plan::Mutant::WriteInFlight);
+        (is_settled && !self.is_closed()).then_some(plan)
     }
 
     async fn allocation(

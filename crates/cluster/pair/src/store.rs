@@ -9,6 +9,7 @@ use futures::future::Either;
 
 use super::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
+use gemel_base::read_plan::{self, ReadPlan};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_mirror::Mirror;
@@ -149,6 +150,16 @@ impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
             Self::Local(store) => store.read_cached(volume, address, count).await,
             Self::Mirrored(mirror, permit) => {
                 permit.once_permitted(mirror.read_cached(volume, address, count).await?).await
+            }
+        }
+    }
+
+    async fn plan_read(&self, volume: VolumeId, address: BlockAddress, count: u64) -> Option<ReadPlan> {
+        match self {
+            Self::Local(store) => store.plan_read(volume, address, count).await,
+            Self::Mirrored(mirror, permit) => {
+                let plan = mirror.plan_read(volume, address, count).await?;
+                (permit.is_given() || read_plan::is(read_plan::Mutant::WithoutPermit)).then_some(plan)
             }
         }
     }

@@ -9,6 +9,7 @@ pub mod event;
 pub mod histogram;
 pub mod iscsi_name;
 pub mod mutant;
+pub mod read_plan;
 pub mod runtime;
 pub mod signal;
 pub mod units;

@@ -22,13 +22,19 @@ use gemel_volume::device::BlockDevice;
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Executes a command whose task is allowed to start.
     pub(super) async fn run(&self, context: &Context<'_>, command: Command) -> Outcome {
+        self.watch_space();
+        let kind = self.check(context, &command.cdb)?;
+        self.dispatch(context, kind, command).await
+    }
+
+    /// The checks that precede every command. A command that passes them must begin at once.
+    pub(super) fn check(&self, context: &Context<'_>, cdb: &Cdb) -> Result<Kind, Failure> {
         context.check_aborted()?;
         let nexus = context.nexus();
         if !self.is_attached(nexus) && !mutant::is(Mutant::LostNexusIsServed) {
             return Err(Failure::Aborted); // the nexus was lost, and its commands with it
         }
-        self.watch_space();
-        let found = Operation::find(&command.cdb);
+        let found = Operation::find(cdb);
         let attention_exempt = matches!(
             found,
             Ok(Operation { kind: Kind::Inquiry | Kind::ReportLuns | Kind::RequestSense, .. })
@@ -43,15 +49,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             found.and_then(|operation| self.supported(operation)).map_err(|unknown| match unknown {
                 Unknown::OperationCode => Sense::illegal(AdditionalSense::INVALID_OPERATION_CODE),
                 // If the unit supports no service action of an operation code, the code itself is unsupported.
-                Unknown::ServiceAction
-                    if !self.operations().any(|one| one.opcode == command.cdb.opcode()) =>
-                {
+                Unknown::ServiceAction if !self.operations().any(|one| one.opcode == cdb.opcode()) => {
                     Sense::illegal(AdditionalSense::INVALID_OPERATION_CODE)
                 }
                 Unknown::ServiceAction => Sense::invalid_cdb_bit(1, 4),
             })?;
         let control = operation.usage.len() - 1;
-        if command.cdb.bit(control, 2) {
+        if cdb.bit(control, 2) {
             return Err(Sense::invalid_cdb_bit(control as u16, 2).into()); // NACA
         }
         if self.is_forbidden(nexus, operation.kind) {
@@ -61,7 +65,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if !AccessState::Standby.allows(operation.kind) {
             context.task.set_uses_device();
         }
-        let access = effective_access(operation, &command.cdb);
+        let access = effective_access(operation, cdb);
         if !attention_exempt {
             self.sanitizer().check(access)?;
         }
@@ -71,7 +75,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if matches!(access, Access::Read | Access::Write) {
             context.task.set_conflicts();
         }
-        self.dispatch(context, operation.kind, command).await
+        Ok(operation.kind)
     }
 
     async fn dispatch(&self, context: &Context<'_>, kind: Kind, command: Command) -> Outcome {

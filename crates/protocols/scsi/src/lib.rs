@@ -23,6 +23,8 @@ pub mod logical_unit;
 pub mod mutant;
 pub mod nexuses;
 pub mod operation;
+#[doc(hidden)]
+pub mod plain_read;
 pub mod reservation;
 pub mod sense;
 pub mod session;

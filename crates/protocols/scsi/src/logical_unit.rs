@@ -17,7 +17,7 @@ use futures::future::select;
 
 use super::asymmetric_access::{AccessAuthority, AccessState, AsymmetricAccess, GroupAccess};
 use super::chunk_semaphore::ChunkSemaphore;
-use super::command::{Command, Failure, RETRY_STATUS, Reply, Response, Status, total_length};
+use super::command::{Command, Failure, Outcome, RETRY_STATUS, Reply, Response, Status, total_length};
 use super::copy::{COPY_MANAGER, CopyResolver};
 use super::copy_results::{CopyResult, Results};
 use super::copy_tokens::Tokens;
@@ -165,7 +165,14 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             }
         }
         let context = Context::new(&task);
-        let outcome = self.run(&context, command).await.map_err(|failure| match failure {
+        let outcome = self.run(&context, command).await;
+        self.respond(&context, outcome)
+    }
+
+    /// The response to a command that was executed here.
+    pub(super) fn respond(&self, context: &Context<'_>, outcome: Outcome) -> Option<Response> {
+        let task = context.task();
+        let outcome = outcome.map_err(|failure| match failure {
             // Whatever the error, the host must retry a task whose device was detached.
             _ if task.is_withdrawn() => self.refusal(task.nexus()),
             Failure::NotServing => self.refusal(task.nexus()),

@@ -15,6 +15,7 @@ use std::rc::{Rc, Weak};
 use futures::future::{LocalBoxFuture, join, join_all};
 
 use super::command::{Command, Outcome, Reply, Response, Status};
+use super::execution::Context;
 use super::forward::Management;
 use super::identity::{Nexus, NexusId};
 use super::inquiry;
@@ -79,7 +80,7 @@ struct Path<D> {
 /// A command that a logical unit has admitted.
 pub struct Admitted<D> {
     path: Rc<Path<D>>,
-    task: Task,
+    pub(super) task: Task,
 }
 
 impl<D: BlockDevice + 'static> Session<D> {
@@ -228,6 +229,11 @@ impl<D: BlockDevice + 'static> Session<D> {
 }
 
 impl<D: BlockDevice + 'static> Path<D> {
+    /// The response to an aborted command, if that was for the removal of its LUN.
+    fn removed(&self) -> Option<Response> {
+        Some(Response::check(&self.removal.get()?, false))
+    }
+
     fn manage(&self, function: Management) -> LocalBoxFuture<'static, bool> {
         // A reset would end other hosts' writes and reservations.
         let is_for_all = matches!(function, Management::ClearTaskSet | Management::Reset);
@@ -247,7 +253,18 @@ impl<D: BlockDevice + 'static> Admitted<D> {
     /// timeout.
     pub async fn execute(self, command: Command) -> Option<Response> {
         let response = self.path.unit.execute(self.task, command).await;
-        response.or_else(|| Some(Response::check(&self.path.removal.get()?, false)))
+        response.or_else(|| self.path.removed())
+    }
+
+    pub(super) fn unit(&self) -> &LogicalUnit<D> {
+        &self.path.unit
+    }
+
+    /// Like [`Self::execute`], for a task that is executing already.
+    pub(super) async fn resume(self, command: Command) -> Option<Response> {
+        let context = Context::new(&self.task);
+        let outcome = self.unit().run(&context, command).await;
+        self.unit().respond(&context, outcome).or_else(|| self.path.removed())
     }
 }
 

@@ -337,6 +337,16 @@ impl Task {
             })
             .await;
         }
+        self.set_executing();
+    }
+
+    /// Whether its attribute allows it to start now.
+    pub(super) fn may_start(&self) -> bool {
+        self.set.may_start(&self.state)
+    }
+
+    /// Marks a task that may start as executing.
+    pub(super) fn set_executing(&self) {
         self.state.phase.set(Phase::Executing);
     }
 

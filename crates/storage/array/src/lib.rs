@@ -25,6 +25,7 @@ mod hard_disks;
 mod hints;
 mod membership;
 mod next_failure;
+mod planned;
 mod read_only;
 mod slow;
 mod watch;

@@ -27,6 +27,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
 use gemel_base::buffer::AlignedBuf;
+use gemel_base::read_plan::PortableRead;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_message::{Message, ToMessage, message};
 
@@ -65,6 +66,12 @@ pub trait Disk {
             let is_good = inspect(&mut buffer);
             Ok((buffer, is_good))
         })
+    }
+
+    /// A read at `offset` that any thread of the data path can start, if the disk allows that now.
+    #[doc(hidden)]
+    fn portable_read(&self, _offset: u64) -> Option<PortableRead> {
+        None
     }
 
     /// Like [`Disk::write`], with `length` bytes that `prepare` produces on the thread that does the I/O.

@@ -238,6 +238,7 @@ mod tests {
                 assert_eq!(read, *number, "parameter {parameter}");
                 at += length;
             }
+            assert!(RiceCodes::new(&bytes, 0, parameter).take(numbers.len()).eq(numbers.iter().copied()));
         }
     }
 }

@@ -31,6 +31,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use gemel_base::checksum::Crc32;
+use gemel_base::read_plan::ReadPlan;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::{Message, ToMessage, message};
 
@@ -109,6 +110,12 @@ pub trait BlockStore {
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError> {
         self.read(volume, address, count).await
+    }
+    /// Plans [`BlockStore::read_cached`], as of the instant at which it completes. `None` if the read has to be done in
+    /// the ordinary way.
+    #[doc(hidden)]
+    async fn plan_read(&self, _volume: VolumeId, _address: BlockAddress, _count: u64) -> Option<ReadPlan> {
+        None
     }
     /// Runs of mapped and unmapped blocks starting at `address`: at most `count` blocks and `limit` runs.
     async fn allocation(

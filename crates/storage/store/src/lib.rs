@@ -39,6 +39,7 @@ mod log;
 mod mac;
 mod narrow;
 mod options;
+mod planned_read;
 mod pool;
 mod queue;
 mod read;

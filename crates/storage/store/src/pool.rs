@@ -12,6 +12,7 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, Geometry, OpenError, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::event::EventSink;
+use gemel_base::read_plan::ReadPlan;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::{Message, ToMessage};
@@ -33,7 +34,9 @@ use super::segments::{Segment, SegmentTable};
 use super::shared::Shared;
 use super::sharing;
 use super::statistics::Statistics;
-use super::{checkpoint, checkpointer, cleaner, compaction, liveness, log, rebuild, restripe, tiering};
+use super::{
+    checkpoint, checkpointer, cleaner, compaction, liveness, log, planned_read, rebuild, restripe, tiering,
+};
 use gemel_store_api::outlook::CacheUsage;
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, StoreError};
 
@@ -368,6 +371,10 @@ impl BlockStore for Store {
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError> {
         read::read(&self.shared, volume, View::Cached, address, count).await
+    }
+
+    async fn plan_read(&self, volume: VolumeId, address: BlockAddress, count: u64) -> Option<ReadPlan> {
+        planned_read::plan(&self.shared, volume, address, count).await
     }
 
     async fn allocation(

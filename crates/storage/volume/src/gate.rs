@@ -51,6 +51,10 @@ impl Gate {
         Freeze { gate: self.clone() }
     }
 
+    pub(super) fn is_frozen(&self) -> bool {
+        self.freezes.get() > 0
+    }
+
     /// Waits until there is no freeze.
     pub(super) async fn thawed(&self) {
         while self.freezes.get() > 0 {

@@ -15,6 +15,7 @@ use super::range_lock::{LockMode, RangeGuard};
 use super::statistics::OperationKind;
 use super::watch::Watch;
 use gemel_base::buffer::AlignedBuf;
+use gemel_base::read_plan::ReadPlan;
 use gemel_base::runtime::{RuntimeHandle, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, StoreError};
@@ -31,6 +32,32 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
 
     async fn read_cached(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError> {
         self.run(OperationKind::Read, address, count, async |range| self.read_range(range, true).await).await
+    }
+
+    async fn plan_read(&self, address: u64, count: u64) -> Option<ReadPlan> {
+        let (shared, runtime) = (self.shared.clone(), &self.shared.services.runtime);
+        let operation = shared.gate.enter()?;
+        let is_current = || self.shared.pin.borrow().is_none();
+        let range = self.range(address, count).ok()?.filter(|range| range.is_whole() && is_current())?;
+        let (started, blocks) = (runtime.now(), range.blocks());
+        let plan = self.shared.services.store.plan_read(
+            shared.id,
+            BlockAddress(blocks.start),
+            blocks.end - blocks.start,
+        );
+        let plan = plan.await.filter(|_| is_current() && !shared.gate.is_frozen())?;
+        let planning = runtime.now().since(started);
+        Some(plan.and_then(move |outcome| {
+            if let Ok(read) = outcome {
+                shared.statistics.borrow_mut().record(
+                    OperationKind::Read,
+                    range.length(),
+                    planning + read.elapsed,
+                    false,
+                );
+            }
+            drop(operation);
+        }))
     }
 
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError> {

@@ -15,6 +15,7 @@ use super::command::{self, compare_and_write, read, unmap, write};
 use super::oracle::{Kind, Operation, Outcome};
 use super::reservations::{Action, Answer, Entry};
 use super::room::Incarnation;
+use super::transport;
 use super::unit::{Device, target_port};
 use super::{Cluster, VOLUMES, micros};
 use gemel_base::runtime::Runtime;
@@ -558,7 +559,7 @@ impl Session {
         if random.below(8) == 0 {
             self.incarnation.world.sleep(micros(random.below(500))).await;
         }
-        let mut execution = Box::pin(task.execute(command));
+        let mut execution = Box::pin(transport::execute(task, command, &self.incarnation));
         poll_fn(|context| {
             oracle.set_executing(Some(operation.clone()));
             let polled = execution.as_mut().poll(context);

@@ -38,6 +38,7 @@ mod runs;
 mod scenarios;
 mod snapshots;
 
+mod transport;
 mod unit;
 mod upgrade;
 

@@ -5,6 +5,7 @@ use std::fmt::{self, Debug, Formatter};
 
 use super::runs::run;
 use super::{planned, scenarios};
+use gemel_base::read_plan as plan;
 use gemel_cluster::mutant as cluster;
 use gemel_mirror::mutant as mirror;
 use gemel_pair::mutant as pair;
@@ -19,6 +20,7 @@ enum Mutant {
     Mirror(mirror::Mutant),
     Cluster(cluster::Mutant),
     Volume(volume::Mutant),
+    Plan(plan::Mutant),
 }
 
 impl Mutant {
@@ -30,7 +32,12 @@ impl Mutant {
         let scsi = scsi::FOUND_IN_CLUSTER_WORLD.into_iter().map(Self::Scsi);
         let volume = volume::Mutant::ALL.into_iter().map(Self::Volume);
         let (mirror, cluster) = (MIRROR.map(Self::Mirror), CLUSTER.map(Self::Cluster));
-        pair.chain(scsi).chain(mirror).chain(cluster).chain(volume).collect()
+        pair.chain(scsi)
+            .chain(mirror)
+            .chain(cluster)
+            .chain(volume)
+            .chain(plan::Mutant::ALL.map(Self::Plan))
+            .collect()
     }
 
     fn name(self) -> String {
@@ -40,6 +47,7 @@ impl Mutant {
             Self::Mirror(mutant) => format!("mirror {mutant:?}"),
             Self::Cluster(mutant) => format!("cluster {mutant:?}"),
             Self::Volume(mutant) => format!("volume {mutant:?}"),
+            Self::Plan(mutant) => format!("planned read {mutant:?}"),
         }
     }
 
@@ -50,6 +58,7 @@ impl Mutant {
             Self::Mirror(mutant) => mirror::with(mutant, work),
             Self::Cluster(mutant) => cluster::with(mutant, work),
             Self::Volume(mutant) => volume::with(mutant, work),
+            Self::Plan(mutant) => plan::with(mutant, work),
         }
     }
 
@@ -78,7 +87,10 @@ impl Mutant {
             Self::Pair(pair::Mutant::ServeAfterFollow) => {
                 Some(|| scenarios::try_scenario(1, scenarios::a_paused_primary))
             }
-            Self::Pair(pair::Mutant::ReadWithoutPermit) => {
+            Self::Plan(plan::Mutant::WriteInFlight) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_read_of_a_write_in_flight))
+            }
+            Self::Pair(pair::Mutant::ReadWithoutPermit) | Self::Plan(plan::Mutant::WithoutPermit) => {
                 Some(|| scenarios::try_scenario(1, scenarios::a_read_past_the_unit))
             }
             Self::Cluster(cluster::Mutant::ForeignEpochTaken) => {
@@ -160,4 +172,11 @@ const CLUSTER: [cluster::Mutant; 6] = [
 fn every_mutant_is_found() {
     let seeds = search::seeds().unwrap_or(search::DEFAULT_SEEDS);
     search::all_are_found("cluster", &Mutant::all(), |mutant| mutant.find(seeds));
+}
+
+#[test]
+fn the_mutants_of_planned_reads_are_found_by_scenarios() {
+    for mutant in plan::Mutant::ALL.map(Mutant::Plan) {
+        assert!(mutant.find(0).is_some(), "{mutant:?}");
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -10,9 +11,11 @@ use super::plan::Theme;
 use gemel_array::MemberSet;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
+use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store::Store;
 use gemel_store_api::{BlockStore, BlockWrite, StoreError};
+use gemel_testkit::planned;
 use gemel_testkit::random::Random;
 
 /// The state that the clients of a run share.
@@ -108,6 +111,7 @@ impl SharedState {
 pub(super) struct Client {
     pub(super) site: Rc<SharedState>,
     pub(super) store: Store,
+    pub(super) runtime: RuntimeHandle,
     pub(super) random: Random,
     pub(super) epoch: u32,
     pub(super) keeps_snapshots: bool,
@@ -335,11 +339,31 @@ impl Client {
         Ok(())
     }
 
+    /// Reads by a plan where the address is even. Some transfers start so late that the cleaner has moved their blocks.
+    async fn read_as_host(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        if address.0.is_multiple_of(2)
+            && let Some(plan) = self.store.plan_read(volume, address, count).await
+        {
+            let delay = Duration::from_micros(if address.0.is_multiple_of(64) { 20_000 } else { 20 });
+            let outcome = planned::transfer(plan.transfer, &*self.runtime, delay).await;
+            (plan.finish)(&outcome);
+            if let Ok(read) = outcome {
+                return Ok(read.pieces);
+            }
+        }
+        self.store.read_cached(volume, address, count).await
+    }
+
     async fn read_consecutive(&self, extent: Extent) -> Result<(), End> {
         let floor = |n| self.site.oracle.borrow().floor(extent.volume, extent.address + n);
         let floors: Vec<u64> = (0..extent.count).map(floor).collect();
         let (volume, address) = (VolumeId(extent.volume), self.site.block_address(extent.address));
-        let data = match self.store.read_cached(volume, address, extent.count).await {
+        let data = match self.read_as_host(volume, address, extent.count).await {
             Ok(data) => data.concat(),
             Err(error) => {
                 if matches!(error, StoreError::Medium { .. }) && self.site.tolerates(&error) {

@@ -576,6 +576,7 @@ impl PoolUnderTest {
         let client = || Client {
             site: self.site.clone(),
             store: store.clone(),
+            runtime: world.clone(),
             random: random.fork(),
             epoch,
             keeps_snapshots: self.plan.snapshots,

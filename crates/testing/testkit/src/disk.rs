@@ -14,8 +14,10 @@ use futures::channel::oneshot;
 
 use super::fault::Effect;
 use super::medium::{PAGE_BYTES, Page, ReadFault, SimulatedMedium, WriteTicket};
+use super::planned::OnThisThread;
 use super::spindle::Spindle;
 use gemel_base::buffer::{AlignedBuf, is_block_aligned};
+use gemel_base::read_plan::PortableRead;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties, Operation, assert_transfer};
 
@@ -95,6 +97,14 @@ impl Disk for SimulatedDisk {
                 }
             }
         })
+    }
+
+    fn portable_read(&self, offset: u64) -> Option<PortableRead> {
+        let disk =
+            OnThisThread::new(Self { handle: self.handle.clone(), properties: self.properties.clone() });
+        Some(Box::new(move |buffer| {
+            Box::pin(async move { disk.take::<Self>().read(offset, buffer).await.ok() })
+        }))
     }
 
     fn write(&self, offset: u64, data: Vec<Bytes>) -> DiskFuture<()> {

@@ -9,5 +9,6 @@ pub mod fault;
 pub mod linearizability;
 pub mod medium;
 pub mod memory_store;
+pub mod planned;
 pub mod random;
 pub mod spindle;

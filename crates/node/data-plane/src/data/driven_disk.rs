@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::driver::{self, Kick};
 use gemel_base::buffer::AlignedBuf;
+use gemel_base::read_plan::PortableRead;
 use gemel_disk::{Disk, DiskFuture, DiskProperties, Engine, EnginePreference, Inspect, Prepare, SharedDisk};
 use gemel_threads::IoThreads;
 
@@ -34,19 +35,21 @@ impl DrivenDisk {
         Self { shared: disk.shared().map(Arc::new), disk, kick, threads: IoThreads::current() }
     }
 
+    /// The disk for one operation on another thread, unless it has too many.
+    fn share(&self) -> Option<Arc<SharedDisk>> {
+        self.shared.as_ref().filter(|shared| Arc::strong_count(shared) <= MAX_OFFLOADED).cloned()
+    }
+
     /// Issues the operation of `bytes` bytes that `start` begins.
     fn issue<T: Send + 'static>(
         &self,
         bytes: usize,
         start: impl FnOnce(&dyn Disk) -> DiskFuture<T> + Send + 'static,
     ) -> DiskFuture<T> {
-        let has_room = |shared: &&Arc<SharedDisk>| Arc::strong_count(shared) <= MAX_OFFLOADED;
-        let Some(shared) = self.shared.as_ref().filter(|_| self.threads.offloads(bytes)).filter(has_room)
-        else {
+        let Some(shared) = self.threads.offloads(bytes).then(|| self.share()).flatten() else {
             self.kick.kick();
             return start(&*self.disk);
         };
-        let shared = shared.clone();
         Box::pin(self.threads.pick(bytes).call(bytes, move || {
             let operation = driver::on_own_engine(|engine| start(&SharedDisk::clone(&shared).on(engine)));
             let operation = operation.expect("every I/O thread has an engine");
@@ -75,6 +78,16 @@ impl Disk for DrivenDisk {
         inspect: Inspect,
     ) -> DiskFuture<(AlignedBuf, bool)> {
         self.issue(buffer.len(), move |disk| disk.read_inspected(offset, buffer, inspect))
+    }
+
+    fn portable_read(&self, offset: u64) -> Option<PortableRead> {
+        let shared = self.share()?;
+        Some(Box::new(move |buffer| {
+            Box::pin(async move {
+                let start = |engine: &Engine| SharedDisk::clone(&shared).on(engine).read(offset, buffer);
+                driver::on_own_engine(start)?.await.ok()
+            })
+        }))
     }
 
     fn write(&self, offset: u64, data: Vec<Bytes>) -> DiskFuture<()> {

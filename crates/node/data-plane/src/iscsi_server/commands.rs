@@ -1,50 +1,96 @@
 //! Translates iSCSI commands into SCSI commands for the logical units, and their responses back.
 
-use std::time::Instant;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
-use super::targets::Attachment;
+use super::hosts::Meter;
+use super::targets::{Attachment, Device};
 use crate::data::pool::Pool;
+use gemel_base::units::VolumeId;
 use gemel_iscsi::connection::{Command as ReceivedCommand, ManagementId, ScsiResult, TaskId, TaskManagement};
 use gemel_iscsi::pdu::{TaskAttribute as WireAttribute, TaskManagementFunction, TaskManagementResult};
 use gemel_scsi::cdb::Cdb;
 use gemel_scsi::command::{Command, Response, Status};
 use gemel_scsi::forward::Management;
 use gemel_scsi::sense::{AdditionalSense, Sense};
+use gemel_scsi::session::Admitted;
 use gemel_scsi::task_set::TaskAttribute;
 use gemel_threads::InFlight;
+use gemel_volume::device::BlockDevice;
 
 /// The outcome of a command. `None` means that it was aborted and gets no response.
 pub type Done = (TaskId, Option<ScsiResult>);
 
-/// Admits a command immediately and returns its future, which must be polled to completion. `load` is held until
-/// then.
-pub fn execute<P: Pool>(
+/// What the connection keeps of a command until it has ended.
+pub struct Ticket {
+    pub id: TaskId,
+    pub writes: bool,
+    opcode: u8,
+    began: Instant,
+    volume: Option<VolumeId>,
+    meter: Rc<Meter>,
+    _load: InFlight,
+}
+
+/// A command with its task, or with the response that refuses it.
+pub type Arrived<D> = (Ticket, Result<Admitted<D>, Response>, Command);
+
+/// Admits a command. `load` is held until it has ended.
+pub fn admit<P: Pool>(
     attachment: &Attachment<P>,
     received: ReceivedCommand,
     load: InFlight,
-) -> impl Future<Output = Done> + use<P> {
-    let meter = attachment.meter.clone();
+) -> Arrived<Device<P>> {
     let ReceivedCommand { task: id, lun, cdb, attribute, writes, data_out, expected_in, .. } = received;
     let command = Command { cdb: Cdb::new(cdb.as_slice()), data_out, expected_in: expected_in as usize };
-    let (opcode, began) = (command.cdb.opcode(), Instant::now());
     let admitted = attachment.session.admit(lun, id.number(), attribute_of(attribute), &command);
-    async move {
-        let response = match admitted {
-            Ok(admitted) => {
-                let volume = admitted.volume();
-                let response = admitted.execute(command).await;
-                if let Some(done) = response.as_ref().filter(|response| response.status == Status::Good) {
-                    meter.count(volume, opcode, done.data_in_length + done.data_out_length, began.elapsed());
-                }
-                response
-            }
-            Err(response) => Some(response),
-        };
-        drop(load);
-        (id, response.map(|response| result_of(response, writes)))
+    let (volume, meter) = (admitted.as_ref().ok().map(Admitted::volume), attachment.meter.clone());
+    let ticket = Ticket {
+        id,
+        writes,
+        opcode: command.cdb.opcode(),
+        began: Instant::now(),
+        volume,
+        meter,
+        _load: load,
+    };
+    (ticket, admitted, command)
+}
+
+/// Executes a command. The future must be polled to completion.
+pub async fn execute<D: BlockDevice + 'static>((ticket, admitted, command): Arrived<D>) -> Done {
+    let response = match admitted {
+        Ok(admitted) => admitted.execute(command).await,
+        Err(response) => Some(response),
+    };
+    ticket.end(response)
+}
+
+impl Ticket {
+    pub fn elapsed(&self) -> Duration {
+        self.began.elapsed()
     }
+
+    /// Counts a successful command in its session's load.
+    pub fn count(&self, bytes: u64, latency: Duration) {
+        self.volume.into_iter().for_each(|volume| self.meter.count(volume, self.opcode, bytes, latency));
+    }
+
+    pub fn end(self, response: Option<Response>) -> Done {
+        if let Some(done) = response.as_ref().filter(|response| response.status == Status::Good) {
+            self.count(done.data_in_length + done.data_out_length, self.elapsed());
+        }
+        (self.id, response.map(|response| result_of(response, self.writes)))
+    }
+}
+
+/// The result of a successful read.
+pub fn result_of_read(data_in: Vec<Bytes>) -> ScsiResult {
+    let transfer_length = data_in.iter().map(|piece| piece.len() as u64).sum();
+    ScsiResult { status: Status::Good as u8, sense: Vec::new(), data_in, transfer_length }
 }
 
 fn attribute_of(attribute: WireAttribute) -> TaskAttribute {

@@ -13,21 +13,21 @@ use futures::future::LocalBoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 
 use super::IscsiServer;
-use super::commands::{Done, SideEffect, execute, manage};
+use super::commands::{Arrived, Done, SideEffect, admit, execute, manage};
 use super::mailbox::{Mailbox, Message};
 use super::placement::Placement;
+use super::reads::Reads;
 use super::stall_detector::is_stalled_since;
-use super::targets::Attachment;
+use super::targets::{Attachment, Device};
 use super::transport::{Instruction, MAX_ITERATIONS};
 use crate::data::pool::Pool;
 use crate::data::volumes::target_port;
-use gemel_iscsi::connection::{CloseReason, Command, Connection, Event, ManagementId};
+use gemel_iscsi::connection::{CloseReason, Connection, Event, ManagementId};
 use gemel_iscsi::login::{SessionKind, SessionRequest};
 use gemel_iscsi::pdu::TaskManagementResult;
 use gemel_iscsi::pdu::login::LoginStatus;
 use gemel_iscsi::sessions::{Admission, ConnectionId, Tsih};
 use gemel_scsi::identity::{InitiatorPort, Nexus};
-use gemel_threads::InFlight;
 
 /// Runs a connection until it ends, and releases its session.
 pub async fn run<P: Pool>(
@@ -40,6 +40,7 @@ pub async fn run<P: Pool>(
     let mut task = ConnectionTask {
         attachment: None,
         requested: None,
+        reads: Reads::new(),
         managements: FuturesUnordered::new(),
         drain: None,
         is_logged_in: false,
@@ -81,6 +82,7 @@ struct ConnectionTask<P: Pool> {
     attachment: Option<Rc<Attachment<P>>>,
     /// The session that a login has requested, until it is admitted.
     requested: Option<Box<SessionRequest>>,
+    reads: Reads<Device<P>>,
     managements: FuturesUnordered<LocalBoxFuture<'static, (ManagementId, TaskManagementResult, SideEffect)>>,
     /// Drains the nexus after the connection has ended.
     drain: Option<LocalBoxFuture<'static, ()>>,
@@ -97,15 +99,17 @@ impl<P: Pool> ConnectionTask<P> {
         &mut self,
         context: &mut Context<'_>,
         executions: &mut FuturesUnordered<F>,
-        start: impl Fn(&Attachment<P>, Command, InFlight) -> F,
+        start: impl Fn(Arrived<Device<P>>) -> F,
     ) -> Poll<()> {
         for _ in 0..MAX_ITERATIONS {
             let mut is_busy = self.drop_after_stall();
             is_busy |= self.read_mail(context);
             is_busy |= self.transport.poll_input(context);
             loop {
+                // First, so that reads which the host knows to have ended make room in the task set.
+                let has_read = self.reads.poll(context, &mut self.transport);
                 let has_events = self.handle_events(executions, &start);
-                let has_ended = self.poll_executions(context, executions);
+                let has_ended = has_read | self.poll_executions(context, executions);
                 is_busy |= has_events | has_ended;
                 if !has_events && !has_ended {
                     break;
@@ -116,7 +120,7 @@ impl<P: Pool> ConnectionTask<P> {
                 return Poll::Pending;
             };
             is_busy |= transport.poll_transmit(context);
-            if self.is_over && executions.is_empty() {
+            if self.is_over && executions.is_empty() && self.reads.is_empty() {
                 if let Some(drain) = &mut self.drain {
                     ready!(drain.as_mut().poll(context));
                     self.drain = None;
@@ -168,7 +172,7 @@ impl<P: Pool> ConnectionTask<P> {
     fn handle_events<F: Future<Output = Done>>(
         &mut self,
         executions: &FuturesUnordered<F>,
-        start: &impl Fn(&Attachment<P>, Command, InFlight) -> F,
+        start: &impl Fn(Arrived<Device<P>>) -> F,
     ) -> bool {
         let mut any = false;
         while let Some(event) = self.transport.poll_event() {
@@ -177,7 +181,11 @@ impl<P: Pool> ConnectionTask<P> {
                 Event::Command(command) => match &self.attachment {
                     Some(attachment) if !self.is_over => {
                         let load = self.transport.begin_command(&command);
-                        executions.push(start(attachment, command, load));
+                        if let Some(other) =
+                            self.reads.start(admit(attachment, command, load), &mut self.transport)
+                        {
+                            executions.push(start(other));
+                        }
                     }
                     _ => self.transport.apply(Instruction::Complete((command.task, None))),
                 },

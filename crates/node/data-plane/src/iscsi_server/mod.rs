@@ -13,6 +13,7 @@ mod mailbox;
 mod placement;
 mod policy;
 mod portals;
+mod reads;
 mod refusals;
 mod remote;
 mod revocation;
@@ -20,6 +21,7 @@ mod stall_detector;
 mod targets;
 #[cfg(test)]
 mod tests;
+mod transfers;
 mod transport;
 
 use std::cell::{Cell, RefCell};

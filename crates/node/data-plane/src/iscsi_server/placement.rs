@@ -15,9 +15,11 @@ use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
 use super::remote::Remote;
+use super::transfers::Ended;
 use super::transport::{Instruction, Transport};
+use gemel_base::read_plan::Outcome;
 use gemel_base::runtime::Instant;
-use gemel_iscsi::connection::{Command, Connection, Event};
+use gemel_iscsi::connection::{Command, Connection, Event, TaskId};
 use gemel_iscsi::policy::LoginPolicy;
 use gemel_threads::{InFlight, IoThreads};
 
@@ -26,6 +28,8 @@ pub struct Placement {
     place: Place,
     /// Events from an I/O thread. They precede those that the state machine still holds.
     reported: VecDeque<Event>,
+    /// The same for transfers.
+    transferred: Ended,
     workers: Rc<Workers>,
     policy: Rc<dyn LoginPolicy>,
     /// The bytes of the commands that started in this interval, with [`COMMAND_BYTES`] added for each.
@@ -70,7 +74,15 @@ impl Placement {
     /// Starts with the transport on the calling thread.
     pub fn new(transport: Transport, workers: Rc<Workers>, policy: Rc<dyn LoginPolicy>) -> Self {
         let (interval_start, place) = (transport.now(), Place::Local(Box::new(transport)));
-        Self { place, reported: VecDeque::new(), workers, policy, work_bytes: 0, interval_start }
+        Self {
+            place,
+            reported: VecDeque::new(),
+            transferred: Ended::new(),
+            workers,
+            policy,
+            work_bytes: 0,
+            interval_start,
+        }
     }
 
     /// The transport, while it is on this thread.
@@ -119,6 +131,16 @@ impl Placement {
         self.reported.pop_front().or_else(|| self.local()?.poll_event())
     }
 
+    /// Whether the transport's thread should read from the disks. A loaded ordering thread should not.
+    pub fn takes_transfers(&self) -> bool {
+        matches!(self.place, Place::Remote(_)) || !self.workers.threads.is_loaded()
+    }
+
+    /// The next transfer that has ended.
+    pub fn poll_transferred(&mut self) -> Option<(TaskId, Outcome)> {
+        self.transferred.pop_front().or_else(|| self.local()?.transfers.pop_ended())
+    }
+
     /// Brings the transport back to this thread.
     pub fn recall(&mut self) {
         if let Place::Remote(assignment) = &mut self.place {
@@ -158,7 +180,9 @@ impl Placement {
             }
             assignment.remote.probe();
         }
-        let Poll::Ready((transport, deferred)) = assignment.remote.poll(context, &mut self.reported) else {
+        let Poll::Ready((transport, deferred)) =
+            assignment.remote.poll(context, &mut self.reported, &mut self.transferred)
+        else {
             return false;
         };
         self.workers.connections[assignment.worker].update(|count| count - 1);

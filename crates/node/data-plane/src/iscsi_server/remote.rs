@@ -12,8 +12,10 @@ use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::future::LocalBoxFuture;
 
+use super::transfers::Ended;
 use super::transport::{Instruction, MAX_ITERATIONS, PortableTransport, Transport};
-use gemel_iscsi::connection::Event;
+use gemel_base::read_plan::Outcome;
+use gemel_iscsi::connection::{Event, TaskId};
 use gemel_peer::quorum::clock_ms;
 use gemel_threads::Thread;
 
@@ -39,6 +41,7 @@ enum Request {
 
 enum Report {
     Event(Event),
+    Transferred(TaskId, Outcome),
     ProbeAnswered,
     /// Only the ordering thread can answer the next PDU.
     NeedsPolicy,
@@ -87,16 +90,18 @@ impl Remote {
         self.requests.flush();
     }
 
-    /// Appends the reported events to `events`. Ready with the returned transport, and the instructions to apply to it.
+    /// Appends what was reported to `events` and `ended`. Ready with the returned transport, and the instructions to apply to it.
     pub fn poll(
         &mut self,
         context: &mut Context<'_>,
         events: &mut VecDeque<Event>,
+        ended: &mut Ended,
     ) -> Poll<(PortableTransport, Vec<Instruction>)> {
         while let Poll::Ready(Some(reports)) = self.reports.poll_next_unpin(context) {
             for report in reports {
                 match report {
                     Report::Event(event) => events.push_back(event),
+                    Report::Transferred(task, outcome) => ended.push_back((task, outcome)),
                     Report::ProbeAnswered => {
                         self.confirmed_ms = self.probed_ms.take().unwrap_or(self.confirmed_ms)
                     }
@@ -122,6 +127,10 @@ async fn serve(
         if !has_asked && transport.machine().needs_policy() {
             has_asked = true;
             reports.batch.push(Report::NeedsPolicy);
+        }
+        if !reports.batch.is_empty() || transport.transfers.is_due() {
+            let ended = std::iter::from_fn(|| transport.transfers.pop_ended());
+            reports.batch.extend(ended.map(|(task, outcome)| Report::Transferred(task, outcome)));
         }
         reports.flush();
         progress

@@ -17,7 +17,7 @@ use gemel_scsi::limits;
 use gemel_scsi::session::{Inventory, Presence, Session};
 use gemel_volume::Volume;
 
-type Device<P> = Volume<ServedStore<P>>;
+pub type Device<P> = Volume<ServedStore<P>>;
 
 /// A session's attachment to its target.
 pub struct Attachment<P: Pool> {

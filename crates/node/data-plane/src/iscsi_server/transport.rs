@@ -17,10 +17,13 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
-use super::commands::Done;
+use super::commands::{Done, result_of_read};
+use super::transfers::{Ended, Transfers};
+use gemel_base::buffer::BufferPool;
+use gemel_base::read_plan::Transfer;
 use gemel_base::runtime::Instant;
 use gemel_iscsi::connection::{
-    CloseReason, Connection, ConnectionContext, Event, ManagementId, PortableConnection,
+    CloseReason, Connection, ConnectionContext, Event, ManagementId, PortableConnection, TaskId,
 };
 use gemel_iscsi::pdu::TaskManagementResult;
 use gemel_iscsi::pdu::login::LoginStatus;
@@ -32,6 +35,7 @@ pub struct Transport {
     /// `None` if the socket was lost in a move.
     stream: Option<TcpStream>,
     machine: Connection,
+    pub transfers: Transfers,
     shared: Shared,
     now: Instant,
     timer: Pin<Box<Sleep>>,
@@ -47,6 +51,7 @@ pub struct Transport {
 pub struct PortableTransport {
     stream: io::Result<std::net::TcpStream>,
     machine: PortableConnection,
+    ended: Ended,
     shared: Shared,
 }
 
@@ -56,6 +61,7 @@ struct Shared {
     start: std::time::Instant,
     memory: Arc<MemorySignal>,
     traffic: Arc<Traffic>,
+    buffers: BufferPool,
 }
 
 /// What the session half tells the transport half.
@@ -68,6 +74,8 @@ pub enum Instruction {
     Refuse(LoginStatus),
     /// A command has ended.
     Complete(Done),
+    /// Fetch the data of a planned read, and respond with it.
+    Transfer(TaskId, Transfer),
     /// A task management function has ended.
     CompleteManagement(ManagementId, TaskManagementResult),
     /// Ask the initiator to log out.
@@ -88,15 +96,30 @@ pub struct Traffic {
 impl Transport {
     /// The transport of a connection that was just accepted. The context's `wake` is not used.
     pub fn new(stream: TcpStream, context: ConnectionContext, traffic: Arc<Traffic>) -> Self {
-        let shared = Shared { start: std::time::Instant::now(), memory: Arc::default(), traffic };
+        let shared = Shared {
+            start: std::time::Instant::now(),
+            memory: Arc::default(),
+            traffic,
+            buffers: context.pool.clone(),
+        };
         let mut machine = Connection::new(context, shared.now());
         machine.set_waker(shared.memory.clone().into());
-        Self::assemble(Some(stream), machine, shared)
+        Self::assemble(Some(stream), machine, Ended::new(), shared)
     }
 
-    fn assemble(stream: Option<TcpStream>, machine: Connection, shared: Shared) -> Self {
+    fn assemble(stream: Option<TcpStream>, machine: Connection, ended: Ended, shared: Shared) -> Self {
         let (now, timer) = (shared.now(), Box::pin(tokio::time::sleep(Duration::MAX)));
-        Self { stream, machine, shared, now, timer, timer_at: None, received: 0, sent: 0 }
+        Self {
+            stream,
+            machine,
+            transfers: Transfers::new(ended),
+            shared,
+            now,
+            timer,
+            timer_at: None,
+            received: 0,
+            sent: 0,
+        }
     }
 
     /// The state machine.
@@ -117,7 +140,12 @@ impl Transport {
     /// Detaches a logged-in transport from this thread.
     pub fn into_portable(self) -> PortableTransport {
         let stream = self.stream.map_or_else(|| Err(io::ErrorKind::NotConnected.into()), TcpStream::into_std);
-        PortableTransport { stream, machine: self.machine.into_portable(), shared: self.shared }
+        PortableTransport {
+            stream,
+            machine: self.machine.into_portable(),
+            ended: self.transfers.into_ended(),
+            shared: self.shared,
+        }
     }
 
     /// The socket of a connection that has ended, unless the initiator has disconnected.
@@ -134,6 +162,9 @@ impl Transport {
             Instruction::Refuse(status) => machine.refuse_session(status, now),
             Instruction::Complete((task, Some(result))) => machine.complete_command(task, result, now),
             Instruction::Complete((task, None)) => machine.abandon_command(task, now),
+            Instruction::Transfer(task, transfer) => {
+                self.transfers.start(task, transfer, self.shared.buffers.clone())
+            }
             Instruction::CompleteManagement(id, result) => machine.complete_task_management(id, result, now),
             Instruction::AskForLogout => machine.begin_async_logout(now),
             Instruction::Drop(reason) => machine.drop_connection(reason, now),
@@ -165,14 +196,16 @@ impl Transport {
         false
     }
 
-    /// Handles released memory and the timer, and reads once. Returns whether anything happened.
+    /// Handles released memory, transfers and the timer, and reads once. Returns whether anything happened.
     pub fn poll_input(&mut self, context: &mut Context<'_>) -> bool {
         let is_set = &self.shared.memory.is_set;
         let has_memory = is_set.load(Ordering::Acquire) && is_set.swap(false, Ordering::AcqRel);
         if has_memory {
             self.machine.handle_wake(self.now);
         }
-        has_memory | self.poll_timer(context) | self.poll_receive(context)
+        let respond = |task, data| self.machine.complete_command(task, result_of_read(data), self.now);
+        let has_transferred = self.transfers.poll(context, respond);
+        has_memory | has_transferred | self.poll_timer(context) | self.poll_receive(context)
     }
 
     /// Sends until the output is empty, the socket would block, or the turn is used up. Returns whether anything
@@ -283,7 +316,7 @@ impl PortableTransport {
             tracing::warn!(%error, "cannot move a connection between threads");
             machine.handle_disconnected(now);
         }
-        Transport::assemble(stream.ok(), machine, self.shared)
+        Transport::assemble(stream.ok(), machine, self.ended, self.shared)
     }
 }
 

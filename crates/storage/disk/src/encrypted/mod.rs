@@ -26,6 +26,7 @@ use futures::future::{LocalBoxFuture, Shared};
 use super::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties, Inspect, Operation, Prepare};
 use cipher::{Cipher, DataKey};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
+use gemel_base::read_plan::PortableRead;
 use gemel_base::units::BLOCK_SIZE;
 use record::{
     DATA_START, KeyName, PoolKey, RECORD_BYTES, RECORD_OFFSETS, Record, RecordError, StoredRecord, WrapNonce,
@@ -264,6 +265,18 @@ impl Disk for EncryptedDisk {
             inspect(data)
         };
         self.disk.read_inspected(offset + DATA_START, buffer, Box::new(decrypt))
+    }
+
+    fn portable_read(&self, offset: u64) -> Option<PortableRead> {
+        let read = self.disk.portable_read(offset + DATA_START).filter(|_| self.is_recorded.get())?;
+        let cipher = self.cipher.clone();
+        Some(Box::new(move |buffer| {
+            Box::pin(async move {
+                let mut data = read(buffer).await?;
+                cipher.reveal(offset / BLOCK_SIZE as u64, &mut data);
+                Some(data)
+            })
+        }))
     }
 
     fn write(&self, offset: u64, data: Vec<Bytes>) -> DiskFuture<()> {

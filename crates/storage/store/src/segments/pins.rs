@@ -14,6 +14,12 @@ pub(crate) struct SegmentPin<'a> {
     segment: SegmentIndex,
 }
 
+/// The same for a read that outlives the call which began it.
+pub(crate) struct OwnedPin {
+    segments: Rc<Segments>,
+    segment: SegmentIndex,
+}
+
 /// Pins the segments that a copy references, until its log records have settled.
 pub(crate) struct CopyPin {
     segments: Rc<Segments>,
@@ -25,6 +31,21 @@ impl Segments {
     pub(crate) fn pin(&self, segment: SegmentIndex) -> SegmentPin<'_> {
         self.table.borrow_mut().get_mut(segment).readers += 1;
         SegmentPin { segments: self, segment }
+    }
+
+    /// Like [`Self::pin`].
+    pub(crate) fn pin_owned(self: &Rc<Self>, segment: SegmentIndex) -> OwnedPin {
+        self.table.borrow_mut().get_mut(segment).readers += 1;
+        OwnedPin { segments: self.clone(), segment }
+    }
+
+    fn unpin(&self, segment: SegmentIndex) {
+        let mut table = self.table.borrow_mut();
+        let info = table.get_mut(segment);
+        info.readers -= 1;
+        if info.readers == 0 && info.is_empty() {
+            self.progress.notify(); // a checkpoint can free it now
+        }
     }
 
     /// Whether pinning `segments` for a copy keeps all such pins within `max_pinned`, or there are no others.
@@ -57,12 +78,13 @@ impl CopyPin {
 
 impl Drop for SegmentPin<'_> {
     fn drop(&mut self) {
-        let mut table = self.segments.table.borrow_mut();
-        let info = table.get_mut(self.segment);
-        info.readers -= 1;
-        if info.readers == 0 && info.is_empty() {
-            self.segments.progress.notify(); // a checkpoint can free it now
-        }
+        self.segments.unpin(self.segment);
+    }
+}
+
+impl Drop for OwnedPin {
+    fn drop(&mut self) {
+        self.segments.unpin(self.segment);
     }
 }
 

@@ -341,6 +341,27 @@ fn writes_in_doubt_are_settled_before_they_are_read() {
     scenario(a_read_of_a_write_in_doubt);
 }
 
+/// A host reads a block whose write only the primary has, and the primary is then lost.
+pub(crate) async fn a_read_of_a_write_in_flight(cluster: Rc<Cluster>) {
+    let (one, other) = (host(&cluster, 0), host(&cluster, 1));
+    assert!(one.write(P, sectors(0)).await && other.read(P, sectors(0)).await.is_some());
+    cluster.set_link(P, S, false);
+    begin_write(&cluster, &one, P, 0);
+    pass(&cluster, 3).await;
+    cluster.clock.spawn(Box::pin(async move { drop(other.read(P, sectors(0)).await) }));
+    pass(&cluster, 3).await;
+    cluster.crash(P);
+    cluster.restore_network();
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
+    assert!(host(&cluster, 2).read(S, sectors(0)).await.is_some());
+    heals(&cluster).await;
+}
+
+#[test]
+fn no_read_returns_a_write_in_flight() {
+    scenario(a_read_of_a_write_in_flight);
+}
+
 /// A move is requested while a write is in flight that only the replica gets onto its disks.
 pub(crate) async fn a_move_with_a_write_in_flight(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
@@ -441,7 +462,10 @@ pub(crate) async fn a_read_past_the_unit(cluster: Rc<Cluster>) {
     let outcome = Rc::new(Cell::new(None));
     let slot = outcome.clone();
     let world = cluster.incarnation(P).unwrap().world.clone();
-    world.spawn(Box::pin(async move { slot.set(Some(served.volume.read(0, 8).await.is_ok())) }));
+    world.spawn(Box::pin(async move {
+        let is_planned = served.volume.plan_read(0, 8).await.is_some();
+        slot.set(Some(is_planned || served.volume.read(0, 8).await.is_ok()));
+    }));
     pass(&cluster, 20).await;
     assert_ne!(outcome.get(), Some(true), "it read stale data");
     cluster.restore_network();

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::DiskPool;
 use gemel_base::checksum::Crc32;
+use gemel_base::read_plan::ReadPlan;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, SharedBlocks, SnapshotEntry,
@@ -56,6 +57,10 @@ impl BlockStore for DiskPool {
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError> {
         self.store.read_cached(volume, address, count).await
+    }
+
+    async fn plan_read(&self, volume: VolumeId, address: BlockAddress, count: u64) -> Option<ReadPlan> {
+        self.store.plan_read(volume, address, count).await
     }
 
     async fn allocation(

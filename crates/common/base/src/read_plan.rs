@@ -1,0 +1,158 @@
+//! Planned reads: the ordering thread decides what a read returns, and any thread fetches it and responds.
+//!
+//! A plan is made at one instant, at which the map is current, no unacknowledged write touches the blocks (I9), and the
+//! node may serve (I5). The read takes effect at that instant. Its locations stay pinned until the plan is finished.
+//!
+//! A [`Transfer`] returns only verified data, and handles no fault. After any [`Failure`], the caller reads in the
+//! ordinary way, which reconstructs and repairs.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{LocalBoxFuture, try_join_all};
+
+use super::buffer::{AlignedBuf, BufferPool};
+use super::checksum::Crc32;
+use super::units::BLOCK_SIZE;
+
+/// A read that has been decided.
+pub struct ReadPlan {
+    /// The part that any thread can do.
+    pub transfer: Transfer,
+    /// Counts the read, and releases what the plan holds. Dropping it only releases.
+    pub finish: Finish,
+}
+
+/// See [`ReadPlan::finish`].
+pub type Finish = Box<dyn FnOnce(&Outcome)>;
+
+/// The result of a transfer.
+pub type Outcome = Result<Transferred, Failure>;
+
+/// Where the data of a read is.
+pub struct Transfer {
+    /// The parts of the data, in order.
+    pub parts: Vec<Part>,
+    /// Whether [`Finish`] needs the data, to cache it.
+    pub keeps_data: bool,
+}
+
+/// Consecutive blocks of a read.
+pub enum Part {
+    /// Verified data.
+    InMemory(Bytes),
+    /// A read from one disk, and the checksum of each of its blocks.
+    OnDisk(PortableRead, Vec<Crc32>),
+}
+
+/// Fills a buffer from a disk, on the calling thread. `None` is an I/O error.
+pub type PortableRead = Box<dyn FnOnce(AlignedBuf) -> LocalBoxFuture<'static, Option<AlignedBuf>> + Send>;
+
+/// A successful transfer.
+#[derive(Default)]
+pub struct Transferred {
+    /// The data of each part. May be empty without [`Transfer::keeps_data`].
+    pub pieces: Vec<Bytes>,
+    /// How long it took.
+    pub elapsed: Duration,
+}
+
+/// Why a transfer has no data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The disk of the part with this index reported an error.
+    Unreadable(usize),
+    /// A block does not have its checksum.
+    Corrupt,
+    /// It took longer than [`TIMEOUT`], or its thread gave it up.
+    Abandoned,
+}
+
+impl ReadPlan {
+    /// Adds a step to [`Self::finish`].
+    #[must_use]
+    pub fn and_then(self, step: impl FnOnce(&Outcome) + 'static) -> Self {
+        let Self { transfer, finish } = self;
+        let finish = Box::new(move |outcome: &Outcome| {
+            finish(outcome);
+            step(outcome);
+        });
+        Self { transfer, finish }
+    }
+}
+
+impl Transfer {
+    /// The data, if all of it is in memory.
+    ///
+    /// # Errors
+    /// The transfer itself, if it needs a disk.
+    pub fn into_data(self) -> Result<Vec<Bytes>, Self> {
+        if self.parts.iter().any(|part| matches!(part, Part::OnDisk(..))) {
+            return Err(self);
+        }
+        let data = |part| if let Part::InMemory(data) = part { Some(data) } else { None };
+        Ok(self.parts.into_iter().filter_map(data).collect())
+    }
+
+    /// Reads and verifies the data of each part.
+    pub async fn run(mut self, buffers: BufferPool) -> Result<Vec<Bytes>, Failure> {
+        if self.parts.len() == 1 {
+            return Ok(vec![self.parts.remove(0).fetch(0, &buffers).await?]);
+        }
+        try_join_all(self.parts.into_iter().enumerate().map(|(index, part)| part.fetch(index, &buffers)))
+            .await
+    }
+}
+
+impl Part {
+    async fn fetch(self, index: usize, buffers: &BufferPool) -> Result<Bytes, Failure> {
+        let (read, checksums) = match self {
+            Self::InMemory(data) => return Ok(data),
+            Self::OnDisk(read, checksums) => (read, checksums),
+        };
+        let data = read(buffers.get(checksums.len() * BLOCK_SIZE)).await.ok_or(Failure::Unreadable(index))?;
+        let is_good = data.chunks(BLOCK_SIZE).map(Crc32::of).eq(checksums);
+        is_good.then(|| data.freeze()).ok_or(Failure::Corrupt)
+    }
+}
+
+/// How long a transfer may take. The ordinary read that follows notices a slow disk, and goes around it.
+pub const TIMEOUT: Duration = Duration::from_millis(50);
+
+crate::seeded_bugs! {
+    /// A plausible bug in planned reads.
+    pub enum Mutant {
+        /// A node plans a read without the right to serve (I5).
+        WithoutPermit,
+        /// A read is planned while a write to its blocks is in flight (I9).
+        WriteInFlight,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    /// A part of two blocks of sevens, from a disk that returns `last` as their last byte.
+    fn on_disk(last: Option<u8>) -> Part {
+        let read = move |mut buffer: AlignedBuf| -> LocalBoxFuture<'static, _> {
+            buffer.fill(7);
+            Box::pin(async move { last.map(|last| buffer[2 * BLOCK_SIZE - 1] = last).map(|()| buffer) })
+        };
+        Part::OnDisk(Box::new(read), vec![Crc32::of(&[7; BLOCK_SIZE]); 2])
+    }
+
+    #[test]
+    fn a_transfer_returns_only_verified_data() {
+        let run = |parts| {
+            let transfer = Transfer { parts, keeps_data: false }.into_data().unwrap_err();
+            transfer.run(BufferPool::new(0)).now_or_never().unwrap().map(|pieces| pieces.concat())
+        };
+        let cached = || Part::InMemory(Bytes::from_static(&[1]));
+        assert_eq!(run(vec![cached(), on_disk(Some(7))]), Ok([&[1][..], &[7; 2 * BLOCK_SIZE]].concat()));
+        assert_eq!(run(vec![on_disk(Some(8))]), Err(Failure::Corrupt));
+        assert_eq!(run(vec![cached(), on_disk(None)]), Err(Failure::Unreadable(1)));
+    }
+}

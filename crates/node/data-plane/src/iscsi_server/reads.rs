@@ -1,0 +1,120 @@
+//! A connection's plain reads, on the ordering thread: plans each one, and leaves its transfer and its response to the
+//! transport half (`transfers`). A read that cannot be planned, or whose transfer fails, is executed like any command.
+
+use std::collections::HashMap;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::LocalBoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+
+use super::commands::{Arrived, Done, Ticket, result_of_read};
+use super::placement::Placement;
+use super::transport::Instruction;
+use gemel_base::read_plan::{Outcome, Transfer, Transferred};
+use gemel_iscsi::connection::TaskId;
+use gemel_scsi::plain_read::PlainRead;
+use gemel_volume::device::BlockDevice;
+
+/// The plain reads that have not ended.
+pub struct Reads<D> {
+    /// Those that wait for the map, or are executed in the ordinary way.
+    waiting: FuturesUnordered<LocalBoxFuture<'static, Step<D>>>,
+    transferring: HashMap<TaskId, Box<Read<D>>>,
+}
+
+struct Read<D> {
+    ticket: Ticket,
+    plain: PlainRead<D>,
+    /// The time until it was planned.
+    planning: Duration,
+}
+
+enum Step<D> {
+    Planned(Box<Read<D>>, Option<Transfer>),
+    Executed(Done),
+}
+
+impl<D: BlockDevice + 'static> Reads<D> {
+    pub fn new() -> Self {
+        Self { waiting: FuturesUnordered::new(), transferring: HashMap::new() }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.transferring.is_empty()
+    }
+
+    /// Starts a command if it is a plain read. Returns any other.
+    pub fn start(&mut self, arrived: Arrived<D>, transport: &mut Placement) -> Option<Arrived<D>> {
+        let (ticket, plain) = match arrived {
+            (ticket, Ok(admitted), command) if !ticket.writes && transport.takes_transfers() => {
+                match PlainRead::start(admitted, &command) {
+                    Ok(plain) => (ticket, plain),
+                    Err(admitted) => return Some((ticket, Ok(admitted), command)),
+                }
+            }
+            other => return Some(other),
+        };
+        let mut read = Box::new(Read { ticket, plain, planning: Duration::ZERO });
+        let mut planning = Box::pin(async move {
+            let transfer = read.plain.plan().await;
+            Step::Planned(read, transfer)
+        });
+        match planning.as_mut().now_or_never() {
+            Some(step) => self.take_step(step, transport),
+            None => self.waiting.push(planning),
+        }
+        None
+    }
+
+    /// Handles the transfers that have ended, and the reads that can continue. Returns whether there were any.
+    pub fn poll(&mut self, context: &mut Context<'_>, transport: &mut Placement) -> bool {
+        let mut any = false;
+        while let Some((task, outcome)) = transport.poll_transferred() {
+            any = true;
+            let read = self.transferring.remove(&task).expect("a transfer ends once");
+            self.finish(read, &outcome);
+        }
+        while let Poll::Ready(Some(step)) = self.waiting.poll_next_unpin(context) {
+            any = true;
+            self.take_step(step, transport);
+        }
+        any
+    }
+
+    fn take_step(&mut self, step: Step<D>, transport: &mut Placement) {
+        let (mut read, transfer) = match step {
+            Step::Executed(done) => return transport.apply(Instruction::Complete(done)),
+            Step::Planned(read, None) => return self.execute(read),
+            Step::Planned(read, Some(transfer)) => (read, transfer),
+        };
+        let task = read.ticket.id;
+        read.planning = read.ticket.elapsed();
+        match transfer.into_data() {
+            Ok(data) => {
+                self.finish(read, &Ok(Transferred::default()));
+                transport.apply(Instruction::Complete((task, Some(result_of_read(data)))));
+            }
+            Err(transfer) => {
+                self.transferring.insert(task, read);
+                transport.apply(Instruction::Transfer(task, transfer));
+            }
+        }
+    }
+
+    fn finish(&self, mut read: Box<Read<D>>, outcome: &Outcome) {
+        read.plain.finish(outcome);
+        match outcome {
+            Ok(done) => read.ticket.count(read.plain.bytes() as u64, read.planning + done.elapsed),
+            Err(_) => self.execute(read),
+        }
+    }
+
+    fn execute(&self, read: Box<Read<D>>) {
+        self.waiting.push(Box::pin(async move {
+            let Read { ticket, plain, .. } = *read;
+            Step::Executed(ticket.end(plain.execute().await))
+        }));
+    }
+}

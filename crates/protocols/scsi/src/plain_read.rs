@@ -1,0 +1,87 @@
+//! Plain reads: small READ commands that pass all checks at once, and so can be planned ([`gemel_base::read_plan`]).
+//!
+//! The task counts as executing until the read is finished or dropped, so aborts and reservation changes wait for it.
+//! The transport responds as soon as it has the data. To an abort, that is a command which had already completed.
+
+use super::cdb::Cdb;
+use super::command::{Command, Response};
+use super::execution::Context;
+use super::medium::{Extent, addressed};
+use super::session::Admitted;
+use gemel_base::read_plan::{Finish, Outcome, Transfer};
+use gemel_volume::device::BlockDevice;
+
+/// A read that has started.
+pub struct PlainRead<D> {
+    /// Dropped before the task, so that a drain finds the device released.
+    finish: Option<Finish>,
+    admitted: Admitted<D>,
+    cdb: Cdb,
+    bytes: usize,
+}
+
+impl<D: BlockDevice + 'static> PlainRead<D> {
+    /// Starts the command if it is a plain read.
+    ///
+    /// # Errors
+    /// The command as it was admitted, if it is not.
+    pub fn start(admitted: Admitted<D>, command: &Command) -> Result<Self, Admitted<D>> {
+        let Some(bytes) = plain_bytes(&admitted, command) else { return Err(admitted) };
+        admitted.task.set_executing();
+        Ok(Self { finish: None, admitted, cdb: command.cdb, bytes })
+    }
+
+    /// The length of its data.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The transfer whose data is the response, with status GOOD. After `None`, call [`Self::execute`].
+    pub async fn plan(&mut self) -> Option<Transfer> {
+        let (Extent { address, count }, task) = (addressed(&self.cdb), &self.admitted.task);
+        let device = self.admitted.unit().device().filter(|_| !task.is_stopped())?;
+        let plan = device.plan_read(address, count).await.filter(|_| !task.is_stopped())?;
+        self.finish = Some(plan.finish);
+        Some(plan.transfer)
+    }
+
+    /// Records the outcome of the transfer. After a failure, call [`Self::execute`].
+    pub fn finish(&mut self, outcome: &Outcome) {
+        self.finish.take().into_iter().for_each(|finish| finish(outcome));
+        if outcome.is_ok() {
+            self.admitted.unit().statistics().count_read(self.bytes);
+        }
+    }
+
+    /// Reads in the ordinary way. See [`Admitted::execute`].
+    pub async fn execute(self) -> Option<Response> {
+        let Self { finish, admitted, cdb, bytes } = self;
+        drop(finish);
+        admitted.resume(Command { cdb, data_out: Vec::new(), expected_in: bytes }).await
+    }
+}
+
+/// The length of a plain read. A command that fails a check is left to the ordinary path, which reports why.
+fn plain_bytes<D: BlockDevice + 'static>(admitted: &Admitted<D>, command: &Command) -> Option<usize> {
+    let (unit, task, cdb) = (admitted.unit(), &admitted.task, &command.cdb);
+    // READ (10), (16) or (12), without RDPROTECT, DPO and FUA.
+    if !matches!(cdb.opcode(), 0x28 | 0x88 | 0xa8) || cdb.byte(1) & 0xf8 != 0 {
+        return None;
+    }
+    let extent = addressed(cdb);
+    unit.check_extent(extent).ok()?;
+    let bytes = unit.transfer_bytes(cdb, extent.count).ok()?;
+    let is_plain = (1..=MAX_BYTES.min(command.expected_in)).contains(&bytes)
+        && unit.has_device()
+        && !unit.rate_limiter().is_on()
+        && unit.is_attached(task.nexus())
+        && !unit.is_held(task.nexus(), cdb)
+        && task.may_start();
+    is_plain.then(|| unit.watch_space())?;
+    // The checks would consume a unit attention.
+    (!unit.has_attention(task.nexus()) && unit.check(&Context::new(task), cdb).is_ok()).then_some(bytes)
+}
+
+/// Larger reads are spread over all I/O threads.
+const MAX_BYTES: usize = 64 << 10;

@@ -1,0 +1,72 @@
+//! Plans hosts' reads ([`gemel_base::read_plan`]) in a healthy pool of flash. Other pools need the ordinary read path,
+//! for reconstruction, read-ahead or tiering.
+
+use std::rc::Rc;
+
+use gemel_array::mutant::{self, Mutant};
+use gemel_base::read_plan::{Failure, Outcome, Part, ReadPlan, Transfer};
+use gemel_base::units::{BlockAddress, VolumeId};
+
+use super::read::{self, cached_rows};
+use super::runs::{Run, Source};
+use super::shared::Shared;
+use super::statistics::add;
+use super::stripe::zero_block;
+
+pub(super) async fn plan(
+    shared: &Rc<Shared>,
+    volume: VolumeId,
+    address: BlockAddress,
+    count: u64,
+) -> Option<ReadPlan> {
+    let array = &shared.array;
+    if shared.options.has_hard_disks || shared.tiering.is_on() || !array.is_whole() || array.is_offline() {
+        return None;
+    }
+    let runs = read::plan(shared, volume, None, address, count).await.ok()?;
+    let mut cache = shared.cache.borrow_mut();
+    // The runs that are read from disks, each with the index of its part and its pin.
+    let (mut parts, mut on_disks) = (Vec::with_capacity(runs.len()), Vec::new());
+    for run in runs {
+        let (place, checksums) = match &run.source {
+            Source::Rows { place, checksums } => (*place, checksums),
+            Source::Lost => return None,
+            Source::Zeros => {
+                parts.extend((0..run.count).map(|_| Part::InMemory(zero_block())));
+                continue;
+            }
+        };
+        if let Some(data) = cache.is_on().then(|| cache.get(cached_rows(shared, &run)?)).flatten() {
+            parts.push(Part::InMemory(data));
+            continue;
+        }
+        parts.push(Part::OnDisk(array.portable_read(place)?, checksums.clone()));
+        let pin =
+            (!mutant::is(Mutant::ReleaseUnderReaders)).then(|| shared.segments.pin_owned(place.segment()));
+        on_disks.push((parts.len() - 1, run, pin));
+    }
+    let (transfer, shared) = (Transfer { parts, keeps_data: cache.is_on() }, shared.clone());
+    let finish = move |outcome: &Outcome| {
+        add(&shared.statistics.read_blocks, if outcome.is_ok() { count } else { 0 });
+        on_disks.iter().for_each(|(index, run, _pin)| finish_run(&shared, (*index, run), count, outcome));
+    };
+    Some(ReadPlan { transfer, finish: Box::new(finish) })
+}
+
+/// Counts the disk read of a run that is part `index` of a read of `blocks` blocks, and offers its data to the cache.
+fn finish_run(shared: &Shared, (index, run): (usize, &Run), blocks: u64, outcome: &Outcome) {
+    let Some(rows) = cached_rows(shared, run) else { return };
+    match outcome {
+        Ok(read) => {
+            shared.array.note_portable_read(rows.place.slot(), read.elapsed);
+            let mut cache = shared.cache.borrow_mut();
+            if let Some(data) = read.pieces.get(index).filter(|_| cache.is_on()) {
+                cache.offer(rows, blocks, || data.clone());
+            }
+        }
+        Err(failure) if *failure == Failure::Unreadable(index) => {
+            shared.array.note_read_error(rows.place.slot())
+        }
+        Err(_) => {}
+    }
+}
