@@ -17,6 +17,7 @@ use super::frame::{Inbound, Outbox, Reader};
 use super::{Handler, Handshake, MAX_TIMEOUT_DOUBLINGS, MirrorStatus, RejectionCallback, Service};
 use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY};
 use gemel_message::message;
+use gemel_mirror::carried::Carried;
 use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
 use gemel_peer::link::{LinkFailure, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY};
 use gemel_scsi::forward::message::FromServing;
@@ -223,6 +224,10 @@ impl Link {
 
 impl ReplicaLink for Link {
     fn send(&self, message: ToReplica) {
+        self.carry(message.into());
+    }
+
+    fn carry(&self, message: Carried) {
         match &mut *self.dispatcher.borrow_mut() {
             Some(dispatcher) => dispatcher.send(message, self.threads.is_loaded()),
             None => {

@@ -56,6 +56,7 @@ use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_cluster::versions::Protocol;
 use gemel_message::{Message, ToMessage, message};
+use gemel_mirror::carried::Carried;
 use gemel_mirror::{FromReplica, ReplicaLink, ReplicaStream, ToReplica};
 use gemel_pair::Node;
 use gemel_peer::hello::LocalIdentity;
@@ -85,6 +86,11 @@ pub trait MirrorHandler {
 pub trait Incoming {
     /// Handles a message. Completes when the next one may be delivered.
     fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()>;
+    /// The same, and keeps an extent whole.
+    #[doc(hidden)]
+    fn receive_carried(&self, message: Carried) -> LocalBoxFuture<'_, ()> {
+        self.receive(message.into_message())
+    }
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> MirrorHandler for Node<S> {
@@ -112,6 +118,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> MirrorHandler for Node<S> {
 impl<S: SnapshotStore + ChangeLog + 'static> Incoming for ReplicaStream<S> {
     fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()> {
         Box::pin(ReplicaStream::receive(self, message))
+    }
+
+    fn receive_carried(&self, message: Carried) -> LocalBoxFuture<'_, ()> {
+        Box::pin(ReplicaStream::receive_carried(self, message))
     }
 }
 

@@ -29,6 +29,7 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_store_api::extent::Writes;
 use gemel_store_api::{BlockStore, BlockWrite, ChangeLog, ChangedRun, SnapshotStore, StoreError};
 
 /// The primary's block repairs in progress.
@@ -53,10 +54,10 @@ struct PendingRepair {
 
 impl Healing {
     /// Records that appends to these blocks have started.
-    pub(super) fn changed(&self, writes: &[BlockWrite]) {
+    pub(super) fn changed(&self, writes: &Writes) {
         for watched in self.watched.borrow_mut().values_mut() {
             let block = watched.address.0..watched.address.0 + 1;
-            watched.is_changed |= writes.iter().any(|write| write.touches(&block));
+            watched.is_changed |= writes.touches(&block);
         }
     }
 

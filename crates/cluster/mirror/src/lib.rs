@@ -16,6 +16,8 @@
 //! `docs/internals/protocol.md`. The daemon provides the transport for streams.
 
 mod aside;
+#[doc(hidden)]
+pub mod carried;
 mod chain;
 mod coverage;
 mod healing;

@@ -412,4 +412,4 @@ pub fn size_of_writes(writes: &[BlockWrite]) -> u64 {
     PER_CHANGE_BYTES + writes.iter().map(size).sum::<u64>()
 }
 
-const PER_CHANGE_BYTES: u64 = 64;
+pub(super) const PER_CHANGE_BYTES: u64 = 64;

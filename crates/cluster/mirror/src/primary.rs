@@ -31,6 +31,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 
+use super::carried::{Carried, ChainLink};
 use super::chain::Chain;
 use super::coverage::StoredVersions;
 use super::healing::{Healing, damaged};
@@ -44,6 +45,7 @@ use gemel_base::read_plan::{self, ReadPlan};
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_store_api::extent::Writes;
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, SnapshotStore, StoreError, WriteScope,
 };
@@ -53,6 +55,11 @@ use gemel_store_api::{
 pub trait ReplicaLink {
     /// Queues a message after those sent earlier for its volume, and for [`ToReplica::shares_from`].
     fn send(&self, message: ToReplica);
+    /// The same, and keeps an extent whole.
+    #[doc(hidden)]
+    fn carry(&self, message: Carried) {
+        self.send(message.into_message());
+    }
     /// Whether the replica supports every [`BlockWrite`]. An older release supports neither [`BlockWrite::Shared`] nor
     /// [`BlockWrite::Unreadable`].
     fn knows_every_write(&self) -> bool;
@@ -287,13 +294,22 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
         version: Version,
         writes: Vec<BlockWrite>,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
+        self.start_writes(volume, version, writes.into())
+    }
+
+    fn start_writes(
+        &self,
+        volume: VolumeId,
+        version: Version,
+        writes: Writes,
+    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
         let shared = &self.shared;
         if shared.is_closed.get() {
             return Err(StoreError::Offline);
         }
         let is_ours = volume == shared.volume && version.epoch == shared.epoch.get();
         assert!(is_ours, "an append of another volume or epoch");
-        let local = Box::pin(shared.local.start_append(volume, version, writes.clone())?);
+        let local = Box::pin(shared.local.start_writes(volume, version, writes.clone())?);
         shared.healing.changed(&writes);
         shared.chain.borrow_mut().push(version, writes, shared.runtime.now());
         shared.pump();
@@ -302,6 +318,10 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
 
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
         self.shared.local.prepare(volume, writes).await
+    }
+
+    async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {
+        self.shared.local.prepare_writes(volume, writes).await
     }
 
     async fn share(
@@ -443,7 +463,7 @@ impl<S> Shared<S> {
             let Some(sent) = self.chain.borrow_mut().take_unsent() else { break };
             self.window.borrow_mut().sent(sent.version, sent.bytes, sent.since, self.runtime.now());
             let (version, previous, writes) = (sent.version, sent.previous, sent.writes);
-            link.send(ToReplica::Write { volume: self.volume, stream, version, previous, writes });
+            link.carry(Carried::write(ChainLink { volume: self.volume, stream, version, previous }, writes));
             has_sent = true;
         }
         if has_sent {

@@ -23,6 +23,7 @@ use std::rc::Rc;
 
 use futures::lock::Mutex;
 
+use super::carried::{self, Carried, ChainLink};
 use super::coverage::{Coverage, StoredVersions};
 use super::healing::block_at;
 use super::message::{FromReplica, Repair, RepairAt, ReplicaFailure, StreamId, ToReplica, size_of_writes};
@@ -33,6 +34,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::runtime::{LocalBoxFuture, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_store_api::extent::Writes;
 use gemel_store_api::{BlockWrite, ChangeLog, Prepared, SnapshotEntry, SnapshotStore, StoreError};
 use gemel_volume::snapshot::SnapshotRecord;
 
@@ -254,7 +256,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
             ToReplica::Begin { .. } => {}
             ToReplica::Join { .. } => self.shared.join(&chain).await,
             ToReplica::Write { version, previous, writes, .. } => {
-                self.write(&chain, version, previous, writes);
+                self.write(&chain, version, previous, writes.into());
                 self.wait_for_capacity().await;
             }
             ToReplica::Copy { number, version, writes, .. } => {
@@ -287,6 +289,22 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
                 }
             }
         }
+    }
+
+    /// Like [`Self::receive`], and keeps an extent whole.
+    #[doc(hidden)]
+    pub async fn receive_carried(&self, message: Carried) {
+        let (ChainLink { volume, stream, version, previous }, writes) = match message {
+            Carried::Message(message) => return self.receive(message).await,
+            Carried::Extent(link, extent) => (link, Writes::Extent(extent)),
+        };
+        let _prepared = match mutant::is(Mutant::ReplicaUnprepared) {
+            true => Prepared::NOTHING,
+            false => self.shared.store.prepare_writes(volume, &writes).await,
+        };
+        let Some(chain) = self.shared.chain(volume, stream) else { return };
+        self.write(&chain, version, previous, writes);
+        self.wait_for_capacity().await;
     }
 
     async fn begin(&self, volume: VolumeId, stream: StreamId) {
@@ -334,16 +352,20 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         answer(FromReplica::Ready { volume, stream, durable, coverage });
     }
 
-    fn write(&self, chain: &Rc<Chain>, version: Version, previous: Version, writes: Vec<BlockWrite>) {
+    fn write(&self, chain: &Rc<Chain>, version: Version, previous: Version, writes: Writes) {
         let last = chain.last.get();
         if version <= last && version.sequence <= last.sequence {
             return; // a duplicate
         }
         let is_next = version > last && version.sequence > previous.sequence;
-        if previous != last || !is_next || version.epoch > chain.stream.epoch || writes.is_empty() {
+        let is_empty = writes.blocks().is_some_and(<[_]>::is_empty);
+        if previous != last || !is_next || version.epoch > chain.stream.epoch || is_empty {
             return chain.fail(ReplicaFailure::Gap { expected: previous, found: last });
         }
-        let writes = self.shared.preserve_pre_resync_snapshot(chain, writes);
+        let writes = match writes {
+            Writes::Blocks(writes) => self.shared.preserve_pre_resync_snapshot(chain, writes).into(),
+            extent => extent,
+        };
         let on_durable = move |chain: &Chain| chain.answer_durable(version);
         self.append(chain, version, writes, on_durable);
     }
@@ -371,10 +393,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         &self,
         chain: &Rc<Chain>,
         version: Version,
-        writes: Vec<BlockWrite>,
+        writes: impl Into<Writes>,
         on_durable: impl Fn(&Chain) + 'static,
     ) {
-        let shared = &self.shared;
+        let (shared, writes) = (&self.shared, writes.into());
         let note_taken = || {
             chain.last.set(version);
             shared.note_taken(chain.volume, version);
@@ -382,8 +404,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         if mutant::is(Mutant::RefusedCountsAsTaken) {
             note_taken();
         }
-        let bytes = size_of_writes(&writes);
-        let durable = match shared.store.start_append(chain.volume, version, writes) {
+        let bytes = carried::size_of(&writes);
+        let durable = match shared.store.start_writes(chain.volume, version, writes) {
             Ok(durable) => durable,
             Err(error) => return shared.fail(chain, error.into()),
         };

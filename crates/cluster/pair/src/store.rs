@@ -13,6 +13,7 @@ use gemel_base::read_plan::{self, ReadPlan};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_mirror::Mirror;
+use gemel_store_api::extent::Writes;
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, Changes, Prepared, SharedBlocks, SnapshotEntry, SnapshotStore,
     StoreError, WriteScope,
@@ -89,6 +90,25 @@ impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
             Self::Local(store) => Either::Left(store.start_append(volume, version, writes)?),
             Self::Mirrored(mirror, _) => Either::Right(mirror.start_append(volume, version, writes)?),
         })
+    }
+
+    fn start_writes(
+        &self,
+        volume: VolumeId,
+        version: Version,
+        writes: Writes,
+    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
+        Ok(match self {
+            Self::Local(store) => Either::Left(store.start_writes(volume, version, writes)?),
+            Self::Mirrored(mirror, _) => Either::Right(mirror.start_writes(volume, version, writes)?),
+        })
+    }
+
+    async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {
+        match self {
+            Self::Local(store) => store.prepare_writes(volume, writes).await,
+            Self::Mirrored(mirror, _) => mirror.prepare_writes(volume, writes).await,
+        }
     }
 
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {

@@ -396,12 +396,12 @@ impl Array {
         columns: Vec<Vec<Bytes>>,
     ) -> Result<(), ArrayError> {
         assert_eq!(columns.len(), layout.data_columns());
-        let height = columns[0].len();
         let offset = self.offset(segment, first_row);
         if mutant::is(Mutant::ReadBeforeWrite) {
             let _ = self.read_rows(segment, layout.data_slot(0), first_row, 1).await;
         }
-        let (stripe, length) = (Arc::new((columns, self.shared.buffers.clone())), height * BLOCK_SIZE);
+        let length = columns[0].iter().map(Bytes::len).sum();
+        let stripe = Arc::new((columns, self.shared.buffers.clone()));
         let data = (0..layout.data_columns()).map(|column| (layout.data_slot(column), Some(column)));
         let writes =
             layout.parity_slot().map(|slot| (slot, None)).into_iter().chain(data).map(|(slot, column)| {

@@ -14,18 +14,21 @@ pub fn xor_into(target: &mut [u8], source: &[u8]) {
     }
 }
 
-/// Writes the parity of `columns` into `parity`, row by row. A column is a list of whole blocks, and
+/// Writes the parity of `columns` into `parity`, row by row. A column is a list of pieces of whole blocks, and
 /// all columns have as many blocks as `parity`.
 pub fn of_columns(parity: &mut [u8], columns: &[Vec<bytes::Bytes>]) {
     let height = parity.len() / BLOCK_SIZE;
-    debug_assert!(columns.iter().all(|column| column.len() == height));
+    debug_assert!(
+        columns.iter().all(|column| column.iter().map(|piece| piece.len()).sum::<usize>() == parity.len())
+    );
     let height = height - usize::from(mutant::is(Mutant::ParityMissesLastRow));
-    for row in 0..height {
-        let target = &mut parity[row * BLOCK_SIZE..(row + 1) * BLOCK_SIZE];
-        target.copy_from_slice(&columns[0][row]);
-        for column in &columns[1..] {
-            xor_into(target, &column[row]);
-        }
+    let mut columns =
+        Vec::from_iter(columns.iter().map(|column| column.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE))));
+    for target in parity.chunks_mut(BLOCK_SIZE).take(height) {
+        let mut row =
+            columns.iter_mut().map(|column| column.next().expect("a column has a block in each row"));
+        target.copy_from_slice(row.next().expect("a stripe has a column"));
+        row.for_each(|block| xor_into(target, block));
     }
 }
 

@@ -19,6 +19,8 @@
 //! that it counts every entry up to R as mapped.
 
 #[doc(hidden)]
+pub mod extent;
+#[doc(hidden)]
 pub mod outlook;
 pub mod pool;
 pub mod space;
@@ -30,6 +32,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use extent::Writes;
 use gemel_base::checksum::Crc32;
 use gemel_base::read_plan::ReadPlan;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -60,6 +63,21 @@ pub trait BlockStore {
     /// which blocks are already allocated, so that the store need not reject overwrites. It also resolves the source of
     /// a [`BlockWrite::Shared`]. Keep the result until the append has been accepted.
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared;
+    /// [`BlockStore::start_append`] that keeps an extent whole.
+    #[doc(hidden)]
+    fn start_writes(
+        &self,
+        volume: VolumeId,
+        version: Version,
+        writes: Writes,
+    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
+        self.start_append(volume, version, writes.into_blocks())
+    }
+    /// The same for [`BlockStore::prepare`].
+    #[doc(hidden)]
+    async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {
+        self.prepare(volume, &writes.clone().into_blocks()).await
+    }
     /// Describes blocks of `source` so that other blocks can share their data, in this store or in both stores of a
     /// mirror. Use the description in a [`BlockWrite::Shared`], and keep the [`Prepared`] until that append has been
     /// accepted. Returns `None` if the blocks must be copied instead. The source blocks must not be written from before

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use super::batch::{Content, Entry};
 use super::compaction;
 use super::contents::VolumeState;
-use super::log::Item;
+use super::log::{DataRun, Item, Records};
 use super::map::Map;
 use super::pool::Store;
 use super::sharing::PinnedBlocks;
@@ -22,34 +22,40 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_base::buffer::{AlignedBuf, is_block_aligned};
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
+use gemel_store_api::extent::{Extent, Writes};
 use gemel_store_api::{BlockWrite, MAX_SNAPSHOT_RECORD_BYTES, StoreError};
 
 impl Store {
     /// Appends log records.
     pub(super) fn submit(&self, items: Vec<Item>) -> impl Future<Output = Result<(), StoreError>> + use<> {
-        self.submit_holding(items, Vec::new())
+        self.submit_holding(Records::Items(items.into()), Vec::new())
     }
 
     /// Appends log records, and keeps the shared blocks that they reference pinned until they have settled.
     fn submit_holding(
         &self,
-        items: Vec<Item>,
+        records: Records,
         shared: Vec<Rc<PinnedBlocks>>,
     ) -> impl Future<Output = Result<(), StoreError>> + use<> {
         let done = (!self.is_offline())
-            .then(|| self.shared().log.append(self.reorderable_volume(&items), items, shared));
+            .then(|| self.shared().log.append(self.reorderable_volume(&records), records, shared));
         async move { done.ok_or(StoreError::Offline)?.await.unwrap_or(Err(StoreError::Offline)) }
     }
 
     /// The volume of an append that only changes that volume's current blocks. No other volume depends on such an
     /// append, whereas clones read their origin's history.
-    fn reorderable_volume(&self, items: &[Item]) -> Option<VolumeId> {
-        let Entry { volume, version, .. } = items.first()?.entry;
-        let is_current =
-            self.shared().contents.borrow().volumes.get(&volume)?.snapshots.newest() < Some(version);
+    fn reorderable_volume(&self, records: &Records) -> Option<VolumeId> {
         let is_write =
             |item: &Item| matches!(item.entry.content, Content::Data { .. } | Content::Hole { .. });
-        (is_current && items.iter().all(is_write)).then_some(volume)
+        let (volume, version) = match records {
+            Records::Run(run) => (run.volume, run.version),
+            Records::Items(items) => {
+                let first = &items.front().filter(|_| items.iter().all(is_write))?.entry;
+                (first.volume, first.version)
+            }
+        };
+        (self.shared().contents.borrow().volumes.get(&volume)?.snapshots.newest() < Some(version))
+            .then_some(volume)
     }
 
     /// Admits and queues an append.
@@ -57,17 +63,29 @@ impl Store {
         &self,
         volume: VolumeId,
         version: Version,
-        writes: Vec<BlockWrite>,
+        writes: Writes,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + use<>, StoreError> {
-        let (items, shared) = self.admit(volume, version, writes)?;
-        Ok(self.submit_holding(items, shared))
+        let (records, shared) = match writes {
+            Writes::Extent(extent) if extent.pieces().iter().all(|piece| is_block_aligned(piece)) => {
+                (Records::Run(self.admit_extent(volume, version, extent)?), Vec::new())
+            }
+            writes => {
+                let (items, shared) = self.admit(volume, version, writes.into_blocks())?;
+                (Records::Items(items.into()), shared)
+            }
+        };
+        Ok(self.submit_holding(records, shared))
     }
 
-    /// Looks up which blocks are already allocated, if that may decide whether there is enough space.
-    pub(super) async fn learn_space(&self, volume: VolumeId, writes: &[BlockWrite]) {
+    /// Looks up which of the blocks are already allocated, if that may decide whether there is enough space.
+    pub(super) async fn learn_space(
+        &self,
+        volume: VolumeId,
+        written: impl Iterator<Item = Range<u64>> + Clone,
+    ) {
         // Loading one region may evict another.
-        for _ in 0..MAX_SPACE_LOOKUPS {
-            let unknown = self.unknown_space(volume, writes);
+        for _ in (0..MAX_SPACE_LOOKUPS).filter(|_| self.shared().has_tree()) {
+            let unknown = self.unknown_space(volume, written.clone());
             if unknown.is_empty() {
                 return;
             }
@@ -76,31 +94,37 @@ impl Store {
                 let map = contents.tree()?.tree();
                 Some(map.learn_space(volume, BlockAddress(blocks.start), blocks.end - blocks.start))
             };
-            // A block whose lookup fails counts as new.
-            let _ = join_all(unknown.into_iter().filter_map(learn)).await;
+            // A block whose lookup fails counts as new. Boxed, because its state would enlarge every write's future.
+            let _ = Box::pin(join_all(unknown.into_iter().filter_map(learn))).await;
         }
     }
 
+    /// Waits while space for the blocks is lacking, and is about to be freed.
+    pub(super) async fn wait_for_space(
+        &self,
+        volume: VolumeId,
+        written: impl Iterator<Item = Range<u64>> + Clone,
+    ) {
+        let lacking =
+            || self.unknown_space(volume, written.clone()).iter().map(|new| new.end - new.start).sum();
+        self.shared().space.wait_for(&self.shared().runtime, volume, lacking).await;
+    }
+
     /// The blocks that may need new space, if there is not enough for all of them.
-    pub(super) fn unknown_space(&self, volume: VolumeId, writes: &[BlockWrite]) -> Vec<Range<u64>> {
+    fn unknown_space(
+        &self,
+        volume: VolumeId,
+        written: impl Iterator<Item = Range<u64>> + Clone,
+    ) -> Vec<Range<u64>> {
         let mut unknown: Vec<Range<u64>> = Vec::new();
         let contents = self.shared().contents.borrow();
-        let blocks_of = |write: &BlockWrite| match write {
-            BlockWrite::Data { .. } | BlockWrite::Unreadable { .. } | BlockWrite::Shared { .. } => {
-                write.blocks()
-            }
-            // These take no space.
-            BlockWrite::Hole { .. } | BlockWrite::Snapshot { .. } | BlockWrite::SnapshotDropped { .. } => {
-                0..0
-            }
-        };
-        let all: u64 = writes.iter().map(blocks_of).map(|blocks| blocks.end - blocks.start).sum();
+        let all: u64 = written.clone().map(|blocks| blocks.end - blocks.start).sum();
         if all == 0 || self.shared().space.admits(volume, all) {
             return unknown;
         }
         let Some(state) = contents.volumes.get(&volume) else { return unknown };
         let newest = state.snapshots.newest();
-        for address in writes.iter().flat_map(blocks_of) {
+        for address in written.flatten() {
             match unknown.last_mut() {
                 _ if contents.map.has_space(volume, BlockAddress(address), newest) => {}
                 Some(last) if last.end == address => last.end += 1,
@@ -109,6 +133,41 @@ impl Store {
         }
         let blocks: u64 = unknown.iter().map(|blocks| blocks.end - blocks.start).sum();
         if blocks == 0 || self.shared().space.admits(volume, blocks) { Vec::new() } else { unknown }
+    }
+
+    /// Like [`Self::admit`].
+    fn admit_extent(
+        &self,
+        volume: VolumeId,
+        version: Version,
+        extent: Extent,
+    ) -> Result<DataRun, StoreError> {
+        let mut demand = Demand::default();
+        {
+            let contents = self.shared().contents.borrow();
+            let state = contents.volumes.get(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
+            let newest = state.snapshots.newest();
+            contents.map.have_space(volume, extent.blocks(), newest, |address, has_space| {
+                demand.add(state, address, has_space && newest < Some(version));
+            });
+        }
+        self.reserve(volume, &demand)?;
+        add(&self.shared().statistics.written_blocks, extent.checksums().len() as u64);
+        Ok(DataRun::new(volume, version, extent, demand.reserved as u32))
+    }
+
+    fn reserve(&self, volume: VolumeId, demand: &Demand) -> Result<(), StoreError> {
+        if demand.new_blocks > 0 && !self.shared().space.admits(volume, demand.new_blocks) {
+            // Writes that failed because the pool is offline keep their reservations.
+            if self.is_offline() {
+                return Err(StoreError::Offline);
+            }
+            // Overwritten blocks may still be counted as used.
+            compaction::request_full_merge(self.shared());
+            return Err(StoreError::OutOfSpace);
+        }
+        self.shared().space.reserve(volume, demand.reserved);
+        Ok(())
     }
 
     /// Turns writes into log records, and reserves space for unallocated blocks.
@@ -128,25 +187,15 @@ impl Store {
         }
         let state = contents.volumes.get_mut(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
         let newest = state.snapshots.newest();
-        // A write into history always needs new space, because the existing data stays.
-        let is_history = newest.is_some_and(|newest| version <= newest);
+        let is_current = newest < Some(version);
         let (mut items, mut shared) = (Vec::with_capacity(writes.len()), Vec::new());
-        let (mut new_blocks, mut reserved, mut binder) = (0, 0, Binder::default());
-        // Whether a block's data needs new space, and whether space must be reserved for it.
-        let needs = |state: &VolumeState, address: BlockAddress, has_space: bool| {
-            let needs_space = mutant::is(Mutant::OverwriteNeedsSpace) || is_history || !has_space;
-            // The block's space counts as used until the hole settles, and must then pass to this write.
-            (needs_space, needs_space || state.is_becoming_hole(address))
-        };
+        let (mut demand, mut binder) = (Demand::default(), Binder::default());
         for write in writes {
             let mut entry = Entry { volume, address: BlockAddress(0), version, content: Content::Lost };
             let (mut payload, mut is_reserved) = (None, false);
             if let BlockWrite::Data { address, .. } | BlockWrite::Unreadable { address, .. } = write {
-                let needs_space;
-                let has_space = contents.map.has_space(volume, address, newest);
-                (needs_space, is_reserved) = needs(state, address, has_space);
-                new_blocks += u64::from(needs_space);
-                reserved += u64::from(is_reserved);
+                is_reserved =
+                    demand.add(state, address, is_current && contents.map.has_space(volume, address, newest));
             }
             match write {
                 BlockWrite::Data { address, data, checksum } => {
@@ -169,12 +218,9 @@ impl Store {
                         if let Content::Shared { blocks, .. } = entry.content {
                             let blocks = entry.address.0..entry.address.0 + u64::from(blocks);
                             contents.map.have_space(volume, blocks, newest, |address, has_space| {
-                                let (needs_space, is_reserved) = needs(state, address, has_space);
-                                new_blocks += u64::from(needs_space);
-                                of_entry += u32::from(is_reserved);
+                                of_entry += u32::from(demand.add(state, address, is_current && has_space));
                             });
                         }
-                        reserved += u64::from(of_entry);
                         // Recovery needs a separate read for each record.
                         if entry.has_record() {
                             self.shared().checkpoints.add_log_bytes(RECORD_COST_BYTES);
@@ -203,20 +249,39 @@ impl Store {
             items.push(Item { entry, payload, new_blocks: u32::from(is_reserved) });
         }
         drop(borrowed);
-        if new_blocks > 0 && !self.shared().space.admits(volume, new_blocks) {
-            // Writes that failed because the pool is offline keep their reservations.
-            if self.is_offline() {
-                return Err(StoreError::Offline);
-            }
-            // Overwritten blocks may still be counted as used.
-            compaction::request_full_merge(self.shared());
-            return Err(StoreError::OutOfSpace);
-        }
-        self.shared().space.reserve(volume, reserved);
+        self.reserve(volume, &demand)?;
         self.shared().contents.borrow_mut().announce_holes(volume, items.iter().map(|item| &item.entry));
         let written = items.iter().filter(|item| matches!(item.entry.content, Content::Data { .. }));
         add(&self.shared().statistics.written_blocks, written.count() as u64);
         Ok((items, shared))
+    }
+}
+
+/// The space that an append takes, in blocks.
+#[derive(Default)]
+struct Demand {
+    new_blocks: u64,
+    reserved: u64,
+}
+
+impl Demand {
+    /// Counts a block, and returns whether space must be reserved for it. `has_space` means that it replaces data which
+    /// nothing keeps. A write into history never does.
+    fn add(&mut self, state: &VolumeState, address: BlockAddress, has_space: bool) -> bool {
+        let is_new = !has_space || mutant::is(Mutant::OverwriteNeedsSpace);
+        // The block's space counts as used until the hole settles, and must then pass to this write.
+        let is_reserved = is_new || state.is_becoming_hole(address);
+        self.new_blocks += u64::from(is_new);
+        self.reserved += u64::from(is_reserved);
+        is_reserved
+    }
+}
+
+/// The blocks of a write that take space.
+pub(super) fn blocks_with_data(write: &BlockWrite) -> Range<u64> {
+    match write {
+        BlockWrite::Data { .. } | BlockWrite::Unreadable { .. } | BlockWrite::Shared { .. } => write.blocks(),
+        BlockWrite::Hole { .. } | BlockWrite::Snapshot { .. } | BlockWrite::SnapshotDropped { .. } => 0..0,
     }
 }
 

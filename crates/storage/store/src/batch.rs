@@ -267,14 +267,25 @@ impl BatchHeader {
     /// Encodes the header as whole blocks. Also returns its checksum, which the next header refers to.
     #[must_use]
     pub fn encode(&self) -> (Vec<u8>, Crc32) {
-        assert!(self.entries.len() <= MAX_ENTRIES);
-        let mut bytes = Vec::with_capacity(header_blocks(self.entries.len()) * BLOCK_SIZE);
+        self.encode_with(self.entries.len(), |bytes| {
+            self.entries.iter().for_each(|entry| put_entry(bytes, entry))
+        })
+    }
+
+    /// The same with the `count` entries that `put_entries` appends, instead of its own.
+    pub(super) fn encode_with(
+        &self,
+        count: usize,
+        put_entries: impl FnOnce(&mut Vec<u8>),
+    ) -> (Vec<u8>, Crc32) {
+        assert!(count <= MAX_ENTRIES);
+        let mut bytes = Vec::with_capacity(header_blocks(count) * BLOCK_SIZE);
         bytes.put(match self.kind {
             BatchKind::Log => LOG_MAGIC,
             BatchKind::Checkpoint => CHECKPOINT_MAGIC,
         });
         bytes.put_u32(0); // checksum: `sign`
-        bytes.put_u32(self.entries.len() as u32);
+        bytes.put_u32(count as u32);
         bytes.put(&self.pool.0);
         bytes.put_u64(self.incarnation);
         bytes.put_u64(self.number);
@@ -290,8 +301,9 @@ impl BatchHeader {
         }
         bytes.put(&self.key.0);
         bytes.resize(FIXED_BYTES, 0);
-        self.entries.iter().for_each(|entry| put_entry(&mut bytes, entry));
-        bytes.resize(header_blocks(self.entries.len()) * BLOCK_SIZE, 0);
+        put_entries(&mut bytes);
+        assert_eq!(bytes.len(), FIXED_BYTES + count * ENTRY_BYTES);
+        bytes.resize(header_blocks(count) * BLOCK_SIZE, 0);
         let checksum = sign(&mut bytes);
         (bytes, checksum)
     }
@@ -465,7 +477,21 @@ pub(super) fn read_segment_use(reader: &mut Reader<'_>) -> Result<Option<Segment
     Ok((generation != 0).then_some(SegmentUse { segment, generation }))
 }
 
-fn put_entry(bytes: &mut Vec<u8>, entry: &Entry) {
+/// Appends the data entry `first` with each of `checksums`, for consecutive blocks.
+pub(super) fn put_data_entries(bytes: &mut Vec<u8>, first: &Entry, checksums: &[Crc32]) {
+    let start = bytes.len();
+    put_entry(bytes, first);
+    let mut entry: [u8; ENTRY_BYTES] = bytes[start..].try_into().expect("one entry");
+    bytes.truncate(start);
+    for (address, checksum) in (first.address.0..).map(u64::to_le_bytes).zip(checksums) {
+        entry[4..8].copy_from_slice(&checksum.0.to_le_bytes());
+        entry[24..32].copy_from_slice(&address);
+        entry[56..].copy_from_slice(&address);
+        bytes.extend_from_slice(&entry);
+    }
+}
+
+pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry) {
     let (tag, count, checksum) = match entry.content {
         Content::Data { checksum } => (TAG_DATA, 1, checksum),
         Content::Moved { checksum } => (TAG_MOVED, 1, checksum),

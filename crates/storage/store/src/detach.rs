@@ -55,7 +55,7 @@ impl Store {
             first = first.offset(count);
         }
         if !writes.is_empty() {
-            self.start(clone, INHERITED, writes)?.await?;
+            self.start(clone, INHERITED, writes.into())?.await?;
         }
         Ok(Some(BlockAddress(window.end)))
     }

@@ -152,8 +152,11 @@ impl Authenticator {
             let bytes: Vec<u8> = blocks.flatten().take(BLOCK_SIZE).collect();
             bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()
         });
-        let mut hashes = Vec::with_capacity(8 * payload.len());
-        payload.iter().for_each(|block| hashes.put_u64(nh(key, block)));
+        let mut hashes = Vec::with_capacity(8 * payload.iter().map(Bytes::len).sum::<usize>() / BLOCK_SIZE);
+        payload
+            .iter()
+            .flat_map(|piece| piece.chunks(BLOCK_SIZE))
+            .for_each(|block| hashes.put_u64(nh(key, block)));
         self.mac([PAYLOAD_LABEL, &hashes])
     }
 

@@ -17,7 +17,7 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::{Message, ToMessage};
 
-use super::append::record_block;
+use super::append::{blocks_with_data, record_block};
 use super::batch::{Content, Entry};
 use super::cache::ReadCache;
 use super::checkpoint::Checkpoints;
@@ -37,6 +37,7 @@ use super::statistics::Statistics;
 use super::{
     checkpoint, checkpointer, cleaner, compaction, liveness, log, planned_read, rebuild, restripe, tiering,
 };
+use gemel_store_api::extent::Writes;
 use gemel_store_api::outlook::CacheUsage;
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, StoreError};
 
@@ -324,15 +325,32 @@ impl BlockStore for Store {
         version: Version,
         writes: Vec<BlockWrite>,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
+        self.start(volume, version, writes.into())
+    }
+
+    fn start_writes(
+        &self,
+        volume: VolumeId,
+        version: Version,
+        writes: Writes,
+    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
         self.start(volume, version, writes)
     }
 
+    async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {
+        let blocks = match writes {
+            Writes::Blocks(writes) => return self.prepare(volume, writes).await,
+            Writes::Extent(extent) => std::iter::once(extent.blocks()),
+        };
+        self.learn_space(volume, blocks.clone()).await;
+        self.wait_for_space(volume, blocks).await;
+        Prepared::NOTHING
+    }
+
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
-        // The rare steps are boxed, because their state would enlarge the future of every write.
-        if self.shared.has_tree() && !self.unknown_space(volume, writes).is_empty() {
-            Box::pin(self.learn_space(volume, writes)).await;
-        }
-        // A shared write is always alone in its append.
+        let blocks = writes.iter().map(blocks_with_data);
+        self.learn_space(volume, blocks.clone()).await;
+        // A shared write is always alone in its append. Boxed, because that is rare.
         let prepared = match writes {
             [BlockWrite::Shared { blocks, .. }] if self.shared.sharing.found(blocks).is_none() => {
                 Box::pin(self.find_again(blocks)).await
@@ -340,8 +358,7 @@ impl BlockStore for Store {
             _ => Prepared::NOTHING,
         };
         // This comes last, because other appends draw on the same free space.
-        let lacking = || self.unknown_space(volume, writes).iter().map(|new| new.end - new.start).sum();
-        self.shared.space.wait_for(&self.shared.runtime, volume, lacking).await;
+        self.wait_for_space(volume, blocks).await;
         prepared
     }
 

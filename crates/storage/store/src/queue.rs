@@ -31,7 +31,7 @@ pub(super) struct AppendQueue {
 impl AppendQueue {
     /// Queues a write to `volume`, or a barrier if that is `None`.
     pub(super) fn push(&mut self, volume: Option<VolumeId>, append: Pending) {
-        self.records += append.items.len();
+        self.records += append.records.len();
         volume.into_iter().for_each(|volume| self.window.note_append(volume, is_small(&append)));
         match volume {
             Some(volume) if self.behind.is_empty() || mutant::is(Mutant::WriteOvertakesBarrier) => {
@@ -147,7 +147,7 @@ impl AppendQueue {
 }
 
 fn is_small(append: &Pending) -> bool {
-    append.items.len() <= SMALL_BLOCKS
+    append.records.len() <= SMALL_BLOCKS
 }
 
 /// Limits the blocks of large writes in flight while another volume has small writes.
@@ -230,7 +230,7 @@ const RECENT_BATCHES: u64 = 32;
 pub(crate) mod tests {
     use super::*;
     use crate::batch::{Content, Entry};
-    use crate::log::{Item, Tracker};
+    use crate::log::{Item, Records, Tracker};
     use crate::stripe::zero_block;
     use gemel_base::checksum::Crc32;
     use gemel_base::units::{BlockAddress, Version};
@@ -246,7 +246,7 @@ pub(crate) mod tests {
         });
         queue.push(
             (!is_barrier).then_some(volume),
-            Pending { items: items.collect(), tracker: Tracker::new().0 },
+            Pending { records: Records::Items(items.collect()), tracker: Tracker::new().0 },
         );
     }
 

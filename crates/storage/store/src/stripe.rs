@@ -36,14 +36,24 @@ impl NewStripe {
         header: &BatchHeader,
         payload: Vec<Bytes>,
     ) -> (Self, Crc32) {
+        let (encoded, checksum) = header.encode();
+        (Self::encoded(authenticator, header, encoded, payload), checksum)
+    }
+
+    /// The same for a header that is encoded already. A piece of the payload may have several blocks.
+    pub(super) fn encoded(
+        authenticator: Arc<Authenticator>,
+        header: &BatchHeader,
+        encoded: Vec<u8>,
+        payload: Vec<Bytes>,
+    ) -> Self {
         let (columns, height) = (header.layout().data_columns(), header.height as usize);
-        let (header, checksum) = header.encode();
-        (Self { authenticator, header, payload, columns, height }, checksum)
+        Self { authenticator, header: encoded, payload, columns, height }
     }
 
     /// Computes the MACs, and returns the data columns.
     pub(super) async fn into_columns(mut self, runtime: &dyn Runtime) -> Vec<Vec<Bytes>> {
-        let blocks = self.payload.len();
+        let blocks = self.payload.iter().map(Bytes::len).sum::<usize>() / BLOCK_SIZE;
         let finish = move || {
             self.authenticator.authenticate(&mut self.header, &self.payload);
             lay_out(&self.header, self.payload, self.columns, self.height)
@@ -159,13 +169,24 @@ pub(super) fn reconstruct(blocks: Blocks<'_>, members: MemberSet, slot: Slot, ro
     Some(sum.freeze())
 }
 
-/// Distributes the header and payload across the data columns, padded with zeros.
+/// Distributes the header and payload across the data columns, padded with zeros. Only the payload has pieces of more
+/// than one block.
 fn lay_out(header: &[u8], payload: Vec<Bytes>, columns: usize, height: usize) -> Vec<Vec<Bytes>> {
     let header = AlignedBuf::copy_of(header).freeze();
     let header_blocks =
         (0..header.len() / BLOCK_SIZE).map(|n| header.slice(n * BLOCK_SIZE..(n + 1) * BLOCK_SIZE));
-    let mut blocks = header_blocks.chain(payload).chain(std::iter::repeat_with(zero_block));
-    (0..columns).map(|_| blocks.by_ref().take(height).collect()).collect()
+    let (mut pieces, mut rest) = (header_blocks.chain(payload), None);
+    let column = |_| {
+        let (mut column, mut room) = (Vec::with_capacity(height), height * BLOCK_SIZE);
+        while room > 0 {
+            let mut piece = rest.take().or_else(|| pieces.next()).unwrap_or_else(zero_block);
+            rest = (piece.len() > room).then(|| piece.split_off(room));
+            room -= piece.len();
+            column.push(piece);
+        }
+        column
+    };
+    (0..columns).map(column).collect()
 }
 
 /// A block of zeros, shared.

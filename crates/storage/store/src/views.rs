@@ -111,7 +111,7 @@ impl SnapshotStore for Store {
         version: Version,
         writes: Vec<BlockWrite>,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        self.start(volume, version, writes)
+        self.start(volume, version, writes.into())
     }
 }
 

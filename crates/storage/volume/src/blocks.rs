@@ -12,6 +12,7 @@ use gemel_base::buffer::{BufferPool, is_block_aligned};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress};
 use gemel_store_api::BlockWrite;
+use gemel_store_api::extent::{Extent, Writes};
 
 /// [`BLOCK_SIZE`] in the type of byte offsets.
 pub(super) const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;
@@ -201,6 +202,25 @@ impl Source<'_> {
             Self::Pattern(block) => target.copy_from_slice(&block[..target.len()]),
         }
     }
+}
+
+/// The changes that set whole `blocks` to `data`: an extent, unless some are zeros or only some have to be copied.
+pub(super) fn whole_blocks(blocks: Range<u64>, mut data: Vec<Bytes>, pool: &BufferPool) -> Writes {
+    let count = (blocks.end - blocks.start) as usize;
+    if Cursor::new(&data).indirect_run(count) == count {
+        let mut copy = pool.get(count * BLOCK_SIZE);
+        Cursor::new(&data).copy_to(&mut copy);
+        data = vec![copy.freeze()];
+    }
+    let is_data = |piece: &Bytes| {
+        !piece.is_empty() && is_block_aligned(piece) && !piece.chunks(BLOCK_SIZE).any(is_zero)
+    };
+    if data.iter().all(is_data) {
+        return Writes::Extent(Extent::new(BlockAddress(blocks.start), data));
+    }
+    let mut builder = AppendBuilder::new(count);
+    builder.push_data(blocks.start, count, &mut Cursor::new(&data), pool);
+    builder.finish().into()
 }
 
 /// Collects the changes of one append, in address order.

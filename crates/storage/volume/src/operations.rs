@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::{LocalBoxFuture, try_join};
 
 use super::Volume;
-use super::blocks::{AppendBuilder, BLOCK_BYTES, ByteRange, Cursor, Source, is_zero};
+use super::blocks::{AppendBuilder, BLOCK_BYTES, ByteRange, Cursor, Source, is_zero, whole_blocks};
 use super::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 use super::range_lock::{LockMode, RangeGuard};
 use super::statistics::OperationKind;
@@ -18,6 +18,7 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::read_plan::ReadPlan;
 use gemel_base::runtime::{RuntimeHandle, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
+use gemel_store_api::extent::{Extent, Writes};
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, StoreError};
 
 impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
@@ -64,8 +65,8 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
         let length: u64 = data.iter().map(|piece| piece.len() as u64).sum();
         let count = self.whole_logical_blocks(length);
         self.run(OperationKind::Write, address, count, async |range| {
-            match range.is_whole() && self.shared.services.runtime.offloads(length as usize) {
-                true => Box::pin(self.put_offloaded(range, data.clone())).await,
+            match range.is_whole() && length >= Extent::MIN_BLOCKS as u64 * BLOCK_BYTES {
+                true => Box::pin(self.put_extent(range, data.clone())).await,
                 false => self.put(range, Source::Data(Cursor::new(&data))).await,
             }
         })
@@ -209,15 +210,12 @@ impl<S: BlockStore + 'static> Volume<S> {
         self.append(range, edges, source, guard).await
     }
 
-    /// Like `put` for whole blocks, but an I/O thread computes their checksums.
-    async fn put_offloaded(&self, range: ByteRange, data: Vec<Bytes>) -> Result<(), DeviceError> {
-        let (services, blocks) = (&self.shared.services, range.blocks());
-        let guard = self.shared.locks.acquire(blocks.clone(), LockMode::Shared).await;
-        let (pool, count) = (services.pool.clone(), blocks.end - blocks.start);
+    /// Like `put` for several whole blocks. An I/O thread may compute their checksums.
+    async fn put_extent(&self, range: ByteRange, data: Vec<Bytes>) -> Result<(), DeviceError> {
+        let (services, pool) = (&self.shared.services, self.shared.services.pool.clone());
+        let guard = self.shared.locks.acquire(range.blocks(), LockMode::Shared).await;
         let writes = compute(&*services.runtime, range.length() as usize, move || {
-            let mut builder = AppendBuilder::new(count as usize);
-            builder.push_blocks(blocks.start, count, &mut Source::Data(Cursor::new(&data)), &pool);
-            builder.finish()
+            whole_blocks(range.blocks(), data, &pool)
         });
         self.append_writes(range, writes.await, guard).await
     }
@@ -258,16 +256,16 @@ impl<S: BlockStore + 'static> Volume<S> {
         mut source: Source<'_>,
         guard: RangeGuard,
     ) -> Result<(), DeviceError> {
-        self.append_writes(range, self.block_writes(range, edges, &mut source), guard).await
+        self.append_writes(range, self.block_writes(range, edges, &mut source).into(), guard).await
     }
 
     async fn append_writes(
         &self,
         range: ByteRange,
-        writes: Vec<BlockWrite>,
+        writes: Writes,
         guard: RangeGuard,
     ) -> Result<(), DeviceError> {
-        let _prepared = self.shared.services.store.prepare(self.shared.id, &writes).await;
+        let _prepared = self.shared.services.store.prepare_writes(self.shared.id, &writes).await;
         self.settle(writes, guard).await.map_err(|error| self.device_error(error, range.start()))
     }
 
@@ -275,24 +273,27 @@ impl<S: BlockStore + 'static> Volume<S> {
     /// holds `guard` until then, and continues in the background if it is dropped.
     pub(super) fn settle(
         &self,
-        writes: Vec<BlockWrite>,
+        writes: impl Into<Writes> + 'static,
         guard: impl Sized + 'static,
     ) -> impl Future<Output = Result<(), StoreError>> + 'static {
-        let shared = &self.shared;
+        let (shared, writes) = (&self.shared, writes.into());
         let version = Version { epoch: shared.epoch.get(), sequence: shared.next_sequence.get() };
         shared.next_sequence.set(version.sequence + 1);
         let is_change = |write: &BlockWrite| {
             matches!(write, BlockWrite::Data { .. } | BlockWrite::Hole { .. } | BlockWrite::Shared { .. })
         };
-        if writes.first().is_some_and(is_change) {
+        if writes.blocks().is_none_or(|writes| writes.first().is_some_and(is_change)) {
             shared.last_change.set(version);
         }
         shared.watches.note(&writes);
-        let append = shared.services.store.append(shared.id, version, writes);
+        let append = shared.services.store.start_writes(shared.id, version, writes);
         let operation = shared.gate.extend();
         Settling {
             work: Some(Box::pin(async move {
-                let result = append.await;
+                let result = match append {
+                    Ok(durable) => durable.await,
+                    Err(error) => Err(error),
+                };
                 drop((guard, operation));
                 result
             })),

@@ -119,7 +119,7 @@ impl<S: BlockStore + 'static> Volume<S> {
                 address: BlockAddress(first),
                 count: MAX_HOLE_BLOCKS.min(end - first),
             };
-            let holes = (start..end).step_by(MAX_HOLE_BLOCKS as usize).map(hole).collect();
+            let holes: Vec<_> = (start..end).step_by(MAX_HOLE_BLOCKS as usize).map(hole).collect();
             return self.settle(holes, alone).await.map_err(failed);
         }
         self.unmap_mapped(start, end, alone).await.map_err(failed)

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::{Rc, Weak};
 
-use gemel_store_api::BlockWrite;
+use gemel_store_api::extent::Writes;
 
 /// Tracks whether some blocks have changed since the watch was created.
 #[derive(Clone, Debug, Default)]
@@ -47,9 +47,14 @@ impl Watches {
     }
 
     /// Call this before appending `writes`, which are in address order. The gaps between them also count as changed.
-    pub(super) fn note(&self, writes: &[BlockWrite]) {
-        if let (Some(first), Some(last)) = (writes.first(), writes.last()) {
-            self.changes(&(first.blocks().start..last.blocks().end));
+    pub(super) fn note(&self, writes: &Writes) {
+        match writes {
+            Writes::Extent(extent) => self.changes(&extent.blocks()),
+            Writes::Blocks(writes) => {
+                if let (Some(first), Some(last)) = (writes.first(), writes.last()) {
+                    self.changes(&(first.blocks().start..last.blocks().end));
+                }
+            }
         }
     }
 }

@@ -20,6 +20,7 @@ use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::format;
 use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY, Protocol, SupportedVersions};
+use gemel_mirror::carried::Carried;
 use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
 
 /// The state of the links, and the open connections.
@@ -333,7 +334,7 @@ fn connect(
             if carried.is_broken.get() {
                 at.cluster.count_event("late mirror messages");
             }
-            stream.receive(message).await;
+            stream.receive_carried(Carried::received(&message).unwrap()).await;
         }
     }));
     let (carried, at, data) = (wire.clone(), incarnation.clone(), data.clone());

@@ -14,6 +14,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store::Store;
+use gemel_store_api::extent::{self, Writes};
 use gemel_store_api::{BlockStore, BlockWrite, StoreError};
 use gemel_testkit::planned;
 use gemel_testkit::random::Random;
@@ -319,7 +320,10 @@ impl Client {
         let left = array.geometry().all_slots().difference(array.live());
         let pending = &self.site.pending_blocks;
         pending.set(pending.get() + extent.count);
-        let done = self.store.append(VolumeId(extent.volume), version, writes).await;
+        let done = async {
+            self.store.start_writes(VolumeId(extent.volume), version, joined(writes, sequence))?.await
+        }
+        .await;
         pending.set(pending.get() - extent.count);
         if done.is_ok() {
             // Disks that had left the pool before the write was submitted lack it.
@@ -387,5 +391,22 @@ impl Client {
             Err(error) if self.site.tolerates(&error) => Err(End::Offline),
             Err(error) => Err(End::Problem(format!("{what}: {error}"))),
         }
+    }
+}
+
+/// Most writes of consecutive blocks as an extent, in pieces of one or three blocks.
+fn joined(writes: Vec<BlockWrite>, sequence: u64) -> Writes {
+    let first = writes.first().map_or(0, |write| write.blocks().start);
+    let data_at = |(write, expected): (&BlockWrite, u64)| match write {
+        BlockWrite::Data { address, data, .. } if address.0 == expected => Some(data.clone()),
+        _ => None,
+    };
+    match writes.iter().zip(first..).map(data_at).collect::<Option<Vec<_>>>() {
+        Some(blocks) if blocks.len() >= extent::Extent::MIN_BLOCKS && !sequence.is_multiple_of(4) => {
+            let pieces = blocks.chunks(if sequence.is_multiple_of(2) { 1 } else { 3 });
+            let pieces = pieces.map(|blocks| AlignedBuf::copy_of(&blocks.concat()).freeze());
+            Writes::Extent(extent::Extent::new(BlockAddress(first), pieces.collect()))
+        }
+        _ => writes.into(),
     }
 }

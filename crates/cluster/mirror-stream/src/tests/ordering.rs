@@ -48,7 +48,11 @@ impl Session {
             inbox.push((item.message.clone(), item.positions.clone()), item.message.size_bytes() as usize);
         }
         while let Poll::Ready(message) = self.merger.poll_next(&Context::from_waker(Waker::noop())) {
-            let Some(ToReplica::Write { volume, previous, .. }) = message else { unreachable!() };
+            let Some(ToReplica::Write { volume, previous, .. }) =
+                message.map(|message| message.into_message())
+            else {
+                unreachable!()
+            };
             self.delivered.push((volume.0, previous.sequence));
         }
         for outgoing in self.receipts.take(usize::MAX).now_or_never().unwrap_or_default() {

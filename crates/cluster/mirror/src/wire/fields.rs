@@ -317,7 +317,7 @@ pub(super) fn read_failure(fields: &mut Reader<'_>) -> Result<ReplicaFailure, Wi
     })
 }
 
-const DATA: u8 = 0;
+pub(super) const DATA: u8 = 0;
 const HOLE: u8 = 1;
 const SNAPSHOT: u8 = 2;
 const SNAPSHOT_DROPPED: u8 = 3;
@@ -327,4 +327,4 @@ const UNREADABLE: u8 = 5;
 const UNKNOWN: u8 = 6;
 const MIN_CHANGE_BYTES: usize = 1 + 8 + 4;
 /// Larger than any volume.
-const MAX_BLOCKS: u64 = 1 << 48;
+pub(super) const MAX_BLOCKS: u64 = 1 << 48;

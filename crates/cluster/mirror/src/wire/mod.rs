@@ -9,6 +9,7 @@
 //! Decoding never panics, allocates at most a small multiple of the input size, and accepts only messages that are
 //! valid for the mirror: writes are ascending and disjoint, and coverage is well formed.
 
+pub(super) mod extent;
 mod fields;
 #[cfg(test)]
 mod tests;

@@ -6,24 +6,21 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use gemel_array::geometry::{MAX_SLOTS, StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::{EXPANSION_FORMAT, LogKey, MIN_FORMAT, Uuid};
-use gemel_array::{Location, MemberSet, SegmentIndex, Tier};
+use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
 
+use super::assembly::{Assembly, Settling};
 use super::filling::BatchContents;
 use super::heads::{Heads, OpenSegment};
-use super::pending::{Item, Pending, Tracker};
+use super::pending::{Pending, Tracker};
 use super::{CLEANING, FOREGROUND, MAX_BATCH_BLOCKS, PROMOTION};
-use crate::batch::{
-    BatchHeader, BatchKind, ENTRIES_IN_FIRST_BLOCK, Entry, block_place, header_blocks, height,
-};
-use crate::mac::{self, Authenticator, MAC_ENTRIES};
+use crate::batch::{BatchHeader, BatchKind, ENTRIES_IN_FIRST_BLOCK, header_blocks, height};
+use crate::mac::{Authenticator, MAC_ENTRIES};
 use crate::narrow;
 use crate::queue::{AppendQueue, SMALL_BLOCKS};
 use crate::root::LogPosition;
@@ -67,15 +64,6 @@ struct InFlight {
     bulk_blocks: usize,
     /// It is small, and no other batch has been in flight with it.
     is_alone: bool,
-}
-
-/// A log record that takes effect when its batch is durable.
-pub(super) struct Settling {
-    pub(super) entry: Entry,
-    pub(super) place: Option<Location>,
-    /// The payload of a metadata record. Data payloads are no longer needed.
-    pub(super) payload: Option<Bytes>,
-    pub(super) new_blocks: u32,
 }
 
 /// A batch to be written.
@@ -187,7 +175,7 @@ impl Chain {
 
     /// The number of moves that are in no batch yet.
     pub(super) fn queued_moves(&self) -> usize {
-        self.moves.iter().map(|pending| pending.items.len()).sum()
+        self.moves.iter().map(|pending| pending.records.len()).sum()
     }
 
     /// Whether nothing is queued or in flight.
@@ -334,13 +322,9 @@ impl Chain {
         let columns = data_columns(members);
         let is_alone = self.in_flight.is_empty() && contents.blocks() <= SMALL_BLOCKS;
         self.in_flight.iter_mut().for_each(|batch| batch.is_alone = false);
-        let BatchContents { items, trackers, .. } = contents;
-        let (entries, payloads, new_blocks) = split_items(items);
-        let records = record_payloads(&entries, &payloads);
-        let format = if members == open.members { MIN_FORMAT } else { EXPANSION_FORMAT };
-        let format = entries.iter().map(|entry| entry.content.format()).fold(format, u32::max);
-        let payload: Vec<Bytes> = payloads.into_iter().flatten().collect();
-        let batch_height = height(entries.len(), payload.len(), columns) as u32;
+        let entries = contents.entries();
+        let batch_height = height(entries, contents.blocks(), columns) as u32;
+        let BatchContents { items, runs, trackers, .. } = contents;
         let number = self.next_number;
         let layout = StripeLayout::new(members, number);
         let header = BatchHeader {
@@ -356,11 +340,13 @@ impl Chain {
             previous: self.previous,
             acknowledged_through: self.durable,
             heads: self.heads.records(),
-            entries,
+            entries: Vec::new(),
         };
-        let (stripe, checksum) = NewStripe::new(self.authenticator.clone(), &header, payload);
+        let (assembly, (encoded, checksum)) = Assembly::of(&header, entries, items, runs);
+        let Assembly { payload, settling: items, format, .. } = assembly;
+        let format = format.max(if members == open.members { MIN_FORMAT } else { EXPANSION_FORMAT });
+        let stripe = NewStripe::encoded(self.authenticator.clone(), &header, encoded, payload);
         let segment = open.segment_use.segment;
-        let items = place_items(header, new_blocks, records);
         self.in_flight.push_back(InFlight {
             number,
             written: false,
@@ -382,32 +368,6 @@ impl Chain {
         let blocks = u64::from(batch_height) * data_columns(open.members) as u64;
         Batch { format, number, segment, first_row: open.row, layout, stripe, blocks }
     }
-}
-
-/// The header's entries, and the payload and reservation of each.
-fn split_items(items: Vec<Item>) -> (Vec<Entry>, Vec<Option<Bytes>>, Vec<u32>) {
-    let macs = Item { entry: mac::blank_entry(), payload: None, new_blocks: 0 };
-    [macs].into_iter().chain(items).map(|item| (item.entry, item.payload, item.new_blocks)).collect()
-}
-
-/// The payloads of metadata records, by entry position. They are needed to apply the batch.
-fn record_payloads(entries: &[Entry], payloads: &[Option<Bytes>]) -> Vec<(usize, Bytes)> {
-    let records = entries.iter().zip(payloads).enumerate().filter(|(_, (entry, _))| entry.has_record());
-    records.filter_map(|(position, (_, payload))| Some((position, payload.clone()?))).collect()
-}
-
-fn place_items(header: BatchHeader, new_blocks: Vec<u32>, mut records: Vec<(usize, Bytes)>) -> Vec<Settling> {
-    let (layout, segment) = (header.layout(), header.place.segment);
-    let (first_row, height) = (header.first_row, header.height);
-    let mut position = header.header_blocks();
-    let settle = |(index, (entry, new_blocks)): (usize, (Entry, u32))| {
-        let place = entry.has_payload().then(|| block_place(layout, segment, first_row, height, position));
-        position += usize::from(place.is_some());
-        let record = records.iter().position(|(at, _)| *at == index);
-        let payload = record.map(|record| records.swap_remove(record).1);
-        Settling { entry, place, payload, new_blocks }
-    };
-    header.entries.into_iter().zip(new_blocks).enumerate().skip(MAC_ENTRIES).map(settle).collect()
 }
 
 /// The number of queued blocks that justifies starting a batch while another is being written.

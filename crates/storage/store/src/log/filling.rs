@@ -4,14 +4,17 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::MAX_BATCH_BLOCKS;
-use super::pending::{Item, Pending, Tracker};
+use super::pending::{DataRun, Item, Pending, Records, Tracker};
 use crate::batch::{MAX_ENTRIES, header_blocks, height};
 use crate::mac::MAC_ENTRIES;
 
 /// The contents of a batch that is being built.
 pub(crate) struct BatchContents {
     pub(crate) items: Vec<Item>,
-    /// How many of them have a payload.
+    /// Each with the number of items before it.
+    pub(super) runs: Vec<(usize, DataRun)>,
+    /// The number of records in both, and how many of them have a payload.
+    records: usize,
     payloads: usize,
     pub(super) trackers: Vec<Rc<Tracker>>,
     /// The maximum height, and the data columns.
@@ -25,6 +28,8 @@ impl BatchContents {
     pub(crate) fn new(rows: usize, columns: usize) -> Self {
         Self {
             items: Vec::new(),
+            runs: Vec::new(),
+            records: 0,
             payloads: 0,
             trackers: Vec::new(),
             rows,
@@ -38,12 +43,12 @@ impl BatchContents {
     }
 
     pub(crate) fn records(&self) -> usize {
-        self.items.len()
+        self.records
     }
 
     /// The number of entries in its header.
     pub(super) fn entries(&self) -> usize {
-        MAC_ENTRIES + self.items.len()
+        MAC_ENTRIES + self.records
     }
 
     /// The number of payload blocks.
@@ -53,7 +58,9 @@ impl BatchContents {
 
     /// Takes queued records while they fit, and while `may_go` accepts the remaining records of the first append.
     pub(super) fn take(&mut self, queue: &mut VecDeque<Pending>, may_go: impl Fn(&VecDeque<Item>) -> bool) {
-        while let Some(pending) = queue.front_mut().filter(|pending| may_go(&pending.items))
+        let may_begin =
+            |pending: &&mut Pending| !matches!(&pending.records, Records::Items(items) if !may_go(items));
+        while let Some(pending) = queue.front_mut().filter(may_begin)
             && self.take_append(pending, self.max_blocks, &may_go)
         {
             queue.pop_front();
@@ -62,7 +69,7 @@ impl BatchContents {
 
     /// Fills the rest of the last row with moves.
     pub(super) fn pad_with(&mut self, moves: &mut VecDeque<Pending>) {
-        if !self.items.is_empty() {
+        if self.records > 0 {
             self.rows = height(self.entries(), self.payloads, self.columns);
             self.take(moves, is_isolated_move);
         }
@@ -76,26 +83,50 @@ impl BatchContents {
         max_blocks: usize,
         may_go: impl Fn(&VecDeque<Item>) -> bool,
     ) -> bool {
-        let before = self.items.len();
-        self.items.reserve(pending.items.len().min(MAX_BATCH_BLOCKS));
-        while let Some(item) = pending.items.front().filter(|_| may_go(&pending.items)) {
-            let more = self.payloads + usize::from(item.payload.is_some());
-            let header = header_blocks(self.entries() + 1);
-            let fits = header <= self.rows && header + more <= self.rows * self.columns;
-            if !fits || more > max_blocks || self.entries() >= MAX_ENTRIES {
-                break;
+        let before = self.records;
+        match &mut pending.records {
+            Records::Items(items) => {
+                self.items.reserve(items.len().min(MAX_BATCH_BLOCKS));
+                while let Some(item) = items.front().filter(|_| may_go(items))
+                    && self.count_in(1, usize::from(item.payload.is_some()), max_blocks)
+                {
+                    self.items.extend(items.pop_front());
+                }
             }
-            self.payloads = more;
-            self.items.extend(pending.items.pop_front());
+            Records::Run(run) => {
+                // The most that fit, bit by bit.
+                for step in (0..=MAX_ENTRIES.ilog2()).rev().map(|bit| 1 << bit) {
+                    if self.records - before + step <= run.blocks.len() {
+                        self.count_in(step, step, max_blocks);
+                    }
+                }
+                if self.records > before {
+                    self.runs.push((self.items.len(), run.split_off(self.records - before)));
+                }
+            }
         }
-        let is_complete = pending.items.is_empty();
-        if is_complete || self.items.len() > before {
+        let is_complete = pending.records.len() == 0;
+        if is_complete || self.records > before {
             if !is_complete {
                 pending.tracker.split_part();
             }
             self.trackers.push(pending.tracker.clone());
         }
         is_complete
+    }
+
+    /// Counts more records and payload blocks, if they fit.
+    fn count_in(&mut self, records: usize, payloads: usize, max_blocks: usize) -> bool {
+        let (entries, payloads) = (self.entries() + records, self.payloads + payloads);
+        let header = header_blocks(entries);
+        let fits = header <= self.rows
+            && header + payloads <= self.rows * self.columns
+            && payloads <= max_blocks
+            && entries <= MAX_ENTRIES;
+        if fits {
+            (self.records, self.payloads) = (self.records + records, payloads);
+        }
+        fits
     }
 }
 
@@ -122,7 +153,7 @@ mod tests {
             Item { entry, payload: Some(zero_block()), new_blocks: 0 }
         };
         let (tracker, done) = Tracker::new();
-        ([Pending { items: addresses.iter().map(item).collect(), tracker }].into(), done)
+        ([Pending { records: Records::Items(addresses.iter().map(item).collect()), tracker }].into(), done)
     }
 
     #[test]

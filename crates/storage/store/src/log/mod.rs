@@ -9,6 +9,7 @@
 //! With a fast tier, the foreground head is on that tier whenever it has space. That head also takes promotions, and the
 //! cleaner's head also takes the writes of volumes that are kept off the fast tier.
 
+mod assembly;
 mod chain;
 mod filling;
 mod heads;
@@ -35,7 +36,7 @@ use pacing::Pacing;
 
 pub(crate) use filling::BatchContents;
 pub(crate) use pacing::Meter;
-pub(crate) use pending::{Completion, Item, Pending, Tracker};
+pub(crate) use pending::{Completion, DataRun, Item, Pending, Records, Tracker};
 pub(crate) use writer::start;
 
 /// The head that foreground writes go to.
@@ -104,12 +105,12 @@ impl Log {
     pub(crate) fn append(
         &self,
         volume: Option<VolumeId>,
-        items: Vec<Item>,
+        records: Records,
         shared: Vec<Rc<PinnedBlocks>>,
     ) -> Completion {
         let (tracker, done) = Tracker::new();
         tracker.hold(shared);
-        self.chain.borrow_mut().enqueue_append(volume, Pending { items: items.into(), tracker });
+        self.chain.borrow_mut().enqueue_append(volume, Pending { records, tracker });
         self.work.notify();
         done
     }
@@ -117,7 +118,7 @@ impl Log {
     /// Queues moves, which keep their order with all other records of `queue`. The store must not have stopped.
     pub(crate) fn append_moves(&self, queue: usize, items: Vec<Item>) -> Completion {
         let (tracker, done) = Tracker::new();
-        self.chain.borrow_mut().enqueue(queue, Pending { items: items.into(), tracker });
+        self.chain.borrow_mut().enqueue(queue, Pending { records: Records::Items(items.into()), tracker });
         self.work.notify();
         done
     }

@@ -2,20 +2,64 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
 
+use gemel_base::units::{Version, VolumeId};
 use gemel_store_api::StoreError;
+use gemel_store_api::extent::Extent;
 
 use crate::batch::Entry;
 use crate::sharing::PinnedBlocks;
 
 /// Queued log records that are acknowledged together.
 pub(crate) struct Pending {
-    pub(crate) items: VecDeque<Item>,
+    pub(crate) records: Records,
     pub(crate) tracker: Rc<Tracker>,
+}
+
+/// The log records of an append.
+pub(crate) enum Records {
+    Items(VecDeque<Item>),
+    Run(DataRun),
+}
+
+/// The data records of consecutive blocks of an extent.
+pub(crate) struct DataRun {
+    pub(crate) volume: VolumeId,
+    pub(crate) version: Version,
+    pub(super) extent: Extent,
+    /// Their indexes in the extent.
+    pub(super) blocks: Range<usize>,
+    /// As in [`Item`].
+    pub(super) new_blocks: u32,
+}
+
+impl Records {
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::Items(items) => items.len(),
+            Self::Run(run) => run.blocks.len(),
+        }
+    }
+}
+
+impl DataRun {
+    pub(crate) fn new(volume: VolumeId, version: Version, extent: Extent, new_blocks: u32) -> Self {
+        Self { volume, version, blocks: 0..extent.checksums().len(), extent, new_blocks }
+    }
+
+    /// Takes the first `count` blocks. The rest keeps as much of the reservation as it can need.
+    pub(super) fn split_off(&mut self, count: usize) -> Self {
+        let blocks = self.blocks.start..self.blocks.start + count;
+        self.blocks.start = blocks.end;
+        let new_blocks = self.new_blocks.saturating_sub(self.blocks.len() as u32);
+        self.new_blocks -= new_blocks;
+        Self { extent: self.extent.clone(), blocks, new_blocks, ..*self }
+    }
 }
 
 /// One queued log record.

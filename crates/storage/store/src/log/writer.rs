@@ -13,7 +13,8 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_base::runtime::yield_now;
 use gemel_base::units::BLOCK_SIZE;
 
-use super::chain::{Batch, BatchResources, Settling};
+use super::assembly::{MIN_EXTENT_BLOCKS, Settling};
+use super::chain::{Batch, BatchResources};
 use super::{CLEANING, FOREGROUND, PROMOTION};
 use crate::batch::{Content, Entry};
 use crate::map::MapExtent;
@@ -199,13 +200,13 @@ async fn run_flusher(shared: Rc<Shared>) {
 /// been applied, so no checkpoint starts in the middle of one.
 async fn settle(shared: &Shared, through: u64) {
     loop {
-        let Some(items) = shared.log.chain.borrow_mut().begin_settling(through) else { break };
+        let Some(mut items) = shared.log.chain.borrow_mut().begin_settling(through) else { break };
         let mut index = 0;
-        while let Some(item) = items.get(index) {
-            if let Some(extent) = extent_of(&items[index..]) {
-                let items = &items[index..][..extent.checksums.len()];
+        while index < items.len() {
+            if let Some((extent, records)) = take_extent(&mut items[index..]) {
+                let items = &items[index..][..records];
                 shared.contents.borrow_mut().apply_extent(
-                    &item.entry,
+                    &items[0].entry,
                     extent,
                     &mut shared.segments.references(),
                 );
@@ -213,6 +214,7 @@ async fn settle(shared: &Shared, through: u64) {
                 index += items.len();
                 continue;
             }
+            let item = &items[index];
             index += 1;
             let next = items.get(index).map(|next| &next.entry);
             if shared.contents.borrow_mut().drop_with_next(&item.entry, next) {
@@ -243,20 +245,26 @@ async fn settle(shared: &Shared, through: u64) {
     shared.log.work.notify();
 }
 
-/// The extent that the first records form, if it is long enough to be worth applying as one.
-fn extent_of(items: &[Settling]) -> Option<MapExtent> {
-    let (first, place) = (&items[0].entry, items[0].place?);
+/// The extent that the first records form, if it is long enough to be worth applying as one, and their number.
+fn take_extent(items: &mut [Settling]) -> Option<(MapExtent, usize)> {
+    let (checksums, place) = (std::mem::take(&mut items[0].checksums), items[0].place?);
+    let (first, items) = (&items[0].entry, &*items);
+    if !checksums.is_empty() {
+        return Some((MapExtent { version: first.version, place, checksums }, 1));
+    }
     let checksum_at = |(offset, item): (u32, &Settling)| {
         let Entry { volume, address, version, content: Content::Data { checksum } } = item.entry else {
             return None;
         };
         let is_next =
             (volume, address, version) == (first.volume, first.address.offset(offset.into()), first.version);
-        (is_next && item.place == Some(place.down(offset))).then_some(checksum)
+        (is_next && item.checksums.is_empty() && item.place == Some(place.down(offset))).then_some(checksum)
     };
     let checksums = || (0..).zip(items).map_while(checksum_at);
     checksums().nth(MIN_EXTENT_BLOCKS - 1)?;
-    Some(MapExtent { version: first.version, place, checksums: checksums().collect() })
+    let extent = MapExtent { version: first.version, place, checksums: checksums().collect() };
+    let records = extent.checksums.len();
+    Some((extent, records))
 }
 
 /// Releases the space that was reserved for records of one volume.
@@ -266,8 +274,6 @@ fn release_reservation(space: &Space, items: &[Settling]) {
         space.release(items[0].entry.volume, blocks);
     }
 }
-
-const MIN_EXTENT_BLOCKS: usize = 8;
 
 /// Fails all pending appends when the array goes offline or the store stops.
 async fn watch_array(shared: Rc<Shared>) {

@@ -346,7 +346,7 @@ impl Primary {
                 if broken.drops.get() {
                     return;
                 }
-                stream.receive(message).await;
+                stream.receive_carried(crate::carried::Carried::received(&message).unwrap()).await;
             }
         }));
         let (broken, primary) = (wire.clone(), self.clone());

@@ -9,6 +9,7 @@ use super::DiskPool;
 use gemel_base::checksum::Crc32;
 use gemel_base::read_plan::ReadPlan;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_store_api::extent::Writes;
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, SharedBlocks, SnapshotEntry,
     SnapshotStore, StoreError, WriteScope,
@@ -22,6 +23,19 @@ impl BlockStore for DiskPool {
         writes: Vec<BlockWrite>,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
         self.store.start_append(volume, version, writes)
+    }
+
+    fn start_writes(
+        &self,
+        volume: VolumeId,
+        version: Version,
+        writes: Writes,
+    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
+        self.store.start_writes(volume, version, writes)
+    }
+
+    async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {
+        self.store.prepare_writes(volume, writes).await
     }
 
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
