@@ -17,6 +17,7 @@ use tonic::Status;
 
 use super::connection::{Call, Connection, Role, Running, spawn_lane};
 use super::dispatch::LANE_BYTES;
+use super::forwards::{Ending, Forwards};
 use super::frame::{Inbound, Outbox, Reader};
 use super::merge::{Inbox, Merger};
 use super::{
@@ -133,21 +134,17 @@ impl Server {
         newest.replace(Some(keep));
         status.borrow_mut().from_peer.address = Some(address.clone());
         let (role, version, outbox) = (connection.role, connection.version, Outbox::default());
-        let (reader, mut running) = connection.start(&outbox);
-        let end = move |running: Running, ending: Status| async move {
+        let note_end = move |ending: &Status| {
             let reason = ending.message().to_owned();
             tracing::warn!(address, reason, "connection from the peer closed");
-            {
-                let from_peer = &mut status.borrow_mut().from_peer;
-                from_peer.reason = message!("mirror-link-closed-at", address, reason).into();
-                from_peer.address.take_if(|present| *present == address);
-            }
-            running.end(ending).await;
+            let from_peer = &mut status.borrow_mut().from_peer;
+            from_peer.reason = message!("mirror-link-closed-at", address, reason).into();
+            from_peer.address.take_if(|present| *present == address);
         };
         let timeout = self.greeting.timeout;
         match handler.clone() {
             Handler::Mirrors(handler) => {
-                let inbox = Inbox::default();
+                let ((reader, mut running), inbox) = (connection.start(&outbox), Inbox::default());
                 let merger = RefCell::new(Merger::new(inbox.clone(), outbox.clone()));
                 // The client applies the real timeout: nothing on this node waits for these connections.
                 let (silence, buffers) = (timeout * (1 << MAX_TIMEOUT_DOUBLINGS), self.buffers.clone());
@@ -155,17 +152,19 @@ impl Server {
                 self.session.replace(Rc::downgrade(&session));
                 tokio::task::spawn_local(async move {
                     let ending = session.run(&*handler, version, reader, &mut running, over).await;
-                    end(running, ending).await;
+                    note_end(&ending);
+                    running.end(ending).await;
                 })
             }
             Handler::Forwards(handler) => tokio::task::spawn_local(async move {
+                let forwards = Forwards::start(connection, outbox.clone(), timeout, ToServing::decode);
                 let ending = tokio::select! {
                     biased;
                     _ = over => replaced(),
-                    () = running.until_silent(timeout, None) => timed_out(),
-                    Err(status) = execute_forwarded(&*handler, reader, outbox) => status,
+                    Err(status) = execute_forwarded(&*handler, &forwards, outbox) => status,
                 };
-                end(running, ending).await;
+                note_end(&ending);
+                forwards.end(ending);
             }),
         };
     }
@@ -260,22 +259,20 @@ async fn decode(mut reader: Reader, inbox: &Inbox, buffers: BufferPool) -> Resul
 /// Passes forwarded commands to the handler. None has to wait, because the sender limits them and their responses.
 async fn execute_forwarded(
     handler: &dyn ForwardHandler,
-    mut reader: Reader,
+    forwards: &Forwards<ToServing>,
     outbox: Outbox,
 ) -> Result<Infallible, Status> {
     let receiver = handler.accept(Rc::new(move |answer| outbox.send(answer.encode())));
     loop {
-        match reader.next().await? {
-            Inbound::Hello(_) => return Err(second_hello()),
-            Inbound::Message { start, .. } => {
-                receiver.receive(ToServing::decode(&start).map_err(invalid)?).map_err(invalid)?;
-            }
-            Inbound::Heartbeat | Inbound::Receipt(_) => {}
+        match forwards.next().await {
+            Ok(message) => receiver.receive(message).map_err(invalid)?,
+            Err(Ending::Silence) => return Err(timed_out()),
+            Err(Ending::Closed(status) | Ending::Invalid(status)) => return Err(status),
         }
     }
 }
 
-fn replaced() -> Status {
+pub(super) fn replaced() -> Status {
     Status::aborted(message!("mirror-link-replaced"))
 }
 
@@ -283,11 +280,11 @@ fn timed_out() -> Status {
     Status::unavailable(message!("mirror-link-timed-out"))
 }
 
-fn second_hello() -> Status {
+pub(super) fn second_hello() -> Status {
     Status::invalid_argument(message!("mirror-link-second-hello"))
 }
 
-fn invalid(error: impl ToString) -> Status {
+pub(super) fn invalid(error: impl ToString) -> Status {
     Status::invalid_argument(message!("mirror-link-invalid-message", error = error.to_string()))
 }
 

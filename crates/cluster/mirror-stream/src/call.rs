@@ -13,8 +13,11 @@ use tokio::sync::oneshot;
 
 use super::connection::{Connection, LANE_SLOTS, Role, spawn_lane};
 use super::dispatch::{Dispatcher, LaneKind, Sequenced};
+use super::forwards::{Ending, ForwardHandler, Forwards};
 use super::frame::{Inbound, Outbox, Reader};
-use super::{Handler, Handshake, MAX_TIMEOUT_DOUBLINGS, MirrorStatus, RejectionCallback, Service};
+use super::{
+    Handler, Handshake, MAX_TIMEOUT_DOUBLINGS, MirrorHandler, MirrorStatus, RejectionCallback, Service,
+};
 use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY};
 use gemel_message::message;
 use gemel_mirror::carried::Carried;
@@ -107,19 +110,28 @@ impl Dialer {
             (to_peer.address, to_peer.is_refused) = (Some(address.clone()), false);
         }
         let (role, version, outbox) = (connection.role, connection.version, Outbox::default());
+        let connected = Connected::begin(self, outbox.clone(), role, version);
+        let handler = match &self.handler {
+            Handler::Mirrors(handler) => &**handler,
+            Handler::Forwards(handler) => {
+                return read_forwarded(
+                    &**handler,
+                    Forwards::start(connection, outbox, silence, FromServing::decode),
+                )
+                .await;
+            }
+        };
         let (reader, mut running) = connection.start(&outbox);
-        let connected = Connected::begin(self, outbox, role, version);
         tokio::select! {
-            Err(trouble) = connected.read(reader) => Err(trouble),
+            Err(trouble) = connected.read(handler, reader) => Err(trouble),
             () = running.until_silent(silence, None) => Ok(()),
             never = connected.keep_lanes(role, addresses, index) => match never {},
-            never = self.excuse_congestion() => match never {},
+            never = self.excuse_congestion(handler) => match never {},
         }
     }
 
     /// Stands in for the peer's heartbeats while a flooded link may be losing them.
-    async fn excuse_congestion(&self) -> Infallible {
-        let Handler::Mirrors(handler) = &self.handler else { return std::future::pending().await };
+    async fn excuse_congestion(&self, handler: &dyn MirrorHandler) -> Infallible {
         loop {
             tokio::time::sleep(super::liveness::TICK).await;
             if self.greeting.congestion.is_recent() {
@@ -140,23 +152,16 @@ impl<'a> Connected<'a> {
         Self { caller, link }
     }
 
-    async fn read(&self, mut reader: Reader) -> Result<Infallible, LinkFailure> {
-        let invalid = |error: String| LinkFailure::refused(message!("mirror-link-invalid-response", error));
+    async fn read(&self, handler: &dyn MirrorHandler, mut reader: Reader) -> Result<Infallible, LinkFailure> {
+        let invalid = |error| LinkFailure::refused(message!("mirror-link-invalid-response", error));
         loop {
-            match (reader.next().await?, &self.caller.handler) {
-                (Inbound::Hello(_), _) => {
-                    return Err(LinkFailure::refused(message!("mirror-link-second-hello")));
-                }
-                (Inbound::Receipt(receipt), _) => self.link.dispatch(|to| to.handle_receipt(receipt)),
-                (Inbound::Heartbeat, Handler::Mirrors(handler)) => handler.heartbeat(),
-                (Inbound::Heartbeat, Handler::Forwards(_)) => {}
-                (Inbound::Message { start, .. }, Handler::Mirrors(handler)) => {
+            match reader.next().await? {
+                Inbound::Hello(_) => return Err(LinkFailure::refused(message!("mirror-link-second-hello"))),
+                Inbound::Receipt(receipt) => self.link.dispatch(|to| to.handle_receipt(receipt)),
+                Inbound::Heartbeat => handler.heartbeat(),
+                Inbound::Message { start, .. } => {
                     handler
                         .received(FromReplica::decode(&start).map_err(|error| invalid(error.to_string()))?);
-                }
-                (Inbound::Message { start, .. }, Handler::Forwards(handler)) => {
-                    handler
-                        .received(FromServing::decode(&start).map_err(|error| invalid(error.to_string()))?);
                 }
             }
         }
@@ -243,6 +248,21 @@ impl ReplicaLink for Link {
 
     fn heals_history(&self) -> bool {
         self.version >= MIRROR_HEALS_HISTORY
+    }
+}
+
+/// Passes the responses to forwarded commands to the handler. Ends as [`Dialer::call`] does.
+async fn read_forwarded(
+    handler: &dyn ForwardHandler,
+    forwards: Forwards<FromServing>,
+) -> Result<(), LinkFailure> {
+    loop {
+        match forwards.next().await {
+            Ok(answer) => handler.received(answer),
+            Err(Ending::Silence) => return Ok(()),
+            Err(Ending::Closed(status)) => return Err(status.into()),
+            Err(Ending::Invalid(status)) => return Err(LinkFailure::refused(status.message())),
+        }
     }
 }
 

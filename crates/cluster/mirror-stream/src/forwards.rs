@@ -1,11 +1,22 @@
-//! The handlers of forwarded SCSI commands.
+//! The connections for forwarded SCSI commands, and their handlers.
+//!
+//! A connection's socket, TLS and decoding run on an I/O thread, if there is one. Its handler runs on the ordering
+//! thread, and gets the messages in order.
 
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
+use tonic::Status;
 
-use super::frame::Outbox;
+use super::accept::{invalid, replaced, second_hello};
+use super::connection::{Connection as Call, LANE_SLOTS, spawn_lane};
+use super::dispatch::LANE_BYTES;
+use super::frame::{Inbound, Outbox};
 use super::load_tracker;
+use super::queue::Queue;
 use gemel_scsi::forward::forwarder::{ForwardLink, Forwarder};
 use gemel_scsi::forward::message::{FromServing, ToServing};
 use gemel_scsi::forward::service::{Connection, Service};
@@ -62,5 +73,78 @@ impl<D: BlockDevice + 'static> ForwardIncoming for Connection<D> {
 impl ForwardLink for Outbox {
     fn send(&self, message: Vec<Bytes>) {
         Outbox::send(self, message);
+    }
+}
+
+/// The ordering thread's end of a connection that receives messages of type `M`. Dropping it ends the connection.
+pub(super) struct Forwards<M> {
+    inbox: Queue<Result<M, Ending>>,
+    over: oneshot::Sender<Status>,
+}
+
+/// Why no more messages arrive.
+pub(super) enum Ending {
+    Silence,
+    /// The transport has failed, or the peer has ended the call.
+    Closed(Status),
+    /// The peer has broken the protocol.
+    Invalid(Status),
+}
+
+impl<M: Send + 'static> Forwards<M> {
+    /// Runs a connection that sends from `outbox`, and is dead after `silence`.
+    pub(super) fn start<E: ToString + 'static>(
+        call: Call,
+        outbox: Outbox,
+        silence: Duration,
+        decode: fn(&Bytes) -> Result<M, E>,
+    ) -> Self {
+        let (inbox, (over, mut ended)) = (Queue::default(), oneshot::channel());
+        let forwards = Self { inbox: inbox.clone(), over };
+        drop(spawn_lane(LANE_SLOTS - 1, move || async move {
+            let (mut reader, mut running) = call.start(&outbox);
+            let reading = async {
+                loop {
+                    match reader.next().await {
+                        Err(status) => return Ending::Closed(status),
+                        Ok(Inbound::Hello(_)) => return Ending::Invalid(second_hello()),
+                        Ok(Inbound::Heartbeat | Inbound::Receipt(_)) => {}
+                        Ok(Inbound::Message { start, .. }) => match decode(&start) {
+                            Ok(message) => inbox.push(Ok(message), start.len()),
+                            Err(error) => return Ending::Invalid(invalid(error)),
+                        },
+                    }
+                    inbox.room(LANE_BYTES).await;
+                }
+            };
+            let ending = tokio::select! {
+                status = &mut ended => Err(status),
+                () = running.until_silent(silence, None) => Ok(Ending::Silence),
+                ending = reading => Ok(ending),
+            };
+            let status = match ending {
+                Ok(ending) => {
+                    inbox.push(Err(ending), 0);
+                    ended.await
+                }
+                Err(status) => status,
+            };
+            if let Ok(status) = status {
+                running.end(status).await;
+            }
+        }));
+        forwards
+    }
+
+    /// The next message.
+    pub(super) async fn next(&self) -> Result<M, Ending> {
+        let next = poll_fn(|context| self.inbox.poll_pop_if(context, |_| true)).await;
+        next.map_or_else(|| Err(Ending::Closed(replaced())), |(message, _)| message)
+    }
+
+    /// Ends an incoming call, and tells the caller why.
+    pub(super) fn end(self, status: Status) {
+        // The thread may have stopped.
+        let _ = self.over.send(status);
     }
 }

@@ -6,8 +6,8 @@
 //! resync data towards the replica (`dispatch`, `merge`). It ends with its main connection, and survives the loss of a
 //! lane. A peer of an older release gets no lanes.
 //!
-//! Lanes run on the I/O threads, if there are any. Everything else, including the handlers, runs on the `LocalSet` in
-//! which [`MirrorConnections::start`] is called, so a lone small write never changes threads.
+//! Lanes and the connections for forwarded commands run on the I/O threads, if there are any. Everything else, including
+//! the handlers, runs on the `LocalSet` in which [`MirrorConnections::start`] is called, so a lone small write never changes threads.
 //!
 //! Guarantees: nothing is sent or received before both hellos have been checked. The messages of a volume are delivered
 //! in order, and a write that shares blocks also keeps its place among those of their source. All responses and all
