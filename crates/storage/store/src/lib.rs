@@ -31,6 +31,7 @@ mod contents;
 mod defragment;
 mod degraded;
 mod detach;
+mod elevator;
 mod expansion;
 mod headers;
 mod image;

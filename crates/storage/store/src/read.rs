@@ -205,7 +205,7 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ru
     if shared.read_ahead.has_any()
         && let Some(data) = Box::pin(read_ahead::take(shared, place, checksums)).await
     {
-        return Ok(RunData::Slices(vec![data]));
+        return Ok(RunData::Slices(data));
     }
     let array = &shared.array;
     let members = || shared.segments.get(place.segment()).members;

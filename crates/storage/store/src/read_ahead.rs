@@ -1,6 +1,6 @@
 //! Read-ahead for sequential readers on hard disks.
 //!
-//! Blocks that a reader is about to ask for are fetched with one large read for each disk. The data is kept by its
+//! Blocks that a reader is about to ask for are fetched through the [`elevator`]. The data is kept by its
 //! location, and a read uses it only after its own lookup and checksum verification, so it can never be stale. At most
 //! [`MAX_BYTES`] are kept.
 
@@ -12,14 +12,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::channel::oneshot;
 use futures::future::{self, Either, LocalBoxFuture, select};
 
 use gemel_array::{Location, Tier};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
+use super::elevator::{self, Elevator};
 use super::read::{cached_rows, has_checksums, plan};
-use super::runs::{Piece, Run, Source, pieces};
+use super::runs::{Run, Source, pieces};
 use super::shared::Shared;
 
 /// The readers, and what has been fetched for them.
@@ -28,16 +30,20 @@ pub(super) struct ReadAhead {
     streams: RefCell<Vec<Stream>>,
     /// By first location.
     fetched: RefCell<BTreeMap<Location, Fetched>>,
+    /// The same, oldest first.
+    by_age: RefCell<BTreeMap<u64, Location>>,
     bytes: Cell<usize>,
+    pub(super) elevator: Elevator,
     /// The time of the last sequential read, until everything has been dropped for lack of one.
     last_use: Cell<Option<u64>>,
-    /// Counts reads and fetches, to tell their order.
+    /// Counts reads, to tell their order.
     clock: Cell<u64>,
 }
 
 /// A volume, either current or as of a snapshot.
 type View = (VolumeId, Option<Version>);
-type Pending<T> = future::Shared<LocalBoxFuture<'static, T>>;
+type Lookup = future::Shared<LocalBoxFuture<'static, ()>>;
+type Data = future::Shared<oneshot::Receiver<Bytes>>;
 
 /// Reads that follow each other.
 struct Stream {
@@ -53,7 +59,7 @@ struct Stream {
     /// The maximum blocks to request at a time. It is low where the data is scattered.
     max_chunk: u64,
     /// The lookups of the requests that the reader has not passed yet.
-    lookups: Vec<(Range<u64>, Pending<()>)>,
+    lookups: Vec<(Range<u64>, Lookup)>,
 }
 
 struct Fetched {
@@ -61,8 +67,9 @@ struct Fetched {
     rows: u32,
     /// The blocks that have yet to be read. It is dropped when there are none.
     wanted: u32,
-    time: u64,
-    data: Pending<Option<Bytes>>,
+    /// Its key in [`ReadAhead::by_age`].
+    number: u64,
+    data: Data,
 }
 
 impl ReadAhead {
@@ -74,20 +81,49 @@ impl ReadAhead {
         self.clock.replace(self.clock.get() + 1)
     }
 
-    fn insert(&self, first: Location, new: Fetched) {
+    /// Starts to fetch rows for one reader, unless another has.
+    fn fetch(&self, shared: &Rc<Shared>, first: Location, rows: u32) {
+        let generation = shared.segments.get(first.segment()).generation;
+        let is_same = |old: &&mut Fetched| (old.generation, old.rows) == (generation, rows);
+        if let Some(old) = self.fetched.borrow_mut().get_mut(&first).filter(is_same) {
+            old.wanted += rows;
+            return;
+        }
         self.remove(first);
-        self.bytes.set(self.bytes.get() + new.rows as usize * BLOCK_SIZE);
-        self.fetched.borrow_mut().insert(first, new);
-        while self.bytes.get() > MAX_BYTES || self.fetched.borrow().len() > MAX_PIECES {
-            let oldest =
-                self.fetched.borrow().iter().min_by_key(|(_, old)| old.time).map(|(first, _)| *first);
-            oldest.into_iter().for_each(|first| self.remove(first));
+        let number = self.by_age.borrow().last_key_value().map_or(0, |(newest, _)| newest + 1);
+        let data = elevator::read(shared, first, rows).shared();
+        self.by_age.borrow_mut().insert(number, first);
+        self.fetched.borrow_mut().insert(first, Fetched { generation, rows, wanted: rows, number, data });
+        self.bytes.set(self.bytes.get() + rows as usize * BLOCK_SIZE);
+        while self.bytes.get() > MAX_BYTES {
+            let Some((_, oldest)) = self.by_age.borrow_mut().pop_first() else { break };
+            self.remove(oldest);
         }
     }
 
+    /// What has been fetched with the row at `place`, and which of its rows are the first of `rows` from there.
+    fn claim(&self, place: Location, generation: u64, rows: u32) -> Option<(Data, Range<u32>)> {
+        let mut all = self.fetched.borrow_mut();
+        let covers = |(first, fetched): &(&Location, &mut Fetched)| {
+            fetched.generation == generation && place.row() < first.row() + fetched.rows
+        };
+        let column = Location::of_row(place.segment(), place.slot(), 0)..=place;
+        // Only those of different readers overlap.
+        let (&first, fetched) = all.range_mut(column).rev().take(MAX_STREAMS).find(covers)?;
+        let start = place.row() - first.row();
+        let (data, rows) = (fetched.data.clone(), start..fetched.rows.min(start + rows));
+        fetched.wanted = fetched.wanted.saturating_sub(rows.len() as u32);
+        if fetched.wanted == 0 {
+            drop(all);
+            self.remove(first);
+        }
+        Some((data, rows))
+    }
+
     fn remove(&self, first: Location) {
-        let rows = self.fetched.borrow_mut().remove(&first).map_or(0, |old| old.rows);
-        self.bytes.set(self.bytes.get() - rows as usize * BLOCK_SIZE);
+        let Some(old) = self.fetched.borrow_mut().remove(&first) else { return };
+        self.by_age.borrow_mut().remove(&old.number);
+        self.bytes.set(self.bytes.get() - old.rows as usize * BLOCK_SIZE);
     }
 }
 
@@ -180,6 +216,7 @@ fn set_last_use(shared: &Shared, now: Option<u64>) {
         return;
     }
     read_ahead.fetched.take();
+    read_ahead.by_age.take();
     read_ahead.bytes.set(0);
     if let Some(map) = shared.contents.borrow().tree() {
         map.tree().extend_cache(if now.is_some() { MAP_BYTES } else { 0 });
@@ -198,71 +235,60 @@ async fn request(shared: Rc<Shared>, ((volume, at), began): (View, u64), blocks:
             && !cached_rows(&shared, run).is_some_and(|rows| shared.cache.borrow_mut().has(rows));
         is_useful.then_some((place, run.count))
     };
-    let all = pieces(runs.iter().filter_map(rows).collect(), true);
-    // Thousands of small reads would keep other hosts waiting for seconds.
-    let max_pieces = PIECES_PER_DISK * array.slots(Tier::Capacity).width();
+    let ranges = Vec::from_iter(runs.iter().filter_map(rows));
+    let (seeks, max_seeks) =
+        (pieces(ranges.clone(), true).len(), SEEKS_PER_DISK * array.slots(Tier::Capacity).width());
     if let Some(stream) =
         shared.read_ahead.streams.borrow_mut().iter_mut().find(|stream| stream.began == began)
     {
-        stream.max_chunk = count * max_pieces as u64 / all.len().max(1) as u64;
-        if all.len() > 2 * max_pieces {
+        // Scattered data gains from a large request, but a reader that stops wastes many seeks.
+        let earned = (stream.blocks.end - stream.blocks.start) / SCATTERED_PART;
+        stream.max_chunk = (count * max_seeks as u64 / seeks.max(1) as u64).max(earned);
+        if count > 2 * stream.max_chunk.max(MIN_CHUNK_BLOCKS) {
             stream.requested = stream.requested.min(blocks.start);
+            return;
         }
     }
-    if all.len() > 2 * max_pieces.max(MIN_CHUNK_BLOCKS as usize) {
-        return;
-    }
-    for Piece { first, rows, wanted } in all {
-        let array = array.clone();
-        let read = async move {
-            Some(array.read_rows(first.segment(), first.slot(), first.row(), rows).await.ok()?.freeze())
-        };
-        let data = read.boxed_local().shared();
-        let generation = shared.segments.get(first.segment()).generation;
-        shared.runtime.spawn(Box::pin(data.clone().map(drop)));
-        shared
-            .read_ahead
-            .insert(first, Fetched { generation, rows, wanted, time: shared.read_ahead.tick(), data });
-    }
+    ranges.into_iter().for_each(|(first, rows)| shared.read_ahead.fetch(&shared, first, rows));
 }
 
 /// The verified data of consecutive blocks, if they have been requested ahead.
-pub(super) async fn take(shared: &Shared, place: Location, checksums: &[Crc32]) -> Option<Bytes> {
-    let (rows, generation) = (checksums.len() as u32, shared.segments.get(place.segment()).generation);
-    let (first, start, mut data, is_used_up) = {
-        let mut all = shared.read_ahead.fetched.borrow_mut();
-        let covers = |(first, fetched): &(&Location, &mut Fetched)| {
-            fetched.generation == generation && place.row() + rows <= first.row() + fetched.rows
+pub(super) async fn take(
+    shared: &Shared,
+    mut place: Location,
+    mut checksums: &[Crc32],
+) -> Option<Vec<Bytes>> {
+    let (generation, mut all) = (shared.segments.get(place.segment()).generation, Vec::new());
+    while !checksums.is_empty() {
+        let (mut data, rows) = shared.read_ahead.claim(place, generation, checksums.len() as u32)?;
+        let data = loop {
+            if shared.array.is_bypassed(place.slot()) {
+                return None;
+            }
+            if let Either::Left((data, _)) = select(&mut data, shared.runtime.sleep(LAG_POLL)).await {
+                break data.ok()?.slice(rows.start as usize * BLOCK_SIZE..rows.end as usize * BLOCK_SIZE);
+            }
         };
-        let column = Location::of_row(place.segment(), place.slot(), 0)..=place;
-        let (first, fetched) = all.range_mut(column).rev().find(covers)?;
-        fetched.wanted = fetched.wanted.saturating_sub(rows);
-        (*first, (place.row() - first.row()) as usize * BLOCK_SIZE, fetched.data.clone(), fetched.wanted == 0)
-    };
-    if is_used_up {
-        shared.read_ahead.remove(first);
+        let own;
+        (own, checksums) = checksums.split_at(rows.len());
+        all.push(has_checksums(&data, own).then_some(data)?);
+        place = place.down(rows.len() as u32);
     }
-    while !shared.array.is_bypassed(place.slot()) {
-        if let Either::Left((data, _)) = select(&mut data, shared.runtime.sleep(LAG_POLL)).await {
-            let data = data?.slice(start..start + checksums.len() * BLOCK_SIZE);
-            return has_checksums(&data, checksums).then_some(data);
-        }
-    }
-    None
+    Some(all)
 }
 
-/// The maximum that is kept.
-const MAX_BYTES: usize = 96 << 20;
+/// The maximum that is kept. With the gaps that were read along, it takes up to 128 MiB.
+const MAX_BYTES: usize = 84 << 20;
 /// The map of that much data, with a margin.
-const MAP_BYTES: usize = MAX_BYTES / 256;
-const MAX_PIECES: usize = 2048;
+const MAP_BYTES: usize = 384 << 10;
 /// The range of the size of a request: 128 KiB to 16 MiB.
 const MIN_CHUNK_BLOCKS: u64 = 32;
 const MAX_CHUNK_BLOCKS: u64 = 4096;
 /// Requests are this far ahead, so that the disks stay busy while the map is read for the later ones.
 const CHUNKS_AHEAD: u64 = 4;
-/// The reads per disk that a request should take at most.
-const PIECES_PER_DISK: usize = 4;
+/// A request that takes more seeks than this is at most [`SCATTERED_PART`] of what its stream has read.
+const SEEKS_PER_DISK: usize = 4;
+const SCATTERED_PART: u64 = 8;
 const MAX_STREAMS: usize = 32;
 /// A stream counts as active for this many reads of the pool, or of another stream.
 const RECENT_READS: u64 = 1024;

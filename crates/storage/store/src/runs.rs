@@ -103,24 +103,29 @@ pub(super) struct Piece {
     pub(super) wanted: u32,
 }
 
-/// The reads that cover `ranges` of rows, in the order of their locations. On hard disks, a read includes gaps that take
-/// less time to transfer than to skip.
+impl Piece {
+    /// Adds rows if they follow closely enough. On hard disks, a read includes gaps that take less time to transfer than
+    /// to skip.
+    pub(super) fn join(&mut self, place: Location, rows: u32, is_on_hard_disks: bool) -> bool {
+        let (max_gap, max_rows) = if is_on_hard_disks { (96, 1024) } else { (0, MAX_RUN_BLOCKS as u32) };
+        let is_near = (self.first.segment(), self.first.slot()) == (place.segment(), place.slot())
+            && (self.first.row()..=self.first.row() + self.rows + max_gap).contains(&place.row())
+            && place.row() + rows <= self.first.row() + max_rows;
+        if is_near {
+            self.rows = self.rows.max(place.row() + rows - self.first.row());
+            self.wanted += rows;
+        }
+        is_near
+    }
+}
+
+/// The reads that cover `ranges` of rows, in the order of their locations.
 pub(super) fn pieces(mut ranges: Vec<(Location, u32)>, is_on_hard_disks: bool) -> Vec<Piece> {
-    let (max_gap, max_rows) = if is_on_hard_disks { (96, 1024) } else { (0, MAX_RUN_BLOCKS as u32) };
     ranges.sort_unstable();
     let mut pieces: Vec<Piece> = Vec::new();
     for (place, rows) in ranges {
-        let is_near = |piece: &&mut Piece| {
-            (piece.first.segment(), piece.first.slot()) == (place.segment(), place.slot())
-                && place.row() <= piece.first.row() + piece.rows + max_gap
-                && place.row() + rows <= piece.first.row() + max_rows
-        };
-        match pieces.last_mut().filter(is_near) {
-            Some(piece) => {
-                piece.rows = piece.rows.max(place.row() + rows - piece.first.row());
-                piece.wanted += rows;
-            }
-            None => pieces.push(Piece { first: place, rows, wanted: rows }),
+        if !pieces.last_mut().is_some_and(|piece| piece.join(place, rows, is_on_hard_disks)) {
+            pieces.push(Piece { first: place, rows, wanted: rows });
         }
     }
     pieces

@@ -36,8 +36,9 @@ fn random_overwrites_cost_no_more_than_they_should() {
             "{percent:>5}% {load:>8} {:>8.2} {:>8.2} {:>8.2} {:>8.2}",
             cost.written, cost.moved, cost.checkpoints, cost.read
         );
-        // What it moves, and the rows in which it looks for headers.
-        assert!(cost.read <= cost.moved + 0.2 * cost.written, "{percent} % full, {load}: {cost:?}");
+        // What it moves, and the rows in which it looks for headers. Whole segments would be 4/3 of what is written.
+        assert!(cost.read <= cost.moved + cost.written / 4.0, "{percent} % full, {load}: {cost:?}");
+        assert!(cost.read <= 1.0 || percent > 70, "{percent} % full, {load}: {cost:?}");
         assert!(cost.written <= max_written, "{percent} % full, {load}: {cost:?}");
         // Relative to host writes; in a pool above the recommended fill level, relative to all writes.
         let written = if percent <= 70 { 1.0 } else { cost.written };

@@ -78,6 +78,30 @@ fn the_figures_meet_their_goals() {
 }
 
 #[test]
+#[ignore = "takes 3 GiB of memory"]
+fn a_scan_after_random_overwrites_beats_random_reads() {
+    on_pool(LARGE, async |pool| {
+        for _ in 0..12 {
+            pool.rate(32, async |random| pool.write(random.below(pool.blocks) / 2 * 2, 2).await).await;
+        }
+        let rate = pool.scan(256, 8).await;
+        println!("1 MiB sequential reads after 48,000 random writes of 8 KiB, depth 8: {rate:.0} MB/s");
+        assert!(rate > 48.0);
+    });
+}
+
+#[test]
+fn read_ahead_joins_the_neighbours_among_scattered_blocks() {
+    on_pool(SMALL, async |pool| {
+        pool.rate(32, async |random| pool.write(random.below(pool.blocks), 1).await).await;
+        let before = pool.disk_reads();
+        pool.scan(64, 1).await;
+        // Without it, each overwritten block and each run between two of them takes a read.
+        assert!(pool.disk_reads() - before < COMMANDS, "{}", pool.disk_reads() - before);
+    });
+}
+
+#[test]
 fn hard_disks_are_distinguished_from_flash() {
     for has_spindles in [true, false] {
         on_pool(Shape { blocks: 0, has_spindles, ..SMALL }, async |pool| {
