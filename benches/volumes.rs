@@ -10,8 +10,6 @@ mod cluster;
 mod node;
 #[path = "../tests/support/ports/mod.rs"]
 mod ports;
-#[path = "../tests/support/initiator/mod.rs"]
-mod session;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -20,12 +18,12 @@ use std::time::{Duration, Instant};
 use gemel::iscsi::initiator::{Command, Event, LoginSettings};
 use gemel::rpc::management::management_client::ManagementClient;
 use gemel::rpc::management::*;
+use gemel_counterparts::initiator::{Session, read_command, write_command};
 use gemel_scsi::target::lun_field;
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};
 
 use self::cluster::{Cluster, ClusterSettings, holds_within};
-use self::session::{Session, read_command, write_command};
 
 /// Volumes for each host.
 const LUNS: usize = 500;

@@ -15,7 +15,8 @@ use crate::tgtd::{self, Tgtd};
 use crate::{GIB, Result, process, setting};
 
 pub const GROUP: Group = Group { name: "aged", cases: CASES, space_gib, run };
-pub const TARGETS: &[&str] = &[gemeld::CURRENT, gemeld::BEFORE, tgtd::DIRECT, tgtd::DURABLE, raw::NAME];
+pub const TARGETS: &[&str] =
+    &[gemeld::CURRENT, gemeld::BEFORE, tgtd::DIRECT, tgtd::DURABLE, raw::NAME, raw::FLOOR];
 /// The current release before ageing.
 pub const FRESH: &str = "gemeld-fresh";
 /// The same after ageing, with its map in the cache.
@@ -37,9 +38,9 @@ fn disk_gib() -> Result<u64> {
     Some(setting("BENCH_DISK_GIB", 3)?).filter(|gib| *gib > 0).ok_or("BENCH_DISK_GIB must not be zero".into())
 }
 
-/// Four disks per release, and one file of the volume's size, which is less than two disks.
+/// Four disks per release, one file of the volume's size, which is less than two disks, and the floor's files.
 fn space_gib() -> Result<u64> {
-    Ok(disk_gib()? * if gemeld::before().is_some() { 10 } else { 6 })
+    Ok(1 + disk_gib()? * if gemeld::before().is_some() { 10 } else { 6 })
 }
 
 fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
@@ -94,9 +95,9 @@ fn start_peers(suite: &mut Suite, folder: &Path, bytes: u64) -> Result<Vec<Box<d
     let modes = Vec::from_iter(
         [tgtd::DIRECT, tgtd::DURABLE].into_iter().filter(|name| suite.selection.has_target(name)),
     );
-    let has_raw = suite.selection.has_target(raw::NAME);
+    let [has_raw, has_floor] = [raw::NAME, raw::FLOOR].map(|name| suite.selection.has_target(name));
     let (file, mut peers) = (folder.join("plain.img"), Vec::<Box<dyn Target>>::new());
-    if !modes.is_empty() || has_raw {
+    if !modes.is_empty() || has_raw || has_floor {
         suite.note(&format!("tgtd and the raw disk use a file of {} MiB", bytes >> 20));
         process::prewrite(&file, bytes)?;
     }
@@ -105,6 +106,9 @@ fn start_peers(suite: &mut Suite, folder: &Path, bytes: u64) -> Result<Vec<Box<d
     }
     if has_raw {
         peers.push(Box::new(Raw::open(&file)?));
+    }
+    if has_floor {
+        peers.push(Box::new(Raw::floor(&file)?));
     }
     Ok(peers)
 }

@@ -10,7 +10,7 @@ use crate::variants::{
     ALONE, BESIDE_BULK, DEGRADED, DISK_GONE, ENCRYPTED_ONE_THREAD, ENCRYPTED_TWO_THREADS, FAIRNESS, HEALTHY,
     MANY_VOLUMES, NO_VOLUMES, ONE_THREAD, THREADS, TWO_THREADS, TWO_THREADS_BEFORE, VOLUMES,
 };
-use crate::{aged, cache, gemeld, pair, tgtd};
+use crate::{aged, cache, gemeld, pair, raw, tgtd};
 
 /// A goal and its measured values.
 pub struct Row {
@@ -133,6 +133,15 @@ pub fn evaluate(report: &Report) -> Vec<Row> {
             &[(RANDOM_WRITE_1, 0.9, Some(1.0)), (RANDOM_READ_1, 0.9, Some(1.0))],
         ),
     ]
+}
+
+/// The aged pool's share of the floor, in each case that was measured.
+pub fn shares_of_floor(report: &Report) -> Vec<(&'static str, f64)> {
+    let share = |case: &Case| {
+        let series = |target| report.series(aged::GROUP.name, case.name, target);
+        Some((case.name, series(gemeld::CURRENT)?.ratio(series(raw::FLOOR)?, IOPS)))
+    };
+    aged::GROUP.cases.iter().filter_map(share).collect()
 }
 
 /// Prints the goals that were measured.

@@ -26,8 +26,6 @@ mod replication;
 mod report;
 mod scrub;
 mod selection;
-#[path = "../../tests/support/initiator/mod.rs"]
-mod session;
 mod stream;
 mod suite;
 mod target;
@@ -41,6 +39,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
 
+use gemel_counterparts::initiator as session;
 use gemel_counterparts::process::{self, LOAD_CPU, TARGET_CPU};
 use selection::Selection;
 use suite::{Group, Suite};

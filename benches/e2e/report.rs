@@ -72,7 +72,10 @@ impl Report {
         println!("\n{}\n", self.notes.join("\n"));
         self.print_figures();
         self.print_before();
-        let rows = goals::evaluate(self);
+        let (rows, floors) = (goals::evaluate(self), goals::shares_of_floor(self));
+        floors
+            .iter()
+            .for_each(|(case, share)| println!("{case}: the aged pool reaches {share:.2} of the floor"));
         goals::print(&rows);
 
         let results = json!({
@@ -81,6 +84,7 @@ impl Report {
             "rounds": self.rounds,
             "notes": self.notes,
             "goals": rows.iter().map(goals::Row::to_json).collect::<Value>(),
+            "shares_of_floor": floors.into_iter().collect::<Value>(),
             "measurements": self.series.iter().map(Series::to_json).collect::<Value>(),
         });
         std::fs::create_dir_all(folder)?;

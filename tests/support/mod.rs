@@ -5,7 +5,6 @@ pub mod cluster;
 pub mod demo;
 pub mod guest;
 pub mod host;
-pub mod initiator;
 #[cfg(target_arch = "x86_64")] // as the virtual machine is
 pub mod linux_host;
 pub mod node;

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,6 +52,35 @@ fn connections_move_to_the_io_threads_under_load_and_return_without_it() {
         assert!(has_returned, "lone commands still go through an I/O thread");
     }
     hosts.iter_mut().for_each(Host::check_all);
+}
+
+#[test]
+fn small_reads_under_load_repair_damage_and_fill_the_cache() {
+    let folder = tempfile::tempdir().unwrap();
+    let pool = "cache_memory = \"64M\"".to_owned();
+    let node = Node::start(
+        folder.path(),
+        NodeSettings { io_threads: Some(3), pool, ..NodeSettings::on_plain_files() },
+    );
+    let mut host = Host::connect(node.portals[0], &node.create_volume("data", "32M"), false);
+    for region in 0..DEPTH {
+        let data = host.noise.slice(region..region + REGION_BYTES);
+        host.submit(region, region * REGION_BYTES..(region + 1) * REGION_BYTES, Some(data));
+    }
+    host.finish();
+    let disk = std::fs::OpenOptions::new().write(true).open(node.disk_path(1)).unwrap();
+    (2 << 20..120 << 20).step_by(61 * 4096).for_each(|offset| disk.write_all_at(b"damage", offset).unwrap());
+    disk.sync_all().unwrap();
+    host.load_until_io_threads_send(&node);
+    host.read_blocks(20_000, DEPTH);
+    assert!(holds_within(TIME_LIMIT, || node.metric("gemel_pool_repaired_blocks_total") > 0.0));
+    assert!(
+        holds_within(TIME_LIMIT, || node.metric("gemel_pool_cache_hit_bytes_total") > f64::from(16 << 20))
+    );
+    assert!(node.administer(&["pool", "show"]).contains("hit rate"));
+    // What is overwritten is not served from the cache.
+    host.run(500, DEPTH, MIXED);
+    host.check_all();
 }
 
 #[test]

@@ -3,6 +3,7 @@
 #![allow(missing_docs, clippy::unwrap_used)] // what fails here fails the test
 
 pub mod conformance;
+pub mod initiator;
 pub mod process;
 pub mod volatile_disks;
 pub mod web;

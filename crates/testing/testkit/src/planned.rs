@@ -25,8 +25,10 @@ pub async fn transfer(transfer: Transfer, runtime: &dyn Runtime, delay: Duration
 /// The key of a value that stays on its thread. Unlike the value, it is `Send`.
 pub(super) struct OnThisThread(u64);
 
+type Values = BTreeMap<u64, Box<dyn Any>>;
+
 thread_local! {
-    static VALUES: RefCell<(u64, BTreeMap<u64, Box<dyn Any>>)> = RefCell::default();
+    static VALUES: RefCell<(u64, Values)> = RefCell::default();
 }
 
 impl OnThisThread {

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::pool::{Pool, options_with_tree};
-use crate::cleaner;
 use crate::segments::SegmentState;
+use crate::{StoreOptions, cleaner};
 use gemel_array::superblock::Uuid;
 use gemel_array::{SegmentIndex, Slot};
 use gemel_base::buffer::AlignedBuf;
@@ -23,7 +23,8 @@ const DISKS: u8 = 4;
 fn an_unfinished_checkpoint_is_not_mistaken_for_the_next() {
     for slot in 0..DISKS {
         let checkpoint = |pool: &Pool| pool.block_on(pool.store.renew_checkpoint()).unwrap();
-        let mut pool = after_rejoining((slot, 0), |pool| (0..3).for_each(|_| checkpoint(pool)), checkpoint);
+        let mut pool =
+            after_rejoining((slot, 0, false), |pool| (0..3).for_each(|_| checkpoint(pool)), checkpoint);
         pool.restart();
         pool.read(0..10);
     }
@@ -31,14 +32,16 @@ fn an_unfinished_checkpoint_is_not_mistaken_for_the_next() {
 
 #[test]
 pub(super) fn the_cleaner_does_not_go_by_a_discarded_batch() {
-    for (slot, padding) in (0..DISKS).flat_map(|slot| (0..10).map(move |padding| (slot, padding))) {
+    // On hard disks, the cleaner reads whole segments.
+    let cases = (0..DISKS).flat_map(|slot| (0..10).map(move |padding| (slot, padding)));
+    for ((slot, padding), has_hard_disks) in cases.flat_map(|case| [(case, true), (case, false)]) {
         // Batches have the same height with and without the disk, so that the old header leads to the next new one.
         let write = |first: u64| {
             move |pool: &Pool| {
                 (first..first + 100).for_each(|block| pool.write(VOLUME, block..block + 1).unwrap());
             }
         };
-        let pool = after_rejoining((slot, padding), write(1000), write(10));
+        let pool = after_rejoining((slot, padding, has_hard_disks), write(1000), write(10));
         pool.block_on(pool.store.renew_checkpoint()).unwrap();
         for (index, segment) in pool.store.segments() {
             if segment.state == SegmentState::Sealed && !segment.members.contains(Slot(slot)) {
@@ -52,8 +55,12 @@ pub(super) fn the_cleaner_does_not_go_by_a_discarded_batch() {
 
 /// A pool in which the writes of `lost` reached only the disk in `slot`, and those of `kept` only the others.
 /// `padding` batches come before both, and shift the headers to other rows and disks.
-fn after_rejoining((slot, padding): (u8, u8), lost: impl Fn(&Pool), kept: impl Fn(&Pool)) -> Pool {
-    let mut pool = Pool::new(DISKS.into(), 16, 200, options_with_tree());
+fn after_rejoining(
+    (slot, padding, has_hard_disks): (u8, u8, bool),
+    lost: impl Fn(&Pool),
+    kept: impl Fn(&Pool),
+) -> Pool {
+    let mut pool = Pool::new(DISKS.into(), 16, 200, StoreOptions { has_hard_disks, ..options_with_tree() });
     pool.write(VOLUME, 0..10).unwrap();
     (0..padding).for_each(|_| pool.write(VOLUME, 0..1).unwrap());
     pool.restart();

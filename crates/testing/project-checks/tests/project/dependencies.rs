@@ -10,9 +10,9 @@ use toml::{Table, Value};
 /// The crates in layers. A crate may depend only on crates of earlier layers.
 const LAYERS: &[&[&str]] = &[
     &["message"],
-    &["base", "service", "admission", "threads", "protocol-model", "counterparts"],
+    &["base", "service", "admission", "threads", "protocol-model"],
     &["store-api", "disk", "iscsi", "test-support", "client"],
-    &["array", "volume", "testkit", "load", "initiator"],
+    &["array", "volume", "testkit", "load", "initiator", "counterparts"],
     &["map"],
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "replication", "rpc", "peer", "store-sim", "authentication"],

@@ -1,9 +1,7 @@
-//! Drives the initiator of `gemel::iscsi::initiator` over TCP: one thread, blocking with a timeout.
+//! Drives the initiator of `gemel_iscsi::initiator` over TCP: one thread, blocking with a timeout.
 //!
 //! A [`Session`] batches: everything submitted since the last wait goes out with one vectored send, and one receive
 //! takes all available data. [`Session::wait_any`] serves several sessions from one thread.
-
-#![allow(dead_code)] // each user of this module takes a part of it
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,10 +9,10 @@ use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{
+use gemel_iscsi::initiator::{
     Command, Connection, Event, InitiatorError, Login, LoginProgress, LoginSettings, Outcome,
 };
-use gemel::iscsi::pdu::InitiatorTaskTag;
+use gemel_iscsi::pdu::InitiatorTaskTag;
 
 /// A logged-in connection over TCP.
 pub struct Session {
