@@ -32,7 +32,7 @@ pub struct Ticket {
     began: Instant,
     volume: Option<VolumeId>,
     meter: Rc<Meter>,
-    _load: InFlight,
+    pub load: InFlight,
 }
 
 /// A command with its task, or with the response that refuses it.
@@ -48,15 +48,8 @@ pub fn admit<P: Pool>(
     let command = Command { cdb: Cdb::new(cdb.as_slice()), data_out, expected_in: expected_in as usize };
     let admitted = attachment.session.admit(lun, id.number(), attribute_of(attribute), &command);
     let (volume, meter) = (admitted.as_ref().ok().map(Admitted::volume), attachment.meter.clone());
-    let ticket = Ticket {
-        id,
-        writes,
-        opcode: command.cdb.opcode(),
-        began: Instant::now(),
-        volume,
-        meter,
-        _load: load,
-    };
+    let ticket =
+        Ticket { id, writes, opcode: command.cdb.opcode(), began: Instant::now(), volume, meter, load };
     (ticket, admitted, command)
 }
 

@@ -15,6 +15,7 @@ use super::transport::Instruction;
 use gemel_base::read_plan::{Outcome, Transfer, Transferred};
 use gemel_iscsi::connection::TaskId;
 use gemel_scsi::plain_read::PlainRead;
+use gemel_threads::InFlight;
 use gemel_volume::device::BlockDevice;
 
 /// The plain reads that have not ended.
@@ -22,6 +23,8 @@ pub struct Reads<D> {
     /// Those that wait for the map, or are executed in the ordinary way.
     waiting: FuturesUnordered<LocalBoxFuture<'static, Step<D>>>,
     transferring: HashMap<TaskId, Box<Read<D>>>,
+    /// Reads from memory end at once. They count as load until the commands that arrived with them have started.
+    answered: Vec<InFlight>,
 }
 
 struct Read<D> {
@@ -38,7 +41,7 @@ enum Step<D> {
 
 impl<D: BlockDevice + 'static> Reads<D> {
     pub fn new() -> Self {
-        Self { waiting: FuturesUnordered::new(), transferring: HashMap::new() }
+        Self { waiting: FuturesUnordered::new(), transferring: HashMap::new(), answered: Vec::new() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -71,10 +74,11 @@ impl<D: BlockDevice + 'static> Reads<D> {
     /// Handles the transfers that have ended, and the reads that can continue. Returns whether there were any.
     pub fn poll(&mut self, context: &mut Context<'_>, transport: &mut Placement) -> bool {
         let mut any = false;
+        self.answered.clear();
         while let Some((task, outcome)) = transport.poll_transferred() {
             any = true;
             let read = self.transferring.remove(&task).expect("a transfer ends once");
-            self.finish(read, &outcome);
+            drop(self.finish(read, &outcome));
         }
         while let Poll::Ready(Some(step)) = self.waiting.poll_next_unpin(context) {
             any = true;
@@ -93,7 +97,8 @@ impl<D: BlockDevice + 'static> Reads<D> {
         read.planning = read.ticket.elapsed();
         match transfer.into_data() {
             Ok(data) => {
-                self.finish(read, &Ok(Transferred::default()));
+                let load = self.finish(read, &Ok(Transferred::default()));
+                self.answered.extend(load);
                 transport.apply(Instruction::Complete((task, Some(result_of_read(data)))));
             }
             Err(transfer) => {
@@ -103,12 +108,15 @@ impl<D: BlockDevice + 'static> Reads<D> {
         }
     }
 
-    fn finish(&self, mut read: Box<Read<D>>, outcome: &Outcome) {
+    /// Returns the load of a read that has ended.
+    fn finish(&self, mut read: Box<Read<D>>, outcome: &Outcome) -> Option<InFlight> {
         read.plain.finish(outcome);
-        match outcome {
-            Ok(done) => read.ticket.count(read.plain.bytes() as u64, read.planning + done.elapsed),
-            Err(_) => self.execute(read),
-        }
+        let Ok(done) = outcome else {
+            self.execute(read);
+            return None;
+        };
+        read.ticket.count(read.plain.bytes() as u64, read.planning + done.elapsed);
+        Some(read.ticket.load)
     }
 
     fn execute(&self, read: Box<Read<D>>) {

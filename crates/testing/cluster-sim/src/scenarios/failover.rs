@@ -351,9 +351,10 @@ pub(crate) async fn a_read_of_a_write_in_flight(cluster: Rc<Cluster>) {
     cluster.clock.spawn(Box::pin(async move { drop(other.read(P, sectors(0)).await) }));
     pass(&cluster, 3).await;
     cluster.crash(P);
-    cluster.restore_network();
+    // The link stays down, or the write would still arrive.
     until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(host(&cluster, 2).read(S, sectors(0)).await.is_some());
+    cluster.restore_network();
     heals(&cluster).await;
 }
 
