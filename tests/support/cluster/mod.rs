@@ -165,7 +165,7 @@ pub struct Cluster {
     folder: PathBuf,
     _place: Option<tempfile::TempDir>,
     /// One cluster at a time: the tests limit how long hosts may wait, and CPUs are few.
-    _turn: MutexGuard<'static, ()>,
+    _turn: Option<MutexGuard<'static, ()>>,
 }
 
 static TURN: Mutex<()> = Mutex::new(());
@@ -179,12 +179,14 @@ impl Cluster {
     /// A cluster in a temporary folder.
     pub fn start_on(network: Network, settings: ClusterSettings) -> Self {
         let place = tempfile::tempdir().expect("a temporary folder");
+        // A failed test must not affect the next one.
+        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let mut cluster = Self::start_in(place.path(), network, settings);
-        cluster._place = Some(place);
+        (cluster._place, cluster._turn) = (Some(place), Some(turn));
         cluster
     }
 
-    /// A cluster in `folder`, on loopback addresses.
+    /// A cluster in `folder`, on loopback addresses, beside any others.
     pub fn start_at(folder: &Path, settings: ClusterSettings) -> Self {
         Self::start_in(folder, Network::loopback(), settings)
     }
@@ -199,8 +201,7 @@ impl Cluster {
             devices: RefCell::default(),
             folder: folder.to_owned(),
             _place: None,
-            // A failed test must not affect the next one.
-            _turn: TURN.lock().unwrap_or_else(PoisonError::into_inner),
+            _turn: None,
         };
         MEMBERS.iter().for_each(|member| cluster.install(member, cluster.settings.release.clone()));
         cluster.found();
