@@ -104,11 +104,14 @@ fn start_peers(suite: &mut Suite, folder: &Path, bytes: u64) -> Result<Vec<Box<d
     for mode in modes {
         peers.push(Box::new(Tgtd::start(folder, mode, &file)?));
     }
-    if has_raw {
-        peers.push(Box::new(Raw::open(&file)?));
-    }
-    if has_floor {
-        peers.push(Box::new(Raw::floor(&file)?));
+    if has_raw || has_floor {
+        let raw = Raw::open(&file)?;
+        if has_floor {
+            peers.push(Box::new(raw.floor(&file)?));
+        }
+        if has_raw {
+            peers.push(Box::new(raw));
+        }
     }
     Ok(peers)
 }

@@ -21,6 +21,7 @@ pub const NAME: &str = "raw";
 pub const FLOOR: &str = "floor";
 const MEMBER_BYTES: u64 = 128 << 20;
 
+#[derive(Clone)]
 pub struct Raw {
     engine: Engine,
     disk: Rc<dyn Disk>,
@@ -47,9 +48,9 @@ impl Raw {
         })
     }
 
-    /// The floor, which reads from a prewritten file, and creates others beside it.
-    pub fn floor(file: &Path) -> Result<Self> {
-        let mut floor = Self::open(file)?;
+    /// The floor, which reads from the same `file`, and creates others beside it.
+    pub fn floor(&self, file: &Path) -> Result<Self> {
+        let mut floor = self.clone();
         for path in (0..4).map(|number| file.with_extension(number.to_string())) {
             process::prewrite(&path, MEMBER_BYTES)?;
             floor.members.push(open(&floor.engine, &path, &OpenOptions::default())?);

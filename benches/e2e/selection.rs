@@ -19,15 +19,14 @@ impl Selection {
         let mut cases: Vec<_> = all_groups().flat_map(|group| group.cases).map(|case| case.name).collect();
         cases.sort_unstable();
         cases.dedup();
-        let mut selection = Self::default();
+        let (mut selection, targets) = (Self::default(), [fresh::TARGETS, &[crate::raw::FLOOR]].concat());
         for argument in arguments {
-            let (cases_meant, targets_meant) = (meant(&argument, &cases), meant(&argument, fresh::TARGETS));
+            let (cases_meant, targets_meant) = (meant(&argument, &cases), meant(&argument, &targets));
             if all_groups().any(|group| group.name == argument) {
                 selection.groups.push(argument);
             } else if cases_meant.is_empty() && targets_meant.is_empty() {
                 let groups: Vec<_> = all_groups().map(|group| group.name).collect();
-                let [groups, cases, targets] =
-                    [&groups[..], &cases, fresh::TARGETS].map(|names| names.join(" "));
+                let [groups, cases, targets] = [&groups[..], &cases, &targets].map(|names| names.join(" "));
                 let known = format!("groups: {groups}\ncases: {cases}\ntargets: {targets}");
                 return Err(format!("unknown name {argument}\n{known}").into());
             } else {
