@@ -92,7 +92,13 @@ impl BufferPool {
     /// A pool that keeps at most `keep_bytes` of released memory.
     #[must_use]
     pub fn new(keep_bytes: usize) -> Self {
-        let free_lists = FreeLists { classes: Default::default(), kept_bytes: 0, keep_bytes };
+        let free_lists = FreeLists {
+            classes: Default::default(),
+            wanted: [0; CLASSES],
+            takes: 0,
+            kept_bytes: 0,
+            keep_bytes,
+        };
         Self { free_lists: Arc::new(Mutex::new(free_lists)) }
     }
 
@@ -130,15 +136,33 @@ impl std::fmt::Debug for BufferPool {
 /// Free lists by size class: class `n` holds regions of `BLOCK_SIZE << n` bytes.
 struct FreeLists {
     classes: [Vec<Region>; CLASSES],
+    /// The value of `takes` when each class was last asked for.
+    wanted: [u64; CLASSES],
+    takes: u64,
     kept_bytes: usize,
     keep_bytes: usize,
 }
 
 impl FreeLists {
     fn take(&mut self, capacity: usize) -> Option<Region> {
-        let region = self.classes.get_mut(class_of(capacity))?.pop()?;
+        self.takes += 1;
+        *self.wanted.get_mut(class_of(capacity))? = self.takes;
+        let region = self.classes[class_of(capacity)].pop()?;
         self.kept_bytes -= capacity;
         Some(region)
+    }
+
+    /// Whether a region of `capacity` can be kept. It displaces regions of sizes that were last asked for before its own.
+    fn make_room(&mut self, capacity: usize) -> bool {
+        let Some(own) = self.wanted.get(class_of(capacity)).copied() else { return false };
+        while self.kept_bytes + capacity > self.keep_bytes {
+            let older =
+                (0..CLASSES).filter(|class| self.wanted[*class] < own && !self.classes[*class].is_empty());
+            let oldest = older.min_by_key(|class| self.wanted[*class]);
+            let Some(region) = oldest.and_then(|class| self.classes[class].pop()) else { return false };
+            self.kept_bytes -= region.capacity;
+        }
+        true
     }
 }
 
@@ -171,8 +195,7 @@ impl Drop for Region {
     fn drop(&mut self) {
         if let Some(home) = self.home.take() {
             let mut free_lists = lock(&home);
-            let fits = free_lists.kept_bytes + self.capacity <= free_lists.keep_bytes;
-            if fits && class_of(self.capacity) < CLASSES {
+            if free_lists.make_room(self.capacity) {
                 free_lists.kept_bytes += self.capacity;
                 let region = Self { address: self.address, capacity: self.capacity, home: None };
                 free_lists.classes[class_of(self.capacity)].push(region);
@@ -242,6 +265,15 @@ mod tests {
         let held: Vec<_> = (0..4).map(|_| pool.get(4096)).collect();
         drop(held);
         assert_eq!(lock(&pool.free_lists).kept_bytes, 8192);
+    }
+
+    #[test]
+    fn a_size_that_is_in_use_displaces_one_that_is_not() {
+        let pool = BufferPool::new(8192);
+        drop((pool.get(4096), pool.get(4096)));
+        drop(pool.get(8192));
+        let kept = lock(&pool.free_lists).classes.each_ref().map(Vec::len);
+        assert_eq!(kept[..2], [0, 1]);
     }
 
     #[test]
