@@ -288,7 +288,7 @@ fn each_node_of_a_pair_grows_by_itself_and_the_status_names_the_smaller() {
 #[test]
 fn stored_pools_of_each_format_open_and_grow() {
     for (name, disks, format) in
-        [("pool-3", 4, 3), ("pool-5", 7, 5), ("pool-3-forged", 4, 3), ("pool-3-macs", 4, 3)]
+        [("pool-3", 4, 3), ("pool-5", 7, 5), ("pool-6", 7, 6), ("pool-3-forged", 4, 3), ("pool-3-macs", 4, 3)]
     {
         let mut service = Service::new(disks);
         let archive = format!("{}/tests/system/fixtures/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));

@@ -1,8 +1,8 @@
-//! Stripe writes, row reads and flushes across the member disks. They tolerate the failure of any one disk.
+//! Column writes, row reads and flushes across the member disks. They tolerate the failure of any one disk.
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::Arc;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::{Disk, DiskErrorKind, DiskFuture, Inspect, Operation};
 use gemel_message::{Message, ToMessage, message};
 
-use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot, StripeLayout};
+use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot};
 use super::layout::{Layout, Tier};
 use super::membership::{Membership, OpenDisk};
 use super::parity;
@@ -385,41 +385,6 @@ impl Array {
         self.shared.membership.settled().await
     }
 
-    /// Writes one stripe. `columns[c]` holds the blocks of data column `c`, and all columns have the same height.
-    /// Completes when every member has either written its column or been durably excluded. The stripe is not durable
-    /// before [`Array::flush`].
-    pub async fn write_stripe(
-        &self,
-        segment: SegmentIndex,
-        first_row: u32,
-        layout: StripeLayout,
-        columns: Vec<Vec<Bytes>>,
-    ) -> Result<(), ArrayError> {
-        assert_eq!(columns.len(), layout.data_columns());
-        let offset = self.offset(segment, first_row);
-        if mutant::is(Mutant::ReadBeforeWrite) {
-            let _ = self.read_rows(segment, layout.data_slot(0), first_row, 1).await;
-        }
-        let length = columns[0].iter().map(Bytes::len).sum();
-        let stripe = Arc::new((columns, self.shared.buffers.clone()));
-        let data = (0..layout.data_columns()).map(|column| (layout.data_slot(column), Some(column)));
-        let writes =
-            layout.parity_slot().map(|slot| (slot, None)).into_iter().chain(data).map(|(slot, column)| {
-                let stripe = stripe.clone();
-                self.write_column(slot, (offset, length), move || {
-                    let (columns, buffers) = &*stripe;
-                    if let Some(column) = column {
-                        return columns[column].clone();
-                    }
-                    let mut buffer = buffers.get(length);
-                    parity::of_columns(&mut buffer, columns);
-                    vec![buffer.freeze()]
-                })
-            });
-        join_all(writes).await;
-        self.shared.membership.settled().await
-    }
-
     /// Writes the `length` bytes that `pieces` produces to one disk, if it is in use. An error fails the disk.
     pub(super) async fn write_column(
         &self,
@@ -513,8 +478,8 @@ impl Array {
         row: u32,
         count: u32,
     ) -> Result<AlignedBuf, ArrayError> {
-        let start = |disk: &dyn Disk, offset, buffer| disk.read(offset, buffer);
-        self.read_with((segment, slot), (row, count), start).await
+        let (offset, length) = (self.offset(segment, row), count as usize * BLOCK_SIZE);
+        self.read_with((segment, slot), |disk| disk.read(offset, self.buffers().get(length))).await
     }
 
     /// Like [`Array::read_rows`], and runs `inspect` on the thread that did the I/O.
@@ -525,16 +490,29 @@ impl Array {
         rows: (u32, u32),
         inspect: Inspect,
     ) -> Result<(AlignedBuf, bool), ArrayError> {
-        let start = |disk: &dyn Disk, offset, buffer| disk.read_inspected(offset, buffer, inspect);
-        self.read_with(column, rows, start).await
+        let (offset, length) = (self.offset(column.0, rows.0), rows.1 as usize * BLOCK_SIZE);
+        self.read_with(column, |disk| disk.read_inspected(offset, self.buffers().get(length), inspect)).await
+    }
+
+    /// The same for several runs of rows, each as its first row and its count. They arrive in one buffer.
+    #[doc(hidden)]
+    pub async fn read_rows_gathered(
+        &self,
+        column: (SegmentIndex, Slot),
+        runs: impl Iterator<Item = (u32, u32)>,
+        inspect: Inspect,
+    ) -> Result<(AlignedBuf, bool), ArrayError> {
+        let start = self.offset(column.0, 0);
+        let range = |(row, count)| (start + u64::from(row) * BLOCK_SIZE as u64, count as usize * BLOCK_SIZE);
+        let ranges = runs.map(range).collect();
+        self.read_with(column, |disk| disk.read_gathered(ranges, self.buffers().clone(), inspect)).await
     }
 
     /// Reads rows with the operation that `start` issues to the disk that has them.
     async fn read_with<T>(
         &self,
         (segment, slot): (SegmentIndex, Slot),
-        (row, count): (u32, u32),
-        start: impl FnOnce(&dyn Disk, u64, AlignedBuf) -> DiskFuture<T>,
+        start: impl FnOnce(&dyn Disk) -> DiskFuture<T>,
     ) -> Result<T, ArrayError> {
         if self.is_offline() {
             return Err(ArrayError::Offline);
@@ -542,8 +520,6 @@ impl Array {
         if self.tier_of_slot(slot) != self.tier_of(segment) {
             return Err(ArrayError::Unreadable);
         }
-        let (length, offset) = (count as usize * BLOCK_SIZE, self.offset(segment, row));
-        let start = |disk: &dyn Disk| start(disk, offset, self.shared.buffers.get(length));
         let Some(disk) = self.shared.membership.disk(slot).filter(|_| !self.lacks(slot, segment)) else {
             return self.read_predecessor(slot, segment, start).await;
         };

@@ -28,6 +28,7 @@ mod next_failure;
 mod planned;
 mod read_only;
 mod slow;
+mod stripes;
 mod watch;
 
 pub use disks::{Array, ArrayError, DiskState, DiskStatus};

@@ -20,13 +20,16 @@ pub const SUPERBLOCK_BYTES: usize = 8192;
 ///
 /// Version 1 has no [`LogKey`]; such pools use a key of zeros. Version 2 has no rebuild record; such pools have no disk
 /// that is being rebuilt.
-pub const FORMAT_VERSION: u32 = 5;
+pub const FORMAT_VERSION: u32 = 6;
 
 /// The version that a pool moves to with its first entry for shared or unreadable blocks.
 pub const SHARING_FORMAT: u32 = 4;
 
 /// The version that a pool moves to when it is expanded, or with its first narrow stripe.
 pub const EXPANSION_FORMAT: u32 = 5;
+
+/// The version that a pool moves to with its first shared row, staged batch, or table whose rows may be runs.
+pub const DENSE_FORMAT: u32 = 6;
 
 /// Format version of a new pool. It moves to a later one only when it first uses a feature of that version.
 pub const MIN_FORMAT: u32 = 3;

@@ -24,9 +24,9 @@ pub use engine::{Engine, EnginePreference, SharedDisk};
 pub use open::{OpenError, OpenOptions, Opened, open};
 
 use bytes::Bytes;
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, join_all};
 
-use gemel_base::buffer::AlignedBuf;
+use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::read_plan::PortableRead;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_message::{Message, ToMessage, message};
@@ -65,6 +65,30 @@ pub trait Disk {
             let mut buffer = reading.await?;
             let is_good = inspect(&mut buffer);
             Ok((buffer, is_good))
+        })
+    }
+
+    /// Like [`Disk::read_inspected`] for several ranges, each as its offset and its length. They arrive in one buffer.
+    #[doc(hidden)]
+    fn read_gathered(
+        &self,
+        ranges: Vec<(u64, usize)>,
+        buffers: BufferPool,
+        inspect: Inspect,
+    ) -> DiskFuture<(AlignedBuf, bool)> {
+        if let [(offset, length)] = ranges[..] {
+            return self.read_inspected(offset, buffers.get(length), inspect);
+        }
+        let reads = join_all(ranges.iter().map(|(offset, length)| self.read(*offset, buffers.get(*length))));
+        Box::pin(async move {
+            let pieces = reads.await.into_iter().collect::<Result<Vec<_>, _>>()?;
+            let (mut all, mut done) = (buffers.get(pieces.iter().map(|piece| piece.len()).sum()), 0);
+            for piece in pieces {
+                all[done..][..piece.len()].copy_from_slice(&piece);
+                done += piece.len();
+            }
+            let is_good = inspect(&mut all);
+            Ok((all, is_good))
         })
     }
 

@@ -10,6 +10,7 @@
 //! On disk, the header fills whole blocks at the top of the stripe's first data column. The payload blocks follow,
 //! column by column. docs/internals/on-disk-format.md has the layout.
 
+use super::shape::Shape;
 use gemel_array::geometry::{MAX_ROWS, StripeLayout};
 use gemel_array::superblock::{LogKey, MIN_FORMAT, SHARING_FORMAT, Uuid};
 use gemel_array::{Geometry, Location, MemberSet, SegmentIndex};
@@ -72,7 +73,7 @@ pub struct BatchHeader {
     pub key: LogKey,
     /// The incarnation of the log that wrote it. Every recovery starts a new one.
     pub incarnation: u64,
-    /// Position in the chain; also rotates the parity column.
+    /// Position in the chain. It rotates the parity column of most batches.
     pub number: u64,
     /// The segment that it was written to, so that a misdirected header is detected.
     pub place: SegmentUse,
@@ -386,7 +387,12 @@ impl BatchHeader {
     /// The stripe's layout.
     #[must_use]
     pub fn layout(&self) -> StripeLayout {
-        StripeLayout::new(self.members, self.number)
+        StripeLayout::new(self.members, self.rotation())
+    }
+
+    /// The number that rotates its parity column.
+    pub(super) fn rotation(&self) -> u64 {
+        Shape::of(self).rotation.map_or(self.number, u64::from)
     }
 
     /// Number of blocks that the header takes.
@@ -403,9 +409,10 @@ impl BatchHeader {
 
     /// Every entry with the location of its payload, if it has one.
     pub fn entries_with_places(&self) -> impl Iterator<Item = (&Entry, Option<Location>)> {
-        let mut position = self.header_blocks();
+        let (mut position, layout) = (self.header_blocks(), self.layout());
         self.entries.iter().map(move |entry| {
-            let place = entry.has_payload().then(|| self.block_place(position));
+            let place = || block_place(layout, self.place.segment, self.first_row, self.height, position);
+            let place = entry.has_payload().then(place);
             position += usize::from(entry.has_payload());
             (entry, place)
         })

@@ -152,8 +152,18 @@ impl SegmentImage {
         self.search.header_at(&self.blocks(), row, memberships, &accept)
     }
 
-    /// The disks of the stripe in each row of the segment that `info` describes.
-    pub(super) fn stripe_members(&self, info: &Segment) -> Vec<MemberSet> {
+    /// The header that continues a shared row of a segment across `members`, after `taken` of them.
+    pub(super) fn header_beside(
+        &self,
+        (row, taken): (u32, u8),
+        members: MemberSet,
+        accept: impl Fn(&BatchHeader) -> bool,
+    ) -> Option<Found> {
+        self.search.header_beside(&self.blocks(), (row, taken), members, &accept)
+    }
+
+    /// For each row of the segment that `info` describes: the disks of the stripe that has `slot`, or else of another.
+    pub(super) fn stripe_members(&self, info: &Segment, slot: Slot) -> Vec<MemberSet> {
         let mut rows = vec![info.members; self.rows as usize];
         let is_log = matches!(info.state, SegmentState::Open | SegmentState::Sealed) && info.last_batch > 0;
         if !is_log || !self.search.may_have_narrow_stripes() || mutant::is(Mutant::NarrowStripeRebuiltAsFull)
@@ -166,12 +176,17 @@ impl SegmentImage {
         let mut batches = self.batches(&[info.members], accept);
         if batches.last().is_none_or(|last| last.number < info.last_batch) {
             // A header is lost, so the later ones must be searched for.
-            let (end, incarnation) =
-                batches.last().map_or((0, 0), |last| (last.first_row + last.height, last.incarnation));
+            let (start, incarnation) =
+                batches.last().map_or((0, 0), |last| (last.first_row, last.incarnation));
             let accept = |header: &BatchHeader| accept(header) && header.incarnation >= incarnation;
-            let found = (end..self.rows).filter_map(|row| self.header_at(row, &[info.members], accept));
-            batches.extend(found.map(|found| found.header));
+            for row in start..self.rows {
+                let beside = |taken| self.header_beside((row, taken), info.members, accept);
+                let beside = (2..info.members.width() as u8).filter_map(beside);
+                let found = self.header_at(row, &[info.members], accept).into_iter().chain(beside);
+                batches.extend(found.map(|found| found.header));
+            }
         }
+        batches.sort_by_key(|header| (header.members.contains(slot), header.incarnation));
         batches.iter().for_each(|header| rows[header.first_row as usize] = header.members);
         rows
     }
@@ -188,18 +203,12 @@ impl SegmentImage {
         memberships: &[MemberSet],
         accept: impl Fn(&BatchHeader) -> bool,
     ) -> Vec<BatchHeader> {
-        let (mut batches, mut row, mut incarnation) = (Vec::new(), 0, 0);
-        // Beside a narrow stripe there may be a header that an earlier recovery discarded.
-        let is_current = |header: &BatchHeader, incarnation| {
-            header.incarnation >= incarnation || mutant::is(Mutant::NarrowStripeOverOldHeader)
+        let first_in = |row, accept: &dyn Fn(&BatchHeader) -> bool| {
+            self.header_at(row, memberships, accept)
+                .filter(|found| !found.is_ambiguous)
+                .map(|found| found.header)
         };
-        while let Some(Found { header, is_ambiguous: false, .. }) =
-            self.header_at(row, memberships, |header| is_current(header, incarnation) && accept(header))
-        {
-            (row, incarnation) = (row + header.height, header.incarnation);
-            batches.push(header);
-        }
-        batches
+        self.search.batches(&self.blocks(), first_in, &accept)
     }
 }
 

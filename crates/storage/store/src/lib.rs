@@ -13,6 +13,8 @@
 pub mod batch;
 pub mod fuzzing;
 pub mod map;
+#[doc(hidden)]
+pub mod mutant;
 pub mod root;
 pub mod segments;
 
@@ -51,6 +53,7 @@ mod restore;
 mod restripe;
 mod runs;
 mod scrub;
+mod shape;
 mod shared;
 mod sharing;
 mod snapshots;

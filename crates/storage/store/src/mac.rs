@@ -101,7 +101,7 @@ impl Authenticator {
     pub(super) fn is_newer_than(&self, header: &BatchHeader) -> bool {
         let place = Some(header.place);
         let is_ahead = |head: &HeadPosition| {
-            head.next == place || (head.current == place && header.first_row >= head.row)
+            head.next == place || (head.current == place && header.first_row >= head.free_row())
         };
         let is_older = header.place.generation < self.first_generation
             && !self.since.heads.iter().any(is_ahead)

@@ -1,7 +1,11 @@
 //! Narrow stripes: a batch that fills only part of a row is written to only as many disks as it needs, with parity.
 //!
-//! It still takes the whole row. The other disks keep whatever they had there, so the XOR over the segment's members is
-//! not zero in that row. The header, which is in the same row, names the disks that the stripe has.
+//! The other disks keep whatever they had there, so the XOR over the segment's members is not zero in that row. The
+//! header, which is in the same row, names the disks that the stripe has.
+//!
+//! From pool format 6 on, such a row is a *shared row*: the head's next narrow stripes take the following members while
+//! they fit. The first header of the next row says how many were taken. A lost header is thus told from the end of a row,
+//! and a stripe that a recovery discarded from one that it kept.
 //!
 //! The first batch that an incarnation of the log writes to a segment is always a full stripe. A segment's members can
 //! therefore be read from its first header, and a header left over beside a narrow stripe has an older incarnation than
@@ -21,6 +25,7 @@ use gemel_base::units::BLOCK_SIZE;
 
 use super::batch::BatchHeader;
 use super::headers::HeaderSearch;
+use super::shape::Shape;
 use super::statistics::add;
 
 /// Narrower segments have only full stripes. They would save at most one write of a host's block.
@@ -40,6 +45,19 @@ pub(super) fn are_possible(array: &Array, members: MemberSet) -> bool {
 pub(super) fn members_for(members: MemberSet, row: u32, blocks: usize) -> MemberSet {
     let is_narrow = members.width() >= MIN_SEGMENT_WIDTH && blocks + 1 < members.width();
     if is_narrow { members.narrowed(row, blocks + 1) } else { members }
+}
+
+/// The disks for such a stripe in a shared `row` of which `taken` members are used, if it fits.
+pub(super) fn members_beside(members: MemberSet, row: u32, taken: u8, blocks: usize) -> Option<MemberSet> {
+    let fits = taken > 0 && usize::from(taken) + blocks < members.width();
+    fits.then(|| members.narrowed(row + u32::from(taken), blocks + 1))
+}
+
+/// The members that are used in a header's row with its own, if that is a shared row, and otherwise 0.
+pub(super) fn taken_after(header: &BatchHeader) -> u8 {
+    let Shape { is_shared, is_beside, taken, .. } = Shape::of(header);
+    let before = if is_beside { taken } else { 0 };
+    if is_shared { before.saturating_add(header.members.width() as u8) } else { 0 }
 }
 
 /// The narrow stripes that `row` of a segment across `members` can hold.

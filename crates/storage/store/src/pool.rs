@@ -103,6 +103,7 @@ impl Store {
         // The replayed log counts, because the next recovery would replay it again.
         let checkpoints = Checkpoints::new(replay_from, due_bytes.max(replayed_blocks * BLOCK_SIZE as u64));
         log.allow_narrow_stripes(options.has_narrow_stripes);
+        log.allow_dense_format(options.has_narrow_stripes);
         recovered.contents.map.allow_packing(options.packs_map);
         let state = (recovered.contents, recovered.segments);
         let shared = Rc::new(Shared::new(array, runtime, options, events, state, log, checkpoints));
@@ -155,6 +156,13 @@ impl Store {
     /// Sets whether small batches may be written as narrow stripes. Earlier releases cannot open such a pool.
     pub fn allow_narrow_stripes(&self, is_allowed: bool) {
         self.shared.log.allow_narrow_stripes(is_allowed);
+    }
+
+    /// Sets whether the pool may move to [`DENSE_FORMAT`](gemel_array::superblock::DENSE_FORMAT). A store that opens with narrow stripes allows it.
+    /// It may be forbidden only before the first write.
+    #[doc(hidden)]
+    pub fn allow_dense_format(&self, is_allowed: bool) {
+        self.shared.log.allow_dense_format(is_allowed);
     }
 
     /// Replaces the read cache by an empty one that takes at most `bytes` of memory. A store opens without one.
@@ -421,7 +429,7 @@ fn blocks_between(
 ) -> u64 {
     let row_in = |position: &LogPosition, segment: SegmentIndex| {
         let heads = position.heads.iter();
-        let mut current = heads.filter_map(|head| Some((head.current?.segment, head.row)));
+        let mut current = heads.filter_map(|head| Some((head.current?.segment, head.free_row())));
         current.find(|(current, _)| *current == segment).map(|(_, row)| row)
     };
     let written = |(index, segment): (SegmentIndex, &Segment)| {

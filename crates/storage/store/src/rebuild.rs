@@ -440,7 +440,7 @@ async fn rebuild_segment(
 
 /// Reconstructs the column of `slot` from the other members. A row that is unreadable on one of them becomes zeros.
 fn reconstruct(image: &SegmentImage, info: &Segment, slot: Slot) -> AlignedBuf {
-    let stripes = image.stripe_members(info);
+    let stripes = image.stripe_members(info, slot);
     let mut column = AlignedBuf::zeroed(stripes.len() * BLOCK_SIZE);
     let rows = (0..).zip(stripes).zip(column.chunks_mut(BLOCK_SIZE));
     for ((row, members), target) in rows.filter(|((_, members), _)| members.contains(slot)) {

@@ -46,7 +46,10 @@ impl LogPosition {
     fn is_within(&self, geometry: &Geometry) -> bool {
         let named = self.heads.iter().flat_map(|head| [head.current, head.next]).flatten();
         self.incarnation.max(self.last_number) < COUNTER_END
-            && self.heads.iter().all(|head| head.row <= geometry.rows)
+            && self.heads.iter().all(|head| {
+                (u32::from(head.taken() > 0)..=geometry.rows).contains(&head.free_row())
+                    && usize::from(head.taken()) <= geometry.disk_count
+            })
             && named.into_iter().all(|named| named.is_within(geometry))
     }
 }
@@ -56,10 +59,27 @@ impl LogPosition {
 pub struct HeadPosition {
     /// Segment being filled.
     pub current: Option<SegmentUse>,
-    /// First free row in it.
+    /// First free row in it. From pool format 6 on, the top byte describes the row above.
     pub row: u32,
     /// Segment to be filled next.
     pub next: Option<SegmentUse>,
+}
+
+impl HeadPosition {
+    /// The value of `row` for a first free row, below a [shared row](super::narrow) of which `taken` members are used.
+    pub(crate) fn row_below(row: u32, taken: u8) -> u32 {
+        row | u32::from(taken) << ROW_BITS
+    }
+
+    /// The first free row.
+    pub(crate) fn free_row(&self) -> u32 {
+        self.row & ((1 << ROW_BITS) - 1)
+    }
+
+    /// The members that are used in the row above, if that is a shared row, and otherwise 0.
+    pub(crate) fn taken(&self) -> u8 {
+        (self.row >> ROW_BITS) as u8
+    }
 }
 
 /// A recovery boundary: the position at which a recovery continued the chain. Anything that the earlier incarnation
@@ -151,6 +171,7 @@ pub(super) fn read_position(reader: &mut Reader<'_>) -> Result<LogPosition, CutS
 }
 
 const VERSION: u32 = 1;
+const ROW_BITS: u32 = 24;
 pub(super) const POSITION_BYTES: usize = 8 + 8 + 4 + HEADS * 28;
 const _: () = assert!(
     4 + 1 + 28 + 1 + POSITION_BYTES * (MAX_RECOVERY_BOUNDARIES + 1) + 2 + super::mac::KEY_RECORD_BYTES

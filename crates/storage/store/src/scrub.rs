@@ -23,6 +23,7 @@ use super::batch::{BatchHeader, BatchKind};
 use super::image::SegmentImage;
 use super::map::lsm::{TableId, is_intact};
 use super::map::{Map, MapValue};
+use super::narrow::taken_after;
 use super::pool::Store;
 use super::read::read_verified;
 use super::rebuild::{is_live, note_lost_blocks};
@@ -121,9 +122,9 @@ pub(super) async fn scrub_segment(
     };
     let memberships: [MemberSet; 2] = [info.members, shared.array.live()];
     let mut live_blocks = 0;
-    let (mut last_batch, mut rows, mut lost) = (0, 0, Vec::new());
+    let (mut last_batch, mut rows, mut taken, mut lost) = (0, 0, 0, Vec::new());
     for header in image.batches(&memberships, accept) {
-        (last_batch, rows) = (header.number, rows + header.height);
+        (last_batch, rows, taken) = (header.number, header.first_row + header.height, taken_after(&header));
         live_blocks += Batch { shared, image: &image, header: &header }.scrub(&mut report, &mut lost).await;
         note_lost_blocks(shared, &header.entries).await;
         if rows / ROWS_PER_SLICE > header.first_row / ROWS_PER_SLICE {
@@ -140,7 +141,7 @@ pub(super) async fn scrub_segment(
         _ if !shared.has_tree() => live_blocks < info.live_blocks,
         // The last settled batch in this segment is unknown. The next scrub will check it.
         _ if through < info.last_batch => false,
-        Some(head) => rows < head.row,
+        Some(head) => (rows, taken) < (head.free_row(), head.taken()),
         None => last_batch < through,
     };
     if !is_checkpoint && is_missing {

@@ -171,7 +171,7 @@ pub(super) fn reconstruct(blocks: Blocks<'_>, members: MemberSet, slot: Slot, ro
 
 /// Distributes the header and payload across the data columns, padded with zeros. Only the payload has pieces of more
 /// than one block.
-fn lay_out(header: &[u8], payload: Vec<Bytes>, columns: usize, height: usize) -> Vec<Vec<Bytes>> {
+pub(super) fn lay_out(header: &[u8], payload: Vec<Bytes>, columns: usize, height: usize) -> Vec<Vec<Bytes>> {
     let header = AlignedBuf::copy_of(header).freeze();
     let header_blocks =
         (0..header.len() / BLOCK_SIZE).map(|n| header.slice(n * BLOCK_SIZE..(n + 1) * BLOCK_SIZE));

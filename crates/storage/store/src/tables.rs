@@ -15,6 +15,7 @@ use futures::future::{Either, OptionFuture};
 
 use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
+use gemel_array::superblock::DENSE_FORMAT;
 use gemel_array::{Array, Geometry, Location, MemberSet, SegmentIndex, Tier};
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::runtime::{Runtime, compute};
@@ -437,6 +438,10 @@ impl TableStorage for PoolTables {
         }
     }
 
+    fn allows_runs(&self) -> bool {
+        self.0.shared.borrow().upgrade().is_some_and(|shared| shared.log.allows_dense_format())
+    }
+
     fn abandon(&self, table: TableId) {
         let Some(begun) = self.0.begun.borrow_mut().remove(&table) else { return };
         let Some(shared) = self.0.shared.borrow().upgrade() else { return };
@@ -447,6 +452,9 @@ impl TableStorage for PoolTables {
         let this = self.clone();
         async move {
             this.write(table, true).await?;
+            if this.allows_runs() {
+                this.0.array.require_format(DENSE_FORMAT).await.map_err(|_| StoreError::Offline)?;
+            }
             let begun = this.0.begun.borrow_mut().remove(&table).unwrap_or_default();
             this.0.whole.borrow_mut().insert(table, begun.layout);
             Ok(())

@@ -325,6 +325,8 @@ impl PoolUnderTest {
             (options.map_memory_bytes, options.tree) = (0, tree.clone());
         }
         let (store, recovery) = Store::open(array, world.clone(), options, sink).await?;
+        // A release without MACs cannot open that format.
+        store.allow_dense_format(!self.plan.upgrades);
         store.set_cache_bytes([0, 256 << 10, 64 << 20][incarnation as usize % 3]);
         self.note(|report| {
             report.kept_unproven += recovery.kept_unproven;

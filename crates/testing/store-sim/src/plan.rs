@@ -140,6 +140,8 @@ impl Plan {
 
     pub(super) fn new(theme: Theme, random: &Random) -> Self {
         let disks = match (theme, random.below(8)) {
+            // Wide enough for several stripes in a row.
+            (_, 7) => 7 + random.index(4),
             (Theme::TwoFaults | Theme::Healing, _) => 3 + random.index(3),
             (_, 0) => 1 + random.index(2),
             (_, 1) => 6,

@@ -38,14 +38,17 @@ impl PoolUnderTest {
     ) -> Result<u32, String> {
         let offset = |row: u32| store.array().offset(index, row);
         let block = |slot: Slot, row: u32| block_at(&self.media()[slot.index()], offset(row));
-        let (mut row, mut blocks, mut incarnation) = (0, 0, 0);
-        while row < store.array().geometry().rows {
+        let (mut row, mut stripes) = (0, Vec::<BatchHeader>::new());
+        // What follows the last batch was discarded by a recovery, whatever its number.
+        while row < store.array().geometry().rows
+            && stripes.last().is_none_or(|last| last.number < segment.last_batch)
+        {
+            let incarnation = stripes.last().map_or(0, |last| last.incarnation);
             let here = |header: &BatchHeader| {
                 header.place.segment == index
                     && header.place.generation == segment.generation
                     && header.first_row == row
                     && header.incarnation >= incarnation
-                    // A batch that recovery discarded may follow the last batch.
                     && header.number <= segment.last_batch
             };
             // The parity of a header and padding is a copy of the header.
@@ -54,8 +57,21 @@ impl PoolUnderTest {
                     .read(&self.media()[slot.index()], offset(row))
                     .filter(|header| here(header) && header.layout().data_slot(0) == slot)
             };
-            let Some(header) = segment.members.iter().find_map(on_slot) else { break };
-            for row in row..row + header.height {
+            let mut found = Vec::from_iter(segment.members.iter().filter_map(on_slot));
+            let Some(newest) = found.iter().map(|header| header.incarnation).max() else { break };
+            found.retain(|header| header.incarnation == newest);
+            found.sort_by_key(|header| header.number);
+            // The next row tells which stripes of a shared row were kept.
+            stripes.retain(|above| {
+                above.first_row + 1 != row
+                    || start_beside(above).is_none_or(|start| start < shape_of(&found[0])[1])
+            });
+            row += found[0].height;
+            stripes.extend(found);
+        }
+        let mut blocks = 0;
+        for header in &stripes {
+            for row in header.first_row..header.first_row + header.height {
                 check_row(header.members, |slot| block(slot, row))
                     .map_err(|problem| format!("scrub of {index:?} row {row}: {problem}"))?;
             }
@@ -66,16 +82,23 @@ impl PoolUnderTest {
                 }
                 blocks += 1;
             }
-            (row, incarnation) = (row + header.height, header.incarnation);
-            if header.number == segment.last_batch {
-                break; // what follows was discarded by a recovery, whatever its number
-            }
         }
         if blocks + store.most_shared_blocks(index) < segment.live_blocks {
             return Err(format!("scrub of {index:?}: {blocks} blocks, {} live", segment.live_blocks));
         }
         Ok(row)
     }
+}
+
+/// The bytes of a header's shape: rotation, members taken, flags.
+fn shape_of(header: &BatchHeader) -> [u8; 8] {
+    header.entries.first().map_or(0, |entry| entry.address.0).to_le_bytes()
+}
+
+/// The members that earlier stripes take in its row, if it continues a shared row.
+fn start_beside(header: &BatchHeader) -> Option<u8> {
+    let [_, taken, flags, ..] = shape_of(header);
+    (flags & 2 != 0).then_some(taken)
 }
 
 fn check_row(members: MemberSet, block: impl Fn(Slot) -> Vec<u8>) -> Result<(), String> {

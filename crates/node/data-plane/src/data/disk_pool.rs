@@ -32,7 +32,7 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::{PACKING_FORMAT, SHARING_FORMAT, TIERING_FORMAT};
+use gemel_cluster::state::format::{PACKING_FORMAT, SHARING_FORMAT, SITE_FORMAT, TIERING_FORMAT};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_disk::{Disk, Engine};
 use gemel_message::{Message, ToMessage, message};
@@ -445,6 +445,7 @@ impl Pool for DiskPool {
         self.may_share.set(format >= SHARING_FORMAT);
         self.store.allow_packing(format >= PACKING_FORMAT);
         self.store.allow_narrow_stripes(format >= TIERING_FORMAT);
+        self.store.allow_dense_format(format >= SITE_FORMAT);
     }
 
     fn set_tier_policy(&self, volume: VolumeId, policy: TierPolicy) {

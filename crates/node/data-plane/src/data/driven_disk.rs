@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::driver::{self, Kick};
-use gemel_base::buffer::AlignedBuf;
+use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::read_plan::PortableRead;
 use gemel_disk::{Disk, DiskFuture, DiskProperties, Engine, EnginePreference, Inspect, Prepare, SharedDisk};
 use gemel_threads::IoThreads;
@@ -80,6 +80,16 @@ impl Disk for DrivenDisk {
         self.issue(buffer.len(), move |disk| disk.read_inspected(offset, buffer, inspect))
     }
 
+    fn read_gathered(
+        &self,
+        ranges: Vec<(u64, usize)>,
+        buffers: BufferPool,
+        inspect: Inspect,
+    ) -> DiskFuture<(AlignedBuf, bool)> {
+        let bytes = ranges.iter().map(|(_, length)| length + READ_COST_BYTES).sum();
+        self.issue(bytes, move |disk| disk.read_gathered(ranges, buffers, inspect))
+    }
+
     fn portable_read(&self, offset: u64) -> Option<PortableRead> {
         let shared = self.share()?;
         Some(Box::new(move |buffer| {
@@ -115,3 +125,6 @@ impl Disk for DrivenDisk {
 /// Maximum operations of one disk on I/O threads. Further ones wait in the ordering thread's engine, so that a hung
 /// disk cannot fill the I/O threads' rings.
 const MAX_OFFLOADED: usize = 256;
+
+/// Starting and completing a read takes as long as moving this many bytes.
+const READ_COST_BYTES: usize = 16 << 10;

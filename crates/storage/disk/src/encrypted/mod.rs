@@ -267,6 +267,32 @@ impl Disk for EncryptedDisk {
         self.disk.read_inspected(offset + DATA_START, buffer, Box::new(decrypt))
     }
 
+    fn read_gathered(
+        &self,
+        ranges: Vec<(u64, usize)>,
+        buffers: BufferPool,
+        inspect: Inspect,
+    ) -> DiskFuture<(AlignedBuf, bool)> {
+        if !self.is_recorded.get() {
+            return self.read_inspected(
+                0,
+                buffers.get(ranges.iter().map(|(_, length)| length).sum()),
+                inspect,
+            );
+        }
+        let stored = ranges.iter().map(|(offset, length)| (offset + DATA_START, *length)).collect();
+        let cipher = self.cipher.clone();
+        let decrypt = move |data: &mut [u8]| {
+            let mut done = 0;
+            for (offset, length) in ranges {
+                cipher.reveal(offset / BLOCK_SIZE as u64, &mut data[done..][..length]);
+                done += length;
+            }
+            inspect(data)
+        };
+        self.disk.read_gathered(stored, buffers, Box::new(decrypt))
+    }
+
     fn portable_read(&self, offset: u64) -> Option<PortableRead> {
         let read = self.disk.portable_read(offset + DATA_START).filter(|_| self.is_recorded.get())?;
         let cipher = self.cipher.clone();

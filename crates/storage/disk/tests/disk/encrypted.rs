@@ -101,6 +101,20 @@ fn what_was_written_is_read_and_is_nowhere_on_the_medium() {
 }
 
 #[test]
+fn gathered_ranges_are_each_decrypted_for_their_own_offset() {
+    let rig = Rig::new(1);
+    let disk = rig.fresh();
+    rig.write(&disk, 8192, 1);
+    rig.write(&disk, 65_536, 2);
+    let ranges = vec![(65_536, 2 * BLOCK_SIZE), (12_288, BLOCK_SIZE)];
+    let expected = [page(2), page(2), page(1)].concat();
+    let seen = expected.clone();
+    let read = disk.read_gathered(ranges, BufferPool::new(1 << 20), Box::new(move |data| *data == *seen));
+    let (data, is_good) = rig.run(read).unwrap();
+    assert!(is_good && *data == *expected);
+}
+
+#[test]
 fn a_disk_that_is_only_read_is_unchanged() {
     let rig = Rig::new(2);
     let disk = rig.fresh();

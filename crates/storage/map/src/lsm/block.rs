@@ -7,14 +7,19 @@
 //! | bytes | field |
 //! |---|---|
 //! | 4 | CRC-32 of table, block number and the rest |
-//! | 1 | format: 1 |
+//! | 1 | format: 1, or 2 with runs |
 //! | 1 | 0 |
 //! | 2 | rows |
 //! | 4 | volume |
 //! | for each of 11 columns | bits per row (1 byte), length of the base (1), base |
-//! | rest | rows, column by column |
+//! | | rows, column by column |
+//! | rest | with runs: checksums of 4 bytes |
 //!
 //! The fifth column is unused: it is written as 0 and ignored when read.
+//!
+//! A *run* is one row for consecutive blocks that differ only in their checksums, and lie in consecutive rows of a
+//! column. Its last field is the index of its first checksum. Data written in sequence thus takes little more than four
+//! bytes per block. A block has runs only if its entries would not fit otherwise. Callers see one row per entry.
 
 use std::ops::Range;
 
@@ -100,10 +105,50 @@ pub(super) struct BlockBuilder {
     widest: Fields,
     /// The number of rows that fit with these widths.
     room: usize,
+    /// The size of the block with runs, if they are allowed.
+    runs: Option<Runs>,
+}
+
+/// The contents of a block, counted as runs.
+#[derive(Clone, Copy, Default)]
+struct Runs {
+    count: usize,
+    checksums: usize,
+    /// The entries in the last run.
+    last_length: u64,
+    /// The bytes after the block's head, and the bits of one run.
+    widths: (usize, usize),
+}
+
+impl Runs {
+    /// The counts with one more row, which follows `last`.
+    #[inline(always)]
+    fn with(self, last: Option<&Row>, row: &Row) -> Self {
+        let checksums = self.checksums + usize::from(row.record.place().is_some());
+        match self.last_length < MAX_RUN_BLOCKS && last.is_some_and(|last| continues(last, row)) {
+            true => Self { checksums, last_length: self.last_length + 1, ..self },
+            false => Self { checksums, last_length: 1, count: self.count + 1, ..self },
+        }
+    }
+
+    #[inline(always)]
+    fn fits(&self) -> bool {
+        (self.count * self.widths.1).div_ceil(8) + self.checksums * CHECKSUM_BYTES <= self.widths.0
+    }
+}
+
+/// Whether `row` can follow `last` in a run.
+#[inline(always)]
+fn continues(last: &Row, row: &Row) -> bool {
+    let rest = |row: &Row| (row.record.version, row.record.is_move, row.record.counts);
+    let places = last.record.place().zip(row.record.place());
+    last.end == row.start
+        && rest(last) == rest(row)
+        && places.is_some_and(|(last, place)| place.bits() == last.bits().wrapping_add(SECTORS))
 }
 
 impl BlockBuilder {
-    pub(super) fn new(limit: usize) -> Self {
+    pub(super) fn new(limit: usize, may_have_runs: bool) -> Self {
         let (rows, limit) = (Vec::new(), limit.clamp(1, MAX_ROWS));
         Self {
             rows,
@@ -112,6 +157,7 @@ impl BlockBuilder {
             greatest: [0; COLUMNS],
             widest: [0; COLUMNS],
             room: 0,
+            runs: may_have_runs.then(Runs::default),
         }
     }
 
@@ -122,39 +168,46 @@ impl BlockBuilder {
     /// Widens the columns for a row's fields. Returns false if the block has no space for one more row.
     #[inline(always)]
     fn widen(&mut self, row: &Row) -> bool {
-        let fields = fields_of(row);
+        let (fields, runs) = (fields_of(row), self.runs.map(|runs| runs.with(self.rows.last(), row)));
         match row.record.place() {
-            Some(_) => self.widen_first::<COLUMNS>(&fields),
-            None => self.widen_first::<FIRST_LOCATION_COLUMN>(&fields),
+            Some(_) => self.widen_first::<COLUMNS>(&fields, runs),
+            None => self.widen_first::<FIRST_LOCATION_COLUMN>(&fields, runs),
         }
     }
 
     /// Widens only the first `THERE` columns.
     #[inline(always)]
-    fn widen_first<const THERE: usize>(&mut self, fields: &Fields) -> bool {
+    fn widen_first<const THERE: usize>(&mut self, fields: &Fields, mut runs: Option<Runs>) -> bool {
         let holds = |at: usize| (self.smallest[at] <= fields[at]) & (fields[at] <= self.widest[at]);
         let is_held = (0..THERE).fold(true, |all, at| all & holds(at));
-        let has_room = if is_held { self.rows.len() < self.room } else { self.lay_out_for(&fields[..THERE]) };
+        let has_room = match is_held {
+            true => self.rows.len() < self.room || runs.is_some_and(|runs| runs.fits()),
+            false => self.lay_out_for(&fields[..THERE], &mut runs),
+        };
         if has_room {
             (0..THERE).for_each(|at| self.greatest[at] = self.greatest[at].max(fields[at]));
+            self.runs = runs;
         }
         has_room
     }
 
     /// Changes the columns' bases or widths to hold these values too, if one more row still fits.
-    fn lay_out_for(&mut self, values: &[u64]) -> bool {
+    fn lay_out_for(&mut self, values: &[u64], runs: &mut Option<Runs>) -> bool {
         let (mut smallest, mut greatest) = (self.smallest, self.greatest);
         for (at, value) in values.iter().enumerate() {
             (smallest[at], greatest[at]) = (smallest[at].min(*value), greatest[at].max(*value));
         }
         let columns = columns_between(&smallest, &greatest);
-        let head_bytes = FIXED_BYTES + columns.iter().map(|column| column.head_bytes()).sum::<usize>();
-        let row_bits: usize = columns.iter().map(|column| column.width as usize).sum();
-        let room = (BLOCK_SIZE - head_bytes) * 8 / row_bits.max(1);
-        if self.rows.len() < room {
+        let (bytes, row_bits) = widths_of(&columns);
+        let room = bytes * 8 / row_bits.max(1);
+        if let Some(runs) = runs {
+            runs.widths = widths_of(&for_runs(columns));
+        }
+        let has_room = self.rows.len() < room || runs.is_some_and(|runs| runs.fits());
+        if has_room {
             (self.smallest, self.widest, self.room) = (smallest, columns.map(Column::greatest), room);
         }
-        self.rows.len() < room
+        has_room
     }
 
     /// Adds a row if it fits.
@@ -178,23 +231,34 @@ impl BlockBuilder {
             return false;
         }
         self.rows[index] = row;
+        // The count of runs now has this row last.
+        self.runs.iter_mut().for_each(|runs| runs.last_length = MAX_RUN_BLOCKS);
         true
     }
 
     /// Encodes the block, which must have rows.
     pub(super) fn finish(&mut self, table: TableId, number: u32) -> (Vec<u8>, Vec<Row>) {
         let rows = std::mem::take(&mut self.rows);
-        let columns = columns_between(&self.smallest, &self.greatest);
-        *self = Self { rows: Vec::with_capacity(rows.capacity()), ..Self::new(self.limit) };
+        let mut columns = columns_between(&self.smallest, &self.greatest);
+        let has_runs = rows.len() > self.room;
+        *self =
+            Self { rows: Vec::with_capacity(rows.capacity()), ..Self::new(self.limit, self.runs.is_some()) };
+        let (all, checksums) = match has_runs {
+            true => join_runs(&rows),
+            false => {
+                (rows.iter().map(|row| (fields_of(row), row.record.place().is_some())).collect(), Vec::new())
+            }
+        };
+        if has_runs {
+            columns = for_runs(columns);
+        }
         let mut bytes = vec![0; 4];
-        bytes.put_u8(FORMAT);
+        bytes.put_u8(if has_runs { RUNS_FORMAT } else { FORMAT });
         bytes.put_u8(0);
-        bytes.put_u16(rows.len() as u16);
+        bytes.put_u16(all.len() as u16);
         bytes.put_u32(rows.first().map_or(0, |row| row.volume.0));
         columns.iter().for_each(|column| column.put_head(&mut bytes));
         let mut writer = BitWriter::default();
-        let all: Vec<(Fields, bool)> =
-            rows.iter().map(|row| (fields_of(row), row.record.place().is_some())).collect();
         for (column, Column { base, width }) in
             columns.into_iter().enumerate().filter(|(_, column)| column.width > 0)
         {
@@ -204,7 +268,8 @@ impl BlockBuilder {
             }
         }
         bytes.extend(writer.finish());
-        debug_assert!(bytes.len() <= BLOCK_SIZE);
+        bytes.extend(checksums);
+        assert!(bytes.len() <= BLOCK_SIZE, "the rows fit the block");
         bytes.resize(BLOCK_SIZE, 0);
         sign(table, number, &mut bytes);
         (bytes, rows)
@@ -215,11 +280,47 @@ fn columns_between(smallest: &Fields, greatest: &Fields) -> [Column; COLUMNS] {
     std::array::from_fn(|at| Column::between(smallest[at], greatest[at]))
 }
 
+/// The columns of the same entries as runs.
+fn for_runs(mut columns: [Column; COLUMNS]) -> [Column; COLUMNS] {
+    columns[LENGTH] = Column::between(0, columns[LENGTH].greatest().max(MAX_RUN_BLOCKS - 1));
+    columns[CHECKSUM] = Column::between(0, (BLOCK_SIZE / CHECKSUM_BYTES - 1) as u64);
+    columns
+}
+
+/// The bytes after the head of a block with these columns, and the bits of one row.
+fn widths_of(columns: &[Column; COLUMNS]) -> (usize, usize) {
+    let head_bytes = FIXED_BYTES + columns.iter().map(|column| column.head_bytes()).sum::<usize>();
+    (BLOCK_SIZE - head_bytes, columns.iter().map(|column| column.width as usize).sum())
+}
+
+/// The fields of each run and whether it has a location, and the encoded checksums.
+fn join_runs(rows: &[Row]) -> (Vec<(Fields, bool)>, Vec<u8>) {
+    let (mut all, mut checksums) = (Vec::new(), Vec::with_capacity(BLOCK_SIZE));
+    for run in rows.chunk_by(continues).flat_map(|run| run.chunks(MAX_RUN_BLOCKS as usize)) {
+        let mut fields = fields_of(&Row { end: run[run.len() - 1].end, ..run[0] });
+        fields[CHECKSUM] = (checksums.len() / CHECKSUM_BYTES) as u64;
+        all.push((fields, run[0].record.place().is_some()));
+        for row in run {
+            if let MapValue::Data { checksum, .. } = row.record.value {
+                checksums.put_u32(checksum.0);
+            }
+        }
+    }
+    (all, checksums)
+}
+
 /// Decodes a block whose checksum has been verified; `None` if it is invalid.
 pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Row>> {
     let packed = Packed::new(bytes)?;
     let mut rows = Vec::with_capacity(packed.count);
-    packed.unpack(0..packed.count, |row| rows.push(row))?;
+    if packed.checksums.is_none() {
+        packed.unpack(0..packed.count, |row| rows.push(row))?;
+        return Some(rows);
+    }
+    for index in 0..packed.count {
+        packed.entries(index..index + 1, &(0..u64::MAX), |row| rows.push(row))?;
+        (rows.len() <= MAX_ROWS).then_some(())?;
+    }
     Some(rows)
 }
 
@@ -236,10 +337,10 @@ pub(super) fn rows_overlapping(
     for index in 0..if are_single { 0 } else { first } {
         let start = packed.field(START, index)?;
         if start < addresses.end && start.saturating_add(packed.field(LENGTH, index)?) >= addresses.start {
-            packed.unpack(index..index + 1, &mut found)?;
+            packed.entries(index..index + 1, addresses, &mut found)?;
         }
     }
-    packed.unpack(first..packed.rows_before(addresses.end)?, |row| {
+    packed.entries(first..packed.rows_before(addresses.end)?, addresses, |row| {
         // The search returns other rows too if the block is not sorted.
         if addresses.contains(&row.start) {
             found(row);
@@ -255,6 +356,8 @@ struct Packed<'a> {
     /// The bit offset of each column.
     begins: [usize; COLUMNS],
     bits: &'a [u8],
+    /// In a block with runs: what follows the columns.
+    checksums: Option<&'a [[u8; CHECKSUM_BYTES]]>,
 }
 
 impl<'a> Packed<'a> {
@@ -267,7 +370,8 @@ impl<'a> Packed<'a> {
             *begin = end;
             end += column.width as usize * count;
         }
-        (end <= bits.len() * 8).then_some(Self { volume, count, columns, begins, bits })
+        let checksums = Some(bits.get(end.div_ceil(8)..)?.as_chunks().0).filter(|_| bytes[4] == RUNS_FORMAT);
+        Some(Self { volume, count, columns, begins, bits, checksums })
     }
 
     #[inline]
@@ -288,6 +392,28 @@ impl<'a> Packed<'a> {
             }
         }
         Some(low)
+    }
+
+    /// Like [`Self::unpack`], but a run gives one row for each of its blocks that is among `addresses`.
+    fn entries(&self, rows: Range<usize>, addresses: &Range<u64>, mut found: impl FnMut(Row)) -> Option<()> {
+        let Some(checksums) = self.checksums else { return self.unpack(rows, found) };
+        let mut is_valid = true;
+        self.unpack(rows, |run| {
+            let MapValue::Data { place, checksum: Crc32(index) } = run.record.value else {
+                return found(run);
+            };
+            let own =
+                checksums.get(index as usize..).and_then(|own| own.get(..(run.end - run.start) as usize));
+            let Some(own) = own else { return is_valid = false };
+            for start in run.start.max(addresses.start)..run.end.min(addresses.end) {
+                let offset = start - run.start;
+                let place = Location::from_bits(place.bits().wrapping_add(offset * SECTORS));
+                let value =
+                    MapValue::Data { place, checksum: Crc32(u32::from_le_bytes(own[offset as usize])) };
+                found(Row { start, end: start + 1, record: LogRecord { value, ..run.record }, ..run });
+            }
+        })?;
+        is_valid.then_some(())
     }
 
     /// Calls `found` for each of these rows. They are unpacked in groups, column by column as stored, and constant
@@ -315,7 +441,7 @@ impl<'a> Packed<'a> {
 type Head = (VolumeId, usize, [Column; COLUMNS]);
 
 fn read_head(reader: &mut Reader<'_>) -> Result<Option<Head>, CutShort> {
-    if (reader.u8()?, reader.u8()?) != (FORMAT, 0) {
+    if !matches!((reader.u8()?, reader.u8()?), (FORMAT | RUNS_FORMAT, 0)) {
         return Ok(None);
     }
     let (count, volume) = (usize::from(reader.u16()?), VolumeId(reader.u32()?));
@@ -328,12 +454,16 @@ fn read_head(reader: &mut Reader<'_>) -> Result<Option<Head>, CutShort> {
 }
 
 const FORMAT: u8 = 1;
+const RUNS_FORMAT: u8 = 2;
+const MAX_RUN_BLOCKS: u64 = 256;
 const COLUMNS: usize = 11;
 const START: usize = 0;
 /// Stored as the length minus one.
 const LENGTH: usize = 1;
 /// This and the following columns hold locations and checksums.
 const FIRST_LOCATION_COLUMN: usize = 6;
+const CHECKSUM: usize = 10;
+const CHECKSUM_BYTES: usize = 4;
 const FIXED_BYTES: usize = 12;
 const ROWS_AT_A_TIME: usize = 16;
 /// A limit is needed because identical rows take no space.
@@ -341,67 +471,4 @@ pub(super) const MAX_ROWS: usize = 2048;
 const SECTORS: u64 = (BLOCK_SIZE / 512) as u64;
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use gemel_testkit::random::Random;
-
-    fn random_row(random: &Random, start: u64) -> Row {
-        let value = match random.below(8) {
-            0 => MapValue::Hole,
-            1 => MapValue::Lost,
-            _ => MapValue::Data {
-                place: Location::from_bits(random.next() >> random.below(40)),
-                checksum: Crc32(random.next() as u32),
-            },
-        };
-        let end = start + if value == MapValue::Hole { 1 + random.below(1 << 30) } else { 1 };
-        let version = Version { epoch: random.below(3) as u32, sequence: random.next() >> random.below(60) };
-        let (is_move, counts) = (random.coin(), random.coin());
-        let record = LogRecord { version, value, is_move, counts };
-        Row { volume: VolumeId(7), start, end, order: 0, record }
-    }
-
-    #[test]
-    fn rows_come_back_and_blocks_are_full() {
-        for seed in 0..200 {
-            let random = Random::new(seed);
-            let (mut builder, mut expected) = (BlockBuilder::new(MAX_ROWS), Vec::new());
-            let mut address = random.next() >> 20;
-            loop {
-                let row = random_row(&random, address);
-                if !builder.push(row) {
-                    break;
-                }
-                expected.push(row);
-                address += random.below(1 << random.below(30));
-            }
-            let (bytes, rows) = builder.finish(TableId(9), 3);
-            assert_eq!(rows, expected);
-            assert!(bytes[BLOCK_SIZE * 3 / 4..].iter().any(|byte| *byte != 0), "seed {seed}");
-            assert!(is_intact(TableId(9), 3, &bytes), "seed {seed}");
-            assert!(!is_intact(TableId(9), 4, &bytes) && !is_intact(TableId(8), 3, &bytes));
-            for address in expected.iter().flat_map(|row| [row.start, row.start + 1, row.end]) {
-                let addresses = address..address + 1 + random.below(1 << random.below(32));
-                let about = |row: &&Row| row.start < addresses.end && addresses.start < row.end;
-                let about: Vec<Row> = expected.iter().filter(about).copied().collect();
-                let mut found = Vec::new();
-                rows_overlapping(&bytes, &addresses, |row| found.push(row)).unwrap();
-                assert_eq!(found, about, "seed {seed}, {addresses:?}");
-            }
-            assert_eq!(decode(&bytes), Some(expected), "seed {seed}");
-        }
-    }
-
-    #[test]
-    fn arbitrary_bytes_do_not_panic() {
-        let random = Random::new(5);
-        for _ in 0..2000 {
-            let mut bytes: Vec<u8> = (0..BLOCK_SIZE).map(|_| random.next() as u8).collect();
-            bytes[4] = FORMAT;
-            bytes[5] = 0;
-            bytes.iter_mut().skip(12).take(60).for_each(|byte| *byte %= 70);
-            let _ = decode(&bytes);
-            let _ = rows_overlapping(&bytes, &(random.next()..u64::MAX), drop);
-        }
-    }
-}
+mod tests;

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::block::BlockBuilder;
 use super::cache::{Cache, Pins, Unreadable};
 use super::memtable::Memtable;
 use super::merger::{Limits, Merger, Need};
@@ -327,7 +328,8 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
 ) -> Result<MergeOutput, StoreError> {
     let TreeOptions { table_blocks, block_rows, .. } = rules.state.borrow().options;
     let begin = || {
-        let builder = TableBuilder::new(new_table(rules.state), rules.has_presence, block_rows);
+        let block = BlockBuilder::new(block_rows, storage.allows_runs());
+        let builder = TableBuilder::new(new_table(rules.state), rules.has_presence, block);
         let table = Some(builder.id());
         (builder, Unfinished { storage, table })
     };

@@ -37,6 +37,12 @@ pub trait TableStorage: 'static {
         std::future::ready(work())
     }
 
+    /// Whether new tables may store runs of blocks as one row, which earlier releases cannot read.
+    #[doc(hidden)]
+    fn allows_runs(&self) -> bool {
+        false
+    }
+
     /// Discards an unfinished table, which may not have been created yet.
     fn abandon(&self, table: TableId);
 

@@ -174,12 +174,12 @@ pub(super) struct TableBuilder {
 }
 
 impl TableBuilder {
-    pub(super) fn new(id: TableId, has_presence: bool, block_rows: usize) -> Self {
+    pub(super) fn new(id: TableId, has_presence: bool, block: BlockBuilder) -> Self {
         let none = (VolumeId(0), 0);
         Self {
             id,
             has_presence,
-            block: BlockBuilder::new(block_rows),
+            block,
             open: Vec::new(),
             end_before: none,
             end: none,

@@ -3,12 +3,9 @@
 //! It gives up on anything that needs parity, and the cleaner then reads the whole segment.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use futures::{StreamExt, stream};
 
 use crate::background::Block;
 use crate::batch::{BatchHeader, BatchKind, Content};
@@ -16,7 +13,7 @@ use crate::headers::HeaderSearch;
 use crate::log::Item;
 use crate::segments::Segment;
 use gemel_array::geometry::StripeLayout;
-use gemel_array::{Array, Location, MemberSet, SegmentIndex, Slot};
+use gemel_array::{Array, MemberSet, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 
@@ -35,18 +32,24 @@ pub(super) struct HeaderBlocks {
     blocks: BTreeMap<(u32, Slot), Bytes>,
 }
 
+/// The state of a search for consecutive headers.
+#[derive(Default)]
+struct Walk {
+    row: u32,
+    /// Of the last header.
+    number: u64,
+    rotation: Option<u64>,
+    found: Vec<((u32, Slot), Bytes)>,
+}
+
 impl HeaderBlocks {
     /// The segment's batches, if every one has an authentic header on its own disk.
     pub(super) fn batches(&self, info: &Segment) -> Option<Vec<BatchHeader>> {
         let blocks = |slot, row| self.blocks.get(&(row, slot)).cloned();
-        let mut batches: Vec<BatchHeader> = Vec::new();
-        while batches.last().is_none_or(|last| last.number < info.last_batch) {
-            let (row, incarnation) =
-                batches.last().map_or((0, 0), |last| (last.first_row + last.height, last.incarnation));
-            let accept = |header: &BatchHeader| is_of(info, header) && header.incarnation >= incarnation;
-            batches.push(self.search.authentic_at(&blocks, row, &accept)?);
-        }
-        Some(batches)
+        let first_in =
+            |row, accept: &dyn Fn(&BatchHeader) -> bool| self.search.authentic_at(&blocks, row, accept);
+        let batches = self.search.batches(&blocks, first_in, &|header| is_of(info, header));
+        batches.last().is_some_and(|last| last.number >= info.last_batch).then_some(batches)
     }
 }
 
@@ -56,46 +59,58 @@ pub(super) fn is_of(info: &Segment, header: &BatchHeader) -> bool {
 }
 
 impl Victim<'_> {
-    /// Each header tells where the next is. So that the reads overlap, several walks begin at different rows.
+    /// Each header tells where the next is. If the first ones show that there are many, several walks share the rest, so
+    /// that their reads overlap.
     pub(super) async fn read_headers(&self) -> HeaderBlocks {
-        let rows = self.array.geometry().rows;
-        let part = rows.div_ceil(WALKS).max(MIN_WALK_ROWS);
-        let walks = (0..rows).step_by(part as usize).map(|first| self.walk(first..rows.min(first + part)));
-        let blocks = join_all(walks).await.into_iter().flatten().collect();
+        let (rows, mut first) = (self.array.geometry().rows, Walk::default());
+        self.walk(&mut first, rows, HEADERS_PER_WALK / 4).await;
+        let part = (first.row * 4).max((rows - first.row).div_ceil(MAX_WALKS)).max(1);
+        let later =
+            (first.row..rows).step_by(part as usize).skip(1).map(|row| Walk { row, ..Walk::default() });
+        let is_done = first.number >= self.info.last_batch;
+        let mut walks = Vec::from_iter([first].into_iter().chain(later.filter(|_| !is_done)));
+        join_all(walks.iter_mut().map(|walk| self.walk(walk, rows.min(walk.row + part), usize::MAX))).await;
+        let blocks = walks.into_iter().flat_map(|walk| walk.found).collect();
         HeaderBlocks { search: HeaderSearch::new(self.array, self.segment), blocks }
     }
 
-    async fn walk(&self, rows: Range<u32>) -> Vec<((u32, Slot), Bytes)> {
-        let (mut found, mut row, mut number) = (Vec::new(), rows.start, None);
-        while row < rows.end && number.is_none_or(|number| number < self.info.last_batch) {
-            let mut height = 1;
-            if let Some((header, bytes)) = self.find_header(row, number).await {
+    /// Continues up to row `end`, for at most `steps` stripes.
+    async fn walk(&self, walk: &mut Walk, end: u32, steps: usize) {
+        for _ in 0..steps {
+            if walk.row >= end || walk.number >= self.info.last_batch {
+                return;
+            }
+            let (mut headers, mut height) = (self.find_headers(walk.row, walk.rotation).await, 1);
+            headers.sort_by_key(|(header, _)| (header.incarnation, header.number));
+            for (header, bytes) in headers {
                 let blocks =
                     (0..bytes.len()).step_by(BLOCK_SIZE).map(|start| bytes.slice(start..start + BLOCK_SIZE));
-                found.extend((row..).map(|row| (row, header.layout().data_slot(0))).zip(blocks));
-                (height, number) = (header.height.clamp(1, rows.end - row), Some(header.number));
+                walk.found.extend((walk.row..).map(|row| (row, header.layout().data_slot(0))).zip(blocks));
+                (height, walk.number, walk.rotation) =
+                    (header.height, header.number, Some(header.rotation()));
             }
             (self.on_progress)(height as usize * self.info.members.width() / HEADER_PART);
-            row += height;
+            walk.row += height.max(1);
         }
-        found
     }
 
-    /// A header's disk follows from its number, which is a little above that of the `previous` batch in the segment.
-    async fn find_header(&self, row: u32, previous: Option<u64>) -> Option<(BatchHeader, Bytes)> {
-        let (members, mut tried) = (self.info.members, MemberSet::EMPTY);
-        let guesses = previous.into_iter().flat_map(|number| {
-            let slot = move |step| StripeLayout::new(members, number + step).data_slot(0);
+    /// The headers in a row. The disk of a full stripe's follows from its rotation, which is a little above the `previous`
+    /// one in the segment.
+    async fn find_headers(&self, row: u32, previous: Option<u64>) -> Vec<(BatchHeader, Bytes)> {
+        let (members, mut tried, mut found) = (self.info.members, MemberSet::EMPTY, Vec::new());
+        let guesses = previous.into_iter().flat_map(|rotation| {
+            let slot = move |step| StripeLayout::new(members, rotation + step).data_slot(0);
             [1..2, 2..4].map(|steps| steps.map(slot).fold(MemberSet::EMPTY, MemberSet::with))
         });
         for slots in guesses.chain([members]) {
-            let found = join_all(slots.difference(tried).iter().map(|slot| self.header_on(slot, row))).await;
-            if let Some(newest) = found.into_iter().flatten().max_by_key(|(header, _)| header.incarnation) {
-                return Some(newest);
+            let reads = slots.difference(tried).iter().map(|slot| self.header_on(slot, row));
+            found.extend(join_all(reads).await.into_iter().flatten());
+            if found.iter().any(|(header, _)| header.members == members) {
+                break;
             }
             tried = tried.union(slots);
         }
-        None
+        found
     }
 
     async fn header_on(&self, slot: Slot, row: u32) -> Option<(BatchHeader, Bytes)> {
@@ -114,28 +129,13 @@ impl Victim<'_> {
     /// The moves of `blocks`, in any order, if all of them pass their checksums.
     pub(super) async fn read_blocks(&self, mut blocks: Vec<Block>) -> Option<Vec<Item>> {
         blocks.sort_unstable_by_key(|block| block.place);
-        // Copies share a location.
-        let is_adjacent = |one: &Block, next: &Block| {
-            next.place == one.place
-                || (next.place == one.place.down(1) && !next.place.row().is_multiple_of(MAX_ROWS))
-        };
         let all = self.array.geometry().rows as usize * self.info.members.width();
         let share = (all - all / HEADER_PART).div_ceil(blocks.len().max(1));
         let of_disk = async |own: &[Block]| {
-            let mut reads = stream::iter(own.chunk_by(is_adjacent))
-                .map(|run| self.read_run(run))
-                .buffer_unordered(READS_PER_DISK);
             let mut moves = Vec::with_capacity(own.len());
-            while let Some(read) = reads.next().await {
-                let (run, data) = read?;
-                (self.on_progress)(run.len() * share);
-                moves.extend(run.iter().map(|block| {
-                    let start = offset(run[0].place, block.place);
-                    block.item(
-                        Content::Moved { checksum: block.checksum },
-                        Some(data.slice(start..start + BLOCK_SIZE)),
-                    )
-                }));
+            for some in own.chunks(BLOCKS_PER_READ) {
+                self.read_into(some, &mut moves).await?;
+                (self.on_progress)(some.len() * share);
             }
             Some(moves)
         };
@@ -144,31 +144,43 @@ impl Victim<'_> {
         Some(moves?.into_iter().flatten().collect())
     }
 
-    async fn read_run<'a>(&self, run: &'a [Block]) -> Option<(&'a [Block], Bytes)> {
-        let (first, last) = (run[0].place, run[run.len() - 1].place);
-        (first.segment() == self.segment && last.is_within(&self.array.geometry())).then_some(())?;
-        let expected: Arc<[(usize, Crc32)]> = run
-            .iter()
-            .map(|block| (offset(first, block.place), block.checksum.bind(&block.identity)))
-            .collect();
-        let is_good = move |data: &[u8]| {
-            expected.iter().all(|(start, checksum)| Crc32::of(&data[*start..][..BLOCK_SIZE]) == *checksum)
+    /// Reads sorted blocks of one disk with one request, and appends their moves.
+    async fn read_into(&self, blocks: &[Block], moves: &mut Vec<Item>) -> Option<()> {
+        let geometry = self.array.geometry();
+        let is_here =
+            |block: &Block| block.place.segment() == self.segment && block.place.is_within(&geometry);
+        blocks.iter().all(is_here).then_some(())?;
+        // Copies share a location.
+        let at_place = |one: &Block, next: &Block| one.place == next.place;
+        let runs = blocks.chunk_by(|one, next| next.place.row() <= one.place.row() + 1);
+        let runs =
+            runs.map(|run| (run[0].place.row(), run[run.len() - 1].place.row() + 1 - run[0].place.row()));
+        let expected = blocks.to_vec();
+        let is_good = move |data: &mut [u8]| {
+            expected.chunk_by(at_place).zip(data.chunks(BLOCK_SIZE)).all(|(sharers, data)| {
+                let plain = Crc32::of(data);
+                sharers.iter().all(|block| plain.bind(&block.identity) == block.checksum)
+            })
         };
-        let (column, rows) = ((self.segment, first.slot()), (first.row(), last.row() - first.row() + 1));
-        let read = self.array.read_rows_inspected(column, rows, Box::new(move |data| is_good(data))).await;
-        read.ok().filter(|(_, is_good)| *is_good).map(|(data, _)| (run, data.freeze()))
+        let read =
+            self.array.read_rows_gathered((self.segment, blocks[0].place.slot()), runs, Box::new(is_good));
+        let data = read.await.ok().filter(|(_, is_good)| *is_good)?.0.freeze();
+        for (sharers, start) in blocks.chunk_by(at_place).zip((0..).step_by(BLOCK_SIZE)) {
+            moves.extend(sharers.iter().map(|block| {
+                block.item(
+                    Content::Moved { checksum: block.checksum },
+                    Some(data.slice(start..start + BLOCK_SIZE)),
+                )
+            }));
+        }
+        Some(())
     }
 }
 
-fn offset(first: Location, place: Location) -> usize {
-    (place.row() - first.row()) as usize * BLOCK_SIZE
-}
-
-const WALKS: u32 = 8;
-/// A walk reads whole rows until it meets a header.
-const MIN_WALK_ROWS: u32 = 48;
+const MAX_WALKS: u32 = 8;
+/// A walk that begins within a stripe reads whole rows until it meets a header, so it should find many.
+const HEADERS_PER_WALK: usize = 64;
 /// Finding the headers counts as this part of the work.
 const HEADER_PART: usize = 2;
-/// Host I/O waits behind reads of at most 256 KiB.
-const MAX_ROWS: u32 = 64;
-const READS_PER_DISK: usize = 8;
+/// Host I/O waits behind reads of at most 128 KiB on each disk.
+const BLOCKS_PER_READ: usize = 32;

@@ -4,6 +4,7 @@
 //! MAC. The exception is a place that was written before the pool had MACs: see [`legacy`].
 
 mod legacy;
+mod sequence;
 
 use bytes::Bytes;
 
@@ -17,6 +18,7 @@ use self::legacy::Candidates;
 use super::batch::{BatchHeader, BatchKind};
 use super::mac::Authenticator;
 use super::narrow;
+use super::shape::Shape;
 use super::stripe::{Blocks, reconstruct};
 
 /// What a header of one segment must satisfy.
@@ -73,7 +75,7 @@ impl HeaderSearch {
         self.may_have_narrow_stripes
     }
 
-    /// The header that begins in `row`, if `accept` accepts one. Tries every disk, and then reconstruction with each of
+    /// The first header that begins in `row`, if `accept` accepts one. Tries every disk, and then reconstruction with each of
     /// `memberships`, of which the first is the most likely.
     pub(super) fn header_at(
         &self,
@@ -84,7 +86,7 @@ impl HeaderSearch {
     ) -> Option<Found> {
         let mut legacy = Candidates::new(blocks, memberships.first().copied().unwrap_or(MemberSet::EMPTY));
         let authentic = |decoded, legacy: &mut Candidates<'_>| match decoded {
-            Decoded::Authentic(found) => accept(&found.header).then_some(found),
+            Decoded::Authentic(found) => (is_first(&found.header) && accept(&found.header)).then_some(found),
             Decoded::Legacy(found) => {
                 legacy.add(found);
                 None
@@ -106,9 +108,31 @@ impl HeaderSearch {
         accept: &dyn Fn(&BatchHeader) -> bool,
     ) -> Option<BatchHeader> {
         self.direct(blocks, row).find_map(|decoded| match decoded {
-            Decoded::Authentic(Found { header, .. }) => Some(header).filter(accept),
+            Decoded::Authentic(Found { header, .. }) => Some(header).filter(is_first).filter(accept),
             Decoded::Legacy(_) => None,
         })
+    }
+
+    /// The header that continues a shared `row` of a segment across `members`, after `taken` of them.
+    pub(super) fn header_beside(
+        &self,
+        blocks: Blocks<'_>,
+        (row, taken): (u32, u8),
+        members: MemberSet,
+        accept: &dyn Fn(&BatchHeader) -> bool,
+    ) -> Option<Found> {
+        let stripes = (1..).map_while(move |count| narrow::members_beside(members, row, taken, count));
+        let free = stripes.clone().last()?;
+        let blocks = |slot, other| (free.contains(slot) && other == row).then(|| blocks(slot, row))?;
+        let shape = Shape { rotation: None, is_shared: true, is_beside: true, taken };
+        let authentic = |decoded| match decoded {
+            Decoded::Authentic(found) if Shape::of(&found.header) == shape && accept(&found.header) => {
+                Some(found)
+            }
+            _ => None,
+        };
+        let direct = self.direct(&blocks, row).find_map(authentic);
+        direct.or_else(|| self.rebuilt_from(&blocks, row, stripes).find_map(authentic))
     }
 
     /// The headers in `row` that count as written by the pool, whether or not they are part of the chain.
@@ -177,15 +201,24 @@ impl HeaderSearch {
         row: u32,
         memberships: &'a [MemberSet],
     ) -> impl Iterator<Item = Decoded> + 'a {
+        let full = memberships.iter().map(|members| members.intersection(self.slots));
+        let narrow = full.clone().take(1).flat_map(move |members| self.narrow_stripes(members, row));
+        self.rebuilt_from(blocks, row, full.chain(narrow))
+    }
+
+    fn rebuilt_from<'a>(
+        &'a self,
+        blocks: Blocks<'a>,
+        row: u32,
+        stripes: impl Iterator<Item = MemberSet> + 'a,
+    ) -> impl Iterator<Item = Decoded> + 'a {
         // The first bytes tell whether a reconstruction is worth doing.
         let mut beginnings = [0u128; MAX_SLOTS];
         for slot in self.slots.iter() {
             let beginning = blocks(slot, row).and_then(|block| block.first_chunk().copied());
             beginnings[slot.index()] = beginning.map_or(0, u128::from_ne_bytes);
         }
-        let full = memberships.iter().map(|members| members.intersection(self.slots));
-        let narrow = full.clone().take(1).flat_map(move |members| self.narrow_stripes(members, row));
-        full.chain(narrow).flat_map(move |stripe| {
+        stripes.flat_map(move |stripe| {
             let sum = stripe.iter().fold(0, |sum, slot| sum ^ beginnings[slot.index()]);
             stripe.iter().filter_map(move |slot| {
                 BatchHeader::peek_blocks(&(sum ^ beginnings[slot.index()]).to_ne_bytes())?;
@@ -227,6 +260,7 @@ impl HeaderSearch {
                 && self.narrow_stripes(*members, header.first_row).any(|stripe| stripe == header.members)
         };
         (header.kind == BatchKind::Checkpoint || header.acknowledged_through < header.number)
+&& Shape::of(header) == Shape::default()
             && (self.memberships.contains(&header.members) || self.memberships.iter().any(is_narrow_in))
             // Bytes that decoding ignores would still change the checksum that the next header refers to.
             && header.encode().0 == bytes
@@ -238,6 +272,10 @@ impl Decoded {
         let (Self::Authentic(found) | Self::Legacy(found)) = self;
         found.header.layout().data_slot(0) == slot
     }
+}
+
+fn is_first(header: &BatchHeader) -> bool {
+    !Shape::of(header).is_beside
 }
 
 /// The possible member sets of a segment whose members are unknown: all disks that its tier had at some time, or all

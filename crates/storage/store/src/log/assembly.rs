@@ -3,13 +3,13 @@
 use bytes::Bytes;
 
 use gemel_array::Location;
+use gemel_array::geometry::StripeLayout;
 use gemel_array::superblock::MIN_FORMAT;
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::units::{BlockAddress, BlockIdentity};
 
 use super::pending::{DataRun, Item};
 use crate::batch::{BatchHeader, Content, Entry, block_place, header_blocks, put_data_entries, put_entry};
-use crate::mac;
 
 /// A log record that takes effect when its batch is durable.
 pub(super) struct Settling {
@@ -25,6 +25,7 @@ pub(super) struct Settling {
 /// The parts of a batch.
 pub(super) struct Assembly<'a> {
     header: &'a BatchHeader,
+    layout: StripeLayout,
     /// The index in the stripe of the next payload block.
     position: usize,
     pub(super) payload: Vec<Bytes>,
@@ -34,7 +35,7 @@ pub(super) struct Assembly<'a> {
 }
 
 impl<'a> Assembly<'a> {
-    /// Also returns `header`, encoded with the `entries` entries of the MACs, `items` and `runs`, and its checksum.
+    /// Also returns `header`, encoded with `entries` entries (its own first one, `items` and `runs`), and its checksum.
     pub(super) fn of(
         header: &'a BatchHeader,
         entries: usize,
@@ -42,10 +43,16 @@ impl<'a> Assembly<'a> {
         runs: Vec<(usize, DataRun)>,
     ) -> (Self, (Vec<u8>, Crc32)) {
         let (payload, settling) = (Vec::with_capacity(items.len()), Vec::with_capacity(items.len()));
-        let mut assembly =
-            Self { header, position: header_blocks(entries), payload, settling, format: MIN_FORMAT };
+        let mut assembly = Self {
+            header,
+            layout: header.layout(),
+            position: header_blocks(entries),
+            payload,
+            settling,
+            format: MIN_FORMAT,
+        };
         let encoded = header.encode_with(entries, |bytes| {
-            put_entry(bytes, &mac::blank_entry());
+            put_entry(bytes, &header.entries[0]);
             let (mut items, mut done) = (items.into_iter(), 0);
             for (before, run) in runs {
                 items.by_ref().take(before - done).for_each(|item| assembly.add_item(item, bytes));
@@ -93,7 +100,7 @@ impl<'a> Assembly<'a> {
     fn place(&mut self, count: usize) -> Location {
         let BatchHeader { place, first_row, height, .. } = *self.header;
         self.position += count;
-        block_place(self.header.layout(), place.segment, first_row, height, self.position - count)
+        block_place(self.layout, place.segment, first_row, height, self.position - count)
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use gemel_array::geometry::{MAX_SLOTS, StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::superblock::{EXPANSION_FORMAT, LogKey, MIN_FORMAT, Uuid};
+use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Instant;
@@ -18,10 +18,12 @@ use super::assembly::{Assembly, Settling};
 use super::filling::BatchContents;
 use super::heads::{Heads, OpenSegment};
 use super::pending::{Pending, Tracker};
+use super::placement::Placement;
+use super::staging::{Staged, StagedPayload};
 use super::{CLEANING, FOREGROUND, MAX_BATCH_BLOCKS, PROMOTION};
 use crate::batch::{BatchHeader, BatchKind, ENTRIES_IN_FIRST_BLOCK, header_blocks, height};
 use crate::mac::{Authenticator, MAC_ENTRIES};
-use crate::narrow;
+
 use crate::queue::{AppendQueue, SMALL_BLOCKS};
 use crate::root::LogPosition;
 use crate::segments::{SegmentTable, Segments};
@@ -50,6 +52,8 @@ pub(super) struct Chain {
     moves: VecDeque<Pending>,
     promotions: VecDeque<Pending>,
     in_flight: VecDeque<InFlight>,
+    /// The cleaner's head takes nothing else while there is one.
+    staged: Option<Staged>,
 }
 
 /// A batch that has been built but has not settled.
@@ -75,7 +79,9 @@ pub(super) struct Batch {
     pub(super) first_row: u32,
     pub(super) layout: StripeLayout,
     pub(super) stripe: NewStripe,
-    /// The space that it takes: its rows times the segment's data columns.
+    /// If it was staged: the blocks of its header. All others are written already.
+    pub(super) staged_header_blocks: Option<u32>,
+    /// The space that it takes: the rows that it begins, times the segment's data columns.
     pub(super) blocks: u64,
 }
 
@@ -89,12 +95,15 @@ pub(super) struct BatchResources<'a> {
     pub(super) live: MemberSet,
     /// Selects the segments to seal as soon as their successor is named, by head, number and members.
     pub(super) is_left: &'a dyn Fn(usize, SegmentIndex, MemberSet) -> bool,
+    /// Whether the fast tier exists and is redundant.
+    pub(super) is_fast_writable: bool,
     /// Whether the foreground head may take a segment of the fast tier.
     pub(super) has_fast_room: bool,
     /// Selects the volumes whose writes bypass the fast tier.
     pub(super) bypasses: &'a dyn Fn(VolumeId) -> bool,
     pub(super) has_hard_disks: bool,
     pub(super) allows_narrow_stripes: bool,
+    pub(super) allows_dense_format: bool,
     /// Whether a batch of moves beside host writes is limited to [`SHORT_MOVE_BLOCKS`].
     pub(super) has_short_moves: bool,
     /// Free segments that each head has to leave for others.
@@ -125,6 +134,7 @@ impl Chain {
             moves: VecDeque::new(),
             promotions: VecDeque::new(),
             in_flight: VecDeque::new(),
+            staged: None,
         }
     }
 
@@ -147,9 +157,14 @@ impl Chain {
         self.authenticator.clone()
     }
 
-    /// Whether any batch has been built but has not settled.
+    /// Whether any batch has been staged or built, but has not settled.
     pub(super) fn has_batches_in_flight(&self) -> bool {
-        !self.in_flight.is_empty()
+        !self.in_flight.is_empty() || self.is_staging()
+    }
+
+    /// Whether a batch is staged.
+    pub(super) fn is_staging(&self) -> bool {
+        self.staged.is_some()
     }
 
     /// Records that a batch has been written, unless all appends have failed in the meantime.
@@ -180,7 +195,7 @@ impl Chain {
 
     /// Whether nothing is queued or in flight.
     pub(super) fn is_idle(&self) -> bool {
-        self.in_flight.is_empty()
+        !self.has_batches_in_flight()
             && self.appends.is_empty()
             && self.moves.is_empty()
             && self.promotions.is_empty()
@@ -198,7 +213,7 @@ impl Chain {
         let own = self.in_flight.iter().filter(|batch| batch.queue == queue);
         if queue != FOREGROUND {
             let moves = if queue == CLEANING { &self.moves } else { &self.promotions };
-            return !moves.is_empty() && own.count() < max_in_flight;
+            return !moves.is_empty() && own.count() < max_in_flight && !self.is_staging();
         }
         // A seal has no trackers, and nothing waits for it.
         let is_writing = own.clone().any(|batch| !batch.written && !batch.trackers.is_empty());
@@ -215,7 +230,8 @@ impl Chain {
         let moves = self.moves.drain(..).chain(self.promotions.drain(..));
         let waiting = self.appends.drain().into_iter().chain(moves).map(|pending| pending.tracker);
         let flying = self.in_flight.drain(..).flat_map(|batch| batch.trackers);
-        waiting.chain(flying).for_each(|tracker| tracker.complete(Err(error.clone())));
+        let staged = self.staged.take().into_iter().flat_map(|staged| staged.contents.trackers);
+        waiting.chain(flying).chain(staged).for_each(|tracker| tracker.complete(Err(error.clone())));
     }
 
     /// Takes the records of the oldest batch in flight, if its number is at most `through`. The caller applies them and
@@ -256,8 +272,13 @@ impl Chain {
     /// ones were acknowledged. `None` if no segment is available; promotions then fail.
     pub(super) fn build(&mut self, queue: usize, resources: &BatchResources<'_>) -> Option<Batch> {
         let (bulk_in_flight, bypasses) = (self.bulk_in_flight(), resources.bypasses);
+        let is_staging = self.is_staging();
+        let bypasses = |volume| !is_staging && bypasses(volume);
         let is_bypass = queue == FOREGROUND && self.appends.next_volume(bulk_in_flight).is_some_and(bypasses);
         let head = if queue == CLEANING || is_bypass { CLEANING } else { FOREGROUND };
+        if head == CLEANING && is_staging {
+            return None;
+        }
         let writable = self.heads.writable_rows(head, resources);
         let tier = writable.map(|(open, _)| resources.segments.table().tier_of(open.segment_use.segment));
         if queue == PROMOTION && !(tier == Some(Tier::Fast) && resources.has_fast_room) {
@@ -279,7 +300,37 @@ impl Chain {
             CLEANING => contents.take(&mut self.moves, |_| true),
             _ => contents.take(&mut self.promotions, |_| true),
         }
-        Some(self.append((queue, head), open, (contents, bulk_blocks), resources))
+        let placement = Placement::of(open, &contents, resources);
+        Some(self.append(
+            (queue, head),
+            placement,
+            (contents, bulk_blocks),
+            (resources.segments, resources.now),
+        ))
+    }
+
+    /// Whether hosts are writing, and the queued moves are enough for a staged batch.
+    pub(super) fn should_stage(&self) -> bool {
+        !self.is_staging() && self.is_beside_hosts() && self.queued_moves() >= MIN_STAGED_BLOCKS
+    }
+
+    /// Takes the next batch of moves, for its payload to be written before [`Self::join_staged`]. `None` if no segment is
+    /// available.
+    pub(super) fn stage(&mut self, resources: &BatchResources<'_>) -> Option<StagedPayload> {
+        let (open, rows) = self.heads.writable_rows(CLEANING, resources)?;
+        let mut contents = BatchContents::new(rows as usize, data_columns(open.members));
+        contents.take(&mut self.moves, |_| true);
+        Some(self.staged.insert(Staged { placement: Placement::staged(open), contents }).payload())
+    }
+
+    /// Appends the staged batch to the chain, unless all appends have failed in the meantime.
+    pub(super) fn join_staged(&mut self, segments: &Segments, now: Instant) -> Option<Batch> {
+        let Staged { placement, contents } = self.staged.take()?;
+        Some(self.append((CLEANING, CLEANING), placement, (contents, 0), (segments, now)))
+    }
+
+    fn is_beside_hosts(&self) -> bool {
+        self.next_number <= self.last_foreground + RECENT_BATCHES
     }
 
     /// The limits of a batch of `queue` that has up to `rows` rows in `open`.
@@ -293,8 +344,7 @@ impl Chain {
         let tier = resources.segments.table().tier_of(open.segment_use.segment);
         let is_on_hard_disks = resources.has_hard_disks && tier == Tier::Capacity;
         let columns = data_columns(open.members);
-        let is_beside_hosts =
-            queue != FOREGROUND && self.next_number <= self.last_foreground + RECENT_BATCHES;
+        let is_beside_hosts = queue != FOREGROUND && self.is_beside_hosts();
         let max_rows = match (is_beside_hosts, is_on_hard_disks) {
             (true, true) => TALL_ROWS / 2,
             (true, false) if resources.has_short_moves => SHORT_MOVE_BLOCKS / columns,
@@ -305,20 +355,15 @@ impl Chain {
         BatchContents::new(max_rows.min(rows as usize), columns).with_max_blocks(max_blocks)
     }
 
-    /// Appends a batch to the chain, in the segment `open` of `head`.
+    /// Appends a batch to the chain.
     fn append(
         &mut self,
         (queue, head): (usize, usize),
-        open: OpenSegment,
+        placement: Placement,
         (contents, bulk_blocks): (BatchContents, usize),
-        resources: &BatchResources<'_>,
+        (segments, now): (&Segments, Instant),
     ) -> Batch {
-        let may_be_narrow =
-            resources.allows_narrow_stripes && open.has_batch && open.members.is_within(resources.live);
-        let members = match may_be_narrow && header_blocks(contents.entries()) == 1 {
-            true => narrow::members_for(open.members, open.row, 1 + contents.blocks()),
-            false => open.members,
-        };
+        let Placement { open, members, first_row, shape } = placement;
         let columns = data_columns(members);
         let is_alone = self.in_flight.is_empty() && contents.blocks() <= SMALL_BLOCKS;
         self.in_flight.iter_mut().for_each(|batch| batch.is_alone = false);
@@ -326,7 +371,7 @@ impl Chain {
         let batch_height = height(entries, contents.blocks(), columns) as u32;
         let BatchContents { items, runs, trackers, .. } = contents;
         let number = self.next_number;
-        let layout = StripeLayout::new(members, number);
+
         let header = BatchHeader {
             kind: BatchKind::Log,
             pool: self.identity.0,
@@ -334,17 +379,17 @@ impl Chain {
             incarnation: self.incarnation,
             number,
             place: open.segment_use,
-            first_row: open.row,
+            first_row,
             height: batch_height,
             members,
             previous: self.previous,
             acknowledged_through: self.durable,
             heads: self.heads.records(),
-            entries: Vec::new(),
+            entries: vec![shape.entry()],
         };
         let (assembly, (encoded, checksum)) = Assembly::of(&header, entries, items, runs);
         let Assembly { payload, settling: items, format, .. } = assembly;
-        let format = format.max(if members == open.members { MIN_FORMAT } else { EXPANSION_FORMAT });
+        let (format, layout) = (format.max(placement.format()), header.layout());
         let stripe = NewStripe::encoded(self.authenticator.clone(), &header, encoded, payload);
         let segment = open.segment_use.segment;
         self.in_flight.push_back(InFlight {
@@ -353,7 +398,7 @@ impl Chain {
             items,
             trackers,
             queue,
-            began: resources.now,
+            began: now,
             bulk_blocks,
             is_alone,
         });
@@ -363,17 +408,21 @@ impl Chain {
         self.next_number += 1;
         self.previous = checksum;
         self.proven = self.durable;
-        self.heads.advance(head, open, batch_height);
-        resources.segments.note_batch(segment, number);
-        let blocks = u64::from(batch_height) * data_columns(open.members) as u64;
-        Batch { format, number, segment, first_row: open.row, layout, stripe, blocks }
+        self.heads.advance(head, open, &header);
+        segments.note_batch(segment, number);
+        let blocks = u64::from(first_row + batch_height - open.row) * data_columns(open.members) as u64;
+        let staged_header_blocks = shape.rotation.map(|_| header_blocks(entries) as u32);
+        Batch { format, number, segment, first_row, layout, stripe, staged_header_blocks, blocks }
     }
 }
 
+/// Fewer moves take hardly longer to write than a header alone.
+const MIN_STAGED_BLOCKS: usize = 16;
+
 /// The number of queued blocks that justifies starting a batch while another is being written.
 const OVERLAP_BLOCKS: usize = 64;
-/// Maximum blocks, including the header, in a batch of moves while hosts write. Batches settle in order, so host
-/// batches wait behind it.
+/// Maximum blocks, including the header, in a batch of moves that is not staged while hosts write. Batches settle in
+/// order, so host batches wait behind it.
 const CONCURRENT_MOVE_BLOCKS: usize = 96;
 /// The same where saving space matters more than the cleaner's speed: one header block and the moves that it can list.
 /// Moves also stay queued longer, and replace more of the padding in host batches.

@@ -71,7 +71,8 @@ impl BatchContents {
     pub(super) fn pad_with(&mut self, moves: &mut VecDeque<Pending>) {
         if self.records > 0 {
             self.rows = height(self.entries(), self.payloads, self.columns);
-            self.take(moves, is_isolated_move);
+            // They may overtake a staged batch, which a loss must not.
+            self.take(moves, |moves| is_isolated_move(moves) && moves[0].payload.is_some());
         }
     }
 

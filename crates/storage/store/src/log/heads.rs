@@ -7,7 +7,8 @@ use gemel_array::{MemberSet, Tier};
 
 use super::FOREGROUND;
 use super::chain::BatchResources;
-use crate::batch::{HEADS, HeadRecord, SegmentUse};
+use crate::batch::{BatchHeader, HEADS, HeadRecord, SegmentUse};
+use crate::narrow::taken_after;
 use crate::root::HeadPosition;
 use crate::segments::{SegmentState, SegmentTable};
 
@@ -30,6 +31,10 @@ pub(super) struct OpenSegment {
     pub(super) segment_use: SegmentUse,
     pub(super) members: MemberSet,
     pub(super) row: u32,
+    /// The members that are used in the row above, if that is a shared row.
+    pub(super) taken: u8,
+    /// The rotation of the last stripe that this incarnation has written to it.
+    pub(super) rotation: u64,
     /// Whether this incarnation of the log has written to it.
     pub(super) has_batch: bool,
 }
@@ -41,7 +46,9 @@ impl Heads {
             let current = head.current.map(|segment_use| OpenSegment {
                 segment_use,
                 members: segments.get(segment_use.segment).members,
-                row: head.row,
+                row: head.free_row(),
+                taken: head.taken(),
+                rotation: 0,
                 has_batch: false,
             });
             Head { current, next: head.next, next_is_recorded: true }
@@ -52,14 +59,16 @@ impl Heads {
     pub(super) fn positions(&self) -> [HeadPosition; HEADS] {
         self.heads.map(|head| HeadPosition {
             current: head.current.map(|open| open.segment_use),
-            row: head.current.map_or(0, |open| open.row),
+            row: head.current.map_or(0, |open| HeadPosition::row_below(open.row, open.taken)),
             next: head.next,
         })
     }
 
-    /// Records that `head` has appended a batch of `height` rows in `open`, whose header has [`Self::records`].
-    pub(super) fn advance(&mut self, head: usize, open: OpenSegment, height: u32) {
-        self.heads[head].current = Some(OpenSegment { row: open.row + height, has_batch: true, ..open });
+    /// Records that `head` has appended a batch in `open`, whose header has [`Self::records`].
+    pub(super) fn advance(&mut self, head: usize, open: OpenSegment, header: &BatchHeader) {
+        let (row, taken, rotation) =
+            (header.first_row + header.height, taken_after(header), header.rotation());
+        self.heads[head].current = Some(OpenSegment { row, taken, rotation, has_batch: true, ..open });
         self.heads.iter_mut().for_each(|head| head.next_is_recorded = true);
     }
 
@@ -80,8 +89,15 @@ impl Heads {
                 let wanted = members == open.members || !self.heads[head].next_is_recorded;
                 // It was opened while only one of two disks was working.
                 let is_on_one_disk = open.members.width() == 1 && members.width() > 1;
+                // A next segment is released only by passing through it.
+                let holds_fast_tier = !resources.is_fast_writable
+                    && self.heads[head]
+                        .next
+                        .is_some_and(|next| resources.segments.table().tier_of(next.segment) == Tier::Fast);
                 let is_left = self.heads[head].next_is_recorded
-                    && (is_on_one_disk || (resources.is_left)(head, open.segment_use.segment, open.members));
+                    && (is_on_one_disk
+                        || holds_fast_tier
+                        || (resources.is_left)(head, open.segment_use.segment, open.members));
                 let usable = !(is_left && next_is_named)
                     && (lost == MemberSet::EMPTY || (wanted && lost.width() == 1));
                 let left = resources.rows - open.row;
@@ -98,7 +114,8 @@ impl Heads {
             let segment_use = self.heads[head].next.take()?;
             let members = resources.members[resources.segments.table().tier_of(segment_use.segment) as usize];
             resources.segments.open(segment_use.segment, members);
-            self.heads[head].current = Some(OpenSegment { segment_use, members, row: 0, has_batch: false });
+            self.heads[head].current =
+                Some(OpenSegment { segment_use, members, row: 0, taken: 0, rotation: 0, has_batch: false });
         }
     }
 

@@ -15,6 +15,8 @@ mod filling;
 mod heads;
 mod pacing;
 mod pending;
+mod placement;
+mod staging;
 mod writer;
 
 use std::cell::{Cell, RefCell};
@@ -64,6 +66,7 @@ pub(crate) struct Log {
     is_paused: Cell<bool>,
     pacing: Pacing,
     allows_narrow_stripes: Cell<bool>,
+    allows_dense_format: Cell<bool>,
     /// In nanoseconds.
     flush_latency: RefCell<Histogram>,
 }
@@ -96,6 +99,7 @@ impl Log {
             is_paused: Cell::new(false),
             pacing: Pacing::default(),
             allows_narrow_stripes: Cell::new(false),
+            allows_dense_format: Cell::new(false),
             flush_latency: RefCell::default(),
         }
     }
@@ -183,6 +187,16 @@ impl Log {
     /// Sets whether small batches may be written as narrow stripes.
     pub(crate) fn allow_narrow_stripes(&self, is_allowed: bool) {
         self.allows_narrow_stripes.set(is_allowed);
+    }
+
+    /// Sets whether the pool may use shared rows, staged batches and tables with runs.
+    pub(crate) fn allow_dense_format(&self, is_allowed: bool) {
+        self.allows_dense_format.set(is_allowed);
+    }
+
+    /// Whether it may.
+    pub(crate) fn allows_dense_format(&self) -> bool {
+        self.allows_dense_format.get()
     }
 
     /// The pool's MAC key, which checkpoints use too.

@@ -6,6 +6,7 @@
 
 use std::rc::Rc;
 
+use futures::FutureExt;
 use futures::future::{Either, select};
 
 use gemel_array::Tier;
@@ -15,6 +16,7 @@ use gemel_base::units::BLOCK_SIZE;
 
 use super::assembly::{MIN_EXTENT_BLOCKS, Settling};
 use super::chain::{Batch, BatchResources};
+use super::staging::{StagedPayload, header_rows};
 use super::{CLEANING, FOREGROUND, PROMOTION};
 use crate::batch::{Content, Entry};
 use crate::map::MapExtent;
@@ -143,12 +145,21 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
         reserves,
         now,
         is_left: &is_left,
+        is_fast_writable: fast.is_writable,
         has_fast_room: fast.has_room,
         bypasses: &|volume| may_bypass && shared.tiering.is_kept_off(volume),
         has_hard_disks: shared.options.has_hard_disks,
         allows_narrow_stripes: shared.log.allows_narrow_stripes.get(),
+        allows_dense_format: shared.log.allows_dense_format(),
         has_short_moves,
     };
+    // On hard disks, going back to write the header would take as long as writing the payload.
+    let may_stage = resources.allows_dense_format && !resources.has_hard_disks && !shared.tiering.is_on();
+    if queue == CLEANING && may_stage && shared.log.chain.borrow().should_stage() {
+        let Some(payload) = shared.log.chain.borrow_mut().stage(&resources) else { return false };
+        shared.runtime.spawn(Box::pin(write_staged(shared.clone(), payload)));
+        return true;
+    }
     let Some(batch) = shared.log.chain.borrow_mut().build(queue, &resources) else { return false };
     if queue == FOREGROUND {
         shared.log.pacing.spend(batch.blocks, now);
@@ -157,13 +168,31 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
     true
 }
 
+async fn write_staged(shared: Rc<Shared>, payload: StagedPayload) {
+    let array = shared.array.clone();
+    let writing = async move { payload.write(&array).await };
+    if crate::mutant::is(crate::mutant::Mutant::ChainedBeforeStaged) {
+        shared.runtime.spawn(Box::pin(writing.map(drop)));
+    } else if writing.await.is_err() {
+        return;
+    }
+    let joined = shared.log.chain.borrow_mut().join_staged(&shared.segments, shared.runtime.now());
+    if let Some(batch) = joined {
+        shared.log.work.notify();
+        write_batch(shared, batch).await;
+    }
+}
+
 async fn write_batch(shared: Rc<Shared>, batch: Batch) {
     let blocks = batch.blocks;
     add(&shared.statistics.batches, 1);
     add(&shared.statistics.log_blocks, blocks);
     shared.checkpoints.add_log_bytes(blocks * BLOCK_SIZE as u64);
     let columns = batch.stripe.into_columns(&*shared.runtime).await;
-    let write = || shared.array.write_stripe(batch.segment, batch.first_row, batch.layout, columns);
+    let rows = header_rows(batch.layout, batch.staged_header_blocks.unwrap_or(0));
+    let rows = |slot| if batch.staged_header_blocks.is_some() { rows(slot) } else { 0..u32::MAX };
+    let write =
+        || shared.array.write_stripe_part((batch.segment, batch.first_row), batch.layout, columns, rows);
     let written = match shared.array.require_format(batch.format).await {
         Ok(()) => write().await,
         Err(error) => Err(error),

@@ -19,7 +19,8 @@ use crate::batch::{BatchHeader, BatchKind, SegmentUse};
 use crate::headers::{Found, memberships, unverified_first_headers};
 use crate::image::SegmentImage;
 use crate::mac::Authenticator;
-use crate::root::LogPosition;
+use crate::narrow;
+use crate::root::{HeadPosition, LogPosition};
 use crate::segments::{Segment, SegmentState, SegmentTable};
 use crate::stripe::StoredStripe;
 
@@ -114,13 +115,13 @@ impl<'a> Walk<'a> {
             };
             self.rereads = 0;
             self.proven = self.proven.max(header.acknowledged_through);
-            let position = advance(&self.position(), &header, checksum);
             // The first batch of a segment is a full stripe, and later ones may be narrow.
             let known = segments.get(header.place.segment);
             let is_narrow = header.first_row > 0
                 && known.generation == header.place.generation
                 && header.members.is_within(known.members)
                 && !mutant::is(Mutant::NarrowStripeNarrowsSegment);
+            let position = advance(&self.position(), &header, checksum);
             segments.observe(
                 header.place,
                 if is_narrow { known.members } else { header.members },
@@ -142,15 +143,15 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The header of the next batch in the chain. It is either at a head's current row or at the start of a head's next
+    /// The header of the next batch in the chain. It is in a head's shared row, at its first free row, or at the start of a head's next
     /// segment.
     async fn next_header(&mut self, segments: &SegmentTable) -> Result<Option<Found>, RecoveryError> {
         let position = self.position();
         let candidates = position.heads.iter().flat_map(|head| {
-            let current = head.current.map(|segment_use| (segment_use, head.row));
-            [current, head.next.map(|segment_use| (segment_use, 0))]
+            let current = head.current.map(|segment_use| (segment_use, head.free_row(), head.taken()));
+            [current, head.next.map(|segment_use| (segment_use, 0, 0))]
         });
-        for (segment_use, row) in candidates.flatten() {
+        for (segment_use, row, taken) in candidates.flatten() {
             let array = self.array;
             let image = image_of(array, &mut self.images, segment_use.segment.0).await?;
             let accept = |header: &BatchHeader| {
@@ -165,7 +166,8 @@ impl<'a> Walk<'a> {
             let known = (row > 0).then(|| segments.get(segment_use.segment).members);
             let memberships =
                 Vec::from_iter(known.into_iter().chain(memberships(array, segment_use.segment)));
-            if let Some(found) = image.header_at(row, &memberships, accept) {
+            let beside = known.and_then(|members| image.header_beside((row - 1, taken), members, accept));
+            if let Some(found) = beside.or_else(|| image.header_at(row, &memberships, accept)) {
                 if found.is_ambiguous {
                     return Err(RecoveryError::AcknowledgedBatchLost { number: found.header.number });
                 }
@@ -377,7 +379,7 @@ fn advance(position: &LogPosition, header: &BatchHeader, checksum: Crc32) -> Log
             head.row = 0;
         }
         if head.current == Some(header.place) {
-            head.row = header.first_row + header.height;
+            head.row = HeadPosition::row_below(header.first_row + header.height, narrow::taken_after(header));
         }
         head.next = record.next;
     }

@@ -228,8 +228,9 @@ fn the_log_of_an_earlier_release_is_replayed_only_once() {
 /// The other disks in a narrow stripe's row still hold the attacker's blocks.
 #[test]
 pub(super) fn a_narrow_stripe_is_reconstructed_without_the_blocks_beside_it() {
-    for (era, slot) in (0..6).flat_map(|slot| [(Era::Macs, Slot(slot)), (Era::Legacy, Slot(slot))]) {
-        let mut pool = Pool::new(6, 16, 40, StoreOptions::default());
+    let kinds = [(Era::Macs, 6, false), (Era::Legacy, 6, false), (Era::Macs, 7, true)];
+    for ((era, disks, is_dense), slot) in (0..6).flat_map(|slot| kinds.map(|kind| (kind, Slot(slot)))) {
+        let mut pool = Pool::with_format((disks, 16, 40), StoreOptions::default(), is_dense);
         for round in 0..40 {
             let blocks = (0..200).map(|address| data(address, &invisible_difference(round * 200 + address)));
             pool.append(ATTACKER, blocks.collect()).unwrap();
@@ -311,7 +312,8 @@ pub(super) fn a_superblock_needs_the_log_key() {
 
 /// A pool and the contents of its victim.
 pub(super) fn with_victim(disks: u64, options: StoreOptions) -> (Pool, Vec<u8>) {
-    let pool = Pool::new(disks, 16, 120, options);
+    // In format 5, a host can tell where its next batch goes, and any release can have written the pool.
+    let pool = Pool::with_format((disks, 16, 120), options, false);
     pool.write(VICTIM, 0..VICTIM_BLOCKS).unwrap();
     let contents = read(&pool, VICTIM, 0..VICTIM_BLOCKS);
     (pool, contents)

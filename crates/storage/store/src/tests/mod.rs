@@ -2,6 +2,7 @@
 
 mod cache;
 mod compaction;
+mod dense;
 mod forged_rows;
 pub(crate) mod healing;
 mod hostile;

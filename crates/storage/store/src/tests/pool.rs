@@ -42,6 +42,16 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new(disks: u64, rows: u64, segments: u64, options: StoreOptions) -> Self {
+        let is_dense = options.has_narrow_stripes;
+        Self::with_format((disks, rows, segments), options, is_dense)
+    }
+
+    /// Unless it `is_dense`, the pool stays in format 5 until it is reopened.
+    pub(super) fn with_format(
+        (disks, rows, segments): (u64, u64, u64),
+        options: StoreOptions,
+        is_dense: bool,
+    ) -> Self {
         let executor = Executor::new(7);
         let world = executor.world("node");
         let segment_bytes = rows * BLOCK_SIZE as u64;
@@ -54,6 +64,7 @@ impl Pool {
             let disks = disks_of(&media, &world);
             Array::format(&disks, &format, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
             let store = open(&media, &world, &options, &events).await.unwrap();
+            store.allow_dense_format(is_dense);
             for volume in [VOLUME, OTHER] {
                 store.put_volume(volume, Version::default(), b"volume").await.unwrap();
             }

@@ -92,6 +92,10 @@ impl TableStorage for MemoryStorage {
         }
     }
 
+    fn allows_runs(&self) -> bool {
+        true
+    }
+
     fn abandon(&self, table: TableId) {
         self.tables.borrow_mut().remove(&table);
     }

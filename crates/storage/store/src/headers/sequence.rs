@@ -1,0 +1,55 @@
+//! Follows the batches of one segment from its first row.
+//!
+//! Guarantee: the result has no gaps. It ends before the first header that is lost.
+
+use gemel_array::mutant::{self, Mutant};
+
+use super::HeaderSearch;
+use crate::batch::BatchHeader;
+use crate::mutant::{Mutant as OwnMutant, is as is_own};
+use crate::narrow::taken_after;
+use crate::shape::Shape;
+use crate::stripe::Blocks;
+
+type Accept<'a> = &'a dyn Fn(&BatchHeader) -> bool;
+
+impl HeaderSearch {
+    /// The consecutive batches whose headers `accept` accepts. `first_in` finds the first header of a row.
+    pub(crate) fn batches(
+        &self,
+        blocks: Blocks<'_>,
+        first_in: impl Fn(u32, Accept<'_>) -> Option<BatchHeader>,
+        accept: Accept<'_>,
+    ) -> Vec<BatchHeader> {
+        let (mut batches, mut row, mut incarnation) = (Vec::<BatchHeader>::new(), 0, 0);
+        // Beside a narrow stripe there may be a header that an earlier recovery discarded.
+        let is_current = |header: &BatchHeader, incarnation| {
+            header.incarnation >= incarnation || mutant::is(Mutant::NarrowStripeOverOldHeader)
+        };
+        while let Some(first) = first_in(row, &|header| is_current(header, incarnation) && accept(header)) {
+            if !end_row(&mut batches, Shape::of(&first).taken) {
+                break;
+            }
+            (row, incarnation) = (row + first.height, first.incarnation);
+            let members = batches.first().unwrap_or(&first).members;
+            let beside = |last: &BatchHeader| {
+                let is_next = |header: &BatchHeader| header.incarnation == last.incarnation && accept(header);
+                let found =
+                    self.header_beside(blocks, (last.first_row, taken_after(last)), members, &is_next);
+                found.map(|found| found.header)
+            };
+            batches.extend(std::iter::successors(Some(first), beside));
+        }
+        batches
+    }
+}
+
+/// Ends the last row after `taken` members, if it is a shared row. Returns whether all its stripes were found.
+fn end_row(batches: &mut Vec<BatchHeader>, taken: u8) -> bool {
+    let is_discarded = |last: &mut BatchHeader| {
+        Shape::of(last).is_beside && taken_after(last) > taken && !is_own(OwnMutant::DiscardedStripeInRowKept)
+    };
+    while batches.pop_if(is_discarded).is_some() {}
+    batches.last().is_none_or(|last| taken_after(last) >= taken)
+        || is_own(OwnMutant::LostHeaderInRowUnnoticed)
+}

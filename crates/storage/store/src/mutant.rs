@@ -1,0 +1,16 @@
+//! Seeded bugs of the store that its unit tests find. Most of the store's are in `gemel_array::mutant`, whose list is part
+//! of the frozen library.
+
+use gemel_base::mutant::seeded_bugs;
+
+seeded_bugs! {
+    /// A plausible bug in the store.
+    pub enum Mutant {
+        /// A row's stripes count as complete although a header among them is lost.
+        LostHeaderInRowUnnoticed,
+        /// A stripe that a recovery discarded counts as part of its row.
+        DiscardedStripeInRowKept,
+        /// A staged batch joins the chain before its payload is written.
+        ChainedBeforeStaged,
+    }
+}

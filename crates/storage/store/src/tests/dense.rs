@@ -1,0 +1,174 @@
+//! Shared rows and staged batches.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures::future::join;
+
+use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
+use crate::batch::{BatchHeader, BatchKind};
+use crate::image::SegmentImage;
+use crate::mutant::{Mutant, with};
+use crate::shape::Shape;
+use crate::{ScrubReport, StoreOptions, cleaner};
+use gemel_array::superblock::{DENSE_FORMAT, EXPANSION_FORMAT, Uuid};
+use gemel_array::{SegmentIndex, Slot};
+use gemel_base::runtime::Runtime;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress};
+use gemel_disk::Operation;
+use gemel_store_api::BlockStore;
+use gemel_test_support::mutant_search::{self as search, Found};
+use gemel_testkit::disk::SimulatedDisk;
+use gemel_testkit::fault::{Effect, Fault, Frequency};
+use gemel_testkit::medium::SimulatedMedium;
+
+#[test]
+fn lone_writes_share_the_rows_of_a_wide_pool() {
+    let rows_for_80_writes = |is_dense| {
+        let mut pool = Pool::with_format((24, 128, 30), StoreOptions::default(), is_dense);
+        write_alone(&pool, 0..80);
+        let rows = pool.store.shared().log.position().heads[0].free_row();
+        pool.restart();
+        pool.read(0..80);
+        (rows, pool.store.array().format_version())
+    };
+    assert_eq!([true, false].map(rows_for_80_writes), [(12, DENSE_FORMAT), (82, EXPANSION_FORMAT)]);
+}
+
+#[test]
+fn replay_continues_in_the_row_of_a_checkpoint() {
+    for before in 1..8 {
+        let mut pool = Pool::new(12, 16, 40, StoreOptions::default());
+        write_alone(&pool, 0..before);
+        pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        write_alone(&pool, before..10);
+        pool.restart();
+        pool.read(0..10);
+    }
+}
+
+#[test]
+fn any_disk_of_shared_rows_is_rebuilt() {
+    for slot in 0..9 {
+        let mut pool = Pool::new(9, 16, 40, StoreOptions::default());
+        write_alone(&pool, 0..100);
+        pool.block_on(pool.store.array().fail(Slot(slot), "test")).unwrap();
+        pool.read(0..100);
+        let new = SimulatedMedium::new("new", pool.media[0].size_bytes(), 99);
+        let disk = SimulatedDisk::open(&new, pool.world.clone());
+        pool.block_on(pool.store.array().replace(Slot(slot), disk, Uuid([9; 16]), false)).unwrap();
+        pool.media[usize::from(slot)] = new;
+        pool.wait(Duration::from_secs(10));
+        assert!(pool.store.array().is_whole());
+        assert_eq!(scrub(&pool).found, 0);
+        pool.block_on(pool.store.array().fail(Slot((slot + 1) % 9), "test")).unwrap();
+        pool.read(0..100);
+    }
+}
+
+#[test]
+fn the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row() {
+    let mut pool = Pool::new(12, 8, 120, options_with_tree());
+    write_alone(&pool, 0..60);
+    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    let segment = pool.full_segments()[0];
+    let lost = headers(&pool, segment).into_iter().find(|header| Shape::of(header).is_beside).unwrap();
+    destroy(&pool, &lost, [lost.layout().data_slot(0), lost.layout().parity_slot().unwrap()]);
+    assert!(pool.block_on(cleaner::clean(pool.store.shared(), vec![segment])));
+    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    pool.restart();
+    pool.read(0..60);
+}
+
+#[test]
+fn a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery() {
+    let mut pool = Pool::new(12, 16, 40, StoreOptions::default());
+    write_alone(&pool, 0..2);
+    let segment = pool.store.shared().log.position().heads[0].current.unwrap().segment;
+    let torn = headers(&pool, segment).pop().unwrap();
+    assert!(Shape::of(&torn).is_beside);
+    destroy(&pool, &torn, [torn.layout().data_slot(1), torn.layout().parity_slot().unwrap()]);
+    pool.restart();
+    let read = pool.block_on(pool.store.read(VOLUME, BlockAddress(1), 1)).unwrap();
+    assert_eq!(read.concat(), [0; BLOCK_SIZE]);
+    write_alone(&pool, 1..9);
+    assert_eq!(scrub(&pool).found, 0);
+    pool.read(0..9);
+}
+
+#[test]
+fn hosts_do_not_wait_for_the_payload_of_moves() {
+    assert!(longest_write_beside_slow_moves(true) < SLOW / 10);
+    assert!(longest_write_beside_slow_moves(false) > SLOW / 2);
+}
+
+/// Also checks that the moves survive a power cut at the moment when they are acknowledged.
+fn longest_write_beside_slow_moves(is_dense: bool) -> Duration {
+    let mut pool = Pool::with_format((4, 128, 40), StoreOptions::default(), is_dense);
+    pool.write(VOLUME, 0..400).unwrap();
+    let victim = pool.full_segments()[0];
+    // The cleaner's segment is slow below the rows of its first header.
+    let segment = pool.store.shared().log.position().heads[1].current.unwrap().segment;
+    let range = Some(pool.store.array().offset(segment, 20)..pool.store.array().offset(segment, 21));
+    let fault = Fault {
+        operation: Operation::Write,
+        range,
+        frequency: Frequency::Always,
+        effect: Effect::Stall(SLOW),
+    };
+    pool.media.iter().for_each(|medium| medium.inject(fault.clone()));
+    let (is_cleaned, longest) = (Cell::new(false), Cell::new(Duration::ZERO));
+    let host = async {
+        while !is_cleaned.get() {
+            let (began, version) = (pool.world.now(), pool.next_version());
+            pool.store.append(OTHER, version, vec![block(0, version)]).await.unwrap();
+            longest.set(longest.get().max(pool.world.now().since(began)));
+            pool.world.sleep(Duration::from_millis(4)).await;
+        }
+    };
+    pool.block_on(join(host, async {
+        is_cleaned.set(cleaner::clean(pool.store.shared(), vec![victim]).await)
+    }));
+    pool.restart();
+    pool.read(0..400);
+    longest.get()
+}
+
+#[test]
+fn every_own_mutant_is_found() {
+    search::all_are_found("store (shared rows and staging)", &Mutant::ALL, |mutant| {
+        let scenario: fn() = match mutant {
+            Mutant::LostHeaderInRowUnnoticed => the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row,
+            Mutant::DiscardedStripeInRowKept => a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery,
+            Mutant::ChainedBeforeStaged => hosts_do_not_wait_for_the_payload_of_moves,
+        };
+        with(mutant, || Found::by_test(scenario))
+    });
+}
+
+fn write_alone(pool: &Pool, blocks: std::ops::Range<u64>) {
+    blocks.for_each(|address| pool.write(VOLUME, address..address + 1).unwrap());
+}
+
+fn headers(pool: &Pool, segment: SegmentIndex) -> Vec<BatchHeader> {
+    let image = pool.block_on(SegmentImage::read(pool.store.array(), segment)).unwrap();
+    image.batches(&[pool.store.array().live()], |header| header.kind == BatchKind::Log)
+}
+
+/// Corrupts the first row of a batch on two disks.
+fn destroy(pool: &Pool, header: &BatchHeader, slots: [Slot; 2]) {
+    let offset = pool.store.array().offset(header.place.segment, header.first_row);
+    for (slot, start) in slots.into_iter().zip([offset, offset + 512]) {
+        pool.media[slot.index()].rot(start..start + 512);
+    }
+}
+
+fn scrub(pool: &Pool) -> ScrubReport {
+    let mut report = ScrubReport::default();
+    for (segment, _) in pool.store.segments() {
+        report.add(pool.block_on(pool.store.scrub_segment(segment)).unwrap());
+    }
+    report
+}
+
+const SLOW: Duration = Duration::from_millis(200);
