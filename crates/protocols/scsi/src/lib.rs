@@ -25,6 +25,8 @@ pub mod nexuses;
 pub mod operation;
 #[doc(hidden)]
 pub mod plain_read;
+#[doc(hidden)]
+pub mod plain_write;
 pub mod reservation;
 pub mod sense;
 pub mod session;

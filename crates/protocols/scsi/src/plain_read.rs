@@ -64,7 +64,7 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
 
 /// The length of a plain read. A command that fails a check is left to the ordinary path, which reports why.
 fn plain_bytes<D: BlockDevice + 'static>(admitted: &Admitted<D>, command: &Command) -> Option<usize> {
-    let (unit, task, cdb) = (admitted.unit(), &admitted.task, &command.cdb);
+    let (unit, cdb) = (admitted.unit(), &command.cdb);
     // READ (10), (16) or (12), without RDPROTECT, DPO and FUA.
     if !matches!(cdb.opcode(), 0x28 | 0x88 | 0xa8) || cdb.byte(1) & 0xf8 != 0 {
         return None;
@@ -72,15 +72,23 @@ fn plain_bytes<D: BlockDevice + 'static>(admitted: &Admitted<D>, command: &Comma
     let extent = addressed(cdb);
     unit.check_extent(extent).ok()?;
     let bytes = unit.transfer_bytes(cdb, extent.count).ok()?;
-    let is_plain = (1..=MAX_BYTES.min(command.expected_in)).contains(&bytes)
-        && unit.has_device()
+    ((1..=MAX_BYTES.min(command.expected_in)).contains(&bytes) && passes_checks(admitted, cdb))
+        .then_some(bytes)
+}
+
+/// Whether a command can begin at once on this node's device.
+pub(super) fn passes_checks<D: BlockDevice + 'static>(admitted: &Admitted<D>, cdb: &Cdb) -> bool {
+    let (unit, task) = (admitted.unit(), &admitted.task);
+    let may_begin = unit.has_device()
         && !unit.rate_limiter().is_on()
         && unit.is_attached(task.nexus())
         && !unit.is_held(task.nexus(), cdb)
         && task.may_start();
-    is_plain.then(|| unit.watch_space())?;
+    if may_begin {
+        unit.watch_space();
+    }
     // The checks would consume a unit attention.
-    (!unit.has_attention(task.nexus()) && unit.check(&Context::new(task), cdb).is_ok()).then_some(bytes)
+    may_begin && !unit.has_attention(task.nexus()) && unit.check(&Context::new(task), cdb).is_ok()
 }
 
 /// Larger reads are spread over all I/O threads.

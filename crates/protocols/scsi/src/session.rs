@@ -264,7 +264,12 @@ impl<D: BlockDevice + 'static> Admitted<D> {
     pub(super) async fn resume(self, command: Command) -> Option<Response> {
         let context = Context::new(&self.task);
         let outcome = self.unit().run(&context, command).await;
-        self.unit().respond(&context, outcome).or_else(|| self.path.removed())
+        self.respond(&context, outcome)
+    }
+
+    /// The response to a command that was executed here.
+    pub(super) fn respond(&self, context: &Context<'_>, outcome: Outcome) -> Option<Response> {
+        self.unit().respond(context, outcome).or_else(|| self.path.removed())
     }
 }
 

@@ -30,6 +30,12 @@ pub trait BlockDevice {
     }
     /// Writes `data` starting at `address`. Its length is a multiple of the logical block size.
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError>;
+    /// Several [`BlockDevice::write`]s that succeed or fail together. `None` if nothing was written, and each has to be
+    /// done in the ordinary way.
+    #[doc(hidden)]
+    async fn write_together(&self, _writes: &[(u64, &[Bytes])]) -> Option<Result<(), DeviceError>> {
+        None
+    }
     /// Writes the logical block `pattern` to `count` blocks starting at `address`. After a failure, a prefix of the
     /// range may have been written.
     async fn write_same(&self, address: u64, count: u64, pattern: Bytes) -> Result<(), DeviceError>;

@@ -34,6 +34,7 @@ pub mod snapshot;
 mod snapshot_space;
 mod space_wait;
 pub mod statistics;
+mod together;
 pub mod watch;
 
 use std::cell::{Cell, RefCell};

@@ -73,6 +73,10 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
         .await
     }
 
+    async fn write_together(&self, writes: &[(u64, &[Bytes])]) -> Option<Result<(), DeviceError>> {
+        self.put_together(writes).await
+    }
+
     async fn write_same(&self, address: u64, count: u64, pattern: Bytes) -> Result<(), DeviceError> {
         assert_eq!(self.whole_logical_blocks(pattern.len() as u64), 1, "the pattern is one logical block");
         self.run(OperationKind::WriteSame, address, count, async |range| {
@@ -367,7 +371,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         Ok((count > 0).then(|| ByteRange::new(address * logical, end)))
     }
 
-    fn whole_logical_blocks(&self, length_bytes: u64) -> u64 {
+    pub(super) fn whole_logical_blocks(&self, length_bytes: u64) -> u64 {
         let logical = self.shared.logical_block_bytes;
         assert!(length_bytes.is_multiple_of(logical), "{length_bytes} bytes are not whole logical blocks");
         length_bytes / logical

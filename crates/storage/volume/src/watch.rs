@@ -46,13 +46,14 @@ impl Watches {
         });
     }
 
-    /// Call this before appending `writes`, which are in address order. The gaps between them also count as changed.
+    /// Call this before appending `writes`.
     pub(super) fn note(&self, writes: &Writes) {
         match writes {
             Writes::Extent(extent) => self.changes(&extent.blocks()),
+            Writes::Blocks(_) if self.0.borrow().is_empty() => {}
             Writes::Blocks(writes) => {
-                if let (Some(first), Some(last)) = (writes.first(), writes.last()) {
-                    self.changes(&(first.blocks().start..last.blocks().end));
+                for run in writes.chunk_by(|one, next| one.blocks().end == next.blocks().start) {
+                    self.changes(&(run[0].blocks().start..run[run.len() - 1].blocks().end));
                 }
             }
         }

@@ -4,7 +4,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -63,6 +62,7 @@ pub(super) struct Host {
 struct Session {
     incarnation: Rc<Incarnation>,
     units: session::Session<Device>,
+    collecting: transport::Collecting,
     luns: Luns,
     /// The commands that the removal of their LUN has ended.
     removed: RefCell<BTreeSet<u64>>,
@@ -429,6 +429,7 @@ impl Host {
                 incarnation: at,
                 units: session::Session::new(nexus, target, Box::new(luns.clone())),
                 luns,
+                collecting: RefCell::default(),
                 removed: RefCell::default(),
                 is_left: Cell::default(),
                 open: RefCell::default(),
@@ -559,14 +560,8 @@ impl Session {
         if random.below(8) == 0 {
             self.incarnation.world.sleep(micros(random.below(500))).await;
         }
-        let mut execution = Box::pin(transport::execute(task, command, &self.incarnation));
-        poll_fn(|context| {
-            oracle.set_executing(Some(operation.clone()));
-            let polled = execution.as_mut().poll(context);
-            oracle.set_executing(None);
-            polled
-        })
-        .await
+        let execution = transport::execute(task, command, (&self.incarnation, &self.collecting));
+        oracle.execute(vec![operation.clone()], execution).await
     }
 
     /// Sends ABORT TASK. The receiver completes when the node has responded.

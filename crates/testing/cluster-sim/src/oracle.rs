@@ -33,7 +33,7 @@ pub(super) struct Oracle {
     operations: RefCell<Vec<Rc<Operation>>>,
     /// The start time of each service period, by volume.
     services: RefCell<BTreeMap<VolumeId, Vec<u64>>>,
-    executing: RefCell<Option<Rc<Operation>>>,
+    executing: RefCell<Vec<Rc<Operation>>>,
     /// By node and volume: the newest epoch whose promise other members may have seen.
     promised: RefCell<BTreeMap<(usize, VolumeId), u32>>,
     /// The incarnation that served each epoch of each volume.
@@ -168,13 +168,31 @@ impl Oracle {
         self.promised.borrow().get(&(node, volume)).copied().unwrap_or(0)
     }
 
-    /// The command whose execution is being polled.
-    pub(super) fn executing(&self) -> Option<Rc<Operation>> {
+    /// The commands whose execution is being polled.
+    pub(super) fn executing(&self) -> Vec<Rc<Operation>> {
         self.executing.borrow().clone()
     }
 
-    pub(super) fn set_executing(&self, operation: Option<Rc<Operation>>) {
-        *self.executing.borrow_mut() = operation;
+    /// Forgets the epochs of a purged volume whose number is used again.
+    pub(super) fn forget_epochs(&self, volume: VolumeId) {
+        self.promised.borrow_mut().retain(|(_, id), _| *id != volume);
+        self.served.borrow_mut().retain(|(id, _), _| *id != volume);
+    }
+
+    /// Runs `execution` as the work of `operations`: one command, or a batch of them.
+    pub(super) async fn execute<T>(
+        &self,
+        operations: Vec<Rc<Operation>>,
+        execution: impl Future<Output = T>,
+    ) -> T {
+        let mut execution = Box::pin(execution);
+        std::future::poll_fn(|context| {
+            let outer = self.executing.replace(operations.clone());
+            let polled = execution.as_mut().poll(context);
+            self.executing.replace(outer);
+            polled
+        })
+        .await
     }
 
     /// Checks the histories of all sectors.

@@ -1,25 +1,89 @@
-//! Executes a command as the data plane's connections do: a plain read by a plan, where there is one.
+//! Executes a command as the data plane's connections do: a plain read by a plan, where there is one, and plain
+//! writes in batches.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+
+use super::oracle::Operation;
 use super::room::Incarnation;
 use super::unit::Device;
+use gemel_base::runtime::Runtime;
 use gemel_scsi::command::{Command, Response, Status};
 use gemel_scsi::plain_read::PlainRead;
+use gemel_scsi::plain_write::{PlainWrite, WriteBatch, Written};
 use gemel_scsi::session::Admitted;
 use gemel_testkit::planned;
+
+/// The batch that a session's first plain write is collecting.
+pub(super) type Collecting = RefCell<Option<Batch>>;
+
+pub(super) struct Batch {
+    /// Each tag gets a response, or its write back.
+    writes: WriteBatch<Device, oneshot::Sender<WriteOutcome>>,
+    operations: Vec<Rc<Operation>>,
+}
+
+type WriteOutcome = Result<Option<Response>, PlainWrite<Device>>;
 
 pub(super) async fn execute(
     admitted: Admitted<Device>,
     command: Command,
-    node: &Incarnation,
+    (node, collecting): (&Incarnation, &Collecting),
 ) -> Option<Response> {
+    let (admitted, command) = match PlainWrite::start(admitted, command) {
+        Ok(write) => return write_in_batch(write, node, collecting).await,
+        Err(other) => other,
+    };
     let mut read = match PlainRead::start(admitted, &command) {
         Ok(read) => read,
         Err(admitted) => return admitted.execute(command).await,
     };
     let Some(transfer) = read.plan().await else { return read.execute().await };
-    let outcome = planned::transfer(transfer, &*node.world, std::time::Duration::from_micros(30)).await;
+    let outcome = planned::transfer(transfer, &*node.world, Duration::from_micros(30)).await;
     read.finish(&outcome);
     let Ok(done) = outcome else { return read.execute().await };
     node.cluster.count_event("planned reads");
     Some(Response { data_in: done.pieces, data_in_length: read.bytes() as u64, ..Response::of(Status::Good) })
+}
+
+async fn write_in_batch(
+    write: PlainWrite<Device>,
+    node: &Incarnation,
+    collecting: &Collecting,
+) -> Option<Response> {
+    let (sender, outcome) = oneshot::channel();
+    let operations = node.cluster.oracle.executing();
+    match collecting.take() {
+        Some(mut batch) if batch.writes.takes(&write) => {
+            batch.writes.push(write, sender);
+            batch.operations.extend(operations);
+            collecting.replace(Some(batch));
+            node.cluster.count_event("writes that joined a batch");
+        }
+        Some(batch) => {
+            collecting.replace(Some(batch));
+            write_batch(Batch { writes: WriteBatch::of(write, sender), operations }, node).await;
+        }
+        None => {
+            collecting.replace(Some(Batch { writes: WriteBatch::of(write, sender), operations }));
+            node.world.sleep(Duration::from_micros(node.cluster.random.below(1000))).await;
+            write_batch(collecting.take()?, node).await;
+        }
+    }
+    match outcome.await.ok()? {
+        Ok(response) => response,
+        Err(write) => write.execute().await,
+    }
+}
+
+async fn write_batch(batch: Batch, node: &Incarnation) {
+    match node.cluster.oracle.execute(batch.operations, batch.writes.execute()).await {
+        Written::Together(all) => {
+            all.into_iter().for_each(|(response, sender)| drop(sender.send(Ok(response))))
+        }
+        Written::Apart(all) => all.into_iter().for_each(|(write, sender)| drop(sender.send(Err(write)))),
+    }
 }

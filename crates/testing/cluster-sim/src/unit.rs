@@ -332,22 +332,22 @@ impl Device {
         self.period
     }
 
-    /// Records that the currently executing command starts using the device.
+    /// Records that the commands that are executing start using the device.
     fn begin(&self) -> DeviceUse {
-        let operation = self.cluster.oracle.executing();
-        if let Some(operation) = &operation {
+        let operations = self.cluster.oracle.executing();
+        for operation in &operations {
             self.cluster.begin_use(operation, self.volume.id(), self.period);
         }
-        DeviceUse(operation)
+        DeviceUse(operations)
     }
 }
 
 /// A use of the device, until it is dropped.
-struct DeviceUse(Option<Rc<Operation>>);
+struct DeviceUse(Vec<Rc<Operation>>);
 
 impl Drop for DeviceUse {
     fn drop(&mut self) {
-        if let Some(operation) = &self.0 {
+        for operation in &self.0 {
             operation.uses.set(operation.uses.get() - 1);
         }
     }
@@ -373,6 +373,11 @@ impl BlockDevice for Device {
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError> {
         let _use = self.begin();
         self.volume.write(address, data).await
+    }
+
+    async fn write_together(&self, writes: &[(u64, &[Bytes])]) -> Option<Result<(), DeviceError>> {
+        let _use = self.begin();
+        self.volume.write_together(writes).await
     }
 
     async fn write_same(&self, address: u64, count: u64, pattern: Bytes) -> Result<(), DeviceError> {

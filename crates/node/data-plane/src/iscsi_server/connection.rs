@@ -20,6 +20,7 @@ use super::reads::Reads;
 use super::stall_detector::is_stalled_since;
 use super::targets::{Attachment, Device};
 use super::transport::{Instruction, MAX_ITERATIONS};
+use super::writes::Writes;
 use crate::data::pool::Pool;
 use crate::data::volumes::target_port;
 use gemel_iscsi::connection::{CloseReason, Connection, Event, ManagementId};
@@ -41,6 +42,7 @@ pub async fn run<P: Pool>(
         attachment: None,
         requested: None,
         reads: Reads::new(),
+        writes: Writes::new(),
         managements: FuturesUnordered::new(),
         drain: None,
         is_logged_in: false,
@@ -83,6 +85,7 @@ struct ConnectionTask<P: Pool> {
     /// The session that a login has requested, until it is admitted.
     requested: Option<Box<SessionRequest>>,
     reads: Reads<Device<P>>,
+    writes: Writes<Device<P>>,
     managements: FuturesUnordered<LocalBoxFuture<'static, (ManagementId, TaskManagementResult, SideEffect)>>,
     /// Drains the nexus after the connection has ended.
     drain: Option<LocalBoxFuture<'static, ()>>,
@@ -109,7 +112,9 @@ impl<P: Pool> ConnectionTask<P> {
                 // First, so that reads which the host knows to have ended make room in the task set.
                 let has_read = self.reads.poll(context, &mut self.transport);
                 let has_events = self.handle_events(executions, &start);
-                let has_ended = has_read | self.poll_executions(context, executions);
+                // Plain writes arrived before any other write that has yet to begin.
+                let has_written = self.writes.poll(context, &mut self.transport);
+                let has_ended = has_read | has_written | self.poll_executions(context, executions);
                 is_busy |= has_events | has_ended;
                 if !has_events && !has_ended {
                     break;
@@ -120,7 +125,7 @@ impl<P: Pool> ConnectionTask<P> {
                 return Poll::Pending;
             };
             is_busy |= transport.poll_transmit(context);
-            if self.is_over && executions.is_empty() && self.reads.is_empty() {
+            if self.is_over && executions.is_empty() && self.reads.is_empty() && self.writes.is_empty() {
                 if let Some(drain) = &mut self.drain {
                     ready!(drain.as_mut().poll(context));
                     self.drain = None;
@@ -174,16 +179,22 @@ impl<P: Pool> ConnectionTask<P> {
         executions: &FuturesUnordered<F>,
         start: &impl Fn(Arrived<Device<P>>) -> F,
     ) -> bool {
-        let mut any = false;
+        let (mut any, mut has_other_write) = (false, false);
         while let Some(event) = self.transport.poll_event() {
             any = true;
             match event {
                 Event::Command(command) => match &self.attachment {
                     Some(attachment) if !self.is_over => {
                         let load = self.transport.begin_command(&command);
-                        if let Some(other) =
-                            self.reads.start(admit(attachment, command, load), &mut self.transport)
-                        {
+                        let other = self.reads.start(admit(attachment, command, load), &mut self.transport);
+                        // Writes begin in the order of their arrival, because they may overlap.
+                        let other = if has_other_write {
+                            other
+                        } else {
+                            other.and_then(|other| self.writes.start(other))
+                        };
+                        if let Some(other) = other {
+                            has_other_write |= other.0.writes || other.2.expected_in == 0;
                             executions.push(start(other));
                         }
                     }

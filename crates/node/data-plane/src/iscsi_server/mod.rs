@@ -23,6 +23,7 @@ mod targets;
 mod tests;
 mod transfers;
 mod transport;
+mod writes;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;

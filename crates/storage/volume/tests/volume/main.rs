@@ -6,6 +6,7 @@ mod behaviour;
 mod model;
 mod resize;
 mod rollback;
+mod together;
 
 use std::rc::Rc;
 use std::time::Duration;

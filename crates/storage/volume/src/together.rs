@@ -1,0 +1,54 @@
+//! Small writes that arrive together become one append: one version, one message to the replica, one acknowledgement.
+//!
+//! No write waits for another's lock or space. If any would have to wait, nothing is written.
+
+use bytes::Bytes;
+use futures::FutureExt;
+
+use super::Volume;
+use super::blocks::{AppendBuilder, ByteRange, Cursor, Source};
+use super::device::DeviceError;
+use super::range_lock::LockMode;
+use super::statistics::OperationKind;
+use gemel_store_api::extent::Writes;
+use gemel_store_api::{BlockStore, StoreError};
+
+impl<S: BlockStore + 'static> Volume<S> {
+    /// Implements [`BlockDevice::write_together`](super::device::BlockDevice::write_together).
+    pub(super) async fn put_together(&self, writes: &[(u64, &[Bytes])]) -> Option<Result<(), DeviceError>> {
+        let (shared, services) = (&self.shared, &self.shared.services);
+        let (_operation, started) = (shared.gate.enter()?, services.runtime.now());
+        let ranges = self.disjoint_ranges(writes)?;
+        let (mut guards, mut builder) = (Vec::with_capacity(ranges.len()), AppendBuilder::new(ranges.len()));
+        for (range, data) in &ranges {
+            let (blocks, mut source) = (range.blocks(), Source::Data(Cursor::new(data)));
+            builder.push_blocks(blocks.start, blocks.end - blocks.start, &mut source, &services.pool);
+            guards.push(shared.locks.acquire(blocks, LockMode::Shared).now_or_never()?);
+        }
+        let changes = Writes::from(builder.finish());
+        let _prepared = services.store.prepare_writes(shared.id, &changes).now_or_never()?;
+        let result = match self.settle(changes, guards).await {
+            Err(StoreError::OutOfSpace) => return None,
+            result => result.map_err(|error| self.device_error(error, 0)),
+        };
+        shared.gate.thawed().await;
+        let (latency, mut statistics) =
+            (services.runtime.now().since(started), shared.statistics.borrow_mut());
+        for (range, _) in &ranges {
+            statistics.record(OperationKind::Write, range.length(), latency, result.is_err());
+        }
+        Some(result)
+    }
+
+    /// The writes in address order, if they cover whole blocks and do not overlap.
+    fn disjoint_ranges<'a>(&self, writes: &[(u64, &'a [Bytes])]) -> Option<Vec<(ByteRange, &'a [Bytes])>> {
+        let mut ranges = Vec::with_capacity(writes.len());
+        for (address, data) in writes {
+            let count = self.whole_logical_blocks(data.iter().map(|piece| piece.len() as u64).sum());
+            ranges.push((self.range(*address, count).ok()?.filter(|range| range.is_whole())?, *data));
+        }
+        ranges.sort_unstable_by_key(|(range, _)| range.start());
+        let are_disjoint = ranges.windows(2).all(|pair| pair[0].0.blocks().end <= pair[1].0.blocks().start);
+        (are_disjoint && !ranges.is_empty()).then_some(ranges)
+    }
+}
