@@ -10,8 +10,8 @@ use gemel_array::owner::{Expected, Owner, Verdict};
 use gemel_array::superblock::Uuid;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::Version;
-use gemel_cluster::state::ClusterUuid;
-use gemel_cluster::state::recovery::{IDENTITY_FORMAT, Inventory, StoredCopy, StoredVolume};
+use gemel_cluster::state::recovery::{IDENTITY_FORMAT, Inventory, StoredCopy, StoredVolume, VolumeLabel};
+use gemel_cluster::state::{ClusterUuid, Command};
 use gemel_mirror::Coverage;
 use gemel_store::Store;
 use gemel_testkit::medium::MediumCopy;
@@ -135,6 +135,35 @@ pub(super) async fn swap_or_roll_back_pool(cluster: &Rc<Cluster>, node: usize) -
     if cluster.until("the other node runs solo", 60, can_be_lost).await.is_ok() {
         cluster.trace(|| format!("the pool of {} is rolled back", NAMES[node]));
         room.put_pool(&own);
+        room.was_rolled_back.set(true);
     }
     Ok(())
+}
+
+/// A rolled-back pool may hold clones that were purged since, and that keep their origin from being resynced. No node
+/// discards an unknown volume by itself. This follows the runbook, and adopts and deletes them. Returns whether there were any.
+pub(super) async fn discard_unknown_volumes(cluster: &Cluster) -> bool {
+    let mut is_any = false;
+    for node in (0..2).filter(|node| cluster.rooms[*node].was_rolled_back.get()) {
+        let Some(incarnation) = cluster.incarnation(node) else { continue };
+        let state = incarnation.member.state();
+        let stored = incarnation.data().map(|data| data.store.volumes()).unwrap_or_default();
+        for (volume, ..) in stored.into_iter().rev().filter(|(id, ..)| !state.knows_volume(*id)) {
+            let label = VolumeLabel {
+                name: format!("unknown-{}", volume.0).parse().unwrap(),
+                uuid: state.derived_uuid(volume),
+                ..state.label(state.volume_by_id(VOLUMES[0]).unwrap())
+            };
+            // Its epochs begin again.
+            cluster.records.borrow_mut().retain(|(id, _), _| *id != volume);
+            cluster.oracle.forget_epochs(volume);
+            let delete = Command::DeleteVolume { name: label.name.clone(), force: false, deleted_unix_ms: 1 };
+            for command in [Command::AdoptVolume { volume, label, primary: name(node) }, delete] {
+                drop(incarnation.member.propose(command).await);
+            }
+            cluster.count_event("unknown volumes discarded");
+            is_any = true;
+        }
+    }
+    is_any
 }

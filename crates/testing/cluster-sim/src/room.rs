@@ -49,6 +49,8 @@ pub(super) struct Room {
     pub promised: RefCell<BTreeMap<VolumeId, u32>>,
     /// The pool that the node used last, and a generation that the pool had reached.
     pub pool_seen: Cell<Option<(Uuid, u64)>>,
+    /// Whether an older copy has ever replaced its pool.
+    pub was_rolled_back: Cell<bool>,
     incarnation: RefCell<Option<Rc<Incarnation>>>,
 }
 
@@ -109,6 +111,7 @@ impl Room {
             stalled_until: Cell::default(),
             promised: RefCell::default(),
             pool_seen: Cell::default(),
+            was_rolled_back: Cell::default(),
             incarnation: RefCell::default(),
         }
     }

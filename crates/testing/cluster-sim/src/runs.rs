@@ -336,13 +336,18 @@ pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
     }
     let is_well = |volume: &VolumeId| cluster.in_sync(*volume) == 2 && cluster.server(*volume).is_some();
     let has_recovered = || VOLUMES.iter().all(is_well) && network::are_mirrors_connected(cluster);
-    if let Err(problem) = cluster.until("the cluster recovers", 3000, has_recovered).await {
-        // A node refuses a stale pool until it has learned from the others that the pool holds no only copy.
-        let node = (0..2).find(|node| has_refused_pool(cluster, *node)).ok_or(problem)?;
+    let recovery = || cluster.until("the cluster recovers", 3000, has_recovered);
+    let mut outcome = recovery().await;
+    // A node refuses a stale pool until it has learned from the others that the pool holds no only copy.
+    if let Some(node) = (0..2).find(|node| outcome.is_err() && has_refused_pool(cluster, *node)) {
         cluster.kill(node);
         cluster.start(node)?;
-        cluster.until("the cluster recovers", 3000, has_recovered).await?;
+        outcome = recovery().await;
     }
+    if outcome.is_err() && identity::discard_unknown_volumes(cluster).await {
+        outcome = recovery().await;
+    }
+    outcome?;
     upgrade::until_upgraded(cluster).await
 }
 
