@@ -320,8 +320,7 @@ mod tests {
                 flush_group: None,
                 is_encrypted: false,
             };
-            let disk =
-                OpenDisk::new(&engine, OpenFile { file, discard: DiscardMethod::None, cache }, properties);
+            let disk = OpenDisk::new(&engine, OpenFile::new(file, DiscardMethod::None, cache), properties);
             engine.block_on(disk.flush()).unwrap();
             for (length, flushes) in [(4096, 0), (1 << 20, 1), (8192, 0)] {
                 let data = AlignedBuf::copy_of(&vec![(length >> 12) as u8 | 1; length]).freeze();
@@ -348,7 +347,7 @@ mod tests {
                 is_encrypted: false,
             };
             // The ioctl fails on a file, but takes the same way as on a device.
-            let file = OpenFile { file, discard: DiscardMethod::BlockDiscard, cache };
+            let file = OpenFile::new(file, DiscardMethod::BlockDiscard, cache);
             let disk = OpenDisk::new(&engine, file, properties);
             // More than a disk's share of the ring.
             for _ in 0..2000 {

@@ -174,14 +174,24 @@ fn file_system_space(file: &File) -> io::Result<u64> {
 
 /// Whether the file system is known to flush its whole device when any file is synced.
 fn has_shared_flushes(file: &File) -> io::Result<bool> {
+    let magic = file_system(file)?.f_type;
+    Ok(magic == libc::EXT4_SUPER_MAGIC || (magic == libc::XFS_SUPER_MAGIC && !is_realtime(file)?))
+}
+
+/// Whether io_uring may block the thread that submits a transfer. It tries files that can be polled on that thread, and
+/// FUSE then waits for its server.
+pub(super) fn may_block_submission(file: &File) -> bool {
+    file_system(file).is_ok_and(|system| system.f_type == libc::FUSE_SUPER_MAGIC)
+}
+
+fn file_system(file: &File) -> io::Result<libc::statfs64> {
     let mut system = std::mem::MaybeUninit::<libc::statfs64>::uninit();
     // SAFETY: the call fills one statfs, for which there is room.
     if unsafe { libc::fstatfs64(file.as_raw_fd(), system.as_mut_ptr()) } != 0 {
         return Err(io::Error::last_os_error());
     }
     // SAFETY: the call succeeded and has filled it.
-    let magic = unsafe { system.assume_init() }.f_type;
-    Ok(magic == libc::EXT4_SUPER_MAGIC || (magic == libc::XFS_SUPER_MAGIC && !is_realtime(file)?))
+    Ok(unsafe { system.assume_init() })
 }
 
 /// Whether an XFS file keeps its data on the realtime device, which syncing another file does not flush.

@@ -146,7 +146,7 @@ impl Opened {
             is_encrypted: false,
         };
         let cache = Arc::new(WriteCache::new(self.cache_mode));
-        let file = OpenFile { file: self.file, discard: self.discard, cache };
+        let file = OpenFile::new(self.file, self.discard, cache);
         Rc::new(OpenDisk::new(engine, file, properties))
     }
 

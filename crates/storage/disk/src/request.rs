@@ -156,9 +156,15 @@ pub(super) struct OpenFile {
     pub(super) file: std::fs::File,
     pub(super) discard: DiscardMethod,
     pub(super) cache: Arc<WriteCache>,
+    /// Whether io_uring must leave its transfers to kernel workers.
+    pub(super) needs_workers: bool,
 }
 
 impl OpenFile {
+    pub(super) fn new(file: std::fs::File, discard: DiscardMethod, cache: Arc<WriteCache>) -> Self {
+        Self { needs_workers: super::file::may_block_submission(&file), file, discard, cache }
+    }
+
     /// The `RWF_*` flags for a write of `length` bytes.
     pub(super) fn write_flags(&self, length: u64) -> i32 {
         if self.cache.is_bypassed(length) { libc::RWF_DSYNC } else { 0 }

@@ -298,11 +298,8 @@ mod tests {
     #[test]
     fn a_disk_that_hangs_leaves_threads_to_the_others() {
         let open = || {
-            Arc::new(OpenFile {
-                file: tempfile::tempfile().unwrap(),
-                discard: DiscardMethod::None,
-                cache: Arc::new(WriteCache::new(CacheMode::WriteBack)),
-            })
+            let cache = Arc::new(WriteCache::new(CacheMode::WriteBack));
+            Arc::new(OpenFile::new(tempfile::tempfile().unwrap(), DiscardMethod::None, cache))
         };
         let (hung, other) = (open(), open());
         let mut jobs = Jobs::default();

@@ -273,7 +273,7 @@ impl Slot {
             (Work::Flush, _) => opcode::Fsync::new(descriptor).flags(types::FsyncFlags::DATASYNC).build(),
             (Work::Read { .. }, []) => unreachable!("a read always has memory"),
         };
-        entry.flags(flags)
+        entry.flags(if file.file.needs_workers { flags | squeue::Flags::ASYNC } else { flags })
     }
 
     /// Whether the kernel runs it on a worker thread.
