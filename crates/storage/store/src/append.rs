@@ -77,15 +77,17 @@ impl Store {
         Ok(self.submit_holding(records, shared))
     }
 
-    /// Looks up which of the blocks are already allocated, if that may decide whether there is enough space.
+    /// Looks up which of the blocks are already allocated, if space is low. An overwrite that counted as new space could make
+    /// the store refuse other writes until the next merge.
     pub(super) async fn learn_space(
         &self,
         volume: VolumeId,
         written: impl Iterator<Item = Range<u64>> + Clone,
     ) {
         // Loading one region may evict another.
-        for _ in (0..MAX_SPACE_LOOKUPS).filter(|_| self.shared().has_tree()) {
-            let unknown = self.unknown_space(volume, written.clone());
+        for round in (0..MAX_SPACE_LOOKUPS).filter(|_| self.shared().has_tree()) {
+            let margin = if round == 0 { self.shared().space.margin(volume) } else { 0 };
+            let unknown = self.unknown_space(volume, written.clone(), margin);
             if unknown.is_empty() {
                 return;
             }
@@ -106,20 +108,21 @@ impl Store {
         written: impl Iterator<Item = Range<u64>> + Clone,
     ) {
         let lacking =
-            || self.unknown_space(volume, written.clone()).iter().map(|new| new.end - new.start).sum();
+            || self.unknown_space(volume, written.clone(), 0).iter().map(|new| new.end - new.start).sum();
         self.shared().space.wait_for(&self.shared().runtime, volume, lacking).await;
     }
 
-    /// The blocks that may need new space, if there is not enough for all of them.
+    /// The blocks that may need new space, if there is not enough for all of them and `margin` more.
     fn unknown_space(
         &self,
         volume: VolumeId,
         written: impl Iterator<Item = Range<u64>> + Clone,
+        margin: u64,
     ) -> Vec<Range<u64>> {
         let mut unknown: Vec<Range<u64>> = Vec::new();
         let contents = self.shared().contents.borrow();
         let all: u64 = written.clone().map(|blocks| blocks.end - blocks.start).sum();
-        if all == 0 || self.shared().space.admits(volume, all) {
+        if all == 0 || self.shared().space.admits(volume, all + margin) {
             return unknown;
         }
         let Some(state) = contents.volumes.get(&volume) else { return unknown };
@@ -132,7 +135,7 @@ impl Store {
             }
         }
         let blocks: u64 = unknown.iter().map(|blocks| blocks.end - blocks.start).sum();
-        if blocks == 0 || self.shared().space.admits(volume, blocks) { Vec::new() } else { unknown }
+        if blocks == 0 || self.shared().space.admits(volume, blocks + margin) { Vec::new() } else { unknown }
     }
 
     /// Like [`Self::admit`].

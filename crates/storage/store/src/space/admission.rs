@@ -36,6 +36,13 @@ impl<P: PoolState> Space<P> {
         self.verdict(volume, blocks) == Verdict::Yes
     }
 
+    /// The last blocks of the pool or of the volume's quota, which overwrites must not seem to use up.
+    pub(crate) fn margin(&self, volume: VolumeId) -> u64 {
+        let quota =
+            self.quotas.headroom(&self.pool, volume).map(|quota| quota.capacity_bytes / BLOCK_SIZE as u64);
+        self.shape().usable_blocks().min(quota.unwrap_or(u64::MAX)) / 16
+    }
+
     /// Waits, for a bounded time, while only newer reports can tell whether the peer has space for an append, or while
     /// it needs the space of deleted volumes. `lacking` gives its new blocks, or 0 once they are admitted. An append
     /// that follows without yielding sees the same state.

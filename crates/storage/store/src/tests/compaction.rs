@@ -11,6 +11,7 @@ use crate::shared::Shared;
 use crate::{background, checkpoint, checkpointer, compaction};
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_disk::{DiskErrorKind, Operation};
+use gemel_store_api::space::SpaceRule;
 use gemel_testkit::fault::{Effect, Fault};
 
 const VOLUME: VolumeId = VolumeId(1);
@@ -35,6 +36,22 @@ fn back_to_back_checkpoints_do_not_starve_compaction() {
     is_done.set(true);
     assert!(shared.statistics.checkpoints.get() < MAX_CHECKPOINTS, "writes waited until checkpoints ended");
     pool.read(0..1000);
+}
+
+/// After a restart, the store does not know which blocks of a region with holes are allocated.
+#[test]
+fn overwrites_after_a_restart_leave_the_rest_of_a_quota_to_new_writes() {
+    let mut pool = Pool::new(4, 32, 400, options_with_tree());
+    let stored = || (0..4096).filter(|address| address % 64 > 0);
+    pool.write(VOLUME, stored()).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    pool.restart();
+    let before = pool.used_blocks();
+    pool.store.set_space_rule(VOLUME, SpaceRule { quota_bytes: (before + 200) * 4096, reserved_bytes: 0 });
+    pool.store.bind_space(VOLUME, true);
+    stored().take(200).for_each(|address| pool.write(VOLUME, address..address + 1).unwrap());
+    assert_eq!(pool.used_blocks(), before);
+    pool.write(VOLUME, 5000..5200).unwrap();
 }
 
 #[test]
