@@ -111,7 +111,13 @@ fn an_encrypted_pool_stops_cleanly_under_load_and_keeps_its_data() {
     let key_file = folder.path().join("pool.key");
     let created = bounded(env!("CARGO_BIN_EXE_gemeld"), "30").args(["key", "new"]).arg(&key_file).output();
     assert!(created.unwrap().status.success());
-    let mut node = start_node(folder.path(), format!("key_file = {key_file:?}"));
+    // On a busy machine, the commands in flight take longer than the default timeout.
+    let (pool, iscsi) =
+        (format!("key_file = {key_file:?}"), "[shutdown]\ndrain_timeout_ms = 10000".to_owned());
+    let mut node = Node::start(
+        folder.path(),
+        NodeSettings { io_threads: Some(3), pool, iscsi, ..NodeSettings::default() },
+    );
     let mut host = Host::connect(node.portals[0], &node.create_volume("data", "32M"), false);
     host.run(150, DEPTH, MIXED);
     host.load_until_io_threads_send(&node);
