@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use gemel::cluster::state::format::{NEWEST_FORMAT, REPLICATION_FORMAT};
 use gemel::disk::file::Allocation;
 use gemel_load::Endpoint;
 
@@ -34,9 +35,14 @@ const VOLUME_BYTES: u64 = 320 << 20;
 const CPUS: [(&str, usize); 3] = [("a", TARGET_CPU), ("b", LOAD_CPU), ("w", LOAD_CPU)];
 
 fn start(suite: &Suite, folder: &Path, release: Release) -> Result<Cluster> {
-    let cache = if matches!(release, Release::Present) { "\ncache_memory = 0" } else { "" };
+    let (cache, format) = match release {
+        Release::Present => ("\ncache_memory = 0", NEWEST_FORMAT),
+        // The newest that the last release can read.
+        _ => ("", REPLICATION_FORMAT),
+    };
     let settings = ClusterSettings {
         release,
+        format,
         disk_bytes: GIB - TAIL_BYTES,
         hole_bytes: HOLE_BYTES,
         allocation: Allocation::Preallocated,
