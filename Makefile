@@ -71,7 +71,7 @@ bench:
 	scripts/prerequisites.sh bench
 	$(BENCH) e2e -- $(CASES)
 ifneq ($(FULL),)
-	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh cleaning copy scrub unmapped stream replication
+	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh parity cleaning copy scrub unmapped stream replication
 	cargo test --locked -p gemel-store-sim amplification -- --nocapture --include-ignored --test-threads 1
 	$(BENCH) parts -- LZ4
 	for part in 64 16 8; do $(BENCH) map -- $$part || exit 1; done

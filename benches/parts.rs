@@ -3,9 +3,11 @@
 
 use std::hint::black_box;
 
+use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use gemel::array::geometry::StripeLayout;
 use gemel::array::superblock::{LogKey, Uuid};
-use gemel::array::{Location, MemberSet, SegmentIndex, parity};
+use gemel::array::{Location, MemberSet, SegmentIndex, Slot, parity};
 use gemel::base::checksum::{Crc32, Crc32c};
 use gemel::base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel::disk::encrypted::cipher::{Cipher, DataKey};
@@ -67,6 +69,34 @@ fn xor(criterion: &mut Criterion) {
     group.throughput(Throughput::Bytes(source.len() as u64));
     group.bench_function("xor of 64 KiB", |bencher| {
         bencher.iter(|| parity::xor_into(black_box(&mut target), black_box(&source)));
+    });
+}
+
+/// Stripes of 1 MiB of data on eight disks, taken in turn from 256 MiB so that they are not in the processor's cache.
+fn double_parity(criterion: &mut Criterion) {
+    const COLUMN_BYTES: usize = 43 * BLOCK_SIZE;
+    let layout = StripeLayout::double(MemberSet::first(8), 6);
+    let column = |number: usize| vec![Bytes::from(vec![number as u8 | 1; COLUMN_BYTES])];
+    let stripes = Vec::from_iter((0..256).map(|_| Vec::from_iter((0..8).map(column))));
+    let (mut next, mut target) = (stripes.iter().cycle(), vec![0; COLUMN_BYTES]);
+    let mut group = criterion.benchmark_group("double parity");
+    group.throughput(Throughput::Bytes(6 * COLUMN_BYTES as u64));
+    group.bench_function("P and Q", |bencher| {
+        bencher.iter(|| {
+            let data = &next.next().expect("the iterator cycles")[..6];
+            layout
+                .parity_slots()
+                .for_each(|slot| gemel_array::parity::for_slot(layout, slot, black_box(&mut target), data));
+        });
+    });
+    group.bench_function("two data columns", |bencher| {
+        bencher.iter(|| {
+            let columns = next.next().expect("the iterator cycles");
+            let read = |slot: Slot| (slot.0 > 1).then(|| &columns[slot.index()][0]);
+            [0, 1].map(|lost| {
+                gemel_array::parity::reconstruct((layout, Slot(lost)), read, black_box(&mut target), |_| true)
+            })
+        });
     });
 }
 
@@ -189,5 +219,5 @@ fn batch_of(blocks: u64) -> BatchHeader {
     }
 }
 
-criterion_group!(parts, checksums, encryption, compression, xor, codec, map, batches);
+criterion_group!(parts, checksums, encryption, compression, xor, double_parity, codec, map, batches);
 criterion_main!(parts);

@@ -17,8 +17,6 @@ mod node;
 mod pair;
 #[path = "../tests/support/platform/mod.rs"]
 mod platform;
-#[path = "../tests/support/ports/mod.rs"]
-mod ports;
 #[path = "../tests/support/service/mod.rs"]
 mod service;
 
@@ -26,6 +24,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use futures::future::join_all;
+use gemel_counterparts::ports;
 use gemel_counterparts::web;
 use gemel_csi::proto::controller_client::ControllerClient;
 use gemel_csi::proto::node_client::NodeClient;

@@ -8,8 +8,6 @@
 mod cluster;
 #[path = "../tests/support/node/mod.rs"]
 mod node;
-#[path = "../tests/support/ports/mod.rs"]
-mod ports;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -19,6 +17,7 @@ use gemel::iscsi::initiator::{Command, Event, LoginSettings};
 use gemel::rpc::management::management_client::ManagementClient;
 use gemel::rpc::management::*;
 use gemel_counterparts::initiator::{Session, read_command, write_command};
+use gemel_counterparts::ports;
 use gemel_scsi::target::lun_field;
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};

@@ -1,7 +1,8 @@
 #!/bin/sh
 # Writes a stopped node, with its disks and state, to tests/system/fixtures/NAME.tar.gz. tests/system/pool_expansion.rs
-# opens these. Usage: pool-fixture.sh PROGRAMS NAME [grown|forged]
+# opens these. Usage: pool-fixture.sh PROGRAMS NAME [grown|double|forged]
 # PROGRAMS is the folder with a release's gemeld and gemel. With `grown`, the pool also gets a fifth disk and a fast tier.
+# With `double`, both tiers are then converted to double parity.
 # With `forged`, a host writes blocks that turn parity into headers, and the node is killed, so that its log must be replayed.
 set -eu
 programs=$(realpath "$1")
@@ -39,7 +40,7 @@ gemel volume create data --size 4M
 fill first 1024
 gemel snapshot create data@first
 fill second 1024
-if [ "${3:-}" = grown ]; then
+if [ "${3:-}" = grown ] || [ "${3:-}" = double ]; then
     truncate -s 40M disk-4 disk-5 disk-6
     gemel pool expand "$folder/disk-4" --yes
     gemel pool expand "$folder/disk-5" "$folder/disk-6" --fast --yes
@@ -47,6 +48,13 @@ if [ "${3:-}" = grown ]; then
     gemel volume create cold --size 1M --tier capacity
     gemel volume set data --tier fast
     sleep 3
+fi
+if [ "${3:-}" = double ]; then
+    truncate -s 40M disk-7 disk-8 disk-9
+    gemel pool expand "$folder/disk-7" --parity 2 --yes
+    gemel pool expand "$folder/disk-8" "$folder/disk-9" --fast --parity 2 --yes
+    until gemel pool show | grep -q "any two disks"; do sleep 0.2; done
+    gemel volume create narrow --size 1M --tier capacity
 fi
 signal=TERM
 if [ "${3:-}" = forged ]; then

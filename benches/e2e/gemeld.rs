@@ -26,6 +26,8 @@ const MIN_MAP_MEMORY_BYTES: u64 = 1 << 20;
 
 /// What differs between nodes.
 pub struct Shape {
+    pub disks: usize,
+    pub parity: u8,
     pub disk_gib: u64,
     /// Another release's `gemeld`.
     pub program: Option<PathBuf>,
@@ -38,6 +40,8 @@ pub struct Shape {
 impl Default for Shape {
     fn default() -> Self {
         Self {
+            disks: 4,
+            parity: 1,
             disk_gib: 1,
             program: None,
             io_threads: 1,
@@ -60,11 +64,12 @@ impl Site {
         let initial = pool_settings(0)?;
         let key = if shape.is_encrypted { create_key(folder)? } else { String::new() };
         let cache = if shape.program.is_none() {
-            format!("cache_memory = {}", shape.cache_bytes)
+            format!("cache_memory = {}\nparity = {}", shape.cache_bytes, shape.parity)
         } else {
             String::new()
         };
         let settings = NodeSettings {
+            disks: shape.disks,
             program: shape.program.clone(),
             disk_bytes: shape.disk_gib * GIB - TAIL_BYTES,
             hole_bytes: HOLE_BYTES,

@@ -7,8 +7,9 @@ use crate::case::{
 };
 use crate::report::{CPU_US, Figure, IOPS, ORDERING_PERCENT, ORDERING_US, P99_US, READ_PERCENT, Report};
 use crate::variants::{
-    ALONE, BESIDE_BULK, DEGRADED, DISK_GONE, ENCRYPTED_ONE_THREAD, ENCRYPTED_TWO_THREADS, FAIRNESS, HEALTHY,
-    MANY_VOLUMES, NO_VOLUMES, ONE_THREAD, THREADS, TWO_THREADS, TWO_THREADS_BEFORE, VOLUMES,
+    ALONE, BESIDE_BULK, DEGRADED, DISK_GONE, DOUBLE_PARITY, ENCRYPTED_ONE_THREAD, ENCRYPTED_TWO_THREADS,
+    FAIRNESS, HEALTHY, MANY_VOLUMES, NO_VOLUMES, ONE_THREAD, PARITY, SINGLE_PARITY, THREADS, TWO_DISKS_GONE,
+    TWO_THREADS, TWO_THREADS_BEFORE, VOLUMES,
 };
 use crate::{aged, cache, gemeld, pair, raw, tgtd};
 
@@ -96,6 +97,16 @@ pub fn evaluate(report: &Report) -> Vec<Row> {
             "1 MiB read with a disk gone, to healthy",
             rate(DEGRADED.name, DISK_GONE, HEALTHY),
             &[(READ_1M, 0.7, Some(0.85))],
+        ),
+        row(
+            "1 MiB write with double parity, to single",
+            rate(PARITY.name, DOUBLE_PARITY, SINGLE_PARITY),
+            &[(WRITE_1M, 0.9, None)],
+        ),
+        row(
+            "1 MiB read with two disks gone, to healthy",
+            rate(PARITY.name, TWO_DISKS_GONE, DOUBLE_PARITY),
+            &[(READ_1M, 0.5, None)],
         ),
         row(
             "1,000 idle volumes, to none",

@@ -18,8 +18,6 @@ mod goals;
 mod node;
 mod pair;
 mod plot;
-#[path = "../../tests/support/ports/mod.rs"]
-mod ports;
 mod profile;
 mod raw;
 mod replication;
@@ -40,6 +38,7 @@ use std::process::ExitCode;
 use std::str::FromStr;
 
 use gemel_counterparts::initiator as session;
+use gemel_counterparts::ports;
 use gemel_counterparts::process::{self, LOAD_CPU, TARGET_CPU};
 use selection::Selection;
 use suite::{Group, Suite};
@@ -61,6 +60,7 @@ const DEFAULT_GROUPS: &[Group] = &[
 /// The groups that run only by name.
 const OTHER_GROUPS: &[Group] = &[
     fresh::GROUP,
+    variants::PARITY,
     cleaning::GROUP,
     copy::GROUP,
     scrub::GROUP,

@@ -1,4 +1,4 @@
-//! The groups that compare a small node with a variant of itself: with a disk gone, with idle volumes, with a bulk
+//! The groups that compare a small node with a variant of itself: with a disk gone, with double parity, with idle volumes, with a bulk
 //! writer, and with more threads.
 
 use std::path::Path;
@@ -11,6 +11,8 @@ use crate::{Result, process};
 
 pub const DEGRADED: Group =
     Group { name: "degraded", cases: &[READ_1M, RANDOM_READ_32], space_gib: || Ok(8), run: degraded };
+pub const PARITY: Group =
+    Group { name: "parity", cases: &[READ_1M, WRITE_1M, RANDOM_WRITE_1], space_gib: || Ok(23), run: parity };
 pub const VOLUMES: Group =
     Group { name: "volumes", cases: &[RANDOM_WRITE_32], space_gib: || Ok(8), run: volumes };
 pub const FAIRNESS: Group =
@@ -25,6 +27,9 @@ pub const THREADS: Group = Group {
 /// The names of the targets.
 pub const HEALTHY: &str = "healthy";
 pub const DISK_GONE: &str = "disk-gone";
+pub const SINGLE_PARITY: &str = "single-parity";
+pub const DOUBLE_PARITY: &str = "double-parity";
+pub const TWO_DISKS_GONE: &str = "two-disks-gone";
 pub const NO_VOLUMES: &str = "idle-volumes-0";
 pub const MANY_VOLUMES: &str = "idle-volumes-1000";
 pub const ALONE: &str = "alone";
@@ -44,6 +49,19 @@ fn degraded(suite: &mut Suite, folder: &Path) -> Result<()> {
     site.node.administer(&["disk", "fail", &site.node.disk_path(1).display().to_string()]);
     suite.settle(&degraded.processes())?;
     suite.compare(DEGRADED.cases, &mut [&mut healthy, &mut degraded])
+}
+
+/// All pools have six data disks.
+fn parity(suite: &mut Suite, folder: &Path) -> Result<()> {
+    let shape = |parity| Shape { disks: 6 + usize::from(parity), parity, ..Shape::default() };
+    let (_site, mut single) = start(suite, folder, SINGLE_PARITY, &shape(1))?;
+    let (_site, mut double) = start(suite, folder, DOUBLE_PARITY, &shape(2))?;
+    let (site, mut degraded) = start(suite, folder, TWO_DISKS_GONE, &shape(2))?;
+    for disk in [1, 4] {
+        site.node.administer(&["disk", "fail", &site.node.disk_path(disk).display().to_string()]);
+    }
+    suite.settle(&degraded.processes())?;
+    suite.compare(PARITY.cases, &mut [&mut single, &mut double, &mut degraded])
 }
 
 fn volumes(suite: &mut Suite, folder: &Path) -> Result<()> {

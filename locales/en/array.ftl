@@ -15,6 +15,8 @@ superblock-damaged = the superblock is damaged
 ## Formatting and opening a pool
 
 array-disk-count-invalid = a pool must have 1 to { $max } disks, not { $count }
+array-double-parity-disks = double parity needs at least { $min } disks, and the pool would have { $count }
+array-double-parity-fast-disks = a fast tier with double parity needs at least { $min } disks, and this one would have { $count }
 array-disk-too-small = disk { $path } is too small: it has { $bytes } bytes, and this segment size requires at least { $needed }
 array-disk-not-blank = disk { $path }: { $reason }; to destroy its contents, format it with --force
 array-no-pool = none of the disks belongs to a pool ({ $disks }); format them first
@@ -27,7 +29,7 @@ array-disks-outdated = { $count ->
         [one] disk { $paths } is an older copy of a pool disk
        *[other] disks { $paths } are older copies of pool disks
     }, and parity cannot make up for that. Reconnect the current disks and restart
-array-one-of-two-disks = only one of the pool's two disks was found, and it has no record that the other one failed, so its data may be stale. Connect the other disk and restart
+array-one-of-two-disks = only half of the pool's disks were found, and they have no record that the others failed, so their data may be stale. Connect the other disks and restart. If those failed while this node was off, run `gemeld accept-pool`
 array-not-last-used-pool = the disks hold pool { $found }, but this node last used pool { $pool }
 array-pool-older-copy = the disks hold an older copy of this node's pool
 
@@ -54,6 +56,7 @@ array-file-system-full = the file system that holds disk { $slot } ({ $path }) i
 array-writes-unblocked = writes to disk { $slot } ({ $path }) are no longer waiting for space
 next-failure-offline = the pool is offline
 next-failure-survived = the pool survives the failure of any one disk in use
+next-failure-two-survived = the pool survives the failure of any two disks in use
 next-failure-any-disk = another disk failure would take the pool offline
 next-failure-capacity-disk = the failure of an intact capacity disk would take the pool offline, but that of a fast disk would not
 next-failure-fast-disk = the failure of an intact fast disk would take the pool offline, but that of a capacity disk would not
@@ -66,7 +69,7 @@ array-rebuild-in-progress = another disk is being rebuilt; wait for the rebuild 
 array-replacement-too-small = disk { $path } is too small: it has { $bytes } bytes, and the pool requires { $needed }
 array-replacement-not-blank = disk { $path }: { $reason }; to destroy its contents, use --force
 array-disk-join-failed = the pool went offline, or the disk failed while it was being added
-array-disk-joined = disk { $path } was added to slot { $slot } of the pool. New writes are fully redundant, and existing data is being rebuilt onto it
+array-disk-joined = disk { $path } was added to slot { $slot } of the pool. It takes part in new writes, and existing data is being rebuilt onto it
 array-disk-rejoined = disk { $path } is back in slot { $slot } of the pool. The writes that it missed are being rebuilt
 array-spare-used = spare disk { $path } replaced disk { $slot }, which is out of service. If it was the only spare, add another one
 array-spare-unusable = spare disk { $path } cannot replace disk { $slot }: { $error }. Replace the disk

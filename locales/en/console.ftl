@@ -336,6 +336,7 @@ console-tier = Tier
 console-capacity-tier = capacity tier
 console-fast-tier = fast tier
 console-expansion-force = Erase disks that are not blank
+console-expansion-double-parity = Convert to double parity, which takes one of the new disks
 console-show-plan = Show the plan
 console-expansion-plan = Plan for the pool on node { $node }
 console-erase-disks-warning = All data on the new disks will be permanently erased.

@@ -65,3 +65,5 @@ volume-name-list = { $count ->
 }
 volume-name-list-truncated = volumes { $names } and { $more } more
 node-holds-only-copy = node { $node } has the only up-to-date copy of { $volumes }
+parity-too-few-disks = double parity needs at least { $min } disks, not { $count }
+parity-too-few-fast-disks = with double parity, a fast tier needs at least { $min } disks, not { $count }

@@ -24,6 +24,9 @@ expansion-adds-disks = add to the pool: { $paths }
 expansion-adds-fast-disks = add to the fast tier: { $paths }
 expansion-erases-disks = any data on these disks is destroyed
 expansion-disks = disks: from { $from } to { $to }
+expansion-parity = parity disks: from { $from } to { $to }
+expansion-converts = the tier survives the loss of any two disks once all its data is converted, and of one until then
+expansion-leaves-fast-parity = the fast tier is converted separately: `gemel pool expand --fast DISK --parity 2`
 expansion-capacity = capacity: from { $from } to { $to }, available at once
 expansion-capacity-unchanged = capacity: { $size }, unchanged
 expansion-fast-disks = fast disks: from { $from } to { $to }
@@ -39,6 +42,14 @@ expansion-is-permanent = volumes stay online and keep their redundancy; the expa
 pool-note-limits-mirroring = the pool on node { $node } limits mirrored volumes to { $capacity }: expand it with `gemel pool expand DISK… --node { $node }`
 pool-note-restripe = restriping: { $percent } % of { $total }
 pool-note-restripe-estimate = restriping: { $percent } % of { $total }, { $rate }/s, about { $left } left
+pool-note-double-parity = double parity: { $count ->
+        [0] no more disks may fail
+        [one] one more disk may fail
+       *[other] any two disks may fail
+    }
+pool-note-double-parity-not-fast = double parity, except on the fast tier: convert it with `gemel pool expand --fast DISK --parity 2`
+pool-note-double-parity-fast-only = double parity on the fast tier only: convert the other disks with `gemel pool expand DISK --parity 2`
+pool-note-converting = converting to double parity: the data that is left still has only one
 pool-note-fast-tier = fast tier: { $used } of { $capacity } used, no reads yet
 pool-note-fast-tier-hit-rate = fast tier: { $used } of { $capacity } used, hit rate { $percent } %
 pool-note-fast-tier-suspended = fast tier suspended: it lacks redundancy, so new writes and its data go to the capacity tier

@@ -31,5 +31,7 @@ store-map-compacting = a snapshot that this node deleted while it ran solo must 
 
 store-expanded = the pool was expanded. It has { $disks } disks now, and its new space can be used at once
 store-restriped = all data is striped across the pool's { $disks } disks
+store-double-parity = the pool has double parity now; { $next }
+store-fast-double-parity = the fast tier has double parity now; { $next }
 store-fast-tier-suspended = the fast tier has lost its redundancy. Writes go to the other disks, which is slower, and its data is being moved there. Replace the fast disk
 store-fast-tier-resumed = the fast tier is in use again

@@ -15,6 +15,8 @@ superblock-damaged = le superbloc est endommagé
 ## Formatage et ouverture d’un pool
 
 array-disk-count-invalid = un pool doit avoir de 1 à { $max } disques, et non { $count }
+array-double-parity-disks = la double parité demande au moins { $min } disques, et le pool en aurait { $count }
+array-double-parity-fast-disks = un niveau rapide à double parité demande au moins { $min } disques, et celui-ci en aurait { $count }
 array-disk-too-small = le disque { $path } est trop petit : il a { $bytes } octets, et cette taille de segment en exige au moins { $needed }
 array-disk-not-blank = disque { $path } : { $reason } ; pour détruire son contenu, le formater avec --force
 array-no-pool = aucun des disques n’appartient à un pool ({ $disks }) ; les formater d’abord
@@ -27,7 +29,7 @@ array-disks-outdated = { $count ->
         [one] le disque { $paths } est une copie ancienne d’un disque du pool
        *[other] les disques { $paths } sont des copies anciennes de disques du pool
     }, et la parité ne peut pas le compenser. Rebrancher les disques actuels, puis redémarrer
-array-one-of-two-disks = un seul des deux disques du pool a été trouvé, et il n’indique aucune panne de l’autre : ses données sont peut-être périmées. Brancher l’autre disque, puis redémarrer
+array-one-of-two-disks = la moitié seulement des disques du pool a été trouvée, et ils n’indiquent aucune panne des autres : leurs données sont peut-être périmées. Brancher les autres disques, puis redémarrer. S’ils sont tombés en panne pendant l’arrêt de ce nœud, lancer `gemeld accept-pool`
 array-not-last-used-pool = les disques contiennent le pool { $found }, mais ce nœud utilisait le pool { $pool }
 array-pool-older-copy = les disques contiennent une copie ancienne du pool de ce nœud
 
@@ -54,6 +56,7 @@ array-file-system-full = le système de fichiers qui contient le disque { $slot 
 array-writes-unblocked = les écritures sur le disque { $slot } ({ $path }) n’attendent plus d’espace
 next-failure-offline = le pool est hors ligne
 next-failure-survived = le pool supporte la panne de n’importe lequel des disques en service
+next-failure-two-survived = le pool supporte la panne de deux des disques en service, quels qu’ils soient
 next-failure-any-disk = une autre panne de disque mettrait le pool hors ligne
 next-failure-capacity-disk = la panne d’un disque de capacité intact mettrait le pool hors ligne, mais pas celle d’un disque rapide
 next-failure-fast-disk = la panne d’un disque rapide intact mettrait le pool hors ligne, mais pas celle d’un disque de capacité
@@ -66,7 +69,7 @@ array-rebuild-in-progress = un autre disque est en reconstruction ; attendre qu�
 array-replacement-too-small = le disque { $path } est trop petit : il a { $bytes } octets, et le pool en exige { $needed }
 array-replacement-not-blank = disque { $path } : { $reason } ; pour détruire son contenu, utiliser --force
 array-disk-join-failed = le pool est passé hors ligne, ou le disque est tombé en panne pendant son ajout
-array-disk-joined = le disque { $path } a été ajouté à l’emplacement { $slot } du pool. Les nouvelles écritures sont entièrement redondantes, et les données existantes y sont en cours de reconstruction
+array-disk-joined = le disque { $path } a été ajouté à l’emplacement { $slot } du pool. Il reçoit les nouvelles écritures, et les données existantes y sont en cours de reconstruction
 array-disk-rejoined = le disque { $path } est de retour à l’emplacement { $slot } du pool. Les écritures qu’il a manquées sont en cours de reconstruction
 array-spare-used = le disque de secours { $path } a remplacé le disque { $slot }, qui est hors service. Si c’était le seul disque de secours, en ajouter un autre
 array-spare-unusable = le disque de secours { $path } ne peut pas remplacer le disque { $slot } : { $error }. Remplacer le disque

@@ -336,6 +336,7 @@ console-tier = Niveau
 console-capacity-tier = niveau capacitif
 console-fast-tier = niveau rapide
 console-expansion-force = Effacer les disques qui ne sont pas vierges
+console-expansion-double-parity = Passer à la double parité, qui prend l’un des nouveaux disques
 console-show-plan = Afficher le plan
 console-expansion-plan = Plan pour le pool du nœud { $node }
 console-erase-disks-warning = Toutes les données des nouveaux disques seront définitivement effacées.

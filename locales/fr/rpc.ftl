@@ -24,6 +24,9 @@ expansion-adds-disks = ajouter au pool : { $paths }
 expansion-adds-fast-disks = ajouter au niveau rapide : { $paths }
 expansion-erases-disks = toutes les données de ces disques sont détruites
 expansion-disks = disques : de { $from } à { $to }
+expansion-parity = disques de parité : de { $from } à { $to }
+expansion-converts = le niveau supporte la perte de deux disques quelconques une fois toutes ses données converties, et d’un seul jusque-là
+expansion-leaves-fast-parity = le niveau rapide se convertit séparément : `gemel pool expand --fast DISK --parity 2`
 expansion-capacity = capacité : de { $from } à { $to }, disponible immédiatement
 expansion-capacity-unchanged = capacité : { $size }, inchangée
 expansion-fast-disks = disques rapides : de { $from } à { $to }
@@ -39,6 +42,14 @@ expansion-is-permanent = les volumes restent en ligne et gardent leur redondance
 pool-note-limits-mirroring = le pool du nœud { $node } limite les volumes en miroir à { $capacity } : l’agrandir avec `gemel pool expand DISK… --node { $node }`
 pool-note-restripe = redistribution des données : { $percent } % de { $total }
 pool-note-restripe-estimate = redistribution des données : { $percent } % de { $total }, { $rate }/s, encore { $left } environ
+pool-note-double-parity = double parité : { $count ->
+        [0] plus aucun disque ne peut tomber en panne
+        [one] un disque de plus peut tomber en panne
+       *[other] deux disques quelconques peuvent tomber en panne
+    }
+pool-note-double-parity-not-fast = double parité, sauf sur le niveau rapide : le convertir avec `gemel pool expand --fast DISK --parity 2`
+pool-note-double-parity-fast-only = double parité sur le niveau rapide seulement : convertir les autres disques avec `gemel pool expand DISK --parity 2`
+pool-note-converting = conversion en double parité : les données restantes n’en ont encore qu’une
 pool-note-fast-tier = niveau rapide : { $used } utilisés sur { $capacity }, aucune lecture pour l’instant
 pool-note-fast-tier-hit-rate = niveau rapide : { $used } utilisés sur { $capacity }, { $percent } % des lectures servies
 pool-note-fast-tier-suspended = niveau rapide suspendu : il n’est plus redondant, donc les nouvelles écritures et ses données vont sur le niveau capacitif

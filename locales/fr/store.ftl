@@ -31,5 +31,7 @@ store-map-compacting = un instantané que ce nœud a supprimé lorsqu’il fonct
 
 store-expanded = le pool a été agrandi. Il compte maintenant { $disks } disques, et son nouvel espace est utilisable immédiatement
 store-restriped = toutes les données sont réparties sur les { $disks } disques du pool
+store-double-parity = le pool a maintenant une double parité ; { $next }
+store-fast-double-parity = le niveau rapide a maintenant une double parité ; { $next }
 store-fast-tier-suspended = le niveau rapide a perdu sa redondance. Les écritures vont sur les autres disques, ce qui est plus lent, et ses données y sont déplacées. Remplacer le disque rapide
 store-fast-tier-resumed = le niveau rapide est de nouveau utilisé

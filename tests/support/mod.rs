@@ -1,6 +1,5 @@
 //! Helpers of the system tests. The benchmarks include some of them by path.
 
-pub mod browser;
 pub mod cluster;
 pub mod demo;
 pub mod guest;
@@ -10,7 +9,6 @@ pub mod linux_host;
 pub mod node;
 pub mod pair;
 pub mod platform;
-pub mod ports;
 pub mod service;
 pub mod site;
 pub mod visit;

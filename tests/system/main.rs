@@ -25,6 +25,7 @@ mod deploy_files;
 mod directory;
 mod disaster_recovery;
 mod disk_healing;
+mod double_parity;
 mod drill;
 mod encryption;
 mod failover;

@@ -287,9 +287,14 @@ fn each_node_of_a_pair_grows_by_itself_and_the_status_names_the_smaller() {
 /// forgeries, and their logs must be replayed. Release 0.2.0 wrote `pool-3-forged`, and refuses to open it.
 #[test]
 fn stored_pools_of_each_format_open_and_grow() {
-    for (name, disks, format) in
-        [("pool-3", 4, 3), ("pool-5", 7, 5), ("pool-6", 7, 6), ("pool-3-forged", 4, 3), ("pool-3-macs", 4, 3)]
-    {
+    for (name, disks, format) in [
+        ("pool-3", 4, 3),
+        ("pool-5", 7, 5),
+        ("pool-6", 7, 6),
+        ("pool-7", 10, 7),
+        ("pool-3-forged", 4, 3),
+        ("pool-3-macs", 4, 3),
+    ] {
         let mut service = Service::new(disks);
         let archive = format!("{}/tests/system/fixtures/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         let unpacked = Command::new("tar").args(["-xzf", &archive, "-C"]).arg(service.folder.path()).status();
@@ -312,22 +317,22 @@ fn stored_pools_of_each_format_open_and_grow() {
     }
 }
 
-fn new_disk(folder: &Path, name: &str, bytes: u64) -> String {
+pub(crate) fn new_disk(folder: &Path, name: &str, bytes: u64) -> String {
     create_disk(&folder.join(name), bytes);
     folder.join(name).display().to_string()
 }
 
 /// The output of `pool show`, whatever the pool's state.
-fn pool_of(service: &Service) -> Value {
+pub(crate) fn pool_of(service: &Service) -> Value {
     serde_json::from_slice(&service.gemel(&["--json", "pool", "show"]).stdout).unwrap()
 }
 
-fn number(object: &Value, field: &str) -> u64 {
+pub(crate) fn number(object: &Value, field: &str) -> u64 {
     object[field].as_u64().unwrap_or_else(|| panic!("no {field} in {object}"))
 }
 
 /// 4 MiB in which each block is `word` and its number.
-fn blocks(word: &str) -> Vec<u8> {
+pub(crate) fn blocks(word: &str) -> Vec<u8> {
     (0..1024).flat_map(|block| format!("{:<4096}", format!("{word} {block}")).into_bytes()).collect()
 }
 
@@ -337,9 +342,9 @@ fn head_of(disk: &Path) -> Vec<u8> {
     head
 }
 
-fn format_of(disk: &Path) -> u32 {
+pub(crate) fn format_of(disk: &Path) -> u32 {
     Superblock::decode(&head_of(disk)[..SUPERBLOCK_BYTES]).unwrap().record.format
 }
 
 /// The size of a [`Service`]'s disks.
-const LARGE: u64 = 256 << 20;
+pub(crate) const LARGE: u64 = 256 << 20;

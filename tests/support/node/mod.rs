@@ -167,6 +167,11 @@ impl Node {
         }
     }
 
+    /// Makes the next start use the program that was built.
+    pub fn upgrade(&mut self) {
+        self.settings.program = None;
+    }
+
     /// Sends SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {

@@ -28,6 +28,7 @@ pub fn dialog<'a>(page: &'a Page, node: &str) -> Dialog<'a> {
         .fields([
             Field::text("paths", "console-expansion-disks").optional(),
             Field::choice("fast", "console-tier", tiers),
+            Field::check("double_parity", "console-expansion-double-parity"),
         ])
         .fields(page.may(Role::Administrator).then(|| Field::check("force", "console-expansion-force")))
 }
@@ -60,6 +61,7 @@ fn dry_run_of(fields: &Fields) -> ExpandPoolRequest {
         paths: schema::list(fields.get("paths")).map(str::to_owned).collect(),
         fast: fields.get("fast") == "true",
         force: ["true", "on"].contains(&fields.get("force")),
+        parity: ["true", "on"].contains(&fields.get("double_parity")).then_some(2),
         dry_run: true,
         node: fields.get("node").to_owned(),
     }
@@ -74,6 +76,7 @@ fn plan_part(page: &Page, request: &ExpandPoolRequest, plan: &PoolExpansion) -> 
         .hidden("paths", request.paths.join(" "))
         .hidden("fast", request.fast)
         .hidden("force", request.force);
+    let form = request.parity.into_iter().fold(form, |form, parity| form.hidden("parity", parity));
     let form = if request.force { form.danger(&plan.node, "console-erase-disks-warning") } else { form };
     let body = html! { ul { @for line in plan.plan(request) { li { (page.text(&line)) } } } (form) };
     card(page.text(&message!("console-expansion-plan", node = plan.node)), "", body)

@@ -20,6 +20,13 @@ impl PoolExpansion {
         lines
             .extend((request.force && !request.paths.is_empty()).then(|| message!("expansion-erases-disks")));
         lines.extend(self.changes());
+        if self.parity_after == 2 && self.parity_before < 2 && (!request.fast || self.fast_disks_before > 0) {
+            lines.push(message!("expansion-converts"));
+            lines.extend(
+                (!request.fast && self.fast_disks_before > 0)
+                    .then(|| message!("expansion-leaves-fast-parity")),
+            );
+        }
         if self.restripe_bytes > 0 {
             lines.push(message!("expansion-restripes", size = size(self.restripe_bytes)));
         }
@@ -39,6 +46,9 @@ impl PoolExpansion {
         let mut lines = Vec::new();
         if self.disks_before != self.disks_after {
             lines.push(message!("expansion-disks", from = self.disks_before, to = self.disks_after));
+        }
+        if self.parity_after == 2 && self.parity_before < 2 {
+            lines.push(message!("expansion-parity", from = self.parity_before, to = self.parity_after));
         }
         let (from, to) = (size(self.capacity_before_bytes), size(self.capacity_after_bytes));
         lines.push(match self.capacity_before_bytes == self.capacity_after_bytes {
@@ -88,10 +98,11 @@ impl Pool {
             && other_bytes.saturating_sub(self.capacity_bytes) > other_bytes / 100
     }
 
-    /// Its restripe, its fast tier and its hard disks, one fact a line. Empty for a pool that has none of them.
+    /// Its double parity, its restripe, its fast tier and its hard disks, one fact a line. Empty for a pool that has none of them.
     #[must_use]
     pub fn notes(&self) -> Vec<Message> {
-        let mut lines = Vec::from_iter(self.restripe.as_ref().map(restripe_note));
+        let mut lines = Vec::from_iter(self.parity_note());
+        lines.extend(self.restripe.as_ref().map(restripe_note));
         if let Some(tier) = &self.fast_tier {
             lines.push(fast_tier_note(tier));
             lines.extend((!tier.writable).then(|| message!("pool-note-fast-tier-suspended")));
@@ -107,6 +118,16 @@ impl Pool {
         lines.extend((self.hard_disks == Some(false)).then(|| message!("pool-note-no-hard-disks")));
         lines.extend(self.read_cache.as_ref().map(cache_note));
         lines
+    }
+
+    fn parity_note(&self) -> Option<Message> {
+        let is_mixed = self.fast_tier.is_some() && self.parity != Some(self.fast_parity);
+        (self.parity == Some(2) || self.fast_parity == 2).then(|| match self.redundancy.unwrap_or(0) {
+            _ if self.converting => message!("pool-note-converting"),
+            _ if is_mixed && self.fast_parity == 2 => message!("pool-note-double-parity-fast-only"),
+            _ if is_mixed => message!("pool-note-double-parity-not-fast"),
+            count => message!("pool-note-double-parity", count),
+        })
     }
 }
 

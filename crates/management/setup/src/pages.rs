@@ -111,6 +111,12 @@ fn on_this_machine(reader: &Client, setup: &Setup, form: &Fields) -> Markup {
                 }
             }
         }
+        fieldset {
+            legend { (reader.label("setup-parity")) }
+            @for (value, label) in [("", "setup-parity-recommended"), ("1", "setup-parity-single"), ("2", "setup-parity-double")] {
+                label.check { input type="radio" name="parity" value=(value) checked[form.get("parity") == value]; (reader.label(label)) }
+            }
+        }
         label.check { input type="checkbox" name="encrypt" value="on" checked[!form.get("encrypt").is_empty()]; (reader.label("setup-encrypt")) }
         @if setup.local.portal.is_empty() { (text("portals", reader.label("setup-portals-field"), form.get("portals"), false)) }
         @if setup.local.console.is_none() {
@@ -159,6 +165,10 @@ pub fn review(reader: &Client, form: &Fields, plan: &Plan) -> Markup {
             @if !disks.is_empty() {
                 dt { (reader.label("setup-disks-to-format")) }
                 dd { @for disk in disks { (disk.display()) br; } }
+            }
+            @if disks.len() > 1 {
+                dt { (reader.label("setup-parity")) }
+                dd { (reader.label(if plan.local().parity == Some(2) { "setup-parity-double" } else { "setup-parity-single" })) }
             }
             @for (label, disks) in [("setup-fast-disks", &plan.local().fast_disk), ("setup-spare-disks", &plan.local().spare)] {
                 @if !disks.is_empty() { dt { (reader.label(label)) } dd { @for disk in disks { (disk.display()) br; } } }

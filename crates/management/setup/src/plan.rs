@@ -13,6 +13,7 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_console::visitor::Fields;
 use gemel_message::{Message, message};
+use gemel_node::parity;
 use gemel_peer::joining::token::JoinToken;
 
 /// What the setup will do.
@@ -118,6 +119,14 @@ fn node_on_this_machine(form: &Fields, given: &LocalArguments) -> Result<LocalAr
     // A disk has one use.
     disks::check(&[&disk[..], &fast_disk, &spare].concat())
         .map_err(|error| invalid(&message!("setup-disks"), error))?;
+    let parity = match form.get("parity") {
+        "" => given.parity.unwrap_or(1 + u8::from(parity::is_double_recommended_for(&disk))),
+        "1" => 1,
+        _ => 2,
+    };
+    if let Some(refusal) = parity::double_refusal(disk.len(), fast_disk.len()).filter(|_| parity == 2) {
+        return Err(invalid(&message!("setup-parity"), refusal));
+    }
     let portal = |text: &str| {
         text.parse().or_else(|_| text.parse().map(|address| std::net::SocketAddr::new(address, ISCSI_PORT)))
     };
@@ -134,7 +143,16 @@ fn node_on_this_machine(form: &Fields, given: &LocalArguments) -> Result<LocalAr
                 .map_err(|error| invalid(&message!("setup-encryption"), error))?,
         ),
     };
-    Ok(LocalArguments { disk, fast_disk, spare, portal, key_file, console, ..given.clone() })
+    Ok(LocalArguments {
+        disk,
+        fast_disk,
+        parity: Some(parity),
+        spare,
+        portal,
+        key_file,
+        console,
+        ..given.clone()
+    })
 }
 
 fn parsed<T: FromStr<Err: Display>>(form: &Fields, name: &str, field: &Message) -> Result<T, Message> {

@@ -93,7 +93,7 @@ enum Task {
         #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]
         confirm: String,
     },
-    /// Accept an older copy of this node's pool, such as disks restored from a snapshot. Later writes are lost.
+    /// Accept an older copy of this node's pool, such as disks restored from a snapshot, or half of its disks. Later writes are lost.
     AcceptPool {
         /// CLUSTER/NODE, as named in the configuration.
         #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::engine::{ChapRule, EngineReport, Reply};
+use crate::engine::{ChapRule, EngineReport, ExpandRequest, ExpansionPlan, Reply};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_message::Message;
@@ -25,6 +25,9 @@ pub enum InternalRequest {
     HandOver(VolumeId, String, Reply<bool>),
     /// Report the pool's outlook.
     Outlook(Reply<PoolOutlook>),
+    /// Like [`crate::engine::Request::ExpandPool`], with the parity that the tier is to have, if one is given. The answer
+    /// includes the tier's parity before and after.
+    Expand(ExpandRequest, Option<u32>, Reply<(ExpansionPlan, (u32, u32))>),
     /// Make the pool's space counts exact. This reads and writes a map that is on disk.
     Recount(Reply<()>),
     /// Report whether a write to a volume that this node serves is waiting for space, or has failed for lack of it since
@@ -45,6 +48,10 @@ pub struct PoolOutlook {
     pub space: SpaceOutlook,
     /// Its read cache.
     pub cache: CacheUsage,
+    /// The parity disks of the capacity tier and of the fast tier.
+    pub parity: [u32; 2],
+    /// Whether some data has yet to get its second parity.
+    pub is_converting: bool,
     /// The IDs of the disks whose failure would take the pool offline.
     pub needed_disks: BTreeSet<String>,
     /// The same as a clause of a sentence.

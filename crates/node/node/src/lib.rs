@@ -12,6 +12,7 @@ pub mod expansion;
 pub mod internal_requests;
 pub mod ldap;
 pub mod own_addresses;
+pub mod parity;
 pub mod peer_clients;
 pub mod peer_events;
 pub mod pool_recreation;

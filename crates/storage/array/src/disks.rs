@@ -1,4 +1,4 @@
-//! Column writes, row reads and flushes across the member disks. They tolerate the failure of any one disk.
+//! Column writes, row reads and flushes across the member disks. They tolerate the failures that parity covers.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 use crate::mutant::{self, Mutant};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::event::EventSink;
-use gemel_base::runtime::{RuntimeHandle, compute};
+use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::{Disk, DiskErrorKind, DiskFuture, Inspect, Operation};
@@ -22,9 +22,10 @@ use gemel_message::{Message, ToMessage, message};
 use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot};
 use super::layout::{Layout, Tier};
 use super::membership::{Membership, OpenDisk};
-use super::parity;
+
+use super::extended::ExtendedRecord;
 use super::replacement::Replacement;
-use super::superblock::{Cause, EXPANSION_FORMAT, LogKey, PoolRecord, Uuid};
+use super::superblock::{Cause, EXPANSION_FORMAT, LogKey, Uuid};
 
 /// An open array. Cheap to clone; all clones refer to the same array.
 #[derive(Clone)]
@@ -116,7 +117,7 @@ pub enum DiskState {
 
 impl Array {
     pub(super) fn new(
-        record: PoolRecord,
+        record: ExtendedRecord,
         disks: Vec<Option<OpenDisk>>,
         runtime: RuntimeHandle,
         buffers: BufferPool,
@@ -326,7 +327,7 @@ impl Array {
         let describe = |slot: Slot| {
             let disk = membership.any_disk(slot);
             let watch = membership.watch(slot);
-            let is_rebuilding = membership.rebuild().is_some_and(|rebuild| rebuild.slot == slot);
+            let is_rebuilding = membership.rebuilding().contains(slot);
             let (cause, reason) = membership.reason(slot).unzip();
             let has_failed = disk.is_some() || cause.is_some_and(|cause| cause != Cause::Absent);
             let state = match (live.contains(slot), has_failed) {
@@ -563,36 +564,6 @@ impl Array {
             }
         }
         false
-    }
-
-    /// Reconstructs `count` rows of one column from all other `members`. The caller verifies the result: parity cannot
-    /// tell which of its inputs is wrong.
-    pub async fn reconstruct_rows(
-        &self,
-        segment: SegmentIndex,
-        members: MemberSet,
-        slot: Slot,
-        row: u32,
-        count: u32,
-    ) -> Result<AlignedBuf, ArrayError> {
-        let mut others = members.without(slot);
-        if let Some(one) = others.iter().next().filter(|_| mutant::is(Mutant::ReconstructWithoutOneMember)) {
-            others = others.without(one);
-        }
-        if !members.contains(slot) || others == MemberSet::EMPTY {
-            return Err(ArrayError::Unreadable);
-        }
-        let columns = join_all(others.iter().map(|other| self.read_rows(segment, other, row, count))).await;
-        let mut columns = columns.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let bytes = columns.len() * count as usize * BLOCK_SIZE;
-        let sum = compute(&*self.shared.runtime, bytes, move || {
-            let mut sum = columns.pop()?;
-            columns.iter().for_each(|column| parity::xor_into(&mut sum, column));
-            Some(sum)
-        });
-        let sum = sum.await;
-        add(&self.shared.counters.reconstructed_rows, u64::from(count));
-        sum.ok_or(ArrayError::Unreadable)
     }
 
     /// Writes back rows that were reconstructed and verified. Does nothing if the disk is not in use or is read-only.

@@ -1,10 +1,7 @@
-//! Formats disks as an array, and assembles the array from the disks that are present.
+//! Assembles the array from the disks that are present.
 
 use std::cmp::Reverse;
 use std::rc::Rc;
-
-use bytes::Bytes;
-use futures::future::join_all;
 
 use crate::mutant::{self, Mutant};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
@@ -14,25 +11,14 @@ use gemel_disk::{Disk, DiskError, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::Array;
-use super::expansion::{MIN_FAST_SEGMENTS, add_segments, add_slots, min_fast_bytes, segments_on};
+use super::extended::{ExtendedRecord, ExtendedSuperblock};
 use super::geometry::{Geometry, MAX_DISKS, MemberSet, Slot};
-use super::layout::{Layout, Tier};
+use super::layout::Tier;
 use super::membership::OpenDisk;
+use super::redundancy::Parity;
 use super::superblock::{
-    COPY_OFFSETS, Cause, DiskRecord, EXPANSION_FORMAT, LogKey, MIN_FORMAT, PoolRecord, SUPERBLOCK_BYTES,
-    Superblock, SuperblockError, Uuid, copy_offset,
+    COPY_OFFSETS, Cause, PoolRecord, SUPERBLOCK_BYTES, Superblock, SuperblockError, Uuid,
 };
-
-/// How to format.
-#[derive(Clone, Debug, Default)]
-pub struct FormatOptions {
-    /// Segment size on each disk, a multiple of 4096. `None` chooses it from the size of the disks.
-    pub segment_bytes: Option<u64>,
-    /// Overwrite disks that hold other data, including another pool.
-    pub overwrite_foreign: bool,
-    /// Bytes left unused on each disk, so that a replacement disk may be that much smaller.
-    pub unused_bytes: u64,
-}
 
 /// The findings from opening an array.
 #[derive(Clone, Debug, Default)]
@@ -52,7 +38,7 @@ pub enum OpenError {
     /// A disk can't be read or written.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// No disks, or more than an array can have.
+    /// No disks, more than an array can have, or too few for double parity.
     DiskCount(usize),
     /// The smallest disk is too small for a pool.
     TooSmall {
@@ -99,7 +85,7 @@ pub enum OpenError {
     },
     /// Too few members remain after rejecting outdated copies.
     Stale(Vec<String>),
-    /// Only one of two disks is present, and it cannot tell whether the other has newer data.
+    /// Only half of the disks are present, and they cannot tell whether the other half has newer data.
     LoneHalf,
 }
 
@@ -107,6 +93,9 @@ impl ToMessage for OpenError {
     fn to_message(&self) -> Message {
         match self {
             Self::Disk(error) => error.to_message(),
+            Self::DiskCount(count @ 1..=MAX_DISKS) => {
+                message!("array-double-parity-disks", count, min = Parity::min_disks(Tier::Capacity))
+            }
             Self::DiskCount(count) => message!("array-disk-count-invalid", count, max = MAX_DISKS),
             Self::TooSmall { path, bytes, needed } => message!("array-disk-too-small", path, bytes, needed),
             Self::NotBlank { path, reason } => message!("array-disk-not-blank", path, reason),
@@ -132,116 +121,7 @@ impl ToMessage for OpenError {
 }
 
 impl Array {
-    /// The geometry that [`Array::format`] would give `disks`.
-    ///
-    /// # Errors
-    /// [`OpenError::DiskCount`], [`OpenError::TooSmall`].
-    pub fn plan(disks: &[Rc<dyn Disk>], options: &FormatOptions) -> Result<Geometry, OpenError> {
-        if disks.is_empty() || disks.len() > MAX_DISKS {
-            return Err(OpenError::DiskCount(disks.len()));
-        }
-        let Some(smallest) = disks.iter().min_by_key(|disk| disk.properties().size_bytes) else {
-            return Err(OpenError::DiskCount(0));
-        };
-        let bytes = smallest.properties().size_bytes.saturating_sub(options.unused_bytes);
-        let segment_bytes =
-            options.segment_bytes.unwrap_or(Geometry::default_segment_bytes(disks.len(), bytes));
-        let Some(geometry) = Geometry::for_disks(disks.len(), bytes, segment_bytes) else {
-            let segments = u64::from(Geometry::MIN_SEGMENTS) * segment_bytes;
-            let needed = Geometry::RESERVED_BYTES + options.unused_bytes + segments;
-            let DiskProperties { path, size_bytes: bytes, .. } = smallest.properties().clone();
-            return Err(OpenError::TooSmall { path, bytes, needed });
-        };
-        Ok(geometry)
-    }
-
-    /// The geometry and layout that [`Array::format_tiers`] would give these disks.
-    ///
-    /// # Errors
-    /// As [`Array::plan`].
-    pub fn plan_tiers(
-        capacity: &[Rc<dyn Disk>],
-        fast: &[Rc<dyn Disk>],
-        options: &FormatOptions,
-    ) -> Result<(Geometry, Layout), OpenError> {
-        let (mut geometry, mut layout) = (Self::plan(capacity, options)?, Layout::default());
-        let Some(smallest) = fast.iter().map(|disk| disk.properties()).min_by_key(|disk| disk.size_bytes)
-        else {
-            return Ok((geometry, layout));
-        };
-        let (path, bytes) = (smallest.path.clone(), smallest.size_bytes);
-        let segments = segments_on(&geometry, bytes.saturating_sub(options.unused_bytes));
-        if segments < MIN_FAST_SEGMENTS {
-            return Err(OpenError::TooSmall {
-                path,
-                bytes,
-                needed: min_fast_bytes(&geometry) + options.unused_bytes,
-            });
-        }
-        add_slots(&mut geometry, &mut layout, Tier::Fast, fast.len())
-            .and_then(|()| add_segments(&mut geometry, &mut layout, Tier::Fast, segments))
-            .map_err(|error| OpenError::Refused { path, reason: error.to_message().into() })?;
-        Ok((geometry, layout))
-    }
-
-    /// Creates a pool with an empty root on blank `disks`, assigning slots in their order. `log_key` must be random and
-    /// secret.
-    pub async fn format(
-        disks: &[Rc<dyn Disk>],
-        options: &FormatOptions,
-        pool: Uuid,
-        log_key: LogKey,
-    ) -> Result<(), OpenError> {
-        Self::format_tiers(disks, &[], options, pool, log_key).await
-    }
-
-    /// Like [`Array::format`], with `fast` as the fast tier unless it is empty.
-    pub async fn format_tiers(
-        capacity: &[Rc<dyn Disk>],
-        fast: &[Rc<dyn Disk>],
-        options: &FormatOptions,
-        pool: Uuid,
-        log_key: LogKey,
-    ) -> Result<(), OpenError> {
-        let (geometry, layout) = Self::plan_tiers(capacity, fast, options)?;
-        let disks = &[capacity, fast].concat();
-        if !options.overwrite_foreign {
-            for disk in disks {
-                refuse_unless_blank(disk).await?;
-            }
-        }
-        let record = |slot: u8| {
-            let mut uuid = pool.0;
-            uuid[0] ^= slot + 1;
-            DiskRecord { uuid: Uuid(uuid), member: true }
-        };
-        let record = PoolRecord {
-            pool,
-            log_key,
-            format: if fast.is_empty() { MIN_FORMAT } else { EXPANSION_FORMAT },
-            generation: 1,
-            geometry,
-            layout,
-            disks: (0..disks.len() as u8).map(record).collect(),
-            rebuild: None,
-            root: Vec::new(),
-            confirmed_generation: 1,
-            exclusion: None,
-            owner: None,
-        };
-        for (slot, disk) in (0u8..).map(Slot).zip(disks) {
-            let blank = AlignedBuf::zeroed(SUPERBLOCK_BYTES).freeze();
-            let superblock: Bytes = Superblock { slot, record: record.clone() }.encode().freeze();
-            disk.write(copy_offset(0), vec![blank]).await?;
-            disk.write(copy_offset(1), vec![superblock]).await?;
-        }
-        for result in join_all(disks.iter().map(|disk| disk.flush())).await {
-            result?;
-        }
-        Ok(())
-    }
-
-    /// Opens the pool on `disks`, which may be in any order. One member may be missing; the first commit excludes it.
+    /// Opens the pool on `disks`, which may be in any order. The members that parity covers may be missing; the first commit excludes them.
     /// Blank, corrupt, unreadable and stale disks are skipped and reported. Foreign disks and disks with a newer format
     /// are an error, because they suggest a mistake.
     pub async fn open(
@@ -250,9 +130,23 @@ impl Array {
         buffers: BufferPool,
         events: EventSink,
     ) -> Result<(Self, OpenReport), OpenError> {
+        Self::open_accepting((disks, false), runtime, buffers, events).await
+    }
+
+    /// Like [`Array::open`]. With `accepts_half`, it also opens instead of failing with [`OpenError::LoneHalf`].
+    #[doc(hidden)]
+    pub async fn open_accepting(
+        (disks, accepts_half): (Vec<Rc<dyn Disk>>, bool),
+        runtime: RuntimeHandle,
+        buffers: BufferPool,
+        events: EventSink,
+    ) -> Result<(Self, OpenReport), OpenError> {
         let mut report = OpenReport::default();
         let (record, by_slot) = elect(disks, &mut report).await?;
-        check_enough(&record, &by_slot, &mut report)?;
+        match check_enough(&record, &by_slot, &mut report) {
+            Err(OpenError::LoneHalf) if accepts_half => {}
+            checked => checked?,
+        }
         let array = Self::new(record, by_slot, runtime, buffers, events);
         for (slot, path) in report.stale.iter().filter(|(slot, _)| report.missing.contains(slot)) {
             array.membership().explain(*slot, Cause::Failed, message!("array-older-copy-at", path));
@@ -273,10 +167,10 @@ pub async fn is_complete(disks: &[Rc<dyn Disk>]) -> bool {
 async fn elect(
     disks: Vec<Rc<dyn Disk>>,
     report: &mut OpenReport,
-) -> Result<(PoolRecord, Vec<Option<OpenDisk>>), OpenError> {
-    let mut found: Vec<(OpenDisk, Superblock)> = Vec::new();
+) -> Result<(ExtendedRecord, Vec<Option<OpenDisk>>), OpenError> {
+    let mut found: Vec<(OpenDisk, ExtendedSuperblock)> = Vec::new();
     for disk in disks {
-        let superblock = match read_superblock(&disk).await {
+        let superblock = match read_extended_superblock(&disk).await {
             Ok(superblock) => superblock,
             Err(error) => {
                 report.unused.push((disk.properties().path.clone(), error.to_message().into()));
@@ -299,7 +193,7 @@ async fn elect(
     drop_forgeries(&mut found, report);
     // Choose the pool that most of the disks belong to, and its newest generation.
     let in_pool = |pool: Uuid| found.iter().filter(|(_, other)| other.record.pool == pool).count();
-    let rank = |(_, superblock): &&(OpenDisk, Superblock)| {
+    let rank = |(_, superblock): &&(OpenDisk, ExtendedSuperblock)| {
         let generation = match superblock.record.generation {
             generation if mutant::is(Mutant::ElectLowestGeneration) => u64::MAX - generation,
             generation => generation,
@@ -322,9 +216,9 @@ async fn elect(
 
 /// Leaves out the disks whose superblock has another log key than most disks of its pool. A disk may have misdirected a
 /// host's write there, and the key is the one field that a host cannot know.
-fn drop_forgeries(found: &mut Vec<(OpenDisk, Superblock)>, report: &mut OpenReport) {
+fn drop_forgeries(found: &mut Vec<(OpenDisk, ExtendedSuperblock)>, report: &mut OpenReport) {
     let keys: Vec<_> = found.iter().map(|(_, found)| (found.record.pool, found.record.log_key)).collect();
-    found.retain(|(open, Superblock { record, .. })| {
+    found.retain(|(open, ExtendedSuperblock { record, .. })| {
         let others = keys.iter().filter(|(pool, _)| *pool == record.pool);
         let agreeing = others.clone().filter(|(_, key)| *key == record.log_key).count();
         let is_genuine = 2 * agreeing > others.count() || mutant::is(Mutant::SuperblockWithoutKey);
@@ -377,8 +271,8 @@ pub async fn find_lost(
 
 /// Assigns each disk to its slot according to the newest record.
 fn assign_slots(
-    found: Vec<(OpenDisk, Superblock)>,
-    record: &PoolRecord,
+    found: Vec<(OpenDisk, ExtendedSuperblock)>,
+    record: &ExtendedRecord,
     report: &mut OpenReport,
 ) -> Result<Vec<Option<OpenDisk>>, OpenError> {
     let mut by_slot: Vec<Option<OpenDisk>> = vec![None; record.disks.len()];
@@ -391,7 +285,7 @@ fn assign_slots(
         }
         let own = superblock.record.disks[slot.index()].uuid;
         match record.disks.get(slot.index()) {
-            Some(known) if known.uuid == own && known.member && is_older_copy(&superblock, record) => {
+            Some(known) if known.uuid == own && known.member && record.outdates(&superblock) => {
                 report.unused.push((path.clone(), message!("array-older-copy").into()));
                 report.stale.push((slot, path));
             }
@@ -415,21 +309,12 @@ fn assign_slots(
 /// Whether a member's superblock is older than the generation that the newest record confirms for it.
 #[must_use]
 pub fn is_older_copy(found: &Superblock, ruling: &PoolRecord) -> bool {
-    // A disk that has just joined gets its first generation after the others.
-    let is_joining = ruling
-        .rebuild
-        .is_some_and(|rebuild| rebuild.slot == found.slot && rebuild.before_generation == u64::MAX);
-    let confirmed = match ruling.confirmed_generation {
-        // The writer did not record it. Each crash during a commit can leave a member one generation further behind.
-        0 if ruling.members() == ruling.geometry.all_slots() => ruling.generation.saturating_sub(2),
-        confirmed => confirmed,
-    };
-    found.record.generation < confirmed && !is_joining && !mutant::is(Mutant::OlderCopyUsed)
+    ExtendedRecord::from(ruling.clone()).outdates(&found.clone().into())
 }
 
 /// Refuses to open an array that lacks more disks than parity covers.
 fn check_enough(
-    record: &PoolRecord,
+    record: &ExtendedRecord,
     by_slot: &[Option<OpenDisk>],
     report: &mut OpenReport,
 ) -> Result<(), OpenError> {
@@ -446,12 +331,11 @@ fn check_enough(
         }
         None => {}
     }
-    // Of two disks, the newer one may serve alone if the other is present and provably older. If a third copy is newer
-    // still, the whole pool is outdated, which [`Array::verify`] detects.
-    let capacity = record.slots(Tier::Capacity);
-    let is_absent =
-        |slot: &Slot| capacity.contains(*slot) && report.stale.iter().all(|(stale, _)| stale != slot);
-    if capacity.width() == 2 && report.missing.iter().any(is_absent) {
+    // Half of the disks may have gone on without this half, unless one of them is present and provably older. If a further
+    // copy is newer still, the whole pool is outdated, which [`Array::verify`] detects.
+    let is_absent = |slot: &Slot| report.stale.iter().all(|(stale, _)| stale != slot);
+    let absent = report.missing.iter().copied().filter(is_absent).fold(MemberSet::EMPTY, MemberSet::with);
+    if record.could_run_on(absent) {
         return Err(OpenError::LoneHalf);
     }
     Ok(())
@@ -468,7 +352,14 @@ pub async fn pool_of(disk: &Rc<dyn Disk>) -> Option<Uuid> {
 pub async fn read_superblock(
     disk: &Rc<dyn Disk>,
 ) -> Result<Result<(Superblock, u64), SuperblockError>, DiskError> {
-    let mut best: Option<(Superblock, u64)> = None;
+    Ok(read_extended_superblock(disk).await?.map(|(found, copy)| (found.into(), copy)))
+}
+
+/// Like [`read_superblock`], with all fields.
+pub async fn read_extended_superblock(
+    disk: &Rc<dyn Disk>,
+) -> Result<Result<(ExtendedSuperblock, u64), SuperblockError>, DiskError> {
+    let mut best: Option<(ExtendedSuperblock, u64)> = None;
     let mut problem = SuperblockError::Blank;
     let mut unreadable = Vec::new();
     let end = disk.properties().size_bytes;
@@ -483,16 +374,17 @@ pub async fn read_superblock(
                 continue;
             }
         };
-        match Superblock::decode(&bytes) {
+        match ExtendedSuperblock::decode(&bytes) {
             Ok(found) => {
                 // One of the two is a host's data (`drop_forgeries`).
-                let has_other_key = |(other, _): &(Superblock, u64)| {
+                let has_other_key = |(other, _): &(ExtendedSuperblock, u64)| {
                     other.record.pool == found.record.pool && other.record.log_key != found.record.log_key
                 };
                 if best.as_ref().is_some_and(has_other_key) && !mutant::is(Mutant::SuperblockWithoutKey) {
                     return Ok(Err(SuperblockError::Damaged));
                 }
-                let is_newer = |best: &(Superblock, u64)| best.0.record.generation < found.record.generation;
+                let is_newer =
+                    |best: &(ExtendedSuperblock, u64)| best.0.record.generation < found.record.generation;
                 if best.as_ref().is_none_or(is_newer) {
                     best = Some((found, copy));
                 }
@@ -548,6 +440,8 @@ const _: () = assert!(BLANK_BYTES as u64 <= Geometry::RESERVED_BYTES);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::FormatOptions;
+    use crate::superblock::LogKey;
     use gemel_testkit::disk::SimulatedDisk;
     use gemel_testkit::executor::Executor;
     use gemel_testkit::medium::SimulatedMedium;

@@ -1,4 +1,4 @@
-//! Expansion: adds disks to a tier, or takes the space of disks that have grown.
+//! Expansion: adds disks to a tier, perhaps with a second parity, or takes the space of disks that have grown.
 //!
 //! Only the superblocks change, atomically. Existing segments keep their members and their parity, so redundancy is
 //! never reduced. The store rewrites them across all disks afterwards.
@@ -12,11 +12,13 @@ use gemel_disk::{Disk, DiskError, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::{Array, ArrayError};
+use super::extended::ExtendedRecord;
 use super::geometry::{Geometry, MAX_DISKS, MAX_FAST_DISKS, MemberSet, Slot};
 use super::layout::{Layout, MAX_FAST_RANGES, Tier};
 use super::membership::OpenDisk;
+use super::redundancy::Parity;
 use super::replacement::{ReplaceError, write_first_superblock};
-use super::superblock::{DiskRecord, EXPANSION_FORMAT, PoolRecord, Uuid};
+use super::superblock::{DiskRecord, EXPANSION_FORMAT, LARGE_FORMAT, PoolRecord, Uuid};
 
 /// What to add to a pool. Without disks, both tiers take the space that all of their disks have.
 #[derive(Clone)]
@@ -61,6 +63,12 @@ impl ToMessage for ExpandError {
     fn to_message(&self) -> Message {
         match self {
             Self::Degraded => message!("array-expand-degraded"),
+            Self::DiskCount(Tier::Capacity, count @ ..=MAX_DISKS) => {
+                message!("array-double-parity-disks", count, min = Parity::min_disks(Tier::Capacity))
+            }
+            Self::DiskCount(Tier::Fast, count @ 2..=MAX_FAST_DISKS) => {
+                message!("array-double-parity-fast-disks", count, min = Parity::min_disks(Tier::Fast))
+            }
             Self::DiskCount(Tier::Capacity, count) => {
                 message!("array-expand-too-many-disks", count, max = MAX_DISKS)
             }
@@ -94,12 +102,26 @@ impl Array {
         new: &[DiskProperties],
         unused_bytes: u64,
     ) -> Result<PoolRecord, ExpandError> {
+        self.plan_expansion_with_parity((tier, false), new, unused_bytes).map(PoolRecord::from)
+    }
+
+    /// Like [`Array::plan_expansion`]. With `adds_parity`, the tier also gets double parity. A new fast tier has the parity
+    /// of the capacity tier in any case.
+    #[doc(hidden)]
+    pub fn plan_expansion_with_parity(
+        &self,
+        (tier, adds_parity): (Tier, bool),
+        new: &[DiskProperties],
+        unused_bytes: u64,
+    ) -> Result<ExtendedRecord, ExpandError> {
         if !self.is_whole() || self.is_offline() {
             return Err(ExpandError::Degraded);
         }
         self.remeasure();
         let before = self.membership().record();
-        let mut record = PoolRecord { format: before.format.max(EXPANSION_FORMAT), ..before.clone() };
+        let mut extended = before.clone();
+        let record: &mut PoolRecord = &mut extended;
+        record.format = before.format.max(EXPANSION_FORMAT);
         add_slots(&mut record.geometry, &mut record.layout, tier, new.len())?;
         let members = |tier| before.slots(tier).iter().filter_map(|slot| self.membership().disk(slot));
         let unused = |disk: &DiskProperties| if disk.is_encrypted { 0 } else { unused_bytes };
@@ -127,7 +149,16 @@ impl Array {
                 smallest.ok_or(ExpandError::Degraded)?.properties().clone();
             return Err(ExpandError::NothingToAdd { path, bytes });
         }
-        Ok(record)
+        let (slots, former) = (record.slots(tier), before.slots(tier));
+        let model = if former == MemberSet::EMPTY { before.slots(Tier::Capacity) } else { former };
+        if slots != former && (adds_parity || before.parity.is_double(model)) {
+            if slots.width() < Parity::min_disks(tier) {
+                return Err(ExpandError::DiskCount(tier, slots.width()));
+            }
+            extended.format = extended.format.max(LARGE_FORMAT);
+            extended.parity = before.parity.doubled(former, slots.difference(former));
+        }
+        Ok(extended)
     }
 
     /// Expands the pool. `expanded` is called at the instant when the geometry changes. Calls must not overlap.
@@ -135,12 +166,30 @@ impl Array {
     /// # Errors
     /// [`ExpandError`]. All disks are checked before the first is written.
     pub async fn expand(&self, new: NewDisks, expanded: impl FnOnce()) -> Result<(), ExpandError> {
+        self.expand_with_parity(new, false, expanded).await
+    }
+
+    /// Like [`Array::expand`]. `adds_parity` is as in [`Array::plan_expansion_with_parity`].
+    #[doc(hidden)]
+    pub async fn expand_with_parity(
+        &self,
+        new: NewDisks,
+        adds_parity: bool,
+        expanded: impl FnOnce(),
+    ) -> Result<(), ExpandError> {
         let properties: Vec<_> = new.disks.iter().map(|(disk, _)| disk.properties().clone()).collect();
-        let planned = self.plan_expansion(new.tier, &properties, new.unused_bytes)?;
+        let planned =
+            self.plan_expansion_with_parity((new.tier, adds_parity), &properties, new.unused_bytes)?;
         for (disk, _) in &new.disks {
             self.refuse_unfit_for(new.tier, disk, new.overwrite_foreign).await?;
         }
-        let change = |record: &mut PoolRecord| {
+        let change = |record: &mut ExtendedRecord| {
+            let former = record.slots(new.tier);
+            // A conversion may have ended since the plan was made.
+            if planned.parity.is_double(planned.slots(new.tier)) {
+                record.parity = record.parity.doubled(former, planned.slots(new.tier).difference(former));
+            }
+            let record: &mut PoolRecord = record;
             record.disks.extend(new.disks.iter().map(|(_, uuid)| DiskRecord { uuid: *uuid, member: true }));
             let was_single = record.slots(Tier::Capacity).width() == 1;
             (record.format, record.geometry) = (record.format.max(planned.format), planned.geometry);
@@ -150,7 +199,7 @@ impl Array {
             layout.is_unprotected |= was_single && planned.slots(Tier::Capacity).width() > 1;
         };
         let first = (planned.geometry.disk_count - new.disks.len()) as u8;
-        let prepare = async |record: PoolRecord| {
+        let prepare = async |record: ExtendedRecord| {
             let writes = (first..).zip(&new.disks);
             let writes =
                 writes.map(|(slot, (disk, _))| write_first_superblock(disk, Slot(slot), record.clone()));
@@ -173,7 +222,7 @@ impl Array {
 
     /// Records that the fast tier holds nothing, or that it may be used again. It may be only if it has all its disks.
     pub async fn set_fast_unused(&self, is_unused: bool) -> Result<(), ArrayError> {
-        let change = |record: &mut PoolRecord| {
+        let change = |record: &mut ExtendedRecord| {
             let is_whole = record.layout.fast.is_within(record.members().difference(record.rebuilding()));
             if is_unused || is_whole {
                 record.layout.is_fast_unused = is_unused;

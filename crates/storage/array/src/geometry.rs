@@ -134,12 +134,13 @@ impl std::fmt::Debug for MemberSet {
     }
 }
 
-/// Maps a stripe's columns to members. The parity column rotates with `rotation` (the batch number), and the data
-/// columns follow it in order.
+/// Maps a stripe's columns to members. The parity columns rotate with `rotation`, and the data columns follow them in
+/// order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StripeLayout {
     members: MemberSet,
     parity_position: usize,
+    is_double: bool,
 }
 
 impl StripeLayout {
@@ -148,7 +149,53 @@ impl StripeLayout {
     pub fn new(members: MemberSet, rotation: u64) -> Self {
         let width = members.width();
         assert!(width >= 1, "a stripe needs a member");
-        Self { members, parity_position: (rotation % width as u64) as usize }
+        Self { members, parity_position: (rotation % width as u64) as usize, is_double: false }
+    }
+
+    /// The same with double parity. Q follows P.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn double(members: MemberSet, rotation: u64) -> Self {
+        assert!(members.width() > 2, "a stripe needs a data column");
+        Self { is_double: true, ..Self::new(members, rotation) }
+    }
+
+    /// The position of P among the members.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rotation(&self) -> u8 {
+        self.parity_position as u8
+    }
+
+    /// Number of parity columns.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn parity_columns(&self) -> usize {
+        self.members.width() - self.data_columns()
+    }
+
+    /// The slot that holds Q; `None` without double parity.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn q_slot(&self) -> Option<Slot> {
+        self.is_double.then(|| self.members.nth((self.parity_position + 1) % self.members.width()))
+    }
+
+    /// The slots that hold parity: P, then Q.
+    #[doc(hidden)]
+    pub fn parity_slots(&self) -> impl Iterator<Item = Slot> + use<> {
+        self.parity_slot().into_iter().chain(self.q_slot())
+    }
+
+    /// The slots of the data columns in order, and then those of the parity columns.
+    #[doc(hidden)]
+    pub fn slots(&self) -> impl Iterator<Item = Slot> + use<> {
+        let cycle = self.members.iter().chain(self.members.iter());
+        cycle.skip(self.first_data_position()).take(self.members.width())
+    }
+
+    fn first_data_position(&self) -> usize {
+        (self.parity_position + 1 + usize::from(self.is_double)) % self.members.width()
     }
 
     /// The members.
@@ -157,13 +204,13 @@ impl StripeLayout {
         self.members
     }
 
-    /// Number of data columns: one less than the number of members, or 1 for a single member.
+    /// Number of data columns: the members that hold no parity.
     #[must_use]
     pub fn data_columns(&self) -> usize {
-        data_columns(self.members)
+        data_columns(self.members) - usize::from(self.is_double)
     }
 
-    /// The slot that holds parity; `None` for a single member.
+    /// The slot that holds the parity P; `None` for a single member.
     #[must_use]
     pub fn parity_slot(&self) -> Option<Slot> {
         (self.members.width() > 1).then(|| self.members.nth(self.parity_position))
@@ -173,12 +220,11 @@ impl StripeLayout {
     #[must_use]
     pub fn data_slot(&self, column: usize) -> Slot {
         assert!(column < self.data_columns());
-        let width = self.members.width();
-        self.members.nth((self.parity_position + 1 + column) % width)
+        self.members.nth((self.first_data_position() + column) % self.members.width())
     }
 }
 
-/// Data columns of a stripe over `members`.
+/// Data columns of a stripe over `members` with single parity.
 #[must_use]
 pub fn data_columns(members: MemberSet) -> usize {
     members.width().saturating_sub(1).max(1)
@@ -241,7 +287,7 @@ impl Geometry {
         MemberSet::first(self.disk_count)
     }
 
-    /// Data blocks that a segment over `members` holds, headers included.
+    /// Data blocks that a segment over `members` with single parity holds, headers included.
     #[must_use]
     pub fn data_blocks(&self, members: MemberSet) -> u64 {
         u64::from(self.rows) * data_columns(members) as u64

@@ -1,6 +1,6 @@
 //! What expansions have added to a pool: its fast tier, and the widths that older segments may have.
 //!
-//! Each tier is a RAID 5 of its own, and a segment lies on the disks of one tier. Both tiers share the numbering of
+//! Each tier has its own parity, and a segment lies on the disks of one tier. Both tiers share the numbering of
 //! slots and segments, which only grows. A tier's segments lie on its disks in the order of their numbers.
 
 use std::ops::Range;
@@ -10,7 +10,7 @@ use gemel_base::units::BLOCK_SIZE;
 
 use super::geometry::{Geometry, MAX_DISKS, MAX_FAST_DISKS, MemberSet, SegmentIndex, Slot};
 use super::superblock::PoolRecord;
-use crate::mutant::{self, Mutant};
+use crate::redundancy::Parity;
 
 /// A group of disks of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,19 +151,10 @@ impl PoolRecord {
     }
 
     /// A tier that lacks data if only the disks in `whole` can be read, with the number of its disks that are missing
-    /// and the number that may be.
+    /// and the number that may be. This assumes single parity, because the record does not say more.
     #[must_use]
     pub fn shortfall(&self, whole: MemberSet) -> Option<(usize, usize)> {
-        let is_unprotected = self.layout.is_unprotected && !mutant::is(Mutant::ParityClaimedTooEarly);
-        Tier::ALL.into_iter().find_map(|tier| {
-            let (all, lost) = (self.slots(tier), self.slots(tier).difference(whole));
-            let tolerated = match tier {
-                Tier::Fast if self.layout.is_fast_unused => all.width(),
-                Tier::Capacity if is_unprotected && lost.contains(Slot(0)) => 0,
-                _ => usize::from(all.width() > 1),
-            };
-            (lost.width() > tolerated).then_some((lost.width(), tolerated))
-        })
+        Parity::default().shortfall(self, whole)
     }
 }
 

@@ -1,8 +1,8 @@
-//! RAID 5 over equal segments of up to 24 disks, with an optional fast tier: addressing, parity, degraded reads, disk
+//! RAID 5 and RAID 6 over equal segments of up to 24 disks, with an optional fast tier: addressing, parity, degraded reads, disk
 //! replacement, expansion, and the superblocks that record membership.
 //!
 //! Invariants:
-//! - In every written row, the XOR over the stripe's members is zero.
+//! - In every written row, the parity columns match the data columns (`parity`).
 //! - A row is written once per use of its segment, except for repairs with identical bytes.
 //! - A disk that failed a write or a flush is excluded by a new superblock generation. That generation is durable on
 //!   all other disks before any write that the disk missed is acknowledged.
@@ -11,35 +11,42 @@
 
 pub mod disks;
 pub mod expansion;
+pub mod extended;
 pub mod fuzzing;
 pub mod geometry;
 pub mod layout;
 pub mod mutant;
 pub mod owner;
 pub mod parity;
+pub mod redundancy;
 pub mod replacement;
 pub mod superblock;
 
 mod election;
+mod format;
+mod galois;
 mod hard_disks;
 mod hints;
 mod membership;
 mod next_failure;
 mod planned;
 mod read_only;
+mod rebuilds;
 mod slow;
 mod stripes;
 mod watch;
 
 pub use disks::{Array, ArrayError, DiskState, DiskStatus};
 pub use election::{
-    FormatOptions, OpenError, OpenReport, find_lost, is_complete, is_older_copy, pool_of, read_superblock,
-    refuse_unless_blank,
+    OpenError, OpenReport, find_lost, is_complete, is_older_copy, pool_of, read_extended_superblock,
+    read_superblock, refuse_unless_blank,
 };
 pub use expansion::{ExpandError, NewDisks};
+pub use format::FormatOptions;
 pub use geometry::{Geometry, Location, MemberSet, SegmentIndex, Slot};
 pub use hints::read_hints;
 pub use layout::Tier;
+pub use redundancy::Parity;
 pub use replacement::ReplaceError;
 
 gemel_message::catalog!("array");

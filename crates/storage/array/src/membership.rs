@@ -22,10 +22,9 @@ use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, Operation};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::ArrayError;
+use super::extended::{ExtendedRecord, ExtendedSuperblock};
 use super::geometry::{MAX_SLOTS, MemberSet, Slot};
-use super::superblock::{
-    Cause, DiskRecord, Exclusion, PoolRecord, RebuildRecord, Superblock, Uuid, copy_offset,
-};
+use super::superblock::{Cause, DiskRecord, Exclusion, PoolRecord, RebuildRecord, Uuid, copy_offset};
 use super::watch::IoTracker;
 
 /// The membership state, shared by the array's operations.
@@ -65,7 +64,7 @@ impl OpenDisk {
 }
 
 struct State {
-    record: PoolRecord,
+    record: ExtendedRecord,
     /// The highest generation attempted. The number of a failed attempt is never reused.
     attempted: u64,
     failing: MemberSet,
@@ -79,7 +78,7 @@ impl Membership {
     /// `disks` is indexed by slot. Members of `record` without a disk start out as failing, so the first commit
     /// excludes them.
     pub(super) fn new(
-        record: PoolRecord,
+        record: ExtendedRecord,
         disks: Vec<Option<OpenDisk>>,
         runtime: RuntimeHandle,
         events: EventSink,
@@ -91,9 +90,7 @@ impl Membership {
             if record.disks[slot.index()].member && disks[slot.index()].is_none() {
                 failing = failing.with(slot);
                 reasons[slot.index()] = Some((Cause::Absent, message!("array-disk-absent")));
-            } else if let Some(exclusion) =
-                record.exclusion.as_ref().filter(|exclusion| exclusion.slot == slot)
-            {
+            } else if let Some(exclusion) = record.exclusions().find(|exclusion| exclusion.slot == slot) {
                 reasons[slot.index()] = Some((exclusion.cause, exclusion.reason.to_message()));
             }
         }
@@ -119,10 +116,9 @@ impl Membership {
         self.live().difference(self.state.borrow().record.rebuilding())
     }
 
-    /// The member that is being rebuilt, if it can be used now.
-    pub(super) fn rebuild(&self) -> Option<RebuildRecord> {
-        let rebuild = self.state.borrow().record.rebuild?;
-        self.live().contains(rebuild.slot).then_some(rebuild)
+    /// The members that are being rebuilt, and can be used now.
+    pub(super) fn rebuilding(&self) -> MemberSet {
+        self.live().intersection(self.state.borrow().record.rebuilding())
     }
 
     /// Members whose exclusion is not durable yet.
@@ -142,13 +138,13 @@ impl Membership {
         self.state.borrow().record.root.clone()
     }
 
-    pub(super) fn record(&self) -> PoolRecord {
+    pub(super) fn record(&self) -> ExtendedRecord {
         self.state.borrow().record.clone()
     }
 
     /// Reads the record without copying it.
     #[inline]
-    pub(super) fn with_record<T>(&self, read: impl FnOnce(&PoolRecord) -> T) -> T {
+    pub(super) fn with_record<T>(&self, read: impl FnOnce(&ExtendedRecord) -> T) -> T {
         read(&self.state.borrow().record)
     }
 
@@ -258,18 +254,26 @@ impl Membership {
         (uuid, has_through_batch): (Uuid, u64),
         joined: impl FnOnce(),
     ) -> Result<(), ArrayError> {
-        self.settled().await?;
         {
-            let _one_at_a_time = self.committing.lock().await;
+            // Another disk may fail while this one waits for the lock.
+            let _one_at_a_time = loop {
+                self.settled().await?;
+                let lock = self.committing.lock().await;
+                if self.failing() == MemberSet::EMPTY || mutant::is(Mutant::AcknowledgeBeforeExclusion) {
+                    break lock;
+                }
+            };
             let (mut record, excluded) = self.next_record(None);
-            let is_empty = !record.members().contains(slot) && record.rebuild.is_none();
+            let is_empty = !record.members().contains(slot) && record.may_rebuild(slot);
             if !is_empty || excluded != MemberSet::EMPTY || self.is_offline() {
                 return Err(ArrayError::Offline);
             }
             record.disks[slot.index()] = DiskRecord { uuid, member: true };
-            record.rebuild =
-                Some(RebuildRecord { slot, before_generation: u64::MAX, cursor: 0, has_through_batch });
-            record.exclusion.take_if(|exclusion| exclusion.slot == slot);
+            record.set_rebuild(
+                slot,
+                Some(RebuildRecord { slot, before_generation: u64::MAX, cursor: 0, has_through_batch }),
+            );
+            record.forget_exclusion(slot);
             self.write_superblocks(self.live(), &record).await;
             if self.is_offline() {
                 return Err(ArrayError::Offline);
@@ -298,8 +302,8 @@ impl Membership {
     pub(super) async fn expand<E: From<ArrayError>>(
         &self,
         disks: Vec<OpenDisk>,
-        change: impl Fn(&mut PoolRecord),
-        prepare: impl AsyncFnOnce(PoolRecord) -> Result<(), E>,
+        change: impl Fn(&mut ExtendedRecord),
+        prepare: impl AsyncFnOnce(ExtendedRecord) -> Result<(), E>,
         expanded: impl FnOnce(),
     ) -> Result<(), E> {
         self.commit_change(|_| {}).await?;
@@ -351,8 +355,8 @@ impl Membership {
     ) -> Result<(), ArrayError> {
         self.commit_confirmed(|record| {
             let is_it = record.disks[slot.index()].uuid == disk;
-            if is_it && record.rebuild.is_some_and(|known| known.slot == slot) {
-                record.rebuild = rebuild;
+            if is_it && record.rebuilding().contains(slot) {
+                record.set_rebuild(slot, rebuild);
             }
         })
         .await
@@ -452,7 +456,10 @@ impl Membership {
 
     /// Commits a change, and then a generation which records that every member has it. From then on a copy of a member
     /// from before the change is recognized as stale.
-    pub(super) async fn commit_confirmed(&self, change: impl Fn(&mut PoolRecord)) -> Result<(), ArrayError> {
+    pub(super) async fn commit_confirmed(
+        &self,
+        change: impl Fn(&mut ExtendedRecord),
+    ) -> Result<(), ArrayError> {
         self.commit_change(change).await?;
         self.commit_change(|_| {}).await
     }
@@ -466,7 +473,7 @@ impl Membership {
 
     /// Commits a new generation to every live member. It applies `change` and excludes the members that are failing by
     /// then.
-    async fn commit_change(&self, change: impl Fn(&mut PoolRecord)) -> Result<(), ArrayError> {
+    async fn commit_change(&self, change: impl Fn(&mut ExtendedRecord)) -> Result<(), ArrayError> {
         let _one_at_a_time = self.committing.lock().await;
         loop {
             if self.is_offline() {
@@ -487,7 +494,7 @@ impl Membership {
     }
 
     /// The next record, with `change` applied, and the members that it newly excludes.
-    fn next_record(&self, change: Option<&dyn Fn(&mut PoolRecord)>) -> (PoolRecord, MemberSet) {
+    fn next_record(&self, change: Option<&dyn Fn(&mut ExtendedRecord)>) -> (ExtendedRecord, MemberSet) {
         let mut state = self.state.borrow_mut();
         state.attempted += 1;
         let excluded = state.failing;
@@ -499,10 +506,7 @@ impl Membership {
                 state.reasons[slot.index()].clone().unwrap_or((Cause::Failed, Message::default()));
             // A disk that was still being rebuilt lacks older data too, not only later writes.
             let cause = if record.rebuilding().contains(slot) { Cause::Failed } else { cause };
-            record.exclusion =
-                Some(Exclusion { slot, cause, generation: state.confirmed, reason: reason.into() });
-            record.disks[slot.index()].member = false;
-            record.rebuild = record.rebuild.filter(|rebuild| rebuild.slot != slot);
+            record.exclude(Exclusion { slot, cause, generation: state.confirmed, reason: reason.into() });
         }
         if let Some(change) = change {
             change(&mut record);
@@ -511,7 +515,7 @@ impl Membership {
     }
 
     /// Makes `record` durable on `targets`, and fails any disk that returns an error. Returns whether all succeeded.
-    async fn write_superblocks(&self, targets: MemberSet, record: &PoolRecord) -> bool {
+    async fn write_superblocks(&self, targets: MemberSet, record: &ExtendedRecord) -> bool {
         let write = async |slot| {
             let written = self.write_superblock(slot, record).await;
             // Fail it immediately, without waiting for the other disks: a failed flush may have dropped log writes, and
@@ -526,7 +530,7 @@ impl Membership {
 
     /// Overwrites the older copy on the disk, whatever the generation, so the newest copy survives until this one is
     /// complete. Returns false if the disk was failed in the meantime.
-    async fn write_superblock(&self, slot: Slot, record: &PoolRecord) -> Result<bool, DiskError> {
+    async fn write_superblock(&self, slot: Slot, record: &ExtendedRecord) -> Result<bool, DiskError> {
         let Some(member) = self.open_disk(slot) else { return Ok(true) };
         if !member.is_flushed.get() && !mutant::is(Mutant::SuperblockOverUnflushed) {
             let Some(flushed) = self.watched(slot, Operation::Flush, member.disk.flush()).await else {
@@ -535,7 +539,7 @@ impl Membership {
             flushed?;
             member.is_flushed.set(true);
         }
-        let bytes: Bytes = Superblock { slot, record: record.clone() }.encode().freeze();
+        let bytes: Bytes = ExtendedSuperblock { slot, record: record.clone() }.encode().freeze();
         let copy = match member.newest_copy.get() {
             _ if mutant::is(Mutant::SuperblockByGeneration) => record.generation % 2,
             newest if mutant::is(Mutant::SuperblockOverNewest) => newest,
@@ -596,11 +600,6 @@ impl PoolRecord {
     pub fn members(&self) -> MemberSet {
         let slots = self.geometry.all_slots().iter();
         slots.filter(|slot| self.disks[slot.index()].member).fold(MemberSet::EMPTY, MemberSet::with)
-    }
-
-    /// The member that is being rebuilt.
-    pub(super) fn rebuilding(&self) -> MemberSet {
-        self.rebuild.iter().fold(MemberSet::EMPTY, |set, rebuild| set.with(rebuild.slot))
     }
 }
 

@@ -193,3 +193,18 @@ pub const FOUND_BY_SCENARIOS: &[Mutant] = &[
     Mutant::FastUnusedTooEarly,
     Mutant::NarrowStripeOverOldHeader,
 ];
+
+/// Later mutants, which the list above cannot take because it is part of the frozen library. The store's unit tests find them.
+pub mod own {
+    gemel_base::mutant::seeded_bugs! {
+        /// A plausible bug in double parity.
+        pub enum Mutant {
+            /// A tier counts as having double parity before all its segments are converted.
+            SecondParityClaimedTooEarly,
+            /// Two of four disks open the pool, although the other two may have gone on without them.
+            EitherHalfOpens,
+            /// A superblock leaves out the second of two rebuilds.
+            SecondRebuildForgotten,
+        }
+    }
+}

@@ -15,6 +15,13 @@ impl Array {
         self.membership().needed()
     }
 
+    /// How many more disks may fail, whichever they are.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn redundancy(&self) -> u32 {
+        self.membership().redundancy()
+    }
+
     /// The effect of the next disk failure, as a clause of a sentence.
     #[doc(hidden)]
     #[must_use]
@@ -31,16 +38,31 @@ impl Membership {
         whole.iter().filter(is_needed).fold(MemberSet::EMPTY, MemberSet::with)
     }
 
+    fn redundancy(&self) -> u32 {
+        let whole = self.fully_rebuilt();
+        let mut pairs =
+            whole.iter().flat_map(|one| whole.iter().map(move |other| whole.without(one).without(other)));
+        match self.is_offline() || self.needed() != MemberSet::EMPTY {
+            true => 0,
+            false => {
+                1 + u32::from(self.with_record(|record| pairs.all(|rest| record.shortfall(rest).is_none())))
+            }
+        }
+    }
+
     pub(super) fn next_failure(&self) -> Message {
         let (needed, whole) = (self.needed(), self.fully_rebuilt());
         let of = |tier| whole.intersection(self.with_record(|record| record.slots(tier)));
-        // A disk that is being rebuilt is never needed. Beside a second one that is out, "another disk" would include it.
-        let is_one_out = self.with_record(|record| record.geometry.disk_count) == whole.width() + 1;
+        // A disk that is being rebuilt is never needed. Beside one that is out in the other tier, "another disk" would include it.
+        let is_one_tier_short =
+            Tier::ALL.into_iter().any(|tier| of(tier) == self.with_record(|record| record.slots(tier)));
         if self.is_offline() {
             message!("next-failure-offline")
+        } else if self.redundancy() > 1 {
+            message!("next-failure-two-survived")
         } else if needed == MemberSet::EMPTY {
             message!("next-failure-survived")
-        } else if needed == whole && (whole == self.live() || is_one_out) {
+        } else if needed == whole && (whole == self.live() || is_one_tier_short) {
             message!("next-failure-any-disk")
         } else if needed == of(Tier::Capacity) && needed != whole {
             message!("next-failure-capacity-disk")

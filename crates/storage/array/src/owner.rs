@@ -58,7 +58,7 @@ impl Array {
     /// The node that uses the pool.
     #[must_use]
     pub fn owner(&self) -> Option<Owner> {
-        self.membership().record().owner
+        self.membership().with_record(|record| record.owner.clone())
     }
 
     /// Records the owner durably. Its [`Owner::last_volume_id`] never decreases.

@@ -11,6 +11,7 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_disk::Disk;
 
 use super::disks::Array;
+use super::extended::ExtendedRecord;
 use super::geometry::Slot;
 use super::membership::{Membership, OpenDisk};
 use super::superblock::PoolRecord;
@@ -20,7 +21,19 @@ impl Array {
     /// or committed to the result. A disk that `record` does not list as a member counts as outdated.
     #[must_use]
     pub fn open_read_only(
-        mut record: PoolRecord,
+        record: PoolRecord,
+        disk_in: impl Fn(Slot) -> Option<Rc<dyn Disk>>,
+        runtime: RuntimeHandle,
+        buffers: BufferPool,
+    ) -> Self {
+        Self::open_extended_read_only(record.into(), disk_in, runtime, buffers)
+    }
+
+    /// The same for a pool that may have double parity.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn open_extended_read_only(
+        mut record: ExtendedRecord,
         disk_in: impl Fn(Slot) -> Option<Rc<dyn Disk>>,
         runtime: RuntimeHandle,
         buffers: BufferPool,

@@ -2,7 +2,7 @@
 //!
 //! A disk that has joined receives all new writes. Each older segment is *unproven* on it until the store has rebuilt
 //! that segment (`store/rebuild`). An unproven column is neither read nor used to reconstruct another. While any
-//! segment is unproven, the array cannot lose another disk.
+//! segment is unproven, the disk counts as missing. A tier with double parity rebuilds two disks at a time.
 //!
 //! A disk can be *retired* while it still works. Its complete segments are then still read until they are rebuilt on
 //! its replacement. This protects against unreadable or corrupt blocks on other disks while there is no redundancy.
@@ -13,7 +13,6 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::{Either, select};
 
 use crate::mutant::{self, Mutant};
@@ -23,17 +22,18 @@ use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::{Array, ArrayError};
-use super::election::{OpenError, read_superblock, refuse_unless_blank};
-use super::geometry::{SegmentIndex, Slot};
+use super::election::{OpenError, read_extended_superblock, read_superblock, refuse_unless_blank};
+use super::extended::{ExtendedRecord, ExtendedSuperblock};
+use super::geometry::{MemberSet, SegmentIndex, Slot};
 use super::layout::Tier;
 use super::membership::{Membership, OpenDisk};
-use super::superblock::{Cause, PoolRecord, RebuildRecord, SUPERBLOCK_BYTES, Superblock, Uuid, copy_offset};
+use super::superblock::{Cause, RebuildRecord, SUPERBLOCK_BYTES, Uuid, copy_offset};
 
-/// The unproven segments of the disk that is being rebuilt, and the spares.
+/// The unproven segments of the disks that are being rebuilt, and the spares.
 #[derive(Default)]
 pub(super) struct Replacement {
-    /// Per segment; empty if all are proven.
-    unproven: RefCell<Vec<bool>>,
+    /// Per segment: the disks on which it is unproven. Empty if no disk is being rebuilt.
+    pub(super) unproven: RefCell<Vec<MemberSet>>,
     spares: RefCell<Vec<Spare>>,
     predecessor: RefCell<Option<Predecessor>>,
 }
@@ -97,19 +97,24 @@ impl ToMessage for ReplaceError {
 }
 
 impl Replacement {
-    pub(super) fn is_unproven(&self, segment: SegmentIndex) -> bool {
-        self.unproven.borrow().get(segment.index()).copied().unwrap_or(false)
-    }
-
     /// The disk retired from `slot`, if it has a complete segment that its replacement lacks.
-    fn predecessor(&self, slot: Slot, segment: SegmentIndex) -> Option<Rc<dyn Disk>> {
+    pub(super) fn predecessor(&self, slot: Slot, segment: SegmentIndex) -> Option<Rc<dyn Disk>> {
         let known = self.predecessor.borrow();
         let is_it =
             |known: &&Predecessor| known.slot == slot && known.has.get(segment.index()) == Some(&true);
         known.as_ref().filter(is_it).map(|known| known.disk.clone())
     }
 
-    fn forget_predecessor(&self, slot: Slot) {
+    /// Stops reading a segment from a disk that was retired from one of `slots`.
+    pub(super) fn release_predecessor(&self, slots: MemberSet, segment: SegmentIndex) {
+        let mut predecessor = self.predecessor.borrow_mut();
+        let predecessor = predecessor.as_mut().filter(|known| slots.contains(known.slot));
+        if let Some(has) = predecessor.and_then(|known| known.has.get_mut(segment.index())) {
+            *has = false;
+        }
+    }
+
+    pub(super) fn forget_predecessor(&self, slot: Slot) {
         self.predecessor.borrow_mut().take_if(|known| known.slot == slot);
     }
 }
@@ -130,7 +135,7 @@ impl Array {
         if !self.geometry().all_slots().contains(slot) || membership.record().members().contains(slot) {
             return Err(ReplaceError::InUse(slot));
         }
-        if membership.record().rebuild.is_some() {
+        if !membership.record().may_rebuild(slot) {
             return Err(ReplaceError::Rebuilding);
         }
         self.refuse_unfit_for(self.tier_of_slot(slot), &disk, overwrite_foreign).await?;
@@ -141,11 +146,19 @@ impl Array {
         Ok(())
     }
 
-    /// The empty slot whose disk was only disconnected or timed out, and which of the two happened.
+    /// An empty slot whose disk was only disconnected or timed out, and which of the two happened.
     #[must_use]
     pub fn awaited_slot(&self) -> Option<(Slot, Cause)> {
-        let exclusion = self.membership().record().exclusion?;
-        (exclusion.cause != Cause::Failed).then_some((exclusion.slot, exclusion.cause))
+        self.awaited_slots().first().copied()
+    }
+
+    /// All such slots.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaited_slots(&self) -> Vec<(Slot, Cause)> {
+        let record = self.membership().record();
+        let awaited = record.exclusions().filter(|exclusion| exclusion.cause != Cause::Failed);
+        awaited.map(|exclusion| (exclusion.slot, exclusion.cause)).collect()
     }
 
     /// Readmits the disk of [`Array::awaited_slot`] with its contents, so that the store rebuilds only what it missed.
@@ -156,9 +169,9 @@ impl Array {
         disk: Rc<dyn Disk>,
         has_through_batch: impl FnOnce(&[u8]) -> u64,
     ) -> Result<bool, ReplaceError> {
-        let Ok((found, copy)) = read_superblock(&disk).await? else { return Ok(false) };
+        let Ok((found, copy)) = read_extended_superblock(&disk).await? else { return Ok(false) };
         let (record, slot) = (self.membership().record(), found.slot);
-        let Some(exclusion) = record.exclusion.filter(|exclusion| exclusion.slot == slot) else {
+        let Some(exclusion) = record.exclusions().find(|exclusion| exclusion.slot == slot) else {
             return Ok(false);
         };
         let uuid = found.record.disks[slot.index()].uuid;
@@ -169,6 +182,9 @@ impl Array {
         if !is_same_disk || exclusion.cause == Cause::Failed || found.record.rebuilding().contains(slot) {
             return Ok(false);
         }
+        if !record.may_rebuild(slot) {
+            return Err(ReplaceError::Rebuilding);
+        }
         let path = disk.properties().path.clone();
         self.join(slot, OpenDisk::new(disk, copy), (uuid, has_through_batch(&found.record.root))).await?;
         let message = message!("array-disk-rejoined", path, slot = slot.0);
@@ -178,7 +194,7 @@ impl Array {
 
     async fn join(&self, slot: Slot, disk: OpenDisk, contents: (Uuid, u64)) -> Result<(), ReplaceError> {
         let joined = || {
-            self.set_unproven(|segment| self.tier_of(segment) == self.tier_of_slot(slot));
+            self.set_unproven_on(slot, |segment| self.tier_of(segment) == self.tier_of_slot(slot));
             self.membership().watch(slot).reset_counts();
         };
         self.membership().join(slot, disk, contents, joined).await.map_err(|_| ReplaceError::Array)
@@ -240,8 +256,8 @@ impl Array {
         let Some(disk) = self.membership().disk(slot).filter(|_| self.has_spare_for(slot)) else {
             return Err(ArrayError::Offline);
         };
-        // Only one disk is rebuilt at a time, so it could not be replaced at once.
-        if !self.can_run_without(slot) || self.rebuild().is_some_and(|rebuild| rebuild.slot != slot) {
+        // Only one retired disk is read at a time, and it must be replaced at once.
+        if !self.can_run_without(slot) || self.rebuilding().without(slot) != MemberSet::EMPTY {
             return Err(ArrayError::Offline);
         }
         let has = (0..self.geometry().segment_count).map(|segment| has(SegmentIndex(segment))).collect();
@@ -274,86 +290,6 @@ impl Array {
                 Err(ArrayError::Unreadable)
             }
         }
-    }
-
-    /// The disk that is being rebuilt, and its committed progress.
-    #[must_use]
-    pub fn rebuild(&self) -> Option<RebuildRecord> {
-        self.membership().rebuild()
-    }
-
-    /// Whether a segment's column on the disk that is being rebuilt is unproven.
-    #[must_use]
-    pub fn is_unproven(&self, segment: SegmentIndex) -> bool {
-        // If a disk fails while it joins, all segments stay marked.
-        self.rebuild().is_some() && self.replacement().is_unproven(segment)
-    }
-
-    /// The first unproven segment at or after `from`.
-    #[must_use]
-    pub fn next_unproven(&self, from: SegmentIndex) -> Option<SegmentIndex> {
-        let unproven = self.replacement().unproven.borrow();
-        (from.0..)
-            .map(SegmentIndex)
-            .take(unproven.len().saturating_sub(from.index()))
-            .find(|s| unproven[s.index()])
-    }
-
-    /// Number of unproven segments.
-    #[must_use]
-    pub fn unproven_count(&self) -> usize {
-        self.replacement().unproven.borrow().iter().filter(|unproven| **unproven).count()
-    }
-
-    /// Replaces the set of unproven segments.
-    pub fn set_unproven(&self, is_unproven: impl Fn(SegmentIndex) -> bool) {
-        let segments = (0..self.geometry().segment_count).map(SegmentIndex);
-        *self.replacement().unproven.borrow_mut() = segments.map(is_unproven).collect();
-    }
-
-    /// Marks a segment as proven: its column was rebuilt, or the segment was freed.
-    pub fn proven(&self, segment: SegmentIndex) {
-        let mut predecessor = self.replacement().predecessor.borrow_mut();
-        if let Some(has) = predecessor.as_mut().and_then(|known| known.has.get_mut(segment.index())) {
-            *has = false;
-        }
-        if let Some(unproven) = self.replacement().unproven.borrow_mut().get_mut(segment.index()) {
-            *unproven = false;
-        }
-    }
-
-    /// The identity of the disk that is being rebuilt. If it fails, another disk may take the same slot.
-    #[must_use]
-    pub fn rebuilding_disk(&self) -> Option<Uuid> {
-        let slot = self.rebuild()?.slot;
-        Some(self.membership().record().disks[slot.index()].uuid)
-    }
-
-    /// Writes part of a segment's column to the disk that is being rebuilt. Returns whether that disk is still in use.
-    pub async fn write_rebuilt(
-        &self,
-        (slot, disk): (Slot, Uuid),
-        segment: SegmentIndex,
-        row: u32,
-        data: Bytes,
-    ) -> bool {
-        self.write_rows(slot, segment, row, data).await;
-        self.rebuilding_disk() == Some(disk)
-    }
-
-    /// Commits the rebuild progress of `disk`. The segments that it reports as rebuilt must already be durable.
-    pub async fn commit_rebuild(&self, disk: Uuid, rebuild: RebuildRecord) -> Result<(), ArrayError> {
-        self.membership().commit_rebuild((rebuild.slot, disk), Some(rebuild)).await
-    }
-
-    /// Commits that `disk` in `slot` is fully rebuilt. The array then tolerates another failure.
-    pub async fn finish_rebuild(&self, slot: Slot, disk: Uuid) -> Result<(), ArrayError> {
-        self.membership().commit_rebuild((slot, disk), None).await?;
-        if self.membership().record().rebuild.is_none() {
-            self.replacement().forget_predecessor(slot);
-            self.replacement().unproven.borrow_mut().clear();
-        }
-        Ok(())
     }
 
     /// Adds a hot spare, which must be blank unless `overwrite_foreign` is set. Nothing is written to it until it is
@@ -432,8 +368,8 @@ impl Array {
     pub(super) async fn use_spare(&self) -> bool {
         let record = self.membership().record();
         let empty = self.geometry().all_slots().difference(record.members());
-        let slot = empty.iter().find(|slot| self.has_spare_for(*slot));
-        let Some(slot) = slot.filter(|_| record.rebuild.is_none() && !self.is_offline()) else {
+        let slot = empty.iter().find(|slot| self.has_spare_for(*slot) && record.may_rebuild(*slot));
+        let Some(slot) = slot.filter(|_| !self.is_offline()) else {
             return false;
         };
         let spare = {
@@ -460,19 +396,6 @@ impl Array {
         }
         true
     }
-
-    /// Whether a column cannot be read because its disk is missing or has not been rebuilt that far.
-    #[must_use]
-    pub fn lacks_column(&self, slot: Slot, segment: SegmentIndex) -> bool {
-        let is_missing = !self.live().contains(slot) || self.lacks(slot, segment);
-        is_missing && self.replacement().predecessor(slot, segment).is_none()
-    }
-
-    /// Whether a live disk still lacks a segment, which must then be read from the other disks.
-    pub(super) fn lacks(&self, slot: Slot, segment: SegmentIndex) -> bool {
-        self.replacement().is_unproven(segment)
-            && self.membership().rebuild().is_some_and(|rebuild| rebuild.slot == slot)
-    }
 }
 
 impl Membership {
@@ -490,13 +413,16 @@ async fn prepare(
     disk: &Rc<dyn Disk>,
     slot: Slot,
     uuid: Uuid,
-    mut record: PoolRecord,
+    mut record: ExtendedRecord,
 ) -> Result<(), DiskError> {
     record.generation = 0;
     record.disks[slot.index()].uuid = uuid;
     record.disks[slot.index()].member = true;
-    record.rebuild =
-        Some(RebuildRecord { slot, before_generation: u64::MAX, cursor: 0, has_through_batch: 0 });
+    record.rebuilding().iter().for_each(|other| record.set_rebuild(other, None));
+    record.set_rebuild(
+        slot,
+        Some(RebuildRecord { slot, before_generation: u64::MAX, cursor: 0, has_through_batch: 0 }),
+    );
     write_first_superblock(disk, slot, record).await
 }
 
@@ -504,10 +430,10 @@ async fn prepare(
 pub(super) async fn write_first_superblock(
     disk: &Rc<dyn Disk>,
     slot: Slot,
-    record: PoolRecord,
+    record: ExtendedRecord,
 ) -> Result<(), DiskError> {
     let blank = AlignedBuf::zeroed(SUPERBLOCK_BYTES).freeze();
     disk.write(copy_offset(1), vec![blank]).await?;
-    disk.write(copy_offset(0), vec![Superblock { slot, record }.encode().freeze()]).await?;
+    disk.write(copy_offset(0), vec![ExtendedSuperblock { slot, record }.encode().freeze()]).await?;
     disk.flush().await
 }

@@ -9,6 +9,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_message::{Message, ToMessage, message};
 
+use super::extended::{EXTENSION_BYTES, ExtendedRecord, ExtendedSuperblock};
 use super::geometry::{Geometry, MAX_ROWS, MAX_SLOTS, Slot};
 use super::layout::{LAYOUT_BYTES, Layout};
 use super::owner::Owner;
@@ -20,7 +21,7 @@ pub const SUPERBLOCK_BYTES: usize = 8192;
 ///
 /// Version 1 has no [`LogKey`]; such pools use a key of zeros. Version 2 has no rebuild record; such pools have no disk
 /// that is being rebuilt.
-pub const FORMAT_VERSION: u32 = 6;
+pub const FORMAT_VERSION: u32 = 7;
 
 /// The version that a pool moves to with its first entry for shared or unreadable blocks.
 pub const SHARING_FORMAT: u32 = 4;
@@ -30,6 +31,9 @@ pub const EXPANSION_FORMAT: u32 = 5;
 
 /// The version that a pool moves to with its first shared row, staged batch, or table whose rows may be runs.
 pub const DENSE_FORMAT: u32 = 6;
+
+/// The version that a pool moves to with double parity.
+pub const LARGE_FORMAT: u32 = 7;
 
 /// Format version of a new pool. It moves to a later one only when it first uses a feature of that version.
 pub const MIN_FORMAT: u32 = 3;
@@ -91,7 +95,7 @@ pub struct PoolRecord {
     pub layout: Layout,
     /// Per slot: the identity of the disk and whether it is a member.
     pub disks: Vec<DiskRecord>,
-    /// The member that is being rebuilt, if any.
+    /// The member that is being rebuilt, or the first of two.
     pub rebuild: Option<RebuildRecord>,
     /// The store's root, opaque to the array.
     pub root: Vec<u8>,
@@ -131,8 +135,7 @@ pub enum Cause {
 /// Bytes of an [`Exclusion::reason`] that are stored.
 pub const MAX_REASON_BYTES: usize = 255;
 
-/// A replacement disk and the progress of its rebuild. There is at most one, and no other disk of its tier may be
-/// missing until it is complete.
+/// A replacement disk and the progress of its rebuild. It counts as missing until that is complete.
 ///
 /// A segment's column on it is *proven* if the segment was opened after the disk joined (its generation is at least
 /// `before_generation`), or has been rebuilt (its number is less than `cursor`).
@@ -196,6 +199,25 @@ impl ToMessage for SuperblockError {
 }
 
 impl Superblock {
+    /// Encodes one copy, for a pool with single parity.
+    #[must_use]
+    pub fn encode(&self) -> AlignedBuf {
+        ExtendedSuperblock::from(self.clone()).encode()
+    }
+
+    /// Reads one copy of [`SUPERBLOCK_BYTES`] bytes.
+    pub fn decode(bytes: &[u8]) -> Result<Self, SuperblockError> {
+        ExtendedSuperblock::decode(bytes).map(Self::from)
+    }
+
+    /// The minimum size of the disk in this slot.
+    #[must_use]
+    pub fn needed_bytes(&self) -> u64 {
+        self.record.needed_bytes(self.record.layout.tier_of_slot(self.slot))
+    }
+}
+
+impl ExtendedSuperblock {
     /// Encodes one copy.
     #[must_use]
     pub fn encode(&self) -> AlignedBuf {
@@ -224,6 +246,7 @@ impl Superblock {
         put_exclusion(&mut bytes, record.exclusion.as_ref());
         put_owner(&mut bytes, record.owner.as_ref());
         record.layout.encode(&mut bytes);
+        record.encode_extension(&mut bytes);
         bytes.resize(SUPERBLOCK_BYTES, 0);
         sign(&mut bytes);
         AlignedBuf::copy_of(&bytes)
@@ -301,17 +324,11 @@ impl Superblock {
             exclusion,
             owner,
         };
-        Ok(Some(Self { slot, record }))
-    }
-
-    /// The minimum size of the disk in this slot.
-    #[must_use]
-    pub fn needed_bytes(&self) -> u64 {
-        self.record.needed_bytes(self.record.layout.tier_of_slot(self.slot))
+        Ok(ExtendedRecord::decode_extension(reader, record)?.map(|record| Self { slot, record }))
     }
 }
 
-fn put_rebuild(bytes: &mut Vec<u8>, rebuild: Option<RebuildRecord>) {
+pub(super) fn put_rebuild(bytes: &mut Vec<u8>, rebuild: Option<RebuildRecord>) {
     bytes.put_u8(u8::from(rebuild.is_some()));
     let RebuildRecord { slot, before_generation, cursor, has_through_batch } = rebuild
         .unwrap_or(RebuildRecord { slot: Slot(0), before_generation: 0, cursor: 0, has_through_batch: 0 });
@@ -321,7 +338,7 @@ fn put_rebuild(bytes: &mut Vec<u8>, rebuild: Option<RebuildRecord>) {
     bytes.put_u64(has_through_batch);
 }
 
-fn read_rebuild(reader: &mut Reader<'_>) -> Result<Option<RebuildRecord>, CutShort> {
+pub(super) fn read_rebuild(reader: &mut Reader<'_>) -> Result<Option<RebuildRecord>, CutShort> {
     let is_rebuilding = reader.u8()? == 1;
     let rebuild = RebuildRecord {
         slot: Slot(reader.u8()?),
@@ -332,7 +349,7 @@ fn read_rebuild(reader: &mut Reader<'_>) -> Result<Option<RebuildRecord>, CutSho
     Ok(is_rebuilding.then_some(rebuild))
 }
 
-fn put_exclusion(bytes: &mut Vec<u8>, exclusion: Option<&Exclusion>) {
+pub(super) fn put_exclusion(bytes: &mut Vec<u8>, exclusion: Option<&Exclusion>) {
     let Some(exclusion) = exclusion else { return bytes.put_u8(0) };
     bytes.put_u8(exclusion.cause as u8);
     bytes.put_u8(exclusion.slot.0);
@@ -340,7 +357,7 @@ fn put_exclusion(bytes: &mut Vec<u8>, exclusion: Option<&Exclusion>) {
     put_text(bytes, &exclusion.reason);
 }
 
-fn read_exclusion(reader: &mut Reader<'_>) -> Result<Option<Exclusion>, CutShort> {
+pub(super) fn read_exclusion(reader: &mut Reader<'_>) -> Result<Option<Exclusion>, CutShort> {
     let cause = match reader.u8()? {
         0 => return Ok(None),
         2 => Cause::Stalled,
@@ -420,6 +437,7 @@ const _: () = assert!(
         + (10 + 256)
         + (21 + 2 * 256)
         + LAYOUT_BYTES
+        + EXTENSION_BYTES
         <= SUPERBLOCK_BYTES
 );
 const _: () = assert!(COPY_OFFSETS[1] + SUPERBLOCK_BYTES as u64 <= Geometry::RESERVED_BYTES);

@@ -6,15 +6,15 @@ use crate::catalog::{self, Volume};
 use crate::findings::Warning;
 use crate::runtime::{InlineRuntime, complete};
 use crate::slots::{self, DiskState, FoundDisk, SlotDisk};
-use gemel_array::superblock::PoolRecord;
-use gemel_array::{Array, MemberSet, Slot, Tier};
+use gemel_array::extended::ExtendedRecord;
+use gemel_array::{Array, MemberSet, Slot};
 use gemel_base::buffer::BufferPool;
 use gemel_base::event;
 use gemel_store::{PoolError, RecoveryError, RecoveryReport, Store, StoreOptions};
 
 /// A pool of which at least one disk was found.
 pub(crate) struct Pool {
-    pub(crate) record: PoolRecord,
+    pub(crate) record: ExtendedRecord,
     pub(crate) disks: Vec<SlotDisk>,
     /// The store, or why it cannot be opened.
     pub(crate) store: Result<Store, String>,
@@ -34,7 +34,7 @@ impl Pool {
         for disk in disks.iter().filter(|disk| disk.used && disk.state == DiskState::Stale) {
             current.disks[usize::from(disk.slot)].member = false;
         }
-        let array = Array::open_read_only(current, disk_in, runtime.clone(), buffers.clone());
+        let array = Array::open_extended_read_only(current, disk_in, runtime.clone(), buffers.clone());
         let options = StoreOptions::default().with_map_memory(MAP_CACHE_BYTES);
         let opened = complete(Store::open(array.clone(), runtime, options, event::discard()));
         let gaps = gaps(&record, &disks, &array);
@@ -73,7 +73,7 @@ impl Pool {
 
 /// Describes the slots that may lack part of the log, if parity does not cover them. The end of the log then looks the
 /// same as a gap in it.
-fn gaps(record: &PoolRecord, disks: &[SlotDisk], array: &Array) -> Option<String> {
+fn gaps(record: &ExtendedRecord, disks: &[SlotDisk], array: &Array) -> Option<String> {
     let (mut complete, mut reasons) = (MemberSet::EMPTY, Vec::new());
     for status in array.status() {
         let mut states = disks.iter().filter(|disk| disk.slot == status.slot.0).map(|disk| disk.state);
@@ -94,7 +94,7 @@ fn gaps(record: &PoolRecord, disks: &[SlotDisk], array: &Array) -> Option<String
     record.shortfall(complete).map(|_| format!("{}, which is more than parity covers", reasons.join(", ")))
 }
 
-fn disk_warnings(record: &PoolRecord, disks: &[SlotDisk]) -> Vec<Warning> {
+fn disk_warnings(record: &ExtendedRecord, disks: &[SlotDisk]) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for disk in disks {
         if let (DiskState::Duplicate, Some(path)) = (disk.state, &disk.path) {
@@ -104,11 +104,13 @@ fn disk_warnings(record: &PoolRecord, disks: &[SlotDisk]) -> Vec<Warning> {
             );
             warnings.push(Warning::note("duplicate-disk", message));
         }
-        let is_absent = disk.state == DiskState::Missing && record.members().contains(Slot(disk.slot));
-        if is_absent && !disk.fast && record.slots(Tier::Capacity).width() == 2 {
-            let message = "only one of two disks is present. If the pool ran on the other alone, that one has newer data";
-            warnings.push(Warning::note("one-of-two-disks", message));
-        }
+    }
+    let absent = disks.iter().filter(|disk| disk.state == DiskState::Missing).map(|disk| Slot(disk.slot));
+    let absent = absent.fold(MemberSet::EMPTY, MemberSet::with).intersection(record.members());
+    if record.could_run_on(absent) && record.could_run_on(record.members().difference(absent)) {
+        let message =
+            "only half of the disks are present. If the pool ran on the others alone, those have newer data";
+        warnings.push(Warning::note("one-of-two-disks", message));
     }
     warnings
 }

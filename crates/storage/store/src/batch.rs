@@ -387,7 +387,7 @@ impl BatchHeader {
     /// The stripe's layout.
     #[must_use]
     pub fn layout(&self) -> StripeLayout {
-        StripeLayout::new(self.members, self.rotation())
+        Shape::of(self).layout(self.members, self.number)
     }
 
     /// The number that rotates its parity column.
@@ -429,10 +429,10 @@ impl BatchHeader {
 
     fn is_consistent(&self) -> bool {
         let payload = self.entries.iter().filter(|entry| entry.has_payload()).count();
-        let columns = gemel_array::geometry::data_columns(self.members);
-        self.members.width() > 0
+        let min_width = if Shape::of(self).is_double { 3 } else { 1 };
+        self.members.width() >= min_width
             && self.members.width() <= gemel_array::geometry::MAX_DISKS
-            && self.height as usize == height(self.entries.len(), payload, columns)
+            && self.height as usize == height(self.entries.len(), payload, self.layout().data_columns())
             && self.first_row.checked_add(self.height).is_some_and(|end| end < MAX_ROWS)
     }
 }

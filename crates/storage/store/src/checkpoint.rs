@@ -17,7 +17,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::lock::{Mutex, MutexLockFuture};
 
-use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, MemberSet, SegmentIndex, Tier};
 use gemel_base::buffer::AlignedBuf;
@@ -32,11 +31,12 @@ use super::contents::Contents;
 use super::headers::memberships;
 use super::image::SegmentImage;
 use super::log::MAX_BATCH_BLOCKS;
-use super::mac::{self, MAC_ENTRIES};
+use super::mac::MAC_ENTRIES;
 use super::map::lsm::TreeOptions;
 use super::map::{Map, SavePosition};
 use super::root::{CheckpointReference, Root};
 use super::segments::{SegmentState, SegmentTable};
+use super::shape::Shape;
 use super::shared::Shared;
 use super::statistics::add;
 use super::stripe::{NewStripe, StoredStripe};
@@ -290,14 +290,16 @@ impl CheckpointWriter {
     async fn write_batch(&mut self) -> Result<(), StoreError> {
         let rows = self.shared.array.geometry().rows;
         let (place, members, first_row) = self.next_rows(rows)?;
-        let columns = data_columns(members);
+        let layout = self.shared.array.parity().stripe(place.segment, members, self.number);
+        let columns = layout.data_columns();
         let mut count = self.pending.len().div_ceil(BLOCK_SIZE).min(MAX_BATCH_BLOCKS);
         while height(MAC_ENTRIES + count, count, columns) > (rows - first_row) as usize {
             count -= 1;
         }
         let payloads = self.take_blocks(count);
         let pages = payloads.iter().map(|block| self.page_entry(block));
-        let entries: Vec<Entry> = [mac::blank_entry()].into_iter().chain(pages).collect();
+        let entries: Vec<Entry> =
+            [Shape::default().with_layout(layout).entry()].into_iter().chain(pages).collect();
         let batch_height = height(entries.len(), count, columns) as u32;
         let mut heads = [HeadRecord::default(); HEADS];
         heads[0] = HeadRecord { current: Some(place), next: self.next };
@@ -319,7 +321,7 @@ impl CheckpointWriter {
         let authenticator = self.shared.log.authenticator();
         let (stripe, checksum) = NewStripe::new(authenticator, &header, payloads);
         let stripe = stripe.into_columns(&*self.shared.runtime).await;
-        let layout = StripeLayout::new(members, self.number);
+
         add(&self.shared.statistics.checkpoint_blocks, u64::from(batch_height) * columns as u64);
         let written = self.shared.array.write_stripe(place.segment, first_row, layout, stripe).await;
         written.map_err(|_| StoreError::Offline)?;
@@ -334,10 +336,9 @@ impl CheckpointWriter {
         if self.shared.array.is_offline() {
             return Err(StoreError::Offline); // there may be no disks left to stripe across
         }
-        if let Some(current) = self
-            .current
-            .filter(|(_, members, row)| height(1, 1, data_columns(*members)) <= (rows - row) as usize)
-        {
+        if let Some(current) = self.current.filter(|(_, members, row)| {
+            height(1, 1, self.shared.array.parity().data_columns(*members)) <= (rows - row) as usize
+        }) {
             return Ok(current);
         }
         let members = self.shared.space.members_for_writing();

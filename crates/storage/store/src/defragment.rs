@@ -13,7 +13,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use gemel_array::Location;
-use gemel_array::geometry::data_columns;
+
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
@@ -226,7 +226,10 @@ async fn defragment_window(
         next == Location::of_row(place.segment(), place.slot(), place.row() + 1)
     };
     let breaks = entries.windows(2).filter(|pair| !is_next(pair[0].place, pair[1].place)).count();
-    let (rows, columns) = (shared.array.geometry().rows, data_columns(shared.space.members_for_writing()));
+    let (rows, columns) = (
+        shared.array.geometry().rows,
+        shared.array.parity().data_columns(shared.space.members_for_writing()),
+    );
     let at_best = runs_when_moved(entries.len(), rows as usize, columns);
     if breaks * SHORT_RUN_BLOCKS < entries.len() || breaks < MIN_IMPROVEMENT * at_best {
         return Ok(Outcome::Unchanged);

@@ -14,8 +14,10 @@ use super::read::has_checksums;
 use super::runs::{Run, Source};
 use super::shared::Shared;
 use super::statistics::add;
+use gemel_array::geometry::{MAX_SLOTS, StripeLayout};
+use gemel_array::parity::{self, Reconstruction};
 use gemel_array::superblock::LogKey;
-use gemel_array::{Array, Location, MemberSet, SegmentIndex, Slot, parity};
+use gemel_array::{Array, Location, MemberSet, SegmentIndex, Slot};
 use gemel_base::buffer::BufferPool;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::compute;
@@ -36,12 +38,16 @@ pub(super) async fn read(shared: &Shared, runs: &[Run]) -> Vec<Option<Bytes>> {
     let array = &shared.array;
     let plan = |run: &Run| {
         let Source::Rows { place, checksums } = &run.source else { return None };
-        let inputs = match lacks(array, *place) {
-            true => shared.segments.get(place.segment()).members.without(place.slot()),
-            false => MemberSet::EMPTY.with(place.slot()),
-        };
-        let narrow_key = narrow::are_possible(array, inputs.with(place.slot())).then(|| array.log_key());
-        Some(Wanted { place: *place, inputs, narrow_key, checksums: checksums.clone() })
+        let (segment, own) = (place.segment(), MemberSet::EMPTY.with(place.slot()));
+        let members = if lacks(array, *place) { shared.segments.get(segment).members } else { own };
+        let missing = members.iter().filter(|slot| array.lacks_column(*slot, segment));
+        Some(Wanted {
+            place: *place,
+            stripe: array.parity().stripe(segment, members.union(own), 0),
+            inputs: missing.fold(members, MemberSet::without),
+            narrow_key: narrow::are_possible(array, members).then(|| array.log_key()),
+            checksums: checksums.clone(),
+        })
     };
     let wanted: Vec<Option<Wanted>> = runs.iter().map(plan).collect();
     let fetch = async |(column, rows): (Column, Range<u32>)| {
@@ -67,9 +73,11 @@ type Column = (SegmentIndex, Slot);
 /// The rows that were read, by column and first row.
 type Fetched = BTreeMap<(Column, u32), Option<Bytes>>;
 
-/// A run, which is the XOR of the same rows on the disks in `inputs`.
+/// A run, which follows from the same rows on the disks in `inputs`.
 struct Wanted {
     place: Location,
+    /// The layout of its rows, unless they are narrow stripes.
+    stripe: StripeLayout,
     inputs: MemberSet,
     /// The log key, if a row can be a narrow stripe. That has fewer inputs, so its run is left to the caller.
     narrow_key: Option<LogKey>,
@@ -82,24 +90,26 @@ impl Wanted {
     }
 
     fn assemble(&self, fetched: &Fetched, buffers: &BufferPool) -> Option<Bytes> {
-        let mut inputs = self.inputs.iter().map(|slot| {
+        let (own, length) = (self.place.slot(), self.checksums.len() * BLOCK_SIZE);
+        let input = |slot| {
             let ((_, first), data) =
                 fetched.range(..=((self.place.segment(), slot), self.place.row())).next_back()?;
             let start = (self.place.row() - first) as usize * BLOCK_SIZE;
-            let rows = data.as_ref()?.slice(start..start + self.checksums.len() * BLOCK_SIZE);
-            let members = self.inputs.with(self.place.slot());
-            let is_narrow = self.narrow_key.is_some_and(|key| narrow::has_header(&rows, key, members));
-            (!is_narrow).then_some(rows)
-        });
-        let mut data = inputs.next()??;
-        if self.inputs.width() > 1 {
-            let mut sum = buffers.copy_of(&data);
-            for input in inputs {
-                parity::xor_into(&mut sum, &input?);
-            }
-            data = sum.freeze();
+            Some(data.as_ref()?.slice(start..start + length))
+        };
+        let is_good = |data: &[u8]| has_checksums(data, &self.checksums);
+        if !self.is_reconstructed() {
+            return input(own).filter(|data| is_good(data));
         }
-        has_checksums(&data, &self.checksums).then_some(data)
+        let mut inputs = [const { None }; MAX_SLOTS];
+        self.inputs.iter().for_each(|slot| inputs[slot.index()] = input(slot));
+        let column = |slot: Slot| inputs[slot.index()].as_deref();
+        if self.narrow_key.is_some_and(|key| narrow::may_be_among((self.stripe, own), key, column)) {
+            return None;
+        }
+        let mut data = buffers.get(length);
+        (parity::reconstruct((self.stripe, own), column, &mut data, is_good) == Reconstruction::Good)
+            .then(|| data.freeze())
     }
 }
 

@@ -19,7 +19,7 @@ use super::options::StoreOptions;
 use super::pool::Store;
 use super::segments::SegmentTable;
 use super::shared::Shared;
-use super::space::{PoolShape, raw_blocks};
+use super::space::PoolShape;
 use super::tables::{PoolTables, first_table};
 use super::{compaction, liveness, restripe, tiering};
 
@@ -31,6 +31,12 @@ pub struct Expansion {
     pub disks: (usize, usize),
     /// The disks of the fast tier.
     pub fast_disks: (usize, usize),
+    /// The parity columns of the capacity tier.
+    #[doc(hidden)]
+    pub parity: (usize, usize),
+    /// Those of the fast tier.
+    #[doc(hidden)]
+    pub fast_parity: (usize, usize),
     /// The space that volumes may use.
     pub capacity_bytes: (u64, u64),
     /// The space for data on the fast tier.
@@ -56,19 +62,36 @@ impl Store {
         new: &[DiskProperties],
         unused_bytes: u64,
     ) -> Result<Expansion, ExpandError> {
+        self.plan_expansion_with_parity((tier, false), new, unused_bytes)
+    }
+
+    /// The same for [`Store::expand_with_parity`].
+    #[doc(hidden)]
+    pub fn plan_expansion_with_parity(
+        &self,
+        (tier, adds_parity): (Tier, bool),
+        new: &[DiskProperties],
+        unused_bytes: u64,
+    ) -> Result<Expansion, ExpandError> {
         let (shared, array, usage) = (self.shared(), self.array(), self.usage());
-        let record = array.plan_expansion(tier, new, unused_bytes)?;
+        let record = array.plan_expansion_with_parity((tier, adds_parity), new, unused_bytes)?;
         let (geometry, slots) = (record.geometry, record.slots(Tier::Capacity));
         let segments = record.segment_count(Tier::Capacity);
-        let mut planned = PoolShape { geometry, slots, segments, has_tree: shared.has_tree() };
+        let mut planned =
+            PoolShape { geometry, slots, parity: record.parity, segments, has_tree: shared.has_tree() };
         planned.has_tree |= planned.outgrows_memory(shared.options.map_memory_bytes);
-        let fast_bytes = |slots, segments| raw_blocks(&geometry, slots, segments) * BLOCK_SIZE as u64;
+        let fast_bytes =
+            |slots, segments| u64::from(segments) * planned.segment_blocks(slots) * BLOCK_SIZE as u64;
+        let parity =
+            |tier| (array.parity().columns(array.slots(tier)), record.parity.columns(record.slots(tier)));
         let members = array.status().into_iter().map(|disk| (array.tier_of_slot(disk.slot), disk.size_bytes));
         let sizes: Vec<_> = members.chain(new.iter().map(|disk| (tier, disk.size_bytes))).collect();
         let smallest = |tier| sizes.iter().filter(|(own, _)| *own == tier).map(|(_, bytes)| *bytes).min();
         let disks = (array.slots(Tier::Capacity).width(), slots.width());
         Ok(Expansion {
             disks,
+            parity: parity(Tier::Capacity),
+            fast_parity: parity(Tier::Fast),
             fast_disks: (array.slots(Tier::Fast).width(), record.slots(Tier::Fast).width()),
             capacity_bytes: (usage.capacity_bytes, planned.usable_blocks() * BLOCK_SIZE as u64),
             fast_bytes: (
@@ -87,9 +110,15 @@ impl Store {
     /// # Errors
     /// As [`Array::expand`].
     pub async fn expand(&self, new: NewDisks) -> Result<(), ExpandError> {
+        self.expand_with_parity(new, false).await
+    }
+
+    /// The same, and with `adds_parity` the tier is converted to double parity in the background.
+    #[doc(hidden)]
+    pub async fn expand_with_parity(&self, new: NewDisks, adds_parity: bool) -> Result<(), ExpandError> {
         let shared = self.shared();
         let _one_at_a_time = self.lock_expansion().await;
-        shared.array.expand(new, || adopt_geometry(shared)).await?;
+        shared.array.expand_with_parity(new, adds_parity, || adopt_geometry(shared)).await?;
         if !shared.has_tree() && keeps_tree(&shared.array, &shared.options) {
             convert_map(shared).await;
         }
@@ -122,7 +151,7 @@ fn keeps_tree(array: &Array, options: &StoreOptions) -> bool {
     match array.format_version() >= EXPANSION_FORMAT {
         true => shape.outgrows_memory(options.map_memory_bytes),
         false => {
-            raw_blocks(&shape.geometry, shape.slots, shape.segments) * MemoryMap::BLOCK_BYTES
+            u64::from(shape.segments) * shape.segment_blocks(shape.slots) * MemoryMap::BLOCK_BYTES
                 > options.map_memory_bytes
         }
     }
@@ -130,7 +159,7 @@ fn keeps_tree(array: &Array, options: &StoreOptions) -> bool {
 
 /// The options for the LSM tree, with SSTables limited to fit in one segment.
 pub(super) fn tree_options(array: &Array, options: &StoreOptions) -> TreeOptions {
-    let segment_blocks = array.geometry().data_blocks(array.slots(Tier::Capacity)) as u32;
+    let segment_blocks = array.data_blocks(array.slots(Tier::Capacity)) as u32;
     // The footer is at most a twelfth.
     let table_blocks = (segment_blocks * 7 / 8).clamp(1, options.tree.table_blocks);
     TreeOptions { table_blocks, ..options.tree.clone() }

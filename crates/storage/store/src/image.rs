@@ -8,8 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
+use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, ArrayError, Location, MemberSet, SegmentIndex, Slot};
+use gemel_array::{Array, ArrayError, Location, MemberSet, SegmentIndex, Slot, parity};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
@@ -17,9 +18,8 @@ use gemel_base::units::BLOCK_SIZE;
 use super::batch::{BatchHeader, BatchKind};
 use super::headers::{Found, HeaderSearch};
 use super::mac::Authenticator;
-use super::narrow;
+
 use super::segments::{Segment, SegmentState};
-use super::stripe::reconstruct;
 
 /// The columns of one segment.
 pub(super) struct SegmentImage {
@@ -110,13 +110,10 @@ impl SegmentImage {
         |slot, row| self.raw(slot, row)
     }
 
-    /// Whether a row of a batch has all its columns and wrong parity.
+    /// Whether the readable blocks in a row of a batch contradict its parity.
     pub(super) fn has_wrong_parity(&self, header: &BatchHeader) -> bool {
-        let Some(parity) = header.layout().parity_slot() else { return false };
-        (header.first_row..header.first_row + header.height).any(|row| {
-            let both = self.raw(parity, row).zip(reconstruct(&self.blocks(), header.members, parity, row));
-            both.is_some_and(|(stored, computed)| stored != computed)
-        })
+        let mut rows = header.first_row..header.first_row + header.height;
+        !rows.all(|row| parity::is_consistent(header.layout(), |slot| self.raw(slot, row)))
     }
 
     /// A payload block that matches `checksum`: as read, or else reconstructed. `members` are the segment's.
@@ -127,18 +124,10 @@ impl SegmentImage {
         row: u32,
         checksum: Crc32,
     ) -> Option<Bytes> {
-        let matches = |block: &Bytes| Crc32::of(block) == checksum;
-        self.raw(slot, row).filter(matches).or_else(|| {
-            let mut others = members.without(slot).iter().filter_map(|other| self.raw(other, row));
-            let stripe = match others.any(|block| narrow::has_header(&block, self.search.log_key(), members))
-            {
-                true => {
-                    self.search.stripe_at(&self.blocks(), members, Location::of_row(self.segment, slot, row))
-                }
-                false => members,
-            };
-            reconstruct(&self.blocks(), stripe, slot, row).filter(matches)
-        })
+        let (matches, place) =
+            (|block: &[u8]| Crc32::of(block) == checksum, Location::of_row(self.segment, slot, row));
+        let read = self.raw(slot, row).filter(|block| matches(block));
+        read.or_else(|| self.search.payload_at(&self.blocks(), members, place, matches))
     }
 
     /// The batch header that begins in `row`, if `accept` accepts one. Tries every disk, and then reconstruction with
@@ -162,9 +151,9 @@ impl SegmentImage {
         self.search.header_beside(&self.blocks(), (row, taken), members, &accept)
     }
 
-    /// For each row of the segment that `info` describes: the disks of the stripe that has `slot`, or else of another.
-    pub(super) fn stripe_members(&self, info: &Segment, slot: Slot) -> Vec<MemberSet> {
-        let mut rows = vec![info.members; self.rows as usize];
+    /// For each row of the segment that `info` describes: the stripe that has `slot`, or else another.
+    pub(super) fn stripes(&self, info: &Segment, slot: Slot) -> Vec<StripeLayout> {
+        let mut rows = Vec::from_iter(self.search.full_stripe(info.members)).repeat(self.rows as usize);
         let is_log = matches!(info.state, SegmentState::Open | SegmentState::Sealed) && info.last_batch > 0;
         if !is_log || !self.search.may_have_narrow_stripes() || mutant::is(Mutant::NarrowStripeRebuiltAsFull)
         {
@@ -187,7 +176,7 @@ impl SegmentImage {
             }
         }
         batches.sort_by_key(|header| (header.members.contains(slot), header.incarnation));
-        batches.iter().for_each(|header| rows[header.first_row as usize] = header.members);
+        batches.iter().for_each(|header| rows[header.first_row as usize] = header.layout());
         rows
     }
 

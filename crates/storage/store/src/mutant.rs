@@ -12,5 +12,11 @@ seeded_bugs! {
         DiscardedStripeInRowKept,
         /// A staged batch joins the chain before its payload is written.
         ChainedBeforeStaged,
+        /// With two disks missing, a narrow stripe whose header is on one of them is reconstructed as a full stripe.
+        HiddenNarrowStripeReadAsFull,
+        /// A rebuild uses the first reconstruction of a row, although a second parity could correct it.
+        RebuildIgnoresSpareParity,
+        /// A conversion ends although the map's tables still have single parity.
+        TablesNotConverted,
     }
 }

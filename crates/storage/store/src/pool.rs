@@ -7,9 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::lock::{Mutex, MutexLockFuture};
 
-use gemel_array::geometry::data_columns;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, Geometry, OpenError, SegmentIndex};
+use gemel_array::{Array, OpenError, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::event::EventSink;
 use gemel_base::read_plan::ReadPlan;
@@ -88,9 +87,9 @@ impl Store {
         segments.skip_to_generation(authenticator.first_generation());
         let log = Log::new(&array, authenticator.clone(), &recovered.position, segments);
         let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES;
-        let replayed_blocks = root.replay.map_or(0, |start| {
-            blocks_between(&recovered.segments, &array.geometry(), &start, &recovered.position)
-        });
+        let replayed_blocks = root
+            .replay
+            .map_or(0, |start| blocks_between(&recovered.segments, &array, &start, &recovered.position));
         // A checkpoint is due at once if the next recovery would replay headers without MACs.
         let has_legacy_log = root.replay.is_some_and(|start| authenticator.begins_after(&start));
         let due_bytes = if has_legacy_log { options.checkpoint_log_bytes } else { 0 };
@@ -421,12 +420,7 @@ impl BlockStore for Store {
 }
 
 /// Blocks of the log between two positions, headers and padding included.
-fn blocks_between(
-    segments: &SegmentTable,
-    geometry: &Geometry,
-    start: &LogPosition,
-    end: &LogPosition,
-) -> u64 {
+fn blocks_between(segments: &SegmentTable, array: &Array, start: &LogPosition, end: &LogPosition) -> u64 {
     let row_in = |position: &LogPosition, segment: SegmentIndex| {
         let heads = position.heads.iter();
         let mut current = heads.filter_map(|head| Some((head.current?.segment, head.free_row())));
@@ -434,8 +428,8 @@ fn blocks_between(
     };
     let written = |(index, segment): (SegmentIndex, &Segment)| {
         let (first, behind) =
-            (row_in(start, index).unwrap_or(0), row_in(end, index).unwrap_or(geometry.rows));
-        u64::from(behind.saturating_sub(first)) * data_columns(segment.members) as u64
+            (row_in(start, index).unwrap_or(0), row_in(end, index).unwrap_or(array.geometry().rows));
+        u64::from(behind.saturating_sub(first)) * array.parity().data_columns(segment.members) as u64
     };
     segments.iter().filter(|(_, segment)| segment.last_batch > start.last_number).map(written).sum()
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, ArrayError, Location, MemberSet};
+use gemel_array::{Array, Location, MemberSet};
 use gemel_base::checksum::Crc32;
 use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -213,8 +213,9 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ru
     let is_good = move |rows: &[u8]| has_checksums(rows, &expected);
     let column = (place.segment(), place.slot());
     let from_parity = async || {
-        let rows = narrow::reconstruct(array, Some(&*shared.runtime), members(), (place, run.count)).await;
-        rows.ok().filter(|rows| has_checksums(rows, checksums))
+        narrow::reconstruct(array, Some(&*shared.runtime), members(), (place, checksums.to_vec()))
+            .await
+            .ok()?
     };
     // The array would reconstruct from all members, but only the store can tell which rows are full stripes.
     let no_members = || MemberSet::EMPTY;
@@ -236,17 +237,6 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ru
         add(&shared.statistics.rebuilt_blocks, 1);
     }
     Ok(RunData::Slices(blocks))
-}
-
-/// Reconstructs a block from the other disks; `None` if the result is corrupt.
-async fn reconstruct(
-    array: &Array,
-    members: MemberSet,
-    place: Location,
-    checksum: Crc32,
-) -> Result<Option<Bytes>, ArrayError> {
-    let block = narrow::reconstruct(array, None, members, (place, 1)).await?;
-    Ok((Crc32::of(&block) == checksum || mutant::is(Mutant::ReconstructUnverified)).then(|| block.freeze()))
 }
 
 fn report_lost(shared: &Shared, volume: VolumeId, address: BlockAddress, place: Location) -> StoreError {
@@ -279,8 +269,8 @@ pub(super) async fn read_verified(
         }
         array.note_corrupt_block(segment, slot);
     }
-    let block = match reconstruct(array, members, place, checksum).await {
-        Ok(block) => block?,
+    let block = match narrow::reconstruct(array, None, members, (place, vec![checksum])).await {
+        Ok(block) => block?.freeze(),
         // Since the first read, this column may have been rebuilt and another disk may have failed.
         Err(_) => {
             let block = array.read_rows(segment, slot, row, 1).await.ok()?;

@@ -1,4 +1,5 @@
 //! Restriping: after disks were added, rewrites the older, narrower segments across all disks, at the rebuild priority.
+//! That also converts them to double parity. The fast tier is restriped only for that.
 //!
 //! This task only names the segments; the cleaner moves their blocks whenever it has no other work. A segment's members
 //! tell whether it is due, so nothing has to be saved for a restart. It pauses while the pool is degraded.
@@ -16,6 +17,7 @@ use gemel_base::units::BLOCK_SIZE;
 use gemel_message::message;
 
 use super::batch::HEADS;
+use super::mutant::{self, Mutant};
 use super::pool::Store;
 use super::segments::{Segment, SegmentState};
 use super::shared::Shared;
@@ -38,7 +40,7 @@ pub struct RestripeProgress {
 /// The state of restriping.
 #[derive(Default)]
 pub(super) struct Restripe {
-    /// The capacity tier's slots before its last expansion.
+    /// The capacity tier's slots before its last expansion, and the fast tier's before it got double parity.
     former: Cell<MemberSet>,
     /// While the task runs: when it began, and the live blocks that were due then.
     run: Cell<Option<(Instant, u64)>>,
@@ -71,12 +73,17 @@ impl Store {
 
 /// Starts the task if there is work for it, or makes it start over.
 pub(super) fn start(shared: &Rc<Shared>) {
-    let Some(former) = shared.array.widths(Tier::Capacity).nth(1) else { return };
+    let array = &shared.array;
+    let is_converting = |tier| array.parity().is_converting(array.slots(tier));
+    let fast =
+        array.widths(Tier::Fast).find(|slots| is_converting(Tier::Fast) && !array.parity().is_double(*slots));
+    let former =
+        array.widths(Tier::Capacity).nth(1).into_iter().chain(fast).fold(MemberSet::EMPTY, MemberSet::union);
     if shared.restripe.former.replace(former) == former {
         return;
     }
     let blocks = due_blocks(shared);
-    let is_due = blocks > 0 || shared.array.layout().is_unprotected;
+    let is_due = blocks > 0 || array.layout().is_unprotected || Tier::ALL.into_iter().any(is_converting);
     if is_due && shared.restripe.run.replace(Some((shared.runtime.now(), blocks))).is_none() {
         shared.runtime.spawn(Box::pin(run(shared.clone())));
     }
@@ -158,24 +165,52 @@ async fn pass(shared: &Shared) -> bool {
     is_any
 }
 
-/// In a pool that had one disk: frees the last segments that are on it alone, and records that the pool can lose that
-/// disk. Returns whether this is done.
+/// In a tier that had less parity: frees the last segments that have the former one, and records that the tier can lose
+/// more disks. Returns whether this is done.
 async fn protect(shared: &Rc<Shared>) -> bool {
-    if !shared.array.layout().is_unprotected {
-        return true;
+    let array = &shared.array;
+    let is_unprotected = array.layout().is_unprotected;
+    if is_unprotected
+        && !(rewrite(shared, |members| members.width() == 1).await && array.set_protected().await.is_ok())
+    {
+        return false;
     }
+    for tier in Tier::ALL.into_iter().filter(|tier| array.parity().is_converting(array.slots(*tier))) {
+        let is_single =
+            |members: MemberSet| members.is_within(array.slots(tier)) && !array.parity().is_double(members);
+        if !rewrite(shared, is_single).await || array.set_converted(tier).await.is_err() {
+            return false;
+        }
+        let message = match tier {
+            Tier::Capacity => message!("store-double-parity", next = array.next_failure()),
+            Tier::Fast => message!("store-fast-double-parity", next = array.next_failure()),
+        };
+        (shared.events)(Event {
+            severity: Severity::Info,
+            kind: "pool-double-parity",
+            message: message.into(),
+        });
+    }
+    true
+}
+
+/// Rewrites the checkpoint, and the map if it has tables whose members `is_former` selects. Returns whether no segment with
+/// such members is in use afterwards.
+async fn rewrite(shared: &Rc<Shared>, is_former: impl Fn(MemberSet) -> bool) -> bool {
     let is_any = |wanted: fn(SegmentState) -> bool| {
         let (segments, heads) = (shared.segments.table(), shared.log.position().heads);
         // A head's next segment gets its members when it is opened.
         let is_next = |index| heads.iter().any(|head| head.next.is_some_and(|next| next.segment == index));
-        let mut all = segments.iter();
-        all.any(|(index, segment)| wanted(segment.state) && segment.members.width() == 1 && !is_next(index))
+        let is_overlooked = |state| state == SegmentState::Table && mutant::is(Mutant::TablesNotConverted);
+        let mut all =
+            segments.iter().filter(|(_, segment)| wanted(segment.state) && !is_overlooked(segment.state));
+        all.any(|(index, segment)| is_former(segment.members) && !is_next(index))
     };
     let is_written = match is_any(|state| state == SegmentState::Table) {
         true => compaction::merge_all(shared).await.is_ok(),
         false => checkpoint::write(shared).await.is_ok(),
     };
-    is_written && !is_any(|state| state != SegmentState::Free) && shared.array.set_protected().await.is_ok()
+    is_written && !is_any(|state| state != SegmentState::Free)
 }
 
 const RETRY: Duration = Duration::from_millis(200);

@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{MemberSet, Slot, parity};
+use gemel_array::parity::{self, Reconstruction};
+use gemel_array::{Location, MemberSet, Slot};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::{Runtime, compute};
@@ -69,6 +71,7 @@ impl NewStripe {
 /// A batch as the disks have it.
 pub(super) struct StoredStripe<'a> {
     header: &'a BatchHeader,
+    layout: StripeLayout,
     blocks: Blocks<'a>,
     header_bytes: Vec<u8>,
     /// Of the payload blocks.
@@ -78,7 +81,7 @@ pub(super) struct StoredStripe<'a> {
 impl<'a> StoredStripe<'a> {
     pub(super) fn new(header: &'a BatchHeader, blocks: Blocks<'a>) -> Self {
         let checksums = header.entries.iter().filter_map(Entry::payload_checksum).collect();
-        Self { header, blocks, header_bytes: header.encode().0, checksums }
+        Self { header, layout: header.layout(), blocks, header_bytes: header.encode().0, checksums }
     }
 
     /// Whether `block` can be block `index` of the stripe, counting the header blocks first.
@@ -92,48 +95,58 @@ impl<'a> StoredStripe<'a> {
 
     /// The data columns, if every block can be verified or reconstructed.
     pub(super) fn columns(&self, authenticator: Option<&Authenticator>) -> Option<Vec<Vec<Bytes>>> {
-        let (columns, height) = (self.header.layout().data_columns(), self.header.height as usize);
+        let (columns, height) = (self.layout.data_columns(), self.header.height as usize);
         let header_blocks = self.header.header_blocks();
         let mut known = (0..header_blocks).chain(header_blocks + self.checksums.len()..columns * height);
-        known.all(|index| self.block(index, None).is_some()).then_some(())?;
+        known.all(|index| self.block(index, MemberSet::EMPTY).is_some()).then_some(())?;
         Some(lay_out(&self.header_bytes, self.payload(authenticator)?, columns, height))
     }
 
     /// The payload, if it can be verified or reconstructed.
     pub(super) fn payload(&self, authenticator: Option<&Authenticator>) -> Option<Vec<Bytes>> {
-        let without = |suspect: Option<Slot>| -> Option<Vec<Bytes>> {
+        let without = |suspects: MemberSet| -> Option<Vec<Bytes>> {
             let indexes = (self.header.header_blocks()..).take(self.checksums.len());
-            indexes.map(|index| self.block(index, suspect)).collect()
+            indexes.map(|index| self.block(index, suspects)).collect()
         };
-        let payload = without(None)?;
+        let payload = without(MemberSet::EMPTY)?;
         let Some(authenticator) = authenticator.filter(|own| own.is_authentic(&self.header_bytes)) else {
             return Some(payload);
         };
         // A disk that dropped a write may still have a host's block with the same checksum.
-        let suspects = self.header.members.iter().filter(|_| !mutant::is(Mutant::StaleBlockDiscardsBatch));
-        let mut attempts = [payload].into_iter().chain(suspects.filter_map(|slot| without(Some(slot))));
+        let members = self.header.members;
+        let single = members.iter().map(|slot| MemberSet::EMPTY.with(slot));
+        let pairs = members.iter().filter(|_| self.layout.q_slot().is_some()).flat_map(|one| {
+            members
+                .iter()
+                .filter(move |other| *other > one)
+                .map(move |other| MemberSet::EMPTY.with(one).with(other))
+        });
+        let suspects = single.chain(pairs).filter(|_| !mutant::is(Mutant::StaleBlockDiscardsBatch));
+        let mut attempts = [payload].into_iter().chain(suspects.filter_map(without));
         attempts.find(|payload| authenticator.is_payload_of(&self.header_bytes, payload))
     }
 
-    /// Block `index`: as read, or else reconstructed. On the `suspect` disk the order is reversed.
-    fn block(&self, index: usize, suspect: Option<Slot>) -> Option<Bytes> {
+    /// Block `index`: as read, or else reconstructed. On the disks in `suspects` the order is reversed.
+    fn block(&self, index: usize, suspects: MemberSet) -> Option<Bytes> {
         let place = self.header.block_place(index);
         let (slot, row) = (place.slot(), place.row());
         let read = || (self.blocks)(slot, row).filter(|block| self.matches(index, block));
         let rebuilt = || {
-            reconstruct(self.blocks, self.header.members, slot, row)
-                .filter(|block| self.matches(index, block))
+            // With double parity, a second disk can be left out.
+            let is_trusted = |other| self.layout.q_slot().is_none() || !suspects.contains(other);
+            let blocks = |other, row| (self.blocks)(other, row).filter(|_| is_trusted(other));
+            reconstruct(&blocks, self.layout, place, |block| self.matches(index, block))
         };
-        if suspect == Some(slot) { rebuilt().or_else(read) } else { read().or_else(rebuilt) }
+        if suspects.contains(slot) { rebuilt().or_else(read) } else { read().or_else(rebuilt) }
     }
 
-    /// The number of blocks in the header's rows that contradict the header. An unreadable block contradicts nothing.
+    /// The number of blocks in the header's rows that contradict the header, with single parity. An unreadable block contradicts nothing.
     pub(super) fn contradictions(&self) -> usize {
         (0..self.header.header_blocks()).map(|row| self.contradictions_in(row)).sum()
     }
 
     fn contradictions_in(&self, offset: usize) -> usize {
-        let (layout, row) = (self.header.layout(), self.header.first_row + offset as u32);
+        let (layout, row) = (self.layout, self.header.first_row + offset as u32);
         let mut sum = self.header_bytes[offset * BLOCK_SIZE..][..BLOCK_SIZE].to_vec();
         let is_header_wrong = (self.blocks)(layout.data_slot(0), row).is_some_and(|block| block != sum);
         let (mut wrong, mut unreadable) = (0, Vec::new());
@@ -159,14 +172,17 @@ impl<'a> StoredStripe<'a> {
     }
 }
 
-/// The XOR of a row's blocks on the `members` other than `slot`.
-pub(super) fn reconstruct(blocks: Blocks<'_>, members: MemberSet, slot: Slot, row: u32) -> Option<Bytes> {
-    let mut others = members.contains(slot).then(|| members.without(slot).iter())?;
-    let mut sum = AlignedBuf::copy_of(&blocks(others.next()?, row)?);
-    for other in others {
-        parity::xor_into(&mut sum, &blocks(other, row)?);
-    }
-    Some(sum.freeze())
+/// The block at `place` as the other disks of its stripe give it, if `is_good` accepts it.
+pub(super) fn reconstruct(
+    blocks: Blocks<'_>,
+    layout: StripeLayout,
+    place: Location,
+    is_good: impl FnMut(&[u8]) -> bool,
+) -> Option<Bytes> {
+    let mut block = AlignedBuf::zeroed(BLOCK_SIZE);
+    let result =
+        parity::reconstruct((layout, place.slot()), |slot| blocks(slot, place.row()), &mut block, is_good);
+    (result == Reconstruction::Good).then(|| block.freeze())
 }
 
 /// Distributes the header and payload across the data columns, padded with zeros. Only the payload has pieces of more

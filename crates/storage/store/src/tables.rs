@@ -13,10 +13,10 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 use futures::future::{Either, OptionFuture};
 
-use gemel_array::geometry::{StripeLayout, data_columns};
+use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::DENSE_FORMAT;
-use gemel_array::{Array, Geometry, Location, MemberSet, SegmentIndex, Tier};
+use gemel_array::{Array, Geometry, Location, MemberSet, Parity, SegmentIndex, Tier};
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::runtime::{Runtime, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
@@ -56,6 +56,7 @@ struct Layout {
 struct TableSegment {
     at: SegmentUse,
     members: MemberSet,
+    parity: Parity,
 }
 
 /// A table that is being written: its layout so far, and the blocks that have no location yet.
@@ -64,6 +65,10 @@ struct PartialTable {
     layout: Layout,
     pending: Vec<Bytes>,
 }
+
+/// The layout of a row, and the disks with padding in it. A reconstruction does not read those: if one missed the write, its
+/// old block could change the result without changing the checksum.
+type TableRow = (StripeLayout, MemberSet);
 
 /// A stripe of a table.
 pub(super) struct TableStripe {
@@ -85,7 +90,7 @@ impl TableStripe {
 
 impl TableSegment {
     fn columns(&self) -> u32 {
-        data_columns(self.members) as u32
+        self.parity.data_columns(self.members) as u32
     }
 
     /// The height of each stripe except the last.
@@ -103,7 +108,7 @@ impl TableSegment {
         let first_row = number * rows;
         let before = first_row * columns;
         let here = (columns * rows.min(geometry.rows - first_row)).min(blocks - before);
-        let layout = StripeLayout::new(self.members, u64::from(number));
+        let layout = self.parity.stripe(self.at.segment, self.members, number.into());
         TableStripe {
             first_row,
             height: here.div_ceil(columns),
@@ -129,9 +134,8 @@ impl Layout {
         })
     }
 
-    /// The location of a block, and the disks that reconstruct it. Those with padding in its row are left out: if one
-    /// missed the write, its old block could change the result without changing the checksum.
-    fn location_of(&self, block: u32, geometry: &Geometry) -> Option<(Location, MemberSet)> {
+    /// The location of a block, and its row.
+    fn location_of(&self, block: u32, geometry: &Geometry) -> Option<(Location, TableRow)> {
         let mut shares = self.shares(geometry);
         let (part, first, blocks) =
             shares.find(|(_, first, blocks)| (*first..first + blocks).contains(&block))?;
@@ -141,10 +145,10 @@ impl Layout {
         let slot = stripe.layout.data_slot((offset / stripe.height) as usize);
         let row = offset % stripe.height;
         let padding = (0..part.columns()).filter(|column| stripe.block_at(*column, row).is_none());
-        let members = padding
+        let padding = padding
             .map(|column| stripe.layout.data_slot(column as usize))
-            .fold(part.members, MemberSet::without);
-        Some((Location::of_row(part.at.segment, slot, stripe.first_row + row), members))
+            .fold(MemberSet::EMPTY, MemberSet::with);
+        Some((Location::of_row(part.at.segment, slot, stripe.first_row + row), (stripe.layout, padding)))
     }
 }
 
@@ -194,7 +198,7 @@ impl PoolTables {
             let Some(at) = at.filter(|at| at.is_within(geometry) && members != MemberSet::EMPTY) else {
                 return Ok(false);
             };
-            parts.push(TableSegment { at, members });
+            parts.push(TableSegment { at, members, parity: self.0.array.parity() });
         }
         let capacity: u64 = parts.iter().map(|part| u64::from(part.capacity(geometry))).sum();
         let is_used = |part: &TableSegment| segments.get(part.at.segment).state != SegmentState::Free;
@@ -312,13 +316,13 @@ impl PoolTables {
             false => (Tier::Capacity, shared.space.members_for_writing()),
         };
         let taken = shared.segments.allocate(tier, SegmentState::Table, members);
-        Ok(TableSegment { at: taken.ok_or(StoreError::OutOfSpace)?, members })
+        Ok(TableSegment { at: taken.ok_or(StoreError::OutOfSpace)?, members, parity: shared.array.parity() })
     }
 
     /// Reads blocks of a complete table, and repairs corrupt ones from parity if possible.
     async fn read_blocks(&self, table: TableId, blocks: Range<u32>) -> Result<Bytes, StoreError> {
         let (array, geometry) = (&self.0.array, self.0.array.geometry());
-        let places: Vec<(Location, MemberSet)> = {
+        let places: Vec<(Location, TableRow)> = {
             let whole = self.0.whole.borrow();
             let layout = whole.get(&table).ok_or(StoreError::Offline)?;
             if blocks.end > layout.blocks {
@@ -329,10 +333,10 @@ impl PoolTables {
         };
         let mut data = array.buffers().get(blocks.len() * BLOCK_SIZE);
         let mut done = 0;
-        while let Some((place, members)) = places.get(done) {
+        while let Some((place, stripe)) = places.get(done) {
             let (segment, slot, row) = (place.segment(), place.slot(), place.row());
-            let follows = |(n, next): &(u32, &(Location, MemberSet))| {
-                **next == (Location::of_row(segment, slot, row + n), *members)
+            let follows = |(n, next): &(u32, &(Location, TableRow))| {
+                **next == (Location::of_row(segment, slot, row + n), *stripe)
             };
             let count = (0u32..).zip(&places[done..]).take_while(follows).count();
             let first = blocks.start + done as u32;
@@ -343,7 +347,9 @@ impl PoolTables {
             let target = &mut data[done * BLOCK_SIZE..(done + count) * BLOCK_SIZE];
             // A disk that is being rebuilt may get the segment during the read.
             let is_on_disk = !array.lacks_column(slot, segment);
-            match array.read_rows_verified(column, rows, || *members, are_good, async || None).await {
+            let from_parity =
+                async || array.reconstruct_verified(*stripe, (*place, rows.1), are_good).await.ok()?;
+            match array.read_rows_verified(column, rows, || MemberSet::EMPTY, are_good, from_parity).await {
                 Some(rows) if count == blocks.len() => return Ok(rows.freeze()),
                 Some(rows) => target.copy_from_slice(&rows),
                 None => match Box::pin(array.read_rows(segment, slot, row, count as u32)).await {
@@ -353,7 +359,7 @@ impl PoolTables {
             }
             for (offset, block) in target.chunks_mut(BLOCK_SIZE).enumerate() {
                 let number = blocks.start + (done + offset) as u32;
-                let is_good = |block: &[u8]| is_intact(table, number, block);
+                let is_good = move |block: &[u8]| is_intact(table, number, block);
                 if !is_good(block)
                     && let Some(good) = Box::pin(self.repaired(places[done + offset], is_good)).await
                 {
@@ -372,15 +378,15 @@ impl PoolTables {
     /// Reconstructs an unreadable or corrupt block from parity and writes it back; `None` if the result is corrupt too.
     async fn repaired(
         &self,
-        (place, members): (Location, MemberSet),
-        is_good: impl Fn(&[u8]) -> bool,
+        (place, stripe): (Location, TableRow),
+        is_good: impl Fn(&[u8]) -> bool + Copy + Send + 'static,
     ) -> Option<Bytes> {
         let (array, segment, slot, row) = (&self.0.array, place.segment(), place.slot(), place.row());
         if mutant::is(Mutant::TableNotRepaired) {
             return None;
         }
-        let rebuilt = match array.reconstruct_rows(segment, members, slot, row, 1).await {
-            Ok(rebuilt) => rebuilt,
+        let rebuilt = match array.reconstruct_verified(stripe, (place, 1), is_good).await {
+            Ok(rebuilt) => rebuilt?,
             // Since the first read, this column may have been rebuilt and another disk may have failed.
             Err(_) => array.read_rows(segment, slot, row, 1).await.ok()?,
         };

@@ -42,8 +42,9 @@ pub(super) fn maybe_grow(cluster: &Rc<Cluster>, node: usize) {
         )
     };
     let new = NewDisks { tier, disks: disks.map(open).collect(), overwrite_foreign: true, unused_bytes: 0 };
+    let adds_parity = tier == Tier::Capacity && incarnation.number % 2 == 0;
     incarnation.world.spawn(Box::pin(async move {
-        if data.store.expand(new).await.is_ok() {
+        if data.store.expand_with_parity(new, adds_parity).await.is_ok() {
             data.cluster.count_event("pools expanded");
         }
     }));

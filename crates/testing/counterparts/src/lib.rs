@@ -2,8 +2,10 @@
 
 #![allow(missing_docs, clippy::unwrap_used)] // what fails here fails the test
 
+pub mod browser;
 pub mod conformance;
 pub mod initiator;
+pub mod ports;
 pub mod process;
 pub mod volatile_disks;
 pub mod web;

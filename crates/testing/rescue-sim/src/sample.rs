@@ -29,16 +29,19 @@ pub enum Shape {
     Expanded,
     /// Two disks, and no checkpoint.
     LogOnly,
+    /// Converted from five disks to six with double parity. The map is in tables.
+    Converted,
 }
 
 impl Shape {
     /// All shapes.
-    pub const ALL: [Self; 4] = [Self::MapInMemory, Self::MapOnDisk, Self::Expanded, Self::LogOnly];
+    pub const ALL: [Self; 5] =
+        [Self::MapInMemory, Self::MapOnDisk, Self::Expanded, Self::LogOnly, Self::Converted];
 
     /// The sample, which is written once.
     #[must_use]
     pub fn sample(self) -> &'static Sample {
-        static SAMPLES: LazyLock<[Sample; 4]> = LazyLock::new(|| Shape::ALL.map(Shape::write));
+        static SAMPLES: LazyLock<[Sample; 5]> = LazyLock::new(|| Shape::ALL.map(Shape::write));
         &SAMPLES[self as usize]
     }
 
@@ -51,6 +54,9 @@ impl Shape {
             }
             Self::Expanded => Writer::new('a', 3, StoreOptions::default()),
             Self::LogOnly => Writer::new('a', 2, StoreOptions::default()),
+            Self::Converted => {
+                Writer::new('a', 5, StoreOptions { map_memory_bytes: 0, tree, ..StoreOptions::default() })
+            }
         };
         [1, 3, 4].into_iter().for_each(|volume| pool.put_volume(volume, None));
         pool.write(1, 0..40);
@@ -58,6 +64,9 @@ impl Shape {
         let first = pool.snapshot(1, "first", SnapshotKind::Manual);
         if self == Self::Expanded {
             pool.expand(Tier::Capacity, 3);
+        }
+        if self == Self::Converted {
+            pool.convert();
         }
         pool.write(1, 10..20);
         pool.unmap(1, 30..35);

@@ -151,6 +151,15 @@ impl Writer {
         self.run(self.store.renew_checkpoint()).unwrap();
     }
 
+    /// Adds a disk and the second parity, and waits for the conversion.
+    pub fn convert(&mut self) {
+        let disks =
+            vec![(new_disk(self.node, &mut self.media, &self.world), Uuid([self.media.len() as u8; 16]))];
+        let new = NewDisks { tier: Tier::Capacity, disks, overwrite_foreign: false, unused_bytes: 0 };
+        self.run(self.store.expand_with_parity(new, true)).unwrap();
+        self.run(self.store.array().changed().until(|| self.store.array().redundancy() == 2));
+    }
+
     /// Adds disks to a tier.
     pub fn expand(&mut self, tier: Tier, count: usize) {
         let mut add =

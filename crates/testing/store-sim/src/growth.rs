@@ -7,11 +7,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{PoolUnderTest, SEGMENT_BYTES, VOLUMES, executor_sleep, trace};
-use gemel_array::{ExpandError, NewDisks, Tier};
+use gemel_array::{ExpandError, NewDisks, Parity, Tier};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
 use gemel_store::Store;
-use gemel_store::segments::SegmentState;
+use gemel_store::segments::{Segment, SegmentState};
 use gemel_store_api::pool::TierPolicy;
 use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::medium::SimulatedMedium;
@@ -42,13 +42,21 @@ impl PoolUnderTest {
         self.find_added_slots(store)?;
         let (array, tier) = (store.array(), Tier::ALL[random.index(2)]);
         let mut new = NewDisks { tier, disks: Vec::new(), overwrite_foreign: false, unused_bytes: 0 };
+        let mut adds_parity = false;
         let member = array.slots(tier).iter().next().map(|slot| self.media()[slot.index()].size_bytes());
-        if random.below(3) == 0 || array.slots(tier).width() >= MAX_WIDTH {
+        if random.below(3) == 0
+            || array.slots(tier).width()
+                >= MAX_WIDTH + usize::from(self.plan.converts && tier == Tier::Capacity) * 5
+        {
             let bytes = SEGMENT_BYTES * if self.plan.later_tree.is_some() { 70 } else { 1 + random.below(8) };
             let may_grow = self.media()[0].size_bytes() < MAX_DISK_BYTES;
             self.connected().iter().filter(|_| may_grow).for_each(|medium| medium.grow(bytes));
         } else {
-            for _ in 0..random.below(2) + if member.is_some() { 1 } else { 2 } {
+            let width = array.slots(tier).width();
+            adds_parity = self.plan.converts && random.below(4) > 0;
+            let is_double = adds_parity || (width == 0 && array.has_double_parity(Tier::Capacity));
+            let min_width = if is_double { Parity::min_disks(tier) } else { 2 };
+            for _ in 0..random.index(2) + min_width.saturating_sub(width).max(1) {
                 let name = format!("added{}", self.connected().len());
                 let medium = SimulatedMedium::new(
                     &name,
@@ -60,9 +68,15 @@ impl PoolUnderTest {
             }
         }
         let (before, had_tree) = (store.usage().capacity_bytes, store.map_usage().is_some());
+        // The service refuses a plan that reduces the capacity.
+        let properties = Vec::from_iter(new.disks.iter().map(|(disk, _)| disk.properties().clone()));
+        let plan = store.plan_expansion_with_parity((tier, adds_parity), &properties, 0);
+        if plan.is_ok_and(|plan| plan.moves_map && plan.capacity_bytes.1 < plan.capacity_bytes.0) {
+            return Ok(());
+        }
         trace(|| format!("{:>9} expanding {tier:?} by {} disks", world.now().0 / 1000, new.disks.len()));
         self.note(|report| report.interrupted_expansions += 1);
-        let expanded = store.expand(new).await;
+        let expanded = store.expand_with_parity(new, adds_parity).await;
         self.note(|report| report.interrupted_expansions -= 1);
         self.find_added_slots(store)?;
         match expanded {
@@ -135,6 +149,12 @@ impl PoolUnderTest {
         while store.restripe_progress().is_some() && store.array().is_whole() {
             executor_sleep(executor, Duration::from_millis(20)).await;
         }
+        if store.array().is_whole()
+            && store.array().parity().is_converting(store.array().geometry().all_slots())
+        {
+            return Err("restriping has ended before the conversion to double parity".to_owned());
+        }
+        check_redundancy(store)?;
         let Some(former) = store.array().widths(Tier::Capacity).nth(1).filter(|_| store.array().is_whole())
         else {
             return Ok(());
@@ -152,8 +172,19 @@ impl PoolUnderTest {
     }
 }
 
-/// Checks that a pool which claims to survive the loss of any disk has no data on one disk alone.
+/// Checks that a pool which claims to survive the loss of any disk has no data on one disk alone, and none with single
+/// parity if it claims to survive two.
 fn check_redundancy(store: &Store) -> Result<(), String> {
+    let is_single = |(_, segment): &(_, Segment)| {
+        let has_contents = segment.state != SegmentState::Free
+            && (segment.state != SegmentState::Open || segment.last_batch > 0);
+        has_contents && !segment.is_empty() && !store.array().parity().is_double(segment.members)
+    };
+    if let Some(single) =
+        store.segments().into_iter().find(is_single).filter(|_| store.array().redundancy() > 1)
+    {
+        return Err(format!("the pool claims double parity, but has {single:?}"));
+    }
     let mut segments = store.segments().into_iter();
     match segments.find(|(_, segment)| segment.live_blocks > 0 && segment.members.width() == 1) {
         Some(alone) if store.array().is_redundant() => {

@@ -1,6 +1,6 @@
 //! Disk failures, replacements, rebuilds, spares and scrubs, with power cuts at any point.
 //!
-//! Faults stay within the RAID 5 guarantee: no second disk fails while one is missing or rebuilding. The exception is a
+//! Faults stay within the guarantee: a second disk fails while one is missing or rebuilding only with double parity. The exception is a
 //! disk that disappears temporarily; the pool then goes offline and resumes when all disks are back. Hosts must see no
 //! other error, and at the end every row must have correct parity on all disks, including new ones (`scrub`).
 
@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::faults::is_all_double;
 use super::plan::slot;
 use super::{PoolUnderTest, Theme, executor_sleep, trace};
 use gemel_array::superblock::Uuid;
@@ -123,6 +124,9 @@ impl PoolUnderTest {
         if self.spare_disks.is_corrupt.get() {
             return self.scrub_all(store).await;
         }
+        if self.has_spare_parity(store) && random.coin() {
+            return self.second_fault(random, store).await;
+        }
         if let Some(place) = lost.iter().next() {
             if array.tier_of_slot(place) == Tier::Fast && random.coin() {
                 self.lose_fast_tier(world, store).await;
@@ -176,6 +180,30 @@ impl PoolUnderTest {
             }
             Some(_) => Ok(()),
         }
+    }
+
+    /// Whether the pool has double parity, and exactly one disk is missing, rebuilding or faulty.
+    fn has_spare_parity(&self, store: &Store) -> bool {
+        let (array, media) = (store.array(), self.media());
+        let whole = array.live().difference(array.rebuilding());
+        is_all_double(array)
+            && whole.iter().filter(|slot| !media[slot.index()].has_faults()).count() + 1 == media.len()
+    }
+
+    async fn second_fault(&self, random: &Random, store: &Store) -> Result<(), String> {
+        let victim = slot(random.index(self.media().len()));
+        let medium = self.media()[victim.index()].clone();
+        trace(|| format!("{} has the second fault", medium.name()));
+        match random.below(4) {
+            0 => drop(store.array().fail(victim, "failed by the test").await),
+            1 => medium.inject(Fault::always(Operation::Write, EIO)),
+            2 => medium.disappear(random.coin()),
+            _ => {
+                self.spare_disks.is_corrupt.set(true);
+                self.rot(&medium, random);
+            }
+        }
+        Ok(())
     }
 
     fn rot(&self, medium: &SimulatedMedium, random: &Random) {
@@ -291,7 +319,7 @@ impl PoolUnderTest {
                 return self.scrub_all(store).await;
             }
             let lost = store.array().geometry().all_slots().difference(store.array().live());
-            if let Some(place) = lost.iter().next().filter(|_| store.array().rebuild().is_none()) {
+            if let Some(place) = lost.iter().next().filter(|place| may_rebuild(store, *place)) {
                 self.replace(random, world, store, place).await?;
             }
             executor_sleep(executor, Duration::from_millis(5)).await;
@@ -302,6 +330,13 @@ impl PoolUnderTest {
             .collect();
         Err(format!("not rebuilt after a long time: {:?}, {left:?}", store.array().status()))
     }
+}
+
+fn may_rebuild(store: &Store, place: Slot) -> bool {
+    let (array, tier) = (store.array(), store.array().tier_of_slot(place));
+    let rebuilding = array.rebuilding();
+    rebuilding.is_within(array.slots(tier))
+        && rebuilding.width() <= usize::from(array.has_double_parity(tier))
 }
 
 async fn scrub_store(store: &Store) -> Option<ScrubReport> {

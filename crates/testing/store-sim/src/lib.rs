@@ -3,11 +3,12 @@
 //!
 //! A run consists of several *incarnations* of one pool, under one [`Theme`]. Each ends in a power cut or a clean stop.
 //! The next one reopens the pool and checks every block and the store's space accounting. While faults stay within the
-//! RAID 5 guarantee (only one disk is affected), no client may see an error. Beyond it, errors are allowed but wrong
+//! guarantee of its parity (only one disk is affected, or two), no client may see an error. Beyond it, errors are allowed but wrong
 //! data is not. docs/internals/simulator.md lists the oracles.
 
 mod client;
 mod encryption;
+mod faults;
 mod forger;
 mod growth;
 mod healing;
@@ -50,7 +51,7 @@ use gemel_store::segments::SegmentState;
 use gemel_store::{IdleThreshold, PoolError, RecoveryError, Store, StoreOptions};
 use gemel_store_api::{BlockStore, StoreError};
 use gemel_testkit::executor::{Executor, World};
-use gemel_testkit::medium::{MediumCopy, SimulatedMedium};
+use gemel_testkit::medium::SimulatedMedium;
 use gemel_testkit::random::Random;
 
 /// The allocator of `gemeld`. Simulations allocate heavily.
@@ -89,6 +90,9 @@ pub fn run_theme(seed: u64, theme: Theme) -> Result<Report, String> {
     if seed & GROWING_SEEDS != 0 && !matches!(theme, Theme::WritesOnly | Theme::LostBatch) {
         plan::with_growth(&mut plan, &random);
     }
+    if seed & DOUBLE_PARITY_SEEDS != 0 {
+        plan::with_double_parity(&mut plan, &random);
+    }
     let pool = PoolUnderTest::new(plan, &random);
     let limit = executor_sleep(&executor, RUN_TIMEOUT);
     let result = executor.block_on(async {
@@ -116,6 +120,8 @@ struct PoolUnderTest {
     being_added: RefCell<Vec<Rc<SimulatedMedium>>>,
     /// The geometry after the last expansion that returned.
     reached: Cell<Option<Geometry>>,
+    /// Whether all data had double parity when the pool was last opened.
+    is_double: Cell<bool>,
     site: Rc<SharedState>,
     report: Cell<Report>,
     /// What the run is doing, for the message when it hangs.
@@ -141,8 +147,19 @@ impl PoolUnderTest {
         let site = SharedState::new(plan.theme, plan.blocks, plan.stride);
         let (report, phase) = (Cell::default(), Cell::new("formatting"));
         let (media, spare_disks) = (RefCell::new(media), SpareDisks::default());
-        let (being_added, reached) = Default::default();
-        Self { plan, media, spare_disks, being_added, reached, site, report, phase, endings: random.fork() }
+        let (being_added, reached, is_double) = Default::default();
+        Self {
+            plan,
+            media,
+            spare_disks,
+            being_added,
+            reached,
+            is_double,
+            site,
+            report,
+            phase,
+            endings: random.fork(),
+        }
     }
 
     fn media(&self) -> Vec<Rc<SimulatedMedium>> {
@@ -196,7 +213,12 @@ impl PoolUnderTest {
                 ..FormatOptions::default()
             };
             let (capacity, fast) = disks.split_at(self.plan.disks - self.plan.fast_disks);
-            let format = Box::pin(Array::format_tiers(capacity, fast, &again, Uuid([attempt; 16]), LOG_KEY));
+            let format = Box::pin(Array::format_with_parity(
+                [capacity, fast],
+                &again,
+                (Uuid([attempt; 16]), LOG_KEY),
+                [self.plan.is_double; 2],
+            ));
             let interrupts = self.plan.interrupts && attempt < 4;
             let timeout = if interrupts { random.below(20_000) } else { 1 << 40 };
             let power_cut = executor_sleep(executor, Duration::from_micros(timeout));
@@ -216,7 +238,8 @@ impl PoolUnderTest {
         trace(|| {
             format!(
                 "incarnation {incarnation}: {} disks, victims {:?}, withheld {withheld:?}",
-                self.plan.disks, self.plan.victims
+                self.plan.disks,
+                self.victims()
             )
         });
         for attempt in 0.. {
@@ -225,9 +248,7 @@ impl PoolUnderTest {
                 world.use_io_threads();
             }
             let mut disks = self.disks(&world).await;
-            if let Some(disk) = withheld {
-                disks.remove(disk);
-            }
+            withheld.iter().rev().for_each(|disk| drop(disks.remove(*disk)));
             random.shuffle(&mut disks);
             let interrupts = self.plan.interrupts && attempt < 3 && (self.plan.aims || random.coin());
             let power_cut = match interrupts {
@@ -240,7 +261,8 @@ impl PoolUnderTest {
             match ended {
                 Some(Ok(store)) => {
                     let missing =
-                        withheld.map_or(MemberSet::EMPTY, |disk| MemberSet::EMPTY.with(plan::slot(disk)));
+                        withheld.iter().map(|disk| plan::slot(*disk)).fold(MemberSet::EMPTY, MemberSet::with);
+                    self.is_double.set(faults::is_all_double(store.array()));
                     self.check_members(&store, missing)?;
                     return Ok(Opened::Store(store, world));
                 }
@@ -254,35 +276,6 @@ impl PoolUnderTest {
             self.cut_power(&world);
         }
         Ok(Opened::Refused)
-    }
-
-    /// Sometimes copies the faulty disk between two incarnations, and restores that copy before a later one.
-    fn copy_or_restore_disk(&self, older: &mut Option<MediumCopy>) {
-        let may_be = self.plan.theme == Theme::OneFault && self.plan.disks > 1;
-        let Some(victim) = self.plan.victims.first().filter(|_| may_be && self.endings.below(4) == 0) else {
-            return;
-        };
-        let medium = &self.media()[*victim];
-        match older.take() {
-            None => *older = Some(medium.copy()),
-            Some(copy) => {
-                trace(|| format!("{} is replaced by an older copy", medium.name()));
-                medium.put_back(&copy);
-                self.note(|report| report.older_copies += 1);
-            }
-        }
-    }
-
-    /// Sometimes leaves the faulty disk out when the pool is opened.
-    fn choose_withheld(&self, random: &Random) -> Option<usize> {
-        let victim = *self.plan.victims.first()?;
-        let one_fault = self.plan.theme == Theme::OneFault;
-        // One disk of a two-disk pool may be used alone only if it is known to be the newer one.
-        let may_miss = self.plan.disks - self.plan.fast_disks > 2
-            || self.site.expelled.get().contains(plan::slot(victim));
-        let withheld = (one_fault && may_miss && random.below(8) == 0).then_some(victim);
-        self.note(|report| report.disks_withheld += u64::from(withheld.is_some()));
-        withheld
     }
 
     async fn open_once(
@@ -374,7 +367,7 @@ impl PoolUnderTest {
         if !self.plan.theme.has_faults() && live != all {
             return Err(format!("no disk failed, and only {live:?} of {all:?} are in use"));
         }
-        let blamed = self.plan.victims.iter().fold(missing, |blamed, disk| blamed.with(plan::slot(*disk)));
+        let blamed = self.victims().iter().fold(missing, |blamed, disk| blamed.with(plan::slot(*disk)));
         if all.difference(live).difference(blamed) != MemberSet::EMPTY && self.plan.theme != Theme::TwoFaults
         {
             return Err(format!("only {live:?} of {all:?} are in use, and only {blamed:?} had faults"));
@@ -452,12 +445,12 @@ impl PoolUnderTest {
         store: &Store,
         incarnation: u32,
     ) -> Result<(), String> {
-        for victim in &self.plan.victims {
+        for victim in &self.victims() {
             plan::inject_fault(&self.media()[*victim], self.plan.theme == Theme::TwoFaults, random);
         }
         if self.plan.theme == Theme::TwoFaults && random.coin() {
             let media = self.media();
-            let victims: Vec<_> = self.plan.victims.iter().map(|victim| &media[*victim]).collect();
+            let victims: Vec<_> = self.victims().iter().map(|victim| &media[*victim]).collect();
             plan::rot_rows(&victims, random);
         }
         if self.plan.slow_reads {
@@ -516,55 +509,6 @@ impl PoolUnderTest {
             Err(error) => Err(format!("merging the map: {error}")),
             Ok(()) if store.is_offline() => Ok(()),
             Ok(()) => store.audit_exactly().await.map_err(|problem| format!("merged map, audit: {problem}")),
-        }
-    }
-
-    /// Checks that a disk is taken out of use at its first failed write or flush.
-    async fn check_failures(&self, executor: &Executor, store: &Store, before: &[u64]) -> Result<(), String> {
-        if !self.plan.theme.has_faults() {
-            return Ok(());
-        }
-        let now = self.write_and_flush_errors();
-        executor_sleep(executor, Duration::from_millis(1)).await;
-        for disk in (0..self.plan.disks).filter(|disk| now[*disk] > before[*disk]) {
-            if store.array().live().contains(plan::slot(disk)) && !store.is_offline() {
-                return Err(format!("disk {disk} failed a write or a flush and is still in use"));
-            }
-        }
-        Ok(())
-    }
-
-    fn write_and_flush_errors(&self) -> Vec<u64> {
-        let counters = self.media().into_iter().map(|medium| medium.counters());
-        counters.map(|counters| counters.write_errors + counters.flush_errors).collect()
-    }
-
-    /// Injects the faults that affect all disks at once in this incarnation.
-    async fn inject_pool_fault(&self, executor: &Executor, random: &Random, lifetime: Duration) {
-        let delay_at = |share: u64| lifetime.mul_f64(share as f64 / 100.0);
-        match self.plan.theme {
-            Theme::AllDisksGone if random.coin() => {
-                executor_sleep(executor, delay_at(random.below(100))).await;
-                let lose_cache = random.coin();
-                self.media().iter().for_each(|medium| medium.disappear(lose_cache));
-                self.note(|report| report.all_disks_gone += 1);
-            }
-            Theme::NoSpaceUnderDisks => {
-                let size = self.media()[0].size_bytes();
-                let reserved = self.first_byte() + (1 << 20);
-                let limit = reserved + (size - reserved) * random.below(100) / 100;
-                let narrow = random.index(self.media().len() + 1);
-                let limited = |n: usize| n == narrow || narrow == self.media().len();
-                for (_, medium) in self.media().iter().enumerate().filter(|(n, _)| limited(*n)) {
-                    medium.limit_space(Some(limit));
-                }
-                self.site.starved.set(true);
-                executor_sleep(executor, delay_at(random.below(150))).await;
-                self.media().iter().for_each(|medium| medium.limit_space(None));
-                // Waiting writers retry every half second.
-                executor_sleep(executor, Duration::from_secs(2)).await;
-            }
-            _ => {}
         }
     }
 
@@ -749,6 +693,8 @@ pub const TREE_SEEDS: u64 = 1 << 32;
 pub const ENCRYPTED_SEEDS: u64 = 1 << 33;
 /// Seeds with this bit expand their pool, and use fast tiers.
 pub const GROWING_SEEDS: u64 = 1 << 34;
+/// Seeds with this bit use double parity.
+pub const DOUBLE_PARITY_SEEDS: u64 = 1 << 35;
 /// Virtual time after which a run counts as hanging.
 const RUN_TIMEOUT: Duration = Duration::from_secs(900);
 const LOG_KEY: LogKey = LogKey([0x5e; 16]);

@@ -32,8 +32,7 @@ impl PoolUnderTest {
         let offset = self.first_byte() + geometry.offset(target.place.segment, target.first_row);
         // With both the header and its parity destroyed, the header is unrecoverable. (Parity could still recover it
         // after the loss of a padding column, which is all zeros.)
-        let damaged = [Some(target.layout().data_slot(0)), target.layout().parity_slot()];
-        for slot in damaged.into_iter().flatten() {
+        for slot in target.layout().parity_slots().chain([target.layout().data_slot(0)]) {
             self.media()[slot.index()].make_unreadable(offset..offset + BLOCK_SIZE as u64);
         }
         self.phase.set("opening the damaged pool");

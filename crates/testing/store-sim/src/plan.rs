@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use gemel_array::Slot;
+use gemel_array::{Parity, Slot, Tier};
 use gemel_disk::{DiskErrorKind, Operation};
 use gemel_store::map::lsm::TreeOptions;
 use gemel_testkit::fault::{Effect, Fault, Frequency};
@@ -13,7 +13,7 @@ use gemel_testkit::random::Random;
 /// The kind of faults and load in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Theme {
-    /// Any fault on one disk, and crashes. No host may see an error.
+    /// Any fault on one disk, or on two with double parity, and crashes. No host may see an error.
     OneFault,
     /// Crashes only; parity is checked on the media at the end.
     NoFault,
@@ -25,7 +25,7 @@ pub enum Theme {
     NoSpaceUnderDisks,
     /// All disks vanish at once and come back: no disk is marked as failed.
     AllDisksGone,
-    /// Two disks have faults. Errors are allowed, but wrong data is not.
+    /// One more disk has faults than parity covers. Errors are allowed, but wrong data is not.
     TwoFaults,
     /// An acknowledged batch is destroyed beyond parity: the pool must refuse to open.
     LostBatch,
@@ -123,6 +123,12 @@ pub(super) struct Plan {
     pub(super) fast_disks: usize,
     /// The store treats the disks as hard disks.
     pub(super) has_hard_disks: bool,
+    /// The pool is formatted with double parity.
+    pub(super) is_double: bool,
+    /// Expansions may add the second parity.
+    pub(super) converts: bool,
+    /// One more disk that gets faults, as soon as all data has double parity.
+    pub(super) extra_victim: Option<usize>,
     /// The map starts in memory, and becomes this tree if the pool grows enough.
     pub(super) later_tree: Option<TreeOptions>,
 }
@@ -197,6 +203,9 @@ impl Plan {
             fast_disks: 0,
             has_hard_disks: false,
             later_tree: None,
+            is_double: false,
+            converts: false,
+            extra_victim: None,
         }
     }
 }
@@ -218,6 +227,24 @@ pub(super) fn with_growth(plan: &mut Plan, random: &Random) {
         }
         plan.disks += plan.fast_disks;
     }
+}
+
+/// Gives the pool double parity. Two in three of those that grow get it only with an expansion.
+pub(super) fn with_double_parity(plan: &mut Plan, random: &Random) {
+    // A release without MACs cannot open that format.
+    plan.upgrades = false;
+    plan.converts = plan.grows && random.below(3) > 0;
+    plan.is_double = !plan.converts;
+    if plan.is_double {
+        let capacity = (plan.disks - plan.fast_disks + 1).max(Parity::min_disks(Tier::Capacity));
+        plan.fast_disks += usize::from(plan.fast_disks > 0);
+        plan.disks = capacity + plan.fast_disks;
+    }
+    let Some(first) = plan.victims.first().copied() else { return };
+    let capacity = plan.disks - plan.fast_disks;
+    let tier = if first < capacity { 0..capacity } else { capacity..plan.disks };
+    let others = Vec::from_iter(tier.filter(|disk| !plan.victims.contains(disk)));
+    plan.extra_victim = (!others.is_empty()).then(|| others[random.index(others.len())]);
 }
 
 /// A tree that flushes and merges all the time.

@@ -1,9 +1,10 @@
-//! Checks the media of a cleanly closed pool against the on-disk format. In every written row the XOR over the stripe's
-//! members is zero, and every block matches the checksum in its header.
+//! Checks the media of a cleanly closed pool against the on-disk format. In every written row the parity is that of an
+//! independent implementation, and every block matches the checksum in its header.
 
 use super::PoolUnderTest;
 use super::media::{HeaderReader, block_at};
-use gemel_array::{MemberSet, SegmentIndex, Slot, parity};
+use gemel_array::geometry::StripeLayout;
+use gemel_array::{SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_store::Store;
@@ -72,7 +73,7 @@ impl PoolUnderTest {
         let mut blocks = 0;
         for header in &stripes {
             for row in header.first_row..header.first_row + header.height {
-                check_row(header.members, |slot| block(slot, row))
+                check_row(header.layout(), |slot| block(slot, row))
                     .map_err(|problem| format!("scrub of {index:?} row {row}: {problem}"))?;
             }
             for (entry, place) in header.entries_with_places() {
@@ -101,16 +102,17 @@ fn start_beside(header: &BatchHeader) -> Option<u8> {
     (flags & 2 != 0).then_some(taken)
 }
 
-fn check_row(members: MemberSet, block: impl Fn(Slot) -> Vec<u8>) -> Result<(), String> {
-    if members.width() == 1 {
-        return Ok(());
+fn check_row(layout: StripeLayout, block: impl Fn(Slot) -> Vec<u8>) -> Result<(), String> {
+    let data = Vec::from_iter(layout.slots().take(layout.data_columns()).map(&block));
+    let (mut p, mut q) = (vec![0; BLOCK_SIZE], vec![0; BLOCK_SIZE]);
+    match layout.q_slot() {
+        Some(_) => gf256::raid::raid6::format(&data, &mut p, &mut q),
+        None => gf256::raid::raid5::format(&data, &mut p),
     }
-    let mut sum = vec![0; BLOCK_SIZE];
-    members.iter().for_each(|slot| parity::xor_into(&mut sum, &block(slot)));
-    if sum.iter().any(|byte| *byte != 0) {
-        return Err(format!("the XOR over {members:?} is not zero"));
+    match layout.parity_slots().zip([p, q]).find(|(slot, parity)| block(*slot) != *parity) {
+        Some((slot, _)) => Err(format!("the parity on {slot:?} of {layout:?} is wrong")),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -120,7 +122,7 @@ mod tests {
     #[test]
     fn a_row_with_wrong_parity_is_detected() {
         let block = |slot: Slot| vec![[3, 5, 6][slot.index()]; BLOCK_SIZE];
-        assert!(check_row(MemberSet::first(3), block).is_ok());
-        assert!(check_row(MemberSet::first(2), block).is_err());
+        assert!(check_row(StripeLayout::new(gemel_array::MemberSet::first(3), 0), block).is_ok());
+        assert!(check_row(StripeLayout::new(gemel_array::MemberSet::first(2), 0), block).is_err());
     }
 }

@@ -46,6 +46,9 @@ pub struct ExpandArguments {
     /// Add the disks to the fast tier: two or more SSDs that take new writes and data that is read often.
     #[arg(long)]
     pub fast: bool,
+    /// Parity disks that the tier is to have: 2 converts it to double parity, which takes one of the new disks.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=2))]
+    pub parity: Option<u32>,
     /// Use the disks even if they contain data (destroys that data).
     #[arg(long)]
     pub force: bool,

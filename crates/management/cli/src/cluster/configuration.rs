@@ -21,6 +21,8 @@ pub struct NodeConfiguration<'a> {
     pub disks: &'a [PathBuf],
     /// The disks of its fast tier.
     pub fast_disks: &'a [PathBuf],
+    /// Its parity disks; `None` for the default.
+    pub parity: Option<u8>,
     /// The pool's key file, if it is encrypted.
     pub key_file: Option<&'a std::path::Path>,
     /// Its portals; empty for the default.
@@ -45,7 +47,8 @@ pub struct MembersConfiguration<'a> {
 impl NodeConfiguration<'_> {
     /// The text of `gemeld.toml`.
     pub fn text(&self) -> String {
-        let Self { places, name, cluster, disks, fast_disks, key_file, portals, console, members } = self;
+        let Self { places, name, cluster, disks, fast_disks, parity, key_file, portals, console, members } =
+            self;
         let disks: Vec<_> = disks.iter().map(|disk| quoted(disk)).collect();
         let mut text = format!(
             "{HEAD}node = \"{name}\"\ncluster = \"{cluster}\"\nstate_dir = {state}\n\n\
@@ -56,6 +59,9 @@ impl NodeConfiguration<'_> {
         if !fast_disks.is_empty() {
             let disks: Vec<_> = fast_disks.iter().map(|disk| quoted(disk)).collect();
             let _ = write!(text, "fast_disks = [\n    {},\n]\n", disks.join(",\n    "));
+        }
+        if let Some(parity) = parity {
+            let _ = writeln!(text, "parity = {parity}");
         }
         if let Some(path) = key_file {
             let _ = writeln!(
@@ -175,6 +181,7 @@ mod tests {
                 cluster: &"main".parse().unwrap(),
                 disks: &["/dev/x".into(), "/dev/y".into()],
                 fast_disks: &[],
+                parity: None,
                 key_file: None,
                 portals: &["[::]:3260".parse().unwrap()],
                 console: Some("127.0.0.1:9".parse().unwrap()),

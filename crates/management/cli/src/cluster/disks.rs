@@ -5,10 +5,28 @@ use std::fs;
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::PathBuf;
 
+use super::args::LocalArguments;
 use super::paths::failed;
 use crate::error::CliError;
-use gemel_node::unused_disks;
+use gemel_node::{parity, unused_disks};
 use gemel_rpc::size::show as show_size;
+
+/// Like [`check`] for both tiers of a pool, which must also be enough for its parity. Recommends double parity on standard
+/// error if the disks call for it and no parity is chosen.
+///
+/// # Errors
+/// [`CliError::Usage`].
+pub fn check_pool(local: &LocalArguments) -> Result<(), CliError> {
+    check(&[&local.disk[..], &local.fast_disk].concat())?;
+    if local.parity.is_none() && parity::is_double_recommended_for(&local.disk) {
+        gemel_service::terminal::notice(
+            "note: double parity is recommended for these disks. Choose it with --parity 2, or with `parity = 2` under [pool] in gemeld.toml before formatting",
+        );
+    }
+    let refusal =
+        parity::double_refusal(local.disk.len(), local.fast_disk.len()).filter(|_| local.parity == Some(2));
+    refusal.map_or(Ok(()), |refusal| Err(CliError::Usage(refusal.into())))
+}
 
 /// Checks that at least one disk is given, and that each exists and is given only once. Their contents are checked when
 /// they are formatted.

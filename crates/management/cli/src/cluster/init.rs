@@ -61,7 +61,7 @@ pub struct Token {
 /// # Errors
 /// [`CliError`]. No configuration file has been written, and the command can be repeated.
 pub fn run(arguments: &InitArguments) -> Result<Created, CliError> {
-    disks::check(&[&arguments.local.disk[..], &arguments.local.fast_disk].concat())?;
+    disks::check_pool(&arguments.local)?;
     let places = MemberPaths::new(SeatKind::Node, &arguments.local)?;
     let (cluster, name) = (&arguments.cluster_name, &arguments.name);
     let Some((own, peers)) = check_peers(arguments)? else {
@@ -154,8 +154,19 @@ fn configuration(
     let disks = &disks::absolute(&arguments.disk)?;
     let (portals, console) = (&arguments.portal, arguments.console);
     let (fast_disks, key_file) = (&disks::absolute(&arguments.fast_disk)?, arguments.key_file.as_deref());
-    Ok(NodeConfiguration { places, name, cluster, disks, fast_disks, key_file, portals, console, members }
-        .text())
+    Ok(NodeConfiguration {
+        places,
+        name,
+        cluster,
+        disks,
+        fast_disks,
+        parity: arguments.parity,
+        key_file,
+        portals,
+        console,
+        members,
+    }
+    .text())
 }
 
 /// Validates the members. Returns this node and its peers, or `None` for a single node.

@@ -51,7 +51,7 @@ pub async fn run(arguments: &JoinArguments) -> Result<JoinResult, CliError> {
             return Err(CliError::Usage(reason));
         }
     } else {
-        disks::check(&[&local.disk[..], &local.fast_disk].concat())?;
+        disks::check_pool(local)?;
     }
     let places = MemberPaths::new(kind, local)?;
     let setting_up = places.begin(true)?;
@@ -72,6 +72,7 @@ pub async fn run(arguments: &JoinArguments) -> Result<JoinResult, CliError> {
             cluster: &joined.cluster,
             disks: &disks::absolute(&local.disk)?,
             fast_disks: &disks::absolute(&local.fast_disk)?,
+            parity: local.parity,
             key_file: local.key_file.as_deref(),
             portals: &local.portal,
             console: local.console,

@@ -283,6 +283,7 @@ impl DemoDirectory {
                     cluster: &cluster_name()?,
                     disks: &arguments.disk,
                     fast_disks: &[],
+                    parity: None,
                     key_file: None,
                     portals: &arguments.portal,
                     console: arguments.console,

@@ -124,10 +124,13 @@ impl Call for messages::ExpandPoolRequest {
     fn audit(&self) -> Option<String> {
         let paths: String = self.paths.iter().map(|path| format!(" {path}")).collect();
         let fast = if self.fast { " --fast" } else { "" };
-        (!self.dry_run).then(|| format!("pool expand{paths}{}{fast}{}", on(&self.node), forced(self.force)))
+        let parity = self.parity.map_or_else(String::new, |parity| format!(" --parity {parity}"));
+        (!self.dry_run)
+            .then(|| format!("pool expand{paths}{}{fast}{parity}{}", on(&self.node), forced(self.force)))
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::PoolExpansion> {
+        service.require_site_format(request.get_ref().parity == Some(2))?;
         match service.named(&request, &request.get_ref().node).await? {
             Some(mut other) => other.expand_pool(forwarded(request.into_inner())).await,
             None => answer(

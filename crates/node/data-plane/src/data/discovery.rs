@@ -172,8 +172,11 @@ impl Discovery {
 
     /// Readmits the disk at `path` to the pool, if it is the one that left and needs only the writes that it missed.
     pub(super) async fn readmit(&self, store: &Store, path: &Path) -> bool {
-        let Some((slot, _)) = store.array().awaited_slot() else { return false };
-        store.array().let_go(slot);
+        let awaited = store.array().awaited_slots();
+        if awaited.is_empty() {
+            return false;
+        }
+        awaited.iter().for_each(|(slot, _)| store.array().let_go(*slot));
         let at = path.to_owned();
         let opened = tokio::task::spawn_blocking(move || Opened::open(&at, &OpenOptions::default())).await;
         let Ok(Ok(opened)) = opened else { return false };
@@ -190,14 +193,19 @@ impl Discovery {
     ) {
         // Each device is opened once for each time that it appears: opening it makes udev probe it.
         let mut tried: BTreeMap<PathBuf, (u64, u64)> = BTreeMap::new();
+        let mut rebuilding = store.array().rebuilding();
         while !store.is_offline() {
             let changed = store.array().changed().wait();
-            if !matches!(store.array().awaited_slot(), Some((_, Cause::Absent))) {
+            if store.array().awaited_slots().iter().all(|(_, cause)| *cause != Cause::Absent) {
                 tried.clear();
                 changed.await;
                 continue;
             }
             let live = store.array().live();
+            // A disk may have had to wait for the rebuild of another.
+            if std::mem::replace(&mut rebuilding, store.array().rebuilding()) != rebuilding {
+                tried.clear();
+            }
             let members = store.array().status().into_iter().filter(|disk| live.contains(disk.slot));
             let in_use: Vec<PathBuf> = members.filter_map(|disk| disk.path).map(PathBuf::from).collect();
             for path in configured.iter().chain(&registry.pages().disks).filter(|path| !in_use.contains(path))

@@ -124,9 +124,10 @@ impl DiskPool {
         let (returned, mut spares) = split_by_pool(&disks, spares).await;
         disks.extend(returned.iter().cloned());
         let sink = sink(events.clone());
-        let (array, found) = Array::open(disks, runtime.clone(), buffers, sink.clone())
-            .await
-            .map_err(|error| with_hint(&error, has_peer))?;
+        let (array, found) =
+            Array::open_accepting((disks, known.accepts_older_pool), runtime.clone(), buffers, sink.clone())
+                .await
+                .map_err(|error| with_hint(&error, has_peer))?;
         let verified = ownership::verify(&array, &registry, node, state).await?;
         array.set_stall_limit(Duration::from_secs(config.disk_timeout_s.get()));
         for (path, reason) in found.unused {
@@ -141,6 +142,9 @@ impl DiskPool {
         if encryption.is_wanted() && !unencrypted.is_empty() {
             let message = message!("pool-disks-not-encrypted", disks = unencrypted);
             events.log_warning("disk-not-encrypted", message, &[]);
+        }
+        if config.has_double_parity() && !array.has_double_parity(Tier::Capacity) {
+            events.log_warning("pool-single-parity", message!("pool-parity-not-as-configured"), &[]);
         }
         let defragment = config.defragment.then(IdleThreshold::default);
         let defaults = memory::store_options(config, memory::available_bytes());
@@ -452,8 +456,12 @@ impl Pool for DiskPool {
         self.store.set_tier_policy(volume, policy);
     }
 
-    async fn expand(&self, request: ExpandRequest) -> Result<ExpansionPlan, PoolError> {
-        self.expand_pool(request).await
+    async fn expand_with_parity(
+        &self,
+        request: ExpandRequest,
+        parity: Option<u32>,
+    ) -> Result<(ExpansionPlan, (u32, u32)), PoolError> {
+        self.expand_pool(request, parity).await
     }
 
     fn set_space_rule(&self, volume: VolumeId, rule: SpaceRule) {

@@ -59,6 +59,8 @@ impl<P: Pool> DataThread<P> {
                 );
             }
             InternalRequest::Outlook(reply) => answer(reply, Ok(self.pool.outlook())),
+            // It waits its turn among the other changes to the disks.
+            InternalRequest::Expand(..) => {}
             InternalRequest::Recount(reply) => {
                 let pool = self.pool.clone();
                 self.spawn_request(reply, async move { Ok(pool.recount().await?) });

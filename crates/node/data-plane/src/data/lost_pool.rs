@@ -5,7 +5,7 @@
 //! - The pool belonged to this node.
 //! - For a lost pool: every configured disk that was not replaced is present, and each disk is either blank or a member of that pool, so the pool
 //!   cannot reappear ([`find_lost`]). For a damaged pool: exactly its own disks are present.
-//! - Neither tier gets fewer or smaller disks (`recreated_tiers`).
+//! - Neither tier gets fewer or smaller disks (`recreated_tiers`), and each keeps its parity.
 //! - A quorum confirms that this node is not in sync for any volume, so it holds no only copy.
 //! - The other node serves every mirrored volume and knows of no unreadable data. It then has all data, regardless of
 //!   late decisions.
@@ -29,9 +29,9 @@ use super::disk_registry::{DiskRegistry, RegistryContents};
 use super::driver::{DrivenDisk, Kick};
 use super::encryption::Encryption;
 use super::mirrored::PairSetup;
-use super::new_pool::make_pool;
+use super::new_pool::{PoolShape, make_pool};
 use super::recreated_tiers::{self, Candidate, FormerTier};
-use gemel_array::{Tier, find_lost, pool_of, read_superblock, refuse_unless_blank};
+use gemel_array::{Tier, find_lost, pool_of, read_extended_superblock, refuse_unless_blank};
 use gemel_base::buffer::BufferPool;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::lease::StoreHealth;
@@ -180,8 +180,8 @@ impl<'a> PoolRecreator<'a> {
             // Nothing was written yet, and the old pool may hold data that the other node can no longer read.
             return self.registry.change(|old| old.being_made.clear()).await.map_err(Message::from);
         }
-        // Parity can reconstruct one disk.
-        let is_readable = left + 1 == disks.len();
+        let shape = self.plan_tiers(&disks, &mut pages.clone()).await?;
+        let is_readable = left + 1 + usize::from(shape.has_double_parity[0]) >= disks.len();
         let check_other: PeerCheck =
             if is_readable { pool_recreation::check_readable } else { |_, _| Ok(()) };
         self.make(OldPool { pools, trouble: "interrupted", disks, pages, check_other }).await
@@ -190,7 +190,7 @@ impl<'a> PoolRecreator<'a> {
     /// Creates the new pool as soon as that cannot lose data.
     async fn make(&self, former: OldPool) -> Result<(), Message> {
         let OldPool { mut pools, trouble, disks: places, mut pages, check_other } = former;
-        let segment_bytes = self.plan_tiers(&places, &mut pages).await?;
+        let shape = self.plan_tiers(&places, &mut pages).await?;
         let lease = self.pair.quorum.lease();
         // When the other node learns this, it takes over or suspends mirroring.
         lease.set_store_health(StoreHealth::Gone);
@@ -228,21 +228,22 @@ impl<'a> PoolRecreator<'a> {
         let (fast, capacity): (Vec<_>, Vec<_>) = disks.into_iter().partition(is_fast);
         // A single fast disk cannot be a tier, and stays unused.
         let tiers = (&capacity[..], if fast.len() > 1 { &fast[..] } else { &[] });
-        make_pool(tiers, (pool, segment_bytes), &self.encryption, true).await?;
+        make_pool(tiers, (pool, shape), &self.encryption, true).await?;
         self.registry.change(|old| *old = pages).await?;
         lease.set_store_health(StoreHealth::Well);
         Ok(())
     }
 
-    /// Sets the fast disks in `pages`, so that the new pool has the tiers of the old one. Returns the old segment size.
+    /// Sets the fast disks in `pages`, so that the new pool has the tiers of the old one. Returns the old pool's shape.
     async fn plan_tiers(
         &self,
         disks: &[Rc<dyn Disk>],
         pages: &mut RegistryContents,
-    ) -> Result<Option<u64>, Message> {
+    ) -> Result<PoolShape, Message> {
         let (mut candidates, mut records) = (Vec::new(), Vec::new());
         for disk in self.unlocked(disks).await? {
-            let found = read_superblock(&disk).await.ok().and_then(Result::ok).map(|(found, _)| found);
+            let found =
+                read_extended_superblock(&disk).await.ok().and_then(Result::ok).map(|(found, _)| found);
             let is_in = |paths: &[PathBuf]| paths.contains(&PathBuf::from(&disk.properties().path));
             let listed = is_in(&self.config.pool.fast_disks).then_some(Tier::Fast);
             candidates.push(Candidate {
@@ -254,7 +255,9 @@ impl<'a> PoolRecreator<'a> {
             records.extend(found.map(|found| found.record));
         }
         // An interrupted recreation may have left no superblock.
-        let Some(record) = records.iter().max_by_key(|record| record.generation) else { return Ok(None) };
+        let Some(record) = records.iter().max_by_key(|record| record.generation) else {
+            return Ok(PoolShape::configured(&self.config.pool));
+        };
         let former = Tier::ALL.map(|tier| FormerTier {
             disk_count: record.slots(tier).width(),
             needed_bytes: record.needed_bytes(tier),
@@ -262,7 +265,10 @@ impl<'a> PoolRecreator<'a> {
         let tiers = recreated_tiers::assign(&candidates, former)?;
         let fast = candidates.into_iter().zip(tiers).filter(|(_, tier)| *tier == Tier::Fast);
         pages.fast = fast.map(|(disk, _)| disk.path.into()).collect();
-        Ok(Some(u64::from(record.geometry.rows) * BLOCK_SIZE as u64))
+        Ok(PoolShape {
+            max_segment_bytes: Some(u64::from(record.geometry.rows) * BLOCK_SIZE as u64),
+            has_double_parity: Tier::ALL.map(|tier| record.parity.is_double(record.slots(tier))),
+        })
     }
 
     /// The disks of this node's pool, without spares, and the registry contents for a new pool on them.

@@ -63,6 +63,7 @@ use gemel_node::config::{Config, EngineChoice};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::{self, AccessRules, EngineError, EngineReport, Reply, Request, VolumeSpec};
 use gemel_node::event_log::EventReporter;
+use gemel_node::internal_requests::InternalRequest;
 use gemel_node::pool_recreation;
 use gemel_pair::ForceRefused;
 use gemel_service::notify;
@@ -386,7 +387,9 @@ impl<P: Pool> DataThread<P> {
                 Request::Sessions(reply) => answer(reply, Ok(self.server.sessions())),
                 Request::TakeLoad(reply) => answer(reply, Ok(self.server.take_load())),
                 Request::FreeSpace(reply) => answer(reply, Ok(self.pool.room())),
-                Request::Internal(request) => self.handle_internal(request),
+                Request::Internal(request) if !matches!(request, InternalRequest::Expand(..)) => {
+                    self.handle_internal(request)
+                }
                 Request::ClearReservations(id, reply) => {
                     let volumes = self.volumes.clone();
                     self.spawn_request(reply, async move { volumes.clear_reservations(id).await });
@@ -567,6 +570,12 @@ impl<P: Pool> DataThread<P> {
                 }
                 Request::ExpandPool(request, reply) => {
                     answer(reply, self.pool.expand(request).await.map_err(EngineError::from));
+                }
+                Request::Internal(InternalRequest::Expand(request, parity, reply)) => {
+                    answer(
+                        reply,
+                        self.pool.expand_with_parity(request, parity).await.map_err(EngineError::from),
+                    );
                 }
                 // `serve` handles the others itself.
                 _ => {}

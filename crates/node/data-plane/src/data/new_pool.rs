@@ -11,16 +11,21 @@ use super::disk_changes::new_uuid;
 use super::encryption::Encryption;
 use gemel_array::geometry::Geometry;
 use gemel_array::superblock::{LogKey, Uuid};
-use gemel_array::{Array, FormatOptions, OpenError, pool_of, refuse_unless_blank};
+use gemel_array::{Array, FormatOptions, OpenError, Parity, Tier, pool_of, refuse_unless_blank};
 use gemel_base::buffer::BufferPool;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::encrypted::record::DATA_START;
 use gemel_disk::{Disk, Engine, OpenOptions, signature};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::PoolConfig;
+use gemel_node::parity;
 
 /// Creates a new, empty pool on the configured disks, which must be blank unless `force` is set.
 pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), String> {
+    let refusal = parity::double_refusal(config.disks.len(), config.fast_disks.len());
+    if let Some(refusal) = refusal.filter(|_| config.has_double_parity()) {
+        return Err(format!("nothing was formatted: pool.parity is 2, but {refusal}"));
+    }
     let encryption = Encryption::load(config.key_file.as_deref(), BufferPool::new(0));
     let encryption = encryption.map_err(|error| error.to_message())?;
     let (mut opened, mut unusable, mut used) = (Vec::new(), Vec::new(), Vec::<Message>::new());
@@ -44,7 +49,8 @@ pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), S
         disks.push(disk.map_err(|refusal| refusal.to_message())?);
     }
     let pool = new_uuid().map_err(|error| error.to_message())?;
-    engine.block_on(make_pool(disks.split_at(config.disks.len()), (pool, None), &encryption, force))?;
+    let shape = PoolShape::configured(config);
+    engine.block_on(make_pool(disks.split_at(config.disks.len()), (pool, shape), &encryption, force))?;
     used.iter().for_each(|contents| tracing::warn!("overwritten: {contents}"));
     Ok(())
 }
@@ -78,11 +84,25 @@ pub(super) fn wipe_signatures(path: &str) -> Result<(), Message> {
 
 type Disks = [Rc<dyn Disk>];
 
+/// What a new pool takes from the configuration, or from the pool that it replaces.
+#[derive(Clone, Copy)]
+pub(super) struct PoolShape {
+    /// The segments are no larger than the former ones, because larger ones leave less capacity.
+    pub(super) max_segment_bytes: Option<u64>,
+    /// By tier.
+    pub(super) has_double_parity: [bool; 2],
+}
+
+impl PoolShape {
+    pub(super) fn configured(config: &PoolConfig) -> Self {
+        Self { max_segment_bytes: None, has_double_parity: [config.has_double_parity(); 2] }
+    }
+}
+
 /// Creates a new, empty pool on disks from `Encryption::open_new`: those of the capacity tier, and those of the fast one.
-/// Its segments are no larger than those of the pool that it replaces, because larger ones leave less capacity.
 pub(super) async fn make_pool(
     (capacity, fast): (&Disks, &Disks),
-    (pool, former_segment_bytes): (Uuid, Option<u64>),
+    (pool, shape): (Uuid, PoolShape),
     encryption: &Encryption,
     force: bool,
 ) -> Result<(), Message> {
@@ -91,13 +111,20 @@ pub(super) async fn make_pool(
     let unused_bytes = if encryption.is_wanted() { 0 } else { DATA_START };
     let mut options = FormatOptions { overwrite_foreign: force, unused_bytes, segment_bytes: None };
     let rows = Array::plan(capacity, &options).map_err(|error| error.to_message())?.rows;
-    options.segment_bytes = former_segment_bytes.filter(|bytes| *bytes < u64::from(rows) * BLOCK_SIZE as u64);
+    options.segment_bytes =
+        shape.max_segment_bytes.filter(|bytes| *bytes < u64::from(rows) * BLOCK_SIZE as u64);
     Array::plan_tiers(capacity, fast, &options).map_err(|error| error.to_message())?;
     let disks = &[capacity, fast].concat();
     if force {
         disks.iter().try_for_each(|disk| wipe_signatures(&disk.properties().path))?;
     }
-    let formatted = Array::format_tiers(capacity, fast, &options, pool, LogKey(log_key)).await;
+    let formatted = Array::format_with_parity(
+        [capacity, fast],
+        &options,
+        (pool, LogKey(log_key)),
+        shape.has_double_parity,
+    )
+    .await;
     formatted.map_err(|error| error.to_message())?;
     if encryption.is_wanted() {
         discard_old_contents(disks).await;
@@ -116,3 +143,8 @@ async fn discard_old_contents(disks: &[Rc<dyn Disk>]) {
     // A failed discard changes nothing. The encryption header records whether the disk was blank.
     join_all(devices.map(|(disk, known)| disk.discard(first, known.size_bytes - first))).await;
 }
+
+const _: () = assert!(
+    parity::MIN_DISKS == Parity::min_disks(Tier::Capacity)
+        && parity::MIN_FAST_DISKS == Parity::min_disks(Tier::Fast)
+);

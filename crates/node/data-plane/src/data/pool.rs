@@ -156,7 +156,16 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     /// Applies a change to the disks.
     async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError>;
     /// Adds disks, or takes the space of disks that have grown. A dry run only returns the plan.
-    async fn expand(&self, _request: ExpandRequest) -> Result<ExpansionPlan, PoolError> {
+    async fn expand(&self, request: ExpandRequest) -> Result<ExpansionPlan, PoolError> {
+        Ok(self.expand_with_parity(request, None).await?.0)
+    }
+    /// The same with the parity that the tier is to have. Also returns its parity before and after.
+    #[doc(hidden)]
+    async fn expand_with_parity(
+        &self,
+        _request: ExpandRequest,
+        _parity: Option<u32>,
+    ) -> Result<(ExpansionPlan, (u32, u32)), PoolError> {
         Err(gemel_node::expansion::unsupported().into())
     }
     /// Closes the pool cleanly, so that the next start needs no recovery.

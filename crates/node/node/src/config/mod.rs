@@ -95,6 +95,10 @@ pub struct PoolConfig {
     /// SSDs that become the fast tier when the pool is formatted: none, or 2 to 8.
     #[serde(default)]
     pub fast_disks: Vec<PathBuf>,
+    /// The parity disks of each tier when the pool is formatted. `None` is one.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub parity: Option<Bounded<1, 2>>,
     /// The key file for disk encryption. Without it, new disks are unencrypted.
     #[serde(default)]
     pub key_file: Option<PathBuf>,
@@ -146,6 +150,13 @@ impl PoolConfig {
     #[must_use]
     pub fn all_disks(&self) -> Vec<PathBuf> {
         [&self.disks[..], &self.fast_disks].concat()
+    }
+
+    /// Whether a pool that is formatted gets double parity.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_double_parity(&self) -> bool {
+        self.parity.is_some_and(|parity| parity.get() == 2)
     }
 
     /// Whether `map_memory` was left at its default, so that the map's cache follows the machine's memory.

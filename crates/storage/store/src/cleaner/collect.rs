@@ -54,7 +54,7 @@ pub(super) async fn collect(
         let image = SegmentImage::read_paced(array, segment, pace, on_progress).await;
         image.map(Arc::new).map_err(|_| StoreError::Offline)
     };
-    let header_bytes = array.geometry().data_blocks(info.members) as usize * ENTRY_COST_BYTES;
+    let header_bytes = array.data_blocks(info.members) as usize * ENTRY_COST_BYTES;
     let is_sparse = !background::is_on_hard_disks(shared, array.tier_of(segment))
         && info.members.iter().all(|slot| !array.lacks_column(slot, segment));
     let mut listed = None;

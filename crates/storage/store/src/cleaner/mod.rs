@@ -129,7 +129,7 @@ pub(super) fn is_costly(shared: &Shared) -> bool {
 /// Cleaning costs u / (1 - u) moves per write if it moves the share u of each victim. Above one half, every wasted
 /// block causes several more writes, so it pays to avoid waste.
 fn is_mostly_live(array: &Array, segment: &Segment) -> bool {
-    u64::from(segment.live_blocks) * 2 > array.geometry().data_blocks(segment.members)
+    u64::from(segment.live_blocks) * 2 > array.data_blocks(segment.members)
 }
 
 /// Moves the live blocks of `victims`. Returns false if the pool has stopped.

@@ -12,7 +12,7 @@ use crate::batch::{BatchHeader, BatchKind, Content};
 use crate::headers::HeaderSearch;
 use crate::log::Item;
 use crate::segments::Segment;
-use gemel_array::geometry::StripeLayout;
+
 use gemel_array::{Array, MemberSet, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
@@ -94,12 +94,13 @@ impl Victim<'_> {
         }
     }
 
-    /// The headers in a row. The disk of a full stripe's follows from its rotation, which is a little above the `previous`
+    /// The headers in a row. The disk of a full stripe's follows from its rotation, which is fixed, or a little above the `previous`
     /// one in the segment.
     async fn find_headers(&self, row: u32, previous: Option<u64>) -> Vec<(BatchHeader, Bytes)> {
         let (members, mut tried, mut found) = (self.info.members, MemberSet::EMPTY, Vec::new());
         let guesses = previous.into_iter().flat_map(|rotation| {
-            let slot = move |step| StripeLayout::new(members, rotation + step).data_slot(0);
+            let slot =
+                move |step| self.array.parity().stripe(self.segment, members, rotation + step).data_slot(0);
             [1..2, 2..4].map(|steps| steps.map(slot).fold(MemberSet::EMPTY, MemberSet::with))
         });
         for slots in guesses.chain([members]) {

@@ -10,7 +10,7 @@ use crate::log::{FOREGROUND, MAX_BATCH_BLOCKS};
 use crate::mac::MAC_ENTRIES;
 use crate::segments::{Segment, SegmentState};
 use crate::shared::Shared;
-use gemel_array::geometry::data_columns;
+
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::runtime::Instant;
@@ -86,7 +86,8 @@ impl Shortlist {
         let gain = (victims.len() as u64 * ranking.output).saturating_sub(live_sum);
         // If headers and padding use up the gain, the same blocks would be moved forever on an idle pool.
         let rows = victims.len() * shared.array.geometry().rows as usize;
-        let is_sure = rows_to_move(live_sum as usize, data_columns(ranking.members)) < rows;
+        let is_sure =
+            rows_to_move(live_sum as usize, shared.array.parity().data_columns(ranking.members)) < rows;
         let is_worth_it =
             gain * 100 > ranking.output * min_gain && (is_sure || shared.log.is_stalled(FOREGROUND));
         // In this order, hard disks seek least.
@@ -114,7 +115,7 @@ impl<'a> Ranking<'a> {
             true => shared.live(Tier::Capacity),
             false => shared.space.members_for_writing(),
         };
-        let output = shared.array.geometry().data_blocks(members) * 95 / 100;
+        let output = shared.array.data_blocks(members) * 95 / 100;
         Self { shared, members, output, durable: shared.log.durable(), now: shared.runtime.now() }
     }
 

@@ -8,6 +8,7 @@
 //! With a disk missing or a stripe torn, two headers can explain a row equally well. Neither is then believed.
 
 use gemel_array::MemberSet;
+use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
 
 use super::Found;
@@ -55,7 +56,9 @@ impl<'a> Candidates<'a> {
         let stripe = StoredStripe::new(header, self.blocks);
         let is_read = (self.blocks)(layout.data_slot(0), row).is_some_and(|block| stripe.matches(0, &block));
         let has_parity = layout.parity_slot().is_some_and(|slot| (self.blocks)(slot, row).is_some());
-        let mut expected = narrow::stripes(self.members, row).chain([self.members]);
+        let full = (self.members != MemberSet::EMPTY).then(|| StripeLayout::new(self.members, 0));
+        let narrow = full.into_iter().flat_map(|full| narrow::stripes(full, row));
+        let mut expected = narrow.map(|stripe| stripe.members()).chain([self.members]);
         let doubts = Doubts {
             contradictions: stripe.contradictions(),
             is_unconfirmed: !(is_read && has_parity),

@@ -4,14 +4,15 @@
 //! MAC. The exception is a place that was written before the pool had MACs: see [`legacy`].
 
 mod legacy;
+mod reconstruction;
 mod sequence;
 
 use bytes::Bytes;
 
-use gemel_array::geometry::MAX_SLOTS;
+use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::{LogKey, Uuid};
-use gemel_array::{Array, ArrayError, Geometry, Location, MemberSet, SegmentIndex, Slot};
+use gemel_array::{Array, ArrayError, Geometry, MemberSet, Parity, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 
 use self::legacy::Candidates;
@@ -19,7 +20,7 @@ use super::batch::{BatchHeader, BatchKind};
 use super::mac::Authenticator;
 use super::narrow;
 use super::shape::Shape;
-use super::stripe::{Blocks, reconstruct};
+use super::stripe::Blocks;
 
 /// What a header of one segment must satisfy.
 pub(super) struct HeaderSearch {
@@ -28,6 +29,7 @@ pub(super) struct HeaderSearch {
     identity: (Uuid, LogKey),
     authenticator: Option<Authenticator>,
     geometry: Geometry,
+    parity: Parity,
     /// The slots of the segment's tier.
     slots: MemberSet,
     /// The members that the segment can have.
@@ -57,6 +59,7 @@ impl HeaderSearch {
             identity: (array.pool(), array.log_key()),
             authenticator: Authenticator::of(array),
             geometry: array.geometry(),
+            parity: array.parity(),
             slots: array.slots(array.tier_of(segment)),
             memberships: memberships(array, segment),
             may_have_narrow_stripes: narrow::are_allowed(array),
@@ -65,10 +68,6 @@ impl HeaderSearch {
 
     pub(super) fn authenticator(&self) -> Option<&Authenticator> {
         self.authenticator.as_ref()
-    }
-
-    pub(super) fn log_key(&self) -> LogKey {
-        self.identity.1
     }
 
     pub(super) fn may_have_narrow_stripes(&self) -> bool {
@@ -121,14 +120,16 @@ impl HeaderSearch {
         members: MemberSet,
         accept: &dyn Fn(&BatchHeader) -> bool,
     ) -> Option<Found> {
-        let stripes = (1..).map_while(move |count| narrow::members_beside(members, row, taken, count));
-        let free = stripes.clone().last()?;
+        let full = self.full_stripe(members)?;
+        let stripes = (1..).map_while(move |count| narrow::stripe_beside(full, row, taken, count));
+        let free = stripes.clone().last()?.members();
         let blocks = |slot, other| (free.contains(slot) && other == row).then(|| blocks(slot, row))?;
-        let shape = Shape { rotation: None, is_shared: true, is_beside: true, taken };
+        let is_beside = |header: &BatchHeader| {
+            let shape = Shape { is_shared: true, is_beside: true, taken, ..Shape::default() };
+            Shape::of(header) == shape.with_layout(header.layout())
+        };
         let authentic = |decoded| match decoded {
-            Decoded::Authentic(found) if Shape::of(&found.header) == shape && accept(&found.header) => {
-                Some(found)
-            }
+            Decoded::Authentic(found) if is_beside(&found.header) && accept(&found.header) => Some(found),
             _ => None,
         };
         let direct = self.direct(&blocks, row).find_map(authentic);
@@ -139,6 +140,12 @@ impl HeaderSearch {
     pub(super) fn strays(&self, blocks: Blocks<'_>, row: u32) -> Vec<BatchHeader> {
         // Any disk will do: the parity of a header and padding is a copy of the header.
         let decoded = self.slots.iter().filter_map(|slot| self.decode(row, |row| blocks(slot, row)));
+        // With double parity, a segment has all its full stripes' headers on one disk, which may be missing.
+        let double = self.memberships.iter().filter(|members| self.parity.is_double(**members));
+        let hidden = double
+            .filter_map(|members| self.full_stripe(*members))
+            .filter(|full| blocks(full.data_slot(0), row).is_none());
+        let decoded = decoded.chain(self.rebuilt_from(blocks, row, hidden));
         let mut strays = Vec::from_iter(decoded.filter_map(|decoded| match decoded {
             Decoded::Authentic(found) => Some(found.header),
             Decoded::Legacy(_) => None,
@@ -160,76 +167,15 @@ impl HeaderSearch {
         strays
     }
 
-    /// The disks of the stripe that has a payload block at `place`, in a segment across `members`. Reconstructing with
-    /// more would add blocks from the segment's earlier use, which a host may have chosen to leave the checksum intact.
-    pub(super) fn stripe_at(&self, blocks: Blocks<'_>, members: MemberSet, place: Location) -> MemberSet {
-        if !self.may_have_narrow_stripes {
-            return members;
-        }
-        // A narrow stripe is one row, so its header is on one of the other disks.
-        let others = members.without(place.slot());
-        let others = |slot, row| (others.contains(slot) && row == place.row()).then(|| blocks(slot, row))?;
-        let (mut authentic, mut legacy) = (Vec::new(), Candidates::new(&others, members));
-        for decoded in self.direct(&others, place.row()) {
-            match decoded {
-                Decoded::Authentic(found) => authentic.push(found.header),
-                Decoded::Legacy(found) => legacy.add(found),
-            }
-        }
-        // Older headers may remain beside a narrow stripe.
-        let newest = |headers: Vec<BatchHeader>| {
-            let own = headers.into_iter().filter(|header| header.kind == BatchKind::Log);
-            let own = own.filter(|header| header.members.contains(place.slot()));
-            own.max_by_key(|header| (header.incarnation, header.number))
-        };
-        newest(authentic)
-            .or_else(|| newest(legacy.undoubted().cloned().collect()))
-            .map_or(members, |header| header.members)
+    /// The layout of the full stripes if the segment lies across `members`.
+    pub(super) fn full_stripe(&self, members: MemberSet) -> Option<StripeLayout> {
+        (members != MemberSet::EMPTY).then(|| self.parity.stripe(self.segment, members, 0))
     }
 
     /// The headers on the disks that their layouts name.
     fn direct<'a>(&'a self, blocks: Blocks<'a>, row: u32) -> impl Iterator<Item = Decoded> + 'a {
         let on = move |slot| self.decode(row, |row| blocks(slot, row)).filter(|decoded| decoded.is_on(slot));
         self.slots.iter().filter_map(on)
-    }
-
-    /// The headers that the other disks of a stripe give. Tries the full stripes of each of `memberships`, and then the
-    /// narrow stripes of the first.
-    fn rebuilt<'a>(
-        &'a self,
-        blocks: Blocks<'a>,
-        row: u32,
-        memberships: &'a [MemberSet],
-    ) -> impl Iterator<Item = Decoded> + 'a {
-        let full = memberships.iter().map(|members| members.intersection(self.slots));
-        let narrow = full.clone().take(1).flat_map(move |members| self.narrow_stripes(members, row));
-        self.rebuilt_from(blocks, row, full.chain(narrow))
-    }
-
-    fn rebuilt_from<'a>(
-        &'a self,
-        blocks: Blocks<'a>,
-        row: u32,
-        stripes: impl Iterator<Item = MemberSet> + 'a,
-    ) -> impl Iterator<Item = Decoded> + 'a {
-        // The first bytes tell whether a reconstruction is worth doing.
-        let mut beginnings = [0u128; MAX_SLOTS];
-        for slot in self.slots.iter() {
-            let beginning = blocks(slot, row).and_then(|block| block.first_chunk().copied());
-            beginnings[slot.index()] = beginning.map_or(0, u128::from_ne_bytes);
-        }
-        stripes.flat_map(move |stripe| {
-            let sum = stripe.iter().fold(0, |sum, slot| sum ^ beginnings[slot.index()]);
-            stripe.iter().filter_map(move |slot| {
-                BatchHeader::peek_blocks(&(sum ^ beginnings[slot.index()]).to_ne_bytes())?;
-                self.decode(row, |row| reconstruct(blocks, stripe, slot, row))
-                    .filter(|decoded| decoded.is_on(slot))
-            })
-        })
-    }
-
-    fn narrow_stripes(&self, members: MemberSet, row: u32) -> impl Iterator<Item = MemberSet> + use<> {
-        self.may_have_narrow_stripes.then(|| narrow::stripes(members, row)).into_iter().flatten()
     }
 
     /// Decodes the header that begins in `row` of a column. Its first block gives its length.
@@ -257,7 +203,9 @@ impl HeaderSearch {
         let may_be_narrow = header.kind == BatchKind::Log && header.first_row > 0 && header.height == 1;
         let is_narrow_in = |members: &MemberSet| {
             may_be_narrow
-                && self.narrow_stripes(*members, header.first_row).any(|stripe| stripe == header.members)
+                && self
+                    .narrow_stripes(*members, header.first_row)
+                    .any(|stripe| stripe.members() == header.members)
         };
         (header.kind == BatchKind::Checkpoint || header.acknowledged_through < header.number)
 && Shape::of(header) == Shape::default()
@@ -279,12 +227,14 @@ fn is_first(header: &BatchHeader) -> bool {
 }
 
 /// The possible member sets of a segment whose members are unknown: all disks that its tier had at some time, or all
-/// but one that was missing when the segment was opened. That disk may have returned since, and another may be missing
-/// now.
+/// but one that was missing when a segment with single parity was opened. That disk may have returned since, and another
+/// may be missing now.
 pub(super) fn memberships(array: &Array, segment: SegmentIndex) -> Vec<MemberSet> {
     let with_one_missing = |all: MemberSet| all.iter().map(move |slot| all.without(slot));
     let widths = || array.widths(array.tier_of(segment));
-    widths().chain(widths().flat_map(with_one_missing)).collect()
+    widths()
+        .chain(widths().filter(|all| !array.parity().is_double(*all)).flat_map(with_one_missing))
+        .collect()
 }
 
 /// What looks like a header at the top of a segment, on any disk. It is not authenticated, and may only suggest which
@@ -297,7 +247,7 @@ pub(super) async fn unverified_first_headers(
     let slots = array.slots(array.tier_of(segment));
     let top = |slot, count| async move {
         match array.read_rows(segment, slot, 0, count).await {
-            Err(_) if array.is_read_only() => {
+            Err(_) if array.is_read_only() || array.parity().is_double(slots) => {
                 array.reconstruct_rows(segment, slots, slot, 0, count).await.ok()
             }
             read => read.ok(),

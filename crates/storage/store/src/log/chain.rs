@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use gemel_array::geometry::{MAX_SLOTS, StripeLayout, data_columns};
+use gemel_array::geometry::{MAX_SLOTS, StripeLayout};
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::{LogKey, Uuid};
-use gemel_array::{MemberSet, SegmentIndex, Tier};
+use gemel_array::{MemberSet, Parity, SegmentIndex, Tier};
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
@@ -91,6 +91,7 @@ pub(super) struct BatchResources<'a> {
     pub(super) rows: u32,
     /// By tier: the disks for newly opened segments.
     pub(super) members: [MemberSet; 2],
+    pub(super) parity: Parity,
     /// The working disks. A segment that is striped across others is sealed.
     pub(super) live: MemberSet,
     /// Selects the segments to seal as soon as their successor is named, by head, number and members.
@@ -117,7 +118,7 @@ impl Chain {
         identity: (Uuid, LogKey),
         authenticator: Arc<Authenticator>,
         position: &LogPosition,
-        segments: &SegmentTable,
+        (segments, parity): (&SegmentTable, Parity),
     ) -> Self {
         Self {
             identity,
@@ -129,7 +130,7 @@ impl Chain {
             proven: position.last_number,
             acknowledged: 0,
             last_foreground: 0,
-            heads: Heads::new(&position.heads, segments),
+            heads: Heads::new(&position.heads, segments, parity),
             appends: AppendQueue::default(),
             moves: VecDeque::new(),
             promotions: VecDeque::new(),
@@ -318,7 +319,7 @@ impl Chain {
     /// available.
     pub(super) fn stage(&mut self, resources: &BatchResources<'_>) -> Option<StagedPayload> {
         let (open, rows) = self.heads.writable_rows(CLEANING, resources)?;
-        let mut contents = BatchContents::new(rows as usize, data_columns(open.members));
+        let mut contents = BatchContents::new(rows as usize, open.stripe.data_columns());
         contents.take(&mut self.moves, |_| true);
         Some(self.staged.insert(Staged { placement: Placement::staged(open), contents }).payload())
     }
@@ -343,7 +344,7 @@ impl Chain {
     ) -> BatchContents {
         let tier = resources.segments.table().tier_of(open.segment_use.segment);
         let is_on_hard_disks = resources.has_hard_disks && tier == Tier::Capacity;
-        let columns = data_columns(open.members);
+        let columns = open.stripe.data_columns();
         let is_beside_hosts = queue != FOREGROUND && self.is_beside_hosts();
         let max_rows = match (is_beside_hosts, is_on_hard_disks) {
             (true, true) => TALL_ROWS / 2,
@@ -363,8 +364,8 @@ impl Chain {
         (contents, bulk_blocks): (BatchContents, usize),
         (segments, now): (&Segments, Instant),
     ) -> Batch {
-        let Placement { open, members, first_row, shape } = placement;
-        let columns = data_columns(members);
+        let Placement { open, members, first_row, shape, is_staged } = placement;
+        let columns = shape.layout(members, 0).data_columns();
         let is_alone = self.in_flight.is_empty() && contents.blocks() <= SMALL_BLOCKS;
         self.in_flight.iter_mut().for_each(|batch| batch.is_alone = false);
         let entries = contents.entries();
@@ -410,8 +411,8 @@ impl Chain {
         self.proven = self.durable;
         self.heads.advance(head, open, &header);
         segments.note_batch(segment, number);
-        let blocks = u64::from(first_row + batch_height - open.row) * data_columns(open.members) as u64;
-        let staged_header_blocks = shape.rotation.map(|_| header_blocks(entries) as u32);
+        let blocks = u64::from(first_row + batch_height - open.row) * open.stripe.data_columns() as u64;
+        let staged_header_blocks = is_staged.then_some(header_blocks(entries) as u32);
         Batch { format, number, segment, first_row, layout, stripe, staged_header_blocks, blocks }
     }
 }

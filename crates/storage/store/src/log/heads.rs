@@ -2,8 +2,9 @@
 //!
 //! A head leaves a segment only when a batch or the superblock has named its next one, so that replay can follow it.
 
+use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{MemberSet, Tier};
+use gemel_array::{MemberSet, Parity, Tier};
 
 use super::FOREGROUND;
 use super::chain::BatchResources;
@@ -29,7 +30,8 @@ struct Head {
 #[derive(Clone, Copy)]
 pub(super) struct OpenSegment {
     pub(super) segment_use: SegmentUse,
-    pub(super) members: MemberSet,
+    /// The layout of its full stripes, apart from their rotation.
+    pub(super) stripe: StripeLayout,
     pub(super) row: u32,
     /// The members that are used in the row above, if that is a shared row.
     pub(super) taken: u8,
@@ -39,13 +41,19 @@ pub(super) struct OpenSegment {
     pub(super) has_batch: bool,
 }
 
+impl OpenSegment {
+    pub(super) fn members(&self) -> MemberSet {
+        self.stripe.members()
+    }
+}
+
 impl Heads {
     /// Heads that continue at `positions`.
-    pub(super) fn new(positions: &[HeadPosition; HEADS], segments: &SegmentTable) -> Self {
+    pub(super) fn new(positions: &[HeadPosition; HEADS], segments: &SegmentTable, parity: Parity) -> Self {
         let head = |head: HeadPosition| {
             let current = head.current.map(|segment_use| OpenSegment {
                 segment_use,
-                members: segments.get(segment_use.segment).members,
+                stripe: parity.stripe(segment_use.segment, segments.get(segment_use.segment).members, 0),
                 row: head.free_row(),
                 taken: head.taken(),
                 rotation: 0,
@@ -83,12 +91,12 @@ impl Heads {
             self.name_next(head, resources);
             let next_is_named = self.heads[head].next.is_some();
             if let Some(open) = self.heads[head].current {
-                let lost = open.members.difference(resources.live);
+                let lost = open.members().difference(resources.live);
                 let members =
                     resources.members[resources.segments.table().tier_of(open.segment_use.segment) as usize];
-                let wanted = members == open.members || !self.heads[head].next_is_recorded;
+                let wanted = members == open.members() || !self.heads[head].next_is_recorded;
                 // It was opened while only one of two disks was working.
-                let is_on_one_disk = open.members.width() == 1 && members.width() > 1;
+                let is_on_one_disk = open.members().width() == 1 && members.width() > 1;
                 // A next segment is released only by passing through it.
                 let holds_fast_tier = !resources.is_fast_writable
                     && self.heads[head]
@@ -97,9 +105,10 @@ impl Heads {
                 let is_left = self.heads[head].next_is_recorded
                     && (is_on_one_disk
                         || holds_fast_tier
-                        || (resources.is_left)(head, open.segment_use.segment, open.members));
+                        || (resources.is_left)(head, open.segment_use.segment, open.members()));
                 let usable = !(is_left && next_is_named)
-                    && (lost == MemberSet::EMPTY || (wanted && lost.width() == 1));
+                    && (lost == MemberSet::EMPTY
+                        || (wanted && lost.width() <= open.stripe.parity_columns().max(1)));
                 let left = resources.rows - open.row;
                 // The last row is kept for the batch that names the next segment.
                 let rows = if next_is_named { left } else { left.saturating_sub(1) };
@@ -114,8 +123,9 @@ impl Heads {
             let segment_use = self.heads[head].next.take()?;
             let members = resources.members[resources.segments.table().tier_of(segment_use.segment) as usize];
             resources.segments.open(segment_use.segment, members);
+            let stripe = resources.parity.stripe(segment_use.segment, members, 0);
             self.heads[head].current =
-                Some(OpenSegment { segment_use, members, row: 0, taken: 0, rotation: 0, has_batch: false });
+                Some(OpenSegment { segment_use, stripe, row: 0, taken: 0, rotation: 0, has_batch: false });
         }
     }
 

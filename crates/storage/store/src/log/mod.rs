@@ -90,7 +90,7 @@ impl Log {
                 (array.pool(), array.log_key()),
                 authenticator,
                 position,
-                segments,
+                (segments, array.parity()),
             )),
             work: Signal::default(),
             written: Signal::default(),

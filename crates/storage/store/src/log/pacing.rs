@@ -73,9 +73,9 @@ impl<'a> Meter<'a> {
     pub(crate) fn reach(&self, done: usize, total: usize) {
         let Some(credit) = self.credit else { return };
         let earned = (credit * done as u64 / total.max(1) as u64).max(self.earned.get());
-        let (pacing, geometry) = (&self.log.pacing, self.array.geometry());
+        let pacing = &self.log.pacing;
         let (before, max) =
-            (pacing.credit.get(), geometry.data_blocks(self.array.slots(Tier::Capacity)) as i64);
+            (pacing.credit.get(), self.array.data_blocks(self.array.slots(Tier::Capacity)) as i64);
         pacing.credit.set((before + (earned - self.earned.replace(earned)) as i64).min(max));
         if before <= 0 && pacing.credit.get() > 0 {
             self.log.work.notify();

@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use gemel_array::geometry::StripeLayout;
-use gemel_array::{Array, ArrayError, SegmentIndex, Slot};
+use gemel_array::{Array, ArrayError, MemberSet, SegmentIndex, Slot};
 use gemel_base::units::BLOCK_SIZE;
 
 use super::filling::BatchContents;
@@ -33,8 +33,8 @@ pub(super) struct StagedPayload {
 
 impl Staged {
     pub(super) fn payload(&self) -> StagedPayload {
-        let (Placement { open, members, first_row, shape }, contents) = (self.placement, &self.contents);
-        let layout = StripeLayout::new(members, shape.rotation.unwrap_or(0).into());
+        let (Placement { open, members, first_row, shape, .. }, contents) = (self.placement, &self.contents);
+        let layout = shape.layout(members, 0);
         let (header, columns) = (header_blocks(contents.entries()), layout.data_columns());
         let payload = contents.items.iter().filter_map(|item| item.payload.clone()).collect();
         let rows = height(contents.entries(), contents.blocks(), columns);
@@ -59,5 +59,6 @@ impl StagedPayload {
 
 /// The rows of each disk that depend on a header of `blocks` blocks.
 pub(super) fn header_rows(layout: StripeLayout, blocks: u32) -> impl Fn(Slot) -> Range<u32> {
-    move |slot| 0..if slot == layout.data_slot(0) || Some(slot) == layout.parity_slot() { blocks } else { 0 }
+    let slots = layout.parity_slots().fold(MemberSet::EMPTY.with(layout.data_slot(0)), MemberSet::with);
+    move |slot| 0..if slots.contains(slot) { blocks } else { 0 }
 }

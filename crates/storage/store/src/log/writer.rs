@@ -141,6 +141,7 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
         segments: &shared.segments,
         rows: shared.array.geometry().rows,
         members: by_tier,
+        parity: shared.array.parity(),
         live: shared.array.live(),
         reserves,
         now,

@@ -178,6 +178,13 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
         lost_entries.extend(header.entries.into_iter().filter(|entry| entry.content == Content::Lost));
     }
 
+    // A segment that has no batch yet may have been named before its tier got double parity.
+    for empty in position.heads.iter().filter(|head| head.free_row() == 0).filter_map(|head| head.current) {
+        let tier = array.tier_of(empty.segment);
+        if array.has_double_parity(tier) {
+            segments.get_mut(empty.segment).members = array.slots(tier);
+        }
+    }
     match finish(&mut contents, &mut segments, &position) {
         Err(_) if array.is_read_only() => salvage.is_map_inconsistent = true,
         finished => finished?,
@@ -200,8 +207,7 @@ fn first_opening(
         LogPosition { incarnation: 1, last_number: 0, last_checksum: Crc32(0), heads: Default::default() };
     for head in &mut position.heads {
         for segment in [&mut head.current, &mut head.next] {
-            *segment =
-                segments.take(SegmentState::Open, array.live().intersection(array.slots(Tier::Capacity)));
+            *segment = segments.take(SegmentState::Open, array.usable_slots(Tier::Capacity));
             segment.ok_or(RecoveryError::TooSmall)?;
         }
     }
@@ -253,13 +259,19 @@ async fn apply(
         let mut payload = None;
         if let (true, Some(checksum), Some(place)) = (entry.has_record(), entry.payload_checksum(), place) {
             let lost = RecoveryError::AcknowledgedBatchLost { number: header.number };
+            // Only all of a segment's members tell that it has double parity.
+            let members = if header.layout().q_slot().is_some() {
+                segments.get(place.segment()).members
+            } else {
+                header.members
+            };
             payload = match records.get(&place) {
                 Some(record) => Some(record.clone()),
-                None => crate::read::read_verified(array, header.members, place, checksum).await,
+                None => crate::read::read_verified(array, members, place, checksum).await,
             };
             if payload.is_none() {
                 check_disks_readable(array).await?;
-                payload = crate::read::read_verified(array, header.members, place, checksum).await;
+                payload = crate::read::read_verified(array, members, place, checksum).await;
             }
             // Without its record, only the copy's blocks are lost, and the peer may repair them. Everything else stays
             // readable.

@@ -77,9 +77,9 @@ impl<'a> Walk<'a> {
         self.positions[self.positions.len() - 1]
     }
 
-    /// The working disks of a segment's tier.
-    fn live_for(&self, segment: SegmentIndex) -> MemberSet {
-        self.array.live().intersection(self.array.slots(self.array.tier_of(segment)))
+    /// The disks that a segment would get now.
+    fn slots_for(&self, segment: SegmentIndex) -> MemberSet {
+        self.array.usable_slots(self.array.tier_of(segment))
     }
 
     /// Marks the segments that the heads of a position name as in use.
@@ -87,7 +87,7 @@ impl<'a> Walk<'a> {
         for segment_use in position.heads.iter().flat_map(|head| [head.current, head.next]).flatten() {
             let known = *segments.get(segment_use.segment);
             let same = known.generation == segment_use.generation && known.members != MemberSet::EMPTY;
-            let members = if same { known.members } else { self.live_for(segment_use.segment) };
+            let members = if same { known.members } else { self.slots_for(segment_use.segment) };
             let last_batch = if same { known.last_batch } else { 0 };
             segments.observe(segment_use, members, last_batch);
         }
@@ -129,7 +129,7 @@ impl<'a> Walk<'a> {
             );
             for next in position.heads.iter().filter_map(|head| head.next) {
                 if segments.get(next.segment).generation != next.generation {
-                    segments.observe(next, self.live_for(next.segment), 0);
+                    segments.observe(next, self.slots_for(next.segment), 0);
                 }
             }
             self.headers.push(header);
@@ -396,7 +396,7 @@ fn expected_column(header: &BatchHeader, slot: Slot, columns: &[Vec<Bytes>]) -> 
                 target.copy_from_slice(block);
             }
         }
-        None => parity::of_columns(&mut buffer, columns),
+        None => parity::for_slot(layout, slot, &mut buffer, columns),
     }
     buffer.freeze()
 }

@@ -1,6 +1,6 @@
 //! The capacity of a pool, as a function of its dimensions alone. It also holds for a pool that is only planned.
 
-use gemel_array::{Array, Geometry, MemberSet, Tier};
+use gemel_array::{Array, Geometry, MemberSet, Parity, Tier};
 
 use crate::map::MemoryMap;
 
@@ -10,6 +10,7 @@ pub(crate) struct PoolShape {
     pub(crate) geometry: Geometry,
     /// Its disks, whether they work or not.
     pub(crate) slots: MemberSet,
+    pub(crate) parity: Parity,
     pub(crate) segments: u32,
     /// Whether the map is an LSM tree on disk.
     pub(crate) has_tree: bool,
@@ -19,7 +20,7 @@ impl PoolShape {
     /// The current dimensions of `array`.
     pub(crate) fn of(array: &Array, has_tree: bool) -> Self {
         let (slots, segments) = (array.slots(Tier::Capacity), array.segment_count(Tier::Capacity));
-        Self { geometry: array.geometry(), slots, segments, has_tree }
+        Self { geometry: array.geometry(), slots, parity: array.parity(), segments, has_tree }
     }
 
     /// The blocks that volumes may use: the capacity of the segments, less the space needed for cleaning, checkpoints
@@ -32,7 +33,12 @@ impl PoolShape {
             false => (RESERVED_SEGMENTS, USABLE_PERCENT),
             true => (RESERVED_SEGMENTS + TREE_SEGMENTS, USABLE_PERCENT_WITH_TREE),
         };
-        raw_blocks(&self.geometry, self.slots, self.segments.saturating_sub(reserved)) * percent / 100
+        u64::from(self.segments.saturating_sub(reserved)) * self.segment_blocks(self.slots) * percent / 100
+    }
+
+    /// The blocks of a segment across `members`, excluding parity.
+    pub(crate) fn segment_blocks(&self, members: MemberSet) -> u64 {
+        self.parity.data_blocks(&self.geometry, members)
     }
 
     /// The segments budgeted for SSTables, whether used or not.
@@ -41,8 +47,8 @@ impl PoolShape {
     }
 
     /// Whether a pool that may have been expanded needs its map on disk. An on-disk map costs capacity, so the map
-    /// stays in memory until the pool has more capacity with it than any pool has without. An expansion therefore never
-    /// reduces the capacity.
+    /// stays in memory until the pool has more capacity with it than any new pool has without. A small expansion
+    /// across that limit can still reduce the capacity, which its plan shows.
     pub(crate) fn outgrows_memory(&self, map_memory_bytes: u64) -> bool {
         let blocks = Self { has_tree: true, ..*self }.usable_blocks();
         blocks * MemoryMap::BLOCK_BYTES > map_memory_bytes / 100 * USABLE_PERCENT
@@ -52,11 +58,6 @@ impl PoolShape {
     pub(crate) fn max_pinned_segments(&self) -> usize {
         (self.segments as usize / 16).max(3)
     }
-}
-
-/// The blocks of `segments` segments across `slots`, excluding parity.
-pub(crate) fn raw_blocks(geometry: &Geometry, slots: MemberSet, segments: u32) -> u64 {
-    u64::from(segments) * geometry.data_blocks(slots)
 }
 
 /// Segments excluded from the usable capacity: the heads, the cleaner's reserve, and the smallest checkpoint.

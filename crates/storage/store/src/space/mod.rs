@@ -35,7 +35,7 @@ use quotas::Quotas;
 use reclaim::Reclaim;
 
 pub use api::PoolUsage;
-pub(crate) use capacity::{PoolShape, raw_blocks};
+pub(crate) use capacity::PoolShape;
 pub(crate) use fast_tier::FastTierSpace;
 pub(crate) use pool_state::{OpenPool, PoolState};
 pub(crate) use reserves::HeadReserves;

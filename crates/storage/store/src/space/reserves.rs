@@ -33,8 +33,13 @@ impl<P: PoolState> Space<P> {
     /// - Its contents would not fit on a narrower array.
     /// - One of two disks is left. A single-disk segment would never be redundant, whereas a missing column is rebuilt.
     /// - There is no space yet for a checkpoint across fewer disks. No segment could ever be freed again.
+    ///
+    /// With double parity it always keeps its width.
     pub(crate) fn members_for_writing(&self) -> MemberSet {
-        let (live, all) = (self.pool.live(), self.shape().slots);
+        let (live, PoolShape { slots: all, parity, .. }) = (self.pool.live(), self.shape());
+        if parity.is_double(all) {
+            return all;
+        }
         if all.difference(live).width() != 1 {
             self.is_narrow.set(false);
             return live;
@@ -48,7 +53,7 @@ impl<P: PoolState> Space<P> {
 
     /// The blocks that a newly opened segment holds, headers included.
     pub(crate) fn segment_blocks(&self) -> u64 {
-        self.shape().geometry.data_blocks(self.members_for_writing())
+        self.shape().segment_blocks(self.members_for_writing())
     }
 
     /// The new segments that `blocks` blocks fill, not counting headers.
@@ -144,7 +149,7 @@ impl<P: PoolState> Space<P> {
     /// The segments that a checkpoint of `bytes` takes across `members`.
     fn segments_for(&self, bytes: u64, members: MemberSet) -> usize {
         // A stripe's header and rounding cost a few percent.
-        let usable = self.shape().geometry.data_blocks(members) * BLOCK_SIZE as u64 * 9 / 10;
+        let usable = self.shape().segment_blocks(members) * BLOCK_SIZE as u64 * 9 / 10;
         bytes.div_ceil(usable) as usize + 1
     }
 
@@ -152,6 +157,9 @@ impl<P: PoolState> Space<P> {
     /// fit on them with redundancy.
     fn fewer_members(&self) -> Option<MemberSet> {
         let (live, shape) = (self.pool.live(), self.shape());
+        if shape.parity.is_double(shape.slots) {
+            return None;
+        }
         let fewer = if live == shape.slots { live.without(Slot(0)) } else { live };
         let has_parity = fewer.width() > 1 || mutant::is(Mutant::WrittenOverOneDisk);
         let narrower = PoolShape { slots: fewer, ..shape };

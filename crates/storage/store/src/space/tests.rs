@@ -10,7 +10,7 @@ use gemel_store_api::space::{Headroom, SpaceRule};
 
 use super::admission::Verdict;
 use super::capacity::PoolShape;
-use super::{PoolState, Space, bytes, raw_blocks};
+use super::{PoolState, Space, bytes};
 use crate::log::{CLEANING, FOREGROUND};
 use crate::map::MemoryMap;
 
@@ -36,7 +36,7 @@ fn moving_the_map_to_disk_never_reduces_the_capacity() {
     let (on_disk, in_memory): (Vec<_>, Vec<_>) =
         shapes.partition(|shape| shape.outgrows_memory(memory_bytes));
     // The largest pool that any format keeps in memory.
-    let fits = |shape: &&PoolShape| raw_blocks(&shape.geometry, shape.slots, shape.segments) <= 200_000;
+    let fits = |shape: &&PoolShape| u64::from(shape.segments) * shape.segment_blocks(shape.slots) <= 200_000;
     let largest = in_memory.iter().rfind(fits).unwrap();
     assert!(PoolShape { has_tree: true, ..on_disk[0] }.usable_blocks() >= largest.usable_blocks());
 }
@@ -202,7 +202,7 @@ fn a_checkpoint_waits_for_enough_empty_segments_unless_hosts_have_run_out() {
 fn space() -> Space<FakePool> {
     let (geometry, slots) = (Geometry { disk_count: 4, rows: 100, segment_count: 200 }, MemberSet::first(4));
     let pool = FakePool {
-        shape: PoolShape { geometry, slots, segments: 200, has_tree: false },
+        shape: PoolShape { geometry, slots, parity: Default::default(), segments: 200, has_tree: false },
         live: slots,
         is_starved: false,
         volumes: BTreeMap::new(),

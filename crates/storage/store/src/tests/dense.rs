@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use futures::future::join;
 
+use super::double_parity;
+use super::hostile::{change, invisible_difference, overwrite};
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
-use crate::batch::{BatchHeader, BatchKind};
+use crate::batch::{BatchHeader, BatchKind, Content, Entry};
 use crate::image::SegmentImage;
 use crate::mutant::{Mutant, with};
 use crate::shape::Shape;
-use crate::{ScrubReport, StoreOptions, cleaner};
+use crate::{ScrubReport, StoreOptions, cleaner, mac, narrow};
+use gemel_array::geometry::StripeLayout;
 use gemel_array::superblock::{DENSE_FORMAT, EXPANSION_FORMAT, Uuid};
 use gemel_array::{SegmentIndex, Slot};
 use gemel_base::runtime::Runtime;
@@ -96,6 +99,65 @@ fn a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery() {
     pool.read(0..9);
 }
 
+/// The old blocks beside a narrow stripe are a host's. Here they even have the log key, and continue the chain.
+#[test]
+fn an_old_block_beside_a_stripe_is_not_taken_for_the_next_header() {
+    for is_reconstructed in [false, true] {
+        let mut pool = Pool::new(12, 16, 40, StoreOptions::default());
+        write_alone(&pool, 0..2);
+        // No seal follows that would take the place.
+        let (array, position) = (pool.store.array(), pool.store.shared().log.position());
+        let last = headers(&pool, position.heads[0].current.unwrap().segment).pop().unwrap();
+        let (full, taken) = (StripeLayout::new(array.live(), 0), narrow::taken_after(&last));
+        let members = narrow::stripe_beside(full, last.first_row, taken, 1).unwrap().members();
+        let shape = Shape { is_shared: true, is_beside: true, taken, ..Shape::default() };
+        let drop = Entry { volume: VOLUME, content: Content::VolumeDropped, ..mac::blank_entry() };
+        let (number, previous) = (last.number + 1, position.last_checksum);
+        let forged = BatchHeader { number, previous, members, entries: vec![shape.entry(), drop], ..last };
+        let offset = array.offset(forged.place.segment, forged.first_row);
+        members.iter().for_each(|slot| overwrite(&pool, slot, offset, &forged.encode().0));
+        if is_reconstructed {
+            pool.media.remove(forged.layout().data_slot(0).index());
+        }
+        pool.restart();
+        pool.read(0..2);
+    }
+}
+
+/// A disk drops part of the payload that was written ahead of its header, and has a host's block with the same checksum.
+#[test]
+fn an_old_block_in_a_staged_batch_is_repaired_by_recovery() {
+    let mut pool = Pool::new(4, 128, 40, StoreOptions::default());
+    pool.write(VOLUME, 0..400).unwrap();
+    let before = pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 400)).unwrap().concat();
+    let segment = pool.store.shared().log.position().heads[1].current.unwrap().segment;
+    let version = pool.next_version();
+    let host = pool.store.append(OTHER, version, vec![block(0, version)]);
+    assert!(pool.block_on(join(host, cleaner::clean(pool.store.shared(), vec![pool.full_segments()[0]]))).1);
+    let staged =
+        headers(&pool, segment).into_iter().find(|header| Shape::of(header).rotation.is_some()).unwrap();
+    change(&pool, staged.block_place(staged.header_blocks() + 3), &invisible_difference(1));
+    pool.restart();
+    assert!(pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 400)).unwrap().concat() == before);
+}
+
+#[test]
+fn these_attacks_succeed_without_the_macs() {
+    use gemel_array::mutant::{Mutant, with};
+    assert!(
+        with(Mutant::HeaderMacNotVerified, || Found::by_test(
+            an_old_block_beside_a_stripe_is_not_taken_for_the_next_header
+        ))
+        .is_some()
+    );
+    assert!(
+        with(Mutant::PayloadMacNotVerified, || Found::by_test(
+            an_old_block_in_a_staged_batch_is_repaired_by_recovery
+        ))
+        .is_some()
+    );
+}
+
 #[test]
 fn hosts_do_not_wait_for_the_payload_of_moves() {
     assert!(longest_write_beside_slow_moves(true) < SLOW / 10);
@@ -136,21 +198,30 @@ fn longest_write_beside_slow_moves(is_dense: bool) -> Duration {
 
 #[test]
 fn every_own_mutant_is_found() {
-    search::all_are_found("store (shared rows and staging)", &Mutant::ALL, |mutant| {
+    search::all_are_found("store (rows, staging and double parity)", &Mutant::ALL, |mutant| {
         let scenario: fn() = match mutant {
             Mutant::LostHeaderInRowUnnoticed => the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row,
             Mutant::DiscardedStripeInRowKept => a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery,
             Mutant::ChainedBeforeStaged => hosts_do_not_wait_for_the_payload_of_moves,
+            Mutant::HiddenNarrowStripeReadAsFull => {
+                double_parity::a_narrow_stripe_without_its_header_is_not_read_as_a_full_one
+            }
+            Mutant::RebuildIgnoresSpareParity => {
+                double_parity::a_rebuild_corrects_bad_blocks_on_the_other_disks
+            }
+            Mutant::TablesNotConverted => {
+                double_parity::a_full_pool_is_converted_and_then_loses_any_two_disks
+            }
         };
         with(mutant, || Found::by_test(scenario))
     });
 }
 
-fn write_alone(pool: &Pool, blocks: std::ops::Range<u64>) {
+pub(super) fn write_alone(pool: &Pool, blocks: std::ops::Range<u64>) {
     blocks.for_each(|address| pool.write(VOLUME, address..address + 1).unwrap());
 }
 
-fn headers(pool: &Pool, segment: SegmentIndex) -> Vec<BatchHeader> {
+pub(super) fn headers(pool: &Pool, segment: SegmentIndex) -> Vec<BatchHeader> {
     let image = pool.block_on(SegmentImage::read(pool.store.array(), segment)).unwrap();
     image.batches(&[pool.store.array().live()], |header| header.kind == BatchKind::Log)
 }
@@ -163,7 +234,7 @@ fn destroy(pool: &Pool, header: &BatchHeader, slots: [Slot; 2]) {
     }
 }
 
-fn scrub(pool: &Pool) -> ScrubReport {
+pub(super) fn scrub(pool: &Pool) -> ScrubReport {
     let mut report = ScrubReport::default();
     for (segment, _) in pool.store.segments() {
         report.add(pool.block_on(pool.store.scrub_segment(segment)).unwrap());

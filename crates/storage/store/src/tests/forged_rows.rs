@@ -38,7 +38,11 @@ fn try_all(era: Era) -> usize {
         pool.world.crash();
         let (all, media) = (pool.store.array().live(), pool.media.clone());
         let copies: Vec<_> = media.iter().map(|medium| medium.copy()).collect();
-        let claims = all.iter().map(|slot| all.without(slot)).chain(narrow::stripes(all, real.first_row));
+        let real_full = gemel_array::geometry::StripeLayout::new(all, 0);
+        let claims = all
+            .iter()
+            .map(|slot| all.without(slot))
+            .chain(narrow::stripes(real_full, real.first_row).map(|stripe| stripe.members()));
         for (members, blocks) in
             claims.chain([all]).flat_map(|members| (0..3).map(move |blocks| (members, blocks)))
         {

@@ -379,7 +379,11 @@ fn next_header(pool: &Pool, address: u64) -> BatchHeader {
         place,
         first_row,
         height: 1,
-        members: if first_row == 0 { all } else { narrow::members_for(all, first_row, 2) },
+        members: if first_row == 0 {
+            all
+        } else {
+            narrow::stripe_for(StripeLayout::new(all, 0), first_row, 2).map_or(all, |stripe| stripe.members())
+        },
         previous: Crc32(0),
         acknowledged_through: position.last_number,
         heads: Default::default(),

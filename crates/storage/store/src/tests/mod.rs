@@ -3,6 +3,7 @@
 mod cache;
 mod compaction;
 mod dense;
+mod double_parity;
 mod forged_rows;
 pub(crate) mod healing;
 mod hostile;

@@ -47,10 +47,18 @@ impl Pool {
     }
 
     /// Unless it `is_dense`, the pool stays in format 5 until it is reopened.
-    pub(super) fn with_format(
+    pub(super) fn with_format(shape: (u64, u64, u64), options: StoreOptions, is_dense: bool) -> Self {
+        Self::formatted(shape, options, (is_dense, false))
+    }
+
+    pub(super) fn with_double_parity(disks: u64, rows: u64, segments: u64, options: StoreOptions) -> Self {
+        Self::formatted((disks, rows, segments), options, (true, true))
+    }
+
+    fn formatted(
         (disks, rows, segments): (u64, u64, u64),
         options: StoreOptions,
-        is_dense: bool,
+        (is_dense, is_double): (bool, bool),
     ) -> Self {
         let executor = Executor::new(7);
         let world = executor.world("node");
@@ -62,7 +70,14 @@ impl Pool {
         let format = FormatOptions { segment_bytes: Some(segment_bytes), ..FormatOptions::default() };
         let opening = async {
             let disks = disks_of(&media, &world);
-            Array::format(&disks, &format, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
+            Array::format_with_parity(
+                [&disks, &[]],
+                &format,
+                (Uuid([1; 16]), LogKey([2; 16])),
+                [is_double; 2],
+            )
+            .await
+            .unwrap();
             let store = open(&media, &world, &options, &events).await.unwrap();
             store.allow_dense_format(is_dense);
             for volume in [VOLUME, OTHER] {

@@ -165,9 +165,7 @@ fn victims(shared: &Shared) -> (Vec<SegmentIndex>, usize) {
 async fn record_use(shared: &Rc<Shared>) -> bool {
     let array = &shared.array;
     if array.is_fast_unused() {
-        let is_rebuilding =
-            array.rebuild().is_some_and(|rebuild| array.tier_of_slot(rebuild.slot) == Tier::Fast);
-        let is_whole = shared.live(Tier::Fast) == array.slots(Tier::Fast) && !is_rebuilding;
+        let is_whole = shared.live(Tier::Fast).difference(array.rebuilding()) == array.slots(Tier::Fast);
         return is_whole && array.set_fast_unused(false).await.is_ok();
     }
     if state(shared).is_writable {

@@ -22,7 +22,7 @@ use super::pool::Store;
 use super::runs::{Run, Source};
 use super::segments::SegmentState;
 use super::shared::Shared;
-use super::space::{FastTierSpace, raw_blocks};
+use super::space::FastTierSpace;
 use super::statistics::add;
 use heat::{Heat, REGION_BLOCKS, Region};
 
@@ -127,7 +127,7 @@ impl Store {
     pub fn fast_tier(&self) -> Option<FastTierUsage> {
         let shared = self.shared();
         let (tiering, segments) = (&shared.tiering, shared.segments.table());
-        let blocks = |members| shared.array.geometry().data_blocks(members);
+        let blocks = |members| shared.array.data_blocks(members);
         let used = segments.of(Tier::Fast).map(|(_, segment)| match segment.state {
             SegmentState::Table => blocks(segment.members),
             _ if segment.is_emptied => 0,
@@ -161,28 +161,35 @@ pub(super) fn start(shared: &Rc<Shared>) {
 }
 
 fn fast_blocks(array: &Array) -> u64 {
-    raw_blocks(&array.geometry(), array.slots(Tier::Fast), array.segment_count(Tier::Fast))
+    u64::from(array.segment_count(Tier::Fast)) * array.data_blocks(array.slots(Tier::Fast))
 }
 
 /// The blocks that one segment of the fast tier holds.
 fn segment_blocks(array: &Array) -> usize {
-    array.geometry().data_blocks(array.slots(Tier::Fast)) as usize
+    array.data_blocks(array.slots(Tier::Fast)) as usize
 }
 
 pub(super) fn state(shared: &Shared) -> FastState {
     let tiering = &shared.tiering;
     let is_closed = || tiering.is_closing.get() || shared.array.is_fast_unused();
-    if !tiering.is_on() || shared.live(Tier::Fast).width() < 2 || is_closed() {
+    if !tiering.is_on() || !is_redundant(shared) || is_closed() {
         return FastState::default();
     }
     let space = FastTierSpace::of(&shared.segments);
     FastState { is_writable: true, has_room: space.has_room_for_log(), is_ample: space.is_ample() }
 }
 
+/// Whether a fast segment that is opened now would survive the loss of a disk.
+fn is_redundant(shared: &Shared) -> bool {
+    shared.live(Tier::Fast).width() > shared.array.parity().data_columns(members(shared))
+}
+
 /// The disks for a fast segment that is opened now. With one of two disks left, the log only passes through a segment
 /// that it has already named.
 pub(super) fn members(shared: &Shared) -> MemberSet {
-    Some(shared.live(Tier::Fast)).filter(|live| live.width() >= 2).unwrap_or(shared.array.slots(Tier::Fast))
+    Some(shared.array.usable_slots(Tier::Fast))
+        .filter(|slots| slots.width() >= 2)
+        .unwrap_or(shared.array.slots(Tier::Fast))
 }
 
 /// Whether the next segment of an SSTable goes to the fast tier.

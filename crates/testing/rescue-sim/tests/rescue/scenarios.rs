@@ -41,6 +41,19 @@ fn every_sample_is_whole_in_any_order_and_without_any_one_disk() {
 }
 
 #[test]
+fn a_pool_with_double_parity_is_whole_without_any_two_disks() {
+    let sample = Shape::Converted.sample();
+    for missing in (0..6).flat_map(|one| (0..one).map(move |other| [other, one])) {
+        let verdict = check(&without(&sample.images, &missing), &sample.expected, Trust::Checksums);
+        assert_eq!(verdict.outcome, Outcome::Whole, "{missing:?}: {}", verdict.report);
+    }
+    assert_ne!(
+        check(&without(&sample.images, &[0, 1, 2]), &sample.expected, Trust::Checksums).outcome,
+        Outcome::Whole
+    );
+}
+
+#[test]
 fn each_tier_may_lack_a_disk() {
     let sample = Shape::Expanded.sample();
     let verdict = check(&without(&sample.images, &[1, 7]), &sample.expected, Trust::Checksums);

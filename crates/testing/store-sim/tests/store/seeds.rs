@@ -5,7 +5,9 @@ use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use gemel_store_sim::{ENCRYPTED_SEEDS, GROWING_SEEDS, Report, TREE_SEEDS, Theme, run, run_theme};
+use gemel_store_sim::{
+    DOUBLE_PARITY_SEEDS, ENCRYPTED_SEEDS, GROWING_SEEDS, Report, TREE_SEEDS, Theme, run, run_theme,
+};
 use gemel_test_support::seed_offset;
 
 #[test]
@@ -82,6 +84,21 @@ fn random_seeds_lose_nothing_while_the_pool_grows() {
         assert!(count > 0 || seeds < COVERAGE_SEEDS / 2, "no run ever reached: {name}");
     }
     println!("sim: {seeds} seeds on growing pools, {} failed", failures.len());
+    assert!(failures.is_empty(), "failing seeds: {failures:?}");
+}
+
+/// The same runs with double parity and one more faulty disk. Half of the pools grow, and most of those are converted.
+#[test]
+fn random_seeds_lose_nothing_with_double_parity() {
+    if number("SEED").or(number("FIRST")).is_some() {
+        return; // specific seeds are requested, which the first test runs
+    }
+    let (seeds, mut failures) = (number("SEEDS").unwrap_or(CI_DOUBLE_PARITY_SEEDS).div_ceil(4), Vec::new());
+    for (index, kind) in (0..).zip([0, TREE_SEEDS, GROWING_SEEDS, GROWING_SEEDS + TREE_SEEDS]) {
+        let first = DOUBLE_PARITY_SEEDS + kind + seed_offset() + index * seeds;
+        failures.extend(run_all(first..first + seeds).1);
+    }
+    println!("sim: {} seeds with double parity, {} failed", seeds * 4, failures.len());
     assert!(failures.is_empty(), "failing seeds: {failures:?}");
 }
 
@@ -166,5 +183,7 @@ const CI_TREE_SEEDS: u64 = 30;
 const CI_ENCRYPTED_SEEDS: u64 = 10;
 /// Additional seeds on pools that grow.
 const CI_GROWING_SEEDS: u64 = 20;
+/// Additional seeds with double parity.
+const CI_DOUBLE_PARITY_SEEDS: u64 = 32;
 /// With at least this many seeds, as in `make test-full`, every counted situation must be reached.
 const COVERAGE_SEEDS: u64 = 1000;

@@ -4,6 +4,7 @@
 use super::{Disks, absolute};
 use crate::control::Refusal;
 use gemel_node::engine::{ExpandRequest, FastTierReport, Request};
+use gemel_node::internal_requests::InternalRequest;
 use gemel_rpc::management as messages;
 
 impl Disks {
@@ -22,7 +23,8 @@ impl Disks {
             is_dry_run: request.dry_run,
         };
         let _change_lock = self.core.change_lock().await;
-        let plan = self.data_plane.ask(|reply| Request::ExpandPool(wanted, reply)).await?;
+        let expand = |reply| Request::Internal(InternalRequest::Expand(wanted, request.parity, reply));
+        let (plan, (parity_before, parity_after)) = self.data_plane.ask(expand).await?;
         let limiting = peer.filter(|pool| pool.limits(plan.capacity_bytes.1)).unwrap_or_default();
         Ok(messages::PoolExpansion {
             node: self.core.node.to_string(),
@@ -39,6 +41,8 @@ impl Disks {
             unused_bytes: plan.unused_bytes,
             moves_map: plan.moves_map,
             raises_format: plan.raises_format,
+            parity_before,
+            parity_after,
             limiting_node: limiting.node,
             limiting_capacity_bytes: limiting.capacity_bytes,
         })

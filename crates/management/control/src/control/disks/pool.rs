@@ -45,6 +45,7 @@ impl Disks {
 
     pub(crate) fn pool_message(&self, state: &ControlState, pool: &PoolReport) -> messages::Pool {
         let forecast = *self.forecast.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let outlook = self.data_plane.outlook();
         messages::Pool {
             node: self.core.node.to_string(),
             state: pool_state(pool).into(),
@@ -69,7 +70,11 @@ impl Disks {
             fast_tier: pool.fast_tier.map(fast_tier_message),
             hard_disks: Some(pool.has_hard_disks),
             deleted_bytes: pool.deleted_bytes,
-            peer_capacity_bytes: self.data_plane.outlook().space.peer_capacity_bytes,
+            peer_capacity_bytes: outlook.space.peer_capacity_bytes,
+            parity: Some(outlook.parity[0]),
+            fast_parity: outlook.parity[1],
+            converting: outlook.is_converting,
+            redundancy: Some(pool.redundancy),
             read_cache: self.read_cache(),
         }
     }

@@ -3,7 +3,7 @@
 //! The new paths are recorded as optional before the disks join, so that the next start finds them after a crash, and is
 //! not hindered by them if they never joined.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::super::discovery::is_same_file;
 use super::super::disk_changes::{new_uuid, with_hint};
@@ -15,11 +15,17 @@ use gemel_disk::DiskProperties;
 use gemel_disk::encrypted::record::DATA_START;
 use gemel_message::{ToMessage, message};
 use gemel_node::engine::{ExpandRequest, ExpansionPlan};
+use gemel_rpc::size::show as size;
 
 impl DiskPool {
-    pub(super) async fn expand_pool(&self, request: ExpandRequest) -> Result<ExpansionPlan, PoolError> {
+    pub(super) async fn expand_pool(
+        &self,
+        request: ExpandRequest,
+        parity: Option<u32>,
+    ) -> Result<(ExpansionPlan, (u32, u32)), PoolError> {
         let ExpandRequest { paths, is_fast, force, is_dry_run } = request;
         let tier = if is_fast { Tier::Fast } else { Tier::Capacity };
+        let adds_parity = self.adds_parity(tier, parity, &paths)?;
         // As in a new pool, leave space for an encryption header on later replacements.
         let mut new =
             NewDisks { tier, disks: Vec::new(), overwrite_foreign: force, unused_bytes: DATA_START };
@@ -38,7 +44,14 @@ impl DiskPool {
             ExpandError::Disk(error) => with_hint(&error, self.encryption.is_wanted()),
             error => error.to_message().into(),
         };
-        let plan = self.store.plan_expansion(tier, &properties, new.unused_bytes).map_err(refusal)?;
+        let plan = self
+            .store
+            .plan_expansion_with_parity((tier, adds_parity), &properties, new.unused_bytes)
+            .map_err(refusal)?;
+        if plan.capacity_bytes.1 < plan.capacity_bytes.0 {
+            let (from, to) = (size(plan.capacity_bytes.0), size(plan.capacity_bytes.1));
+            return Err(message!("pool-expand-reduces-capacity", from, to).into());
+        }
         if !is_dry_run {
             let recorded = self.registry.change(|pages| {
                 pages.optional.retain(|path| !paths.contains(path));
@@ -46,14 +59,15 @@ impl DiskPool {
             });
             recorded.await.map_err(PoolError::Failed)?;
             to_wipe.iter().try_for_each(|path| new_pool::wipe_signatures(path))?;
-            self.store.expand(new).await.map_err(refusal)?;
+            self.store.expand_with_parity(new, adds_parity).await.map_err(refusal)?;
             self.drop_outgrown_spares();
             // If this fails, the paths stay optional, and are still found.
             let _ =
                 self.registry.change(|pages| note_disks(self.store.array(), &self.configured, pages)).await;
         }
         let count = |(before, after): (usize, usize)| (before as u32, after as u32);
-        Ok(ExpansionPlan {
+        let parity = count(if is_fast { plan.fast_parity } else { plan.parity });
+        let plan = ExpansionPlan {
             disks: count(plan.disks),
             fast_disks: count(plan.fast_disks),
             capacity_bytes: plan.capacity_bytes,
@@ -62,7 +76,22 @@ impl DiskPool {
             unused_bytes: plan.unused_bytes,
             moves_map: plan.moves_map,
             raises_format: plan.raises_format,
-        })
+        };
+        Ok((plan, parity))
+    }
+
+    /// Whether adding `paths` with `parity` converts a tier to double parity.
+    fn adds_parity(&self, tier: Tier, parity: Option<u32>, paths: &[PathBuf]) -> Result<bool, PoolError> {
+        let array = self.store.array();
+        // A new fast tier gets the parity of the capacity tier.
+        let is_double =
+            array.has_double_parity(if array.segment_count(tier) == 0 { Tier::Capacity } else { tier });
+        match parity {
+            Some(1) if is_double => Err(message!("pool-parity-cannot-be-removed").into()),
+            Some(2) if !is_double && paths.is_empty() => Err(message!("pool-parity-needs-disk").into()),
+            None | Some(1 | 2) => Ok(parity == Some(2)),
+            Some(parity) => Err(message!("pool-parity-invalid", parity).into()),
+        }
     }
 
     /// Reports the spares that are too small now, and stops counting on them.

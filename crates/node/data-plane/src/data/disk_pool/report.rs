@@ -1,7 +1,7 @@
 //! Describes the pool on disks to the control thread: its space, its disks and its performance counters.
 
 use super::DiskPool;
-use gemel_array::{DiskState, DiskStatus, MemberSet, Slot, Tier};
+use gemel_array::{DiskState, DiskStatus, Slot, Tier};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_node::engine::{
     DiskReport, DiskState as ReportedState, FastTierReport, PerformanceReport, PoolReport, RebuildReport,
@@ -19,7 +19,7 @@ impl DiskPool {
             capacity_bytes: usage.capacity_bytes,
             used_bytes: usage.used_bytes,
             deleted_bytes: 0,
-            redundancy: u32::from(!self.store.is_offline() && array.needed_disks() == MemberSet::EMPTY),
+            redundancy: if self.store.is_offline() { 0 } else { array.redundancy() },
             cleaned_bytes: statistics.moved_blocks.get() * BLOCK_SIZE as u64,
             repaired_blocks: statistics.rebuilt_blocks.get(),
             disks: self.disks(),
@@ -58,6 +58,8 @@ impl DiskPool {
         PoolOutlook {
             space: self.store.space_outlook(),
             cache: self.store.cache_usage(),
+            parity: Tier::ALL.map(|tier| array.parity().columns(array.slots(tier)) as u32),
+            is_converting: array.parity().is_converting(array.geometry().all_slots()),
             needed_disks: ids(&|slot| needed.contains(slot)),
             next_failure: array.next_failure(),
             disks_with_spare: ids(&|slot| array.has_spare_for(slot)),
@@ -101,7 +103,7 @@ impl DiskPool {
 
     fn disk(&self, status: &DiskStatus) -> DiskReport {
         let segment_bytes = u64::from(self.store.array().geometry().rows) * BLOCK_SIZE as u64;
-        let progress = self.store.rebuild_progress().filter(|progress| progress.slot == status.slot);
+        let progress = self.store.rebuild_progress_of(status.slot);
         let stalled = self.store.array().stalled_disks();
         let departure = self.departures.of(status);
         DiskReport {

@@ -1,7 +1,5 @@
 //! A minimal WebDriver client (W3C Recommendation, JSON over HTTP) for headless Chromium and Debian's chromedriver.
 
-#![allow(dead_code)] // each test binary uses a part
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -200,7 +198,7 @@ impl Browser {
         use base64::Engine;
         let encoded = self.command("GET", "/screenshot", &Value::Null);
         let picture = base64::engine::general_purpose::STANDARD.decode(encoded.as_str().unwrap()).unwrap();
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/screenshots");
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/screenshots");
         std::fs::create_dir_all(&folder).unwrap();
         let path: PathBuf = folder.join(format!("{name}.png"));
         std::fs::write(path, picture).unwrap();

@@ -1,0 +1,159 @@
+//! The disks that are being rebuilt, and the segments that are still unproven on each ([`crate::replacement`]).
+
+use bytes::Bytes;
+
+use super::disks::{Array, ArrayError};
+use super::extended::ExtendedRecord;
+use super::geometry::{MemberSet, SegmentIndex, Slot};
+use super::superblock::{RebuildRecord, Uuid};
+
+impl Array {
+    /// The disk that is being rebuilt, or the first of two, and its committed progress.
+    #[must_use]
+    pub fn rebuild(&self) -> Option<RebuildRecord> {
+        self.rebuilds().next().map(|(rebuild, _)| rebuild)
+    }
+
+    /// The identity of that disk. If it fails, another disk may take the same slot.
+    #[must_use]
+    pub fn rebuilding_disk(&self) -> Option<Uuid> {
+        self.rebuilds().next().map(|(_, disk)| disk)
+    }
+
+    /// All disks that are being rebuilt: their committed progress and their identities.
+    #[doc(hidden)]
+    pub fn rebuilds(&self) -> impl Iterator<Item = (RebuildRecord, Uuid)> + use<'_> {
+        let identity = |slot: Slot| self.membership().with_record(|record| record.disks[slot.index()].uuid);
+        let all = self.membership().with_record(ExtendedRecord::rebuilds);
+        all.filter(|rebuild| self.live().contains(rebuild.slot))
+            .map(move |rebuild| (rebuild, identity(rebuild.slot)))
+    }
+
+    /// Their slots.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rebuilding(&self) -> MemberSet {
+        self.membership().rebuilding()
+    }
+
+    /// Whether a segment's column is unproven on a disk that is being rebuilt.
+    #[must_use]
+    pub fn is_unproven(&self, segment: SegmentIndex) -> bool {
+        self.unproven_on(segment) != MemberSet::EMPTY
+    }
+
+    /// The disks on which it is.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unproven_on(&self, segment: SegmentIndex) -> MemberSet {
+        // The marks of a disk that has failed remain until another takes its slot.
+        let marked = self.replacement().unproven.borrow().get(segment.index()).copied();
+        marked.map_or(MemberSet::EMPTY, |marked| marked.intersection(self.rebuilding()))
+    }
+
+    /// The first unproven segment at or after `from`.
+    #[must_use]
+    pub fn next_unproven(&self, from: SegmentIndex) -> Option<SegmentIndex> {
+        self.next_unproven_on(self.rebuilding(), from)
+    }
+
+    /// The same on any of `slots`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_unproven_on(&self, slots: MemberSet, from: SegmentIndex) -> Option<SegmentIndex> {
+        let unproven = self.replacement().unproven.borrow();
+        let offset =
+            unproven.iter().skip(from.index()).position(|on| on.intersection(slots) != MemberSet::EMPTY)?;
+        Some(SegmentIndex(from.0 + offset as u32))
+    }
+
+    /// Number of unproven segments.
+    #[must_use]
+    pub fn unproven_count(&self) -> usize {
+        self.unproven_count_on(self.rebuilding())
+    }
+
+    /// The same on any of `slots`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unproven_count_on(&self, slots: MemberSet) -> usize {
+        self.replacement()
+            .unproven
+            .borrow()
+            .iter()
+            .filter(|on| on.intersection(slots) != MemberSet::EMPTY)
+            .count()
+    }
+
+    /// Replaces the set of unproven segments.
+    pub fn set_unproven(&self, is_unproven: impl Fn(SegmentIndex) -> bool) {
+        self.rebuilding().iter().for_each(|slot| self.set_unproven_on(slot, &is_unproven));
+    }
+
+    /// The same for one disk.
+    #[doc(hidden)]
+    pub fn set_unproven_on(&self, slot: Slot, is_unproven: impl Fn(SegmentIndex) -> bool) {
+        let mut unproven = self.replacement().unproven.take();
+        unproven.resize(self.geometry().segment_count as usize, MemberSet::EMPTY);
+        for (segment, on) in (0..).map(SegmentIndex).zip(&mut unproven) {
+            *on = if is_unproven(segment) { on.with(slot) } else { on.without(slot) };
+        }
+        self.replacement().unproven.replace(unproven);
+    }
+
+    /// Marks a segment as proven on all disks: its columns were rebuilt, or the segment was freed.
+    pub fn proven(&self, segment: SegmentIndex) {
+        self.proven_on(self.geometry().all_slots(), segment);
+    }
+
+    /// The same on some disks.
+    #[doc(hidden)]
+    pub fn proven_on(&self, slots: MemberSet, segment: SegmentIndex) {
+        self.replacement().release_predecessor(slots, segment);
+        if let Some(on) = self.replacement().unproven.borrow_mut().get_mut(segment.index()) {
+            *on = on.difference(slots);
+        }
+    }
+
+    /// Writes part of a segment's column to a disk that is being rebuilt. Returns whether that disk is still in use.
+    pub async fn write_rebuilt(
+        &self,
+        (slot, disk): (Slot, Uuid),
+        segment: SegmentIndex,
+        row: u32,
+        data: Bytes,
+    ) -> bool {
+        self.write_rows(slot, segment, row, data).await;
+        self.rebuilds().any(|(_, rebuilding)| rebuilding == disk)
+    }
+
+    /// Commits the rebuild progress of `disk`. The segments that it reports as rebuilt must already be durable.
+    pub async fn commit_rebuild(&self, disk: Uuid, rebuild: RebuildRecord) -> Result<(), ArrayError> {
+        self.membership().commit_rebuild((rebuild.slot, disk), Some(rebuild)).await
+    }
+
+    /// Commits that `disk` in `slot` is fully rebuilt. The array then tolerates another failure.
+    pub async fn finish_rebuild(&self, slot: Slot, disk: Uuid) -> Result<(), ArrayError> {
+        self.membership().commit_rebuild((slot, disk), None).await?;
+        let rebuilding = self.membership().with_record(ExtendedRecord::rebuilding);
+        if !rebuilding.contains(slot) {
+            self.replacement().forget_predecessor(slot);
+        }
+        if rebuilding == MemberSet::EMPTY {
+            self.replacement().unproven.take();
+        }
+        Ok(())
+    }
+
+    /// Whether a column cannot be read because its disk is missing or has not been rebuilt that far.
+    #[must_use]
+    pub fn lacks_column(&self, slot: Slot, segment: SegmentIndex) -> bool {
+        let is_missing = !self.live().contains(slot) || self.lacks(slot, segment);
+        is_missing && self.replacement().predecessor(slot, segment).is_none()
+    }
+
+    /// Whether a live disk still lacks a segment, which must then be read from the other disks.
+    pub(super) fn lacks(&self, slot: Slot, segment: SegmentIndex) -> bool {
+        self.unproven_on(segment).contains(slot)
+    }
+}
