@@ -5,6 +5,7 @@
 mod behaviour;
 mod encrypted;
 mod files;
+mod fuse;
 mod reactor;
 
 use gemel_disk::{Engine, EnginePreference};

@@ -91,6 +91,29 @@ fn a_scan_after_random_overwrites_beats_random_reads() {
 }
 
 #[test]
+fn a_scan_of_scattered_blocks_does_not_starve_other_hosts() {
+    on_pool(SMALL, async |pool| {
+        pool.rate(32, async |random| pool.write(random.below(pool.blocks), 1).await).await;
+        let (is_scanning, random, mut waits) = (Cell::new(true), Random::new(1), Vec::new());
+        let scan = async {
+            pool.scan(256, 8).await;
+            is_scanning.set(false);
+        };
+        let other = async {
+            while is_scanning.get() {
+                let began = pool.world.now();
+                pool.read(random.below(pool.blocks), 1).await;
+                waits.push(pool.world.now().since(began));
+            }
+        };
+        futures::future::join(scan, other).await;
+        // The scan's first two commands are not yet known as a scan, and their reads are queued at once.
+        let longest = waits[2..].iter().max().unwrap();
+        assert!(waits.len() > 10 && *longest < Duration::from_millis(50), "{waits:?}");
+    });
+}
+
+#[test]
 fn read_ahead_joins_the_neighbours_among_scattered_blocks() {
     on_pool(SMALL, async |pool| {
         pool.rate(32, async |random| pool.write(random.below(pool.blocks), 1).await).await;
