@@ -65,15 +65,15 @@ fuzz:
 
 # End-to-end benchmarks over iSCSI on loopback, beside tgtd and the raw disk, in about ten minutes (docs/benchmarks.md).
 # CASES="aged random-write-32" selects groups, cases and targets. FULL=1 adds the parts that take hours: the other
-# groups, recovery after MINUTES of writes, write amplification, compression, and the map at up to 1/8 of 16 TiB.
+# groups, recovery after MINUTES of writes, write amplification, parity, and the map at up to 1/8 of 16 TiB.
 BENCH = cargo bench --features memory-pool --bench
 bench:
 	scripts/prerequisites.sh bench
 	$(BENCH) e2e -- $(CASES)
 ifneq ($(FULL),)
-	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh parity cleaning copy scrub unmapped stream replication
+	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh parity large cleaning copy scrub unmapped stream replication
 	cargo test --locked -p gemel-store-sim amplification -- --nocapture --include-ignored --test-threads 1
-	$(BENCH) parts -- LZ4
+	$(BENCH) parts -- parity
 	for part in 64 16 8; do $(BENCH) map -- $$part || exit 1; done
 endif
 

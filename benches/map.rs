@@ -5,6 +5,9 @@
 //! random order (`ORDER=sequence` or `ORDER=random` selects one). It then overwrites a quarter at random and looks
 //! blocks up. Tables are files in a temporary folder under TMPDIR; PART=64 needs about 3 GB there. All times are CPU
 //! times. Only the map is timed, and no data is written.
+//!
+//! `ORDER=scaled` fills 512 TiB / PART at random, and divides memtables and tables by PART too. Its write amplification is
+//! that of the largest pool, but for the small tables' footers.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a benchmark
 
@@ -37,19 +40,27 @@ fn main() {
     let arguments: Vec<u64> = std::env::args().filter_map(|argument| argument.parse().ok()).collect();
     let part = arguments.first().copied().unwrap_or(512).max(1);
     let memory = arguments.get(1).copied().unwrap_or(512) << 20;
+    let options = TreeOptions { table_blocks: TABLE_BLOCKS, ..TreeOptions::within(memory) };
+    if std::env::args().any(|argument| argument == "scaled") {
+        let (blocks, memtable_statements) =
+            (32 * FULL_BLOCKS / part, options.memtable_statements / part as usize);
+        let table_blocks = (TABLE_BLOCKS / part as u32).max(MIN_TABLE_BLOCKS);
+        let options = TreeOptions { memtable_statements, table_blocks, ..options }.with_levels_for(blocks);
+        println!("{blocks} blocks: 1/{part} of 512 TiB; {} levels above the bottom", options.tiers);
+        return run(blocks, &options, true);
+    }
     let blocks = FULL_BLOCKS / part;
     println!("{blocks} blocks: 1/{part} of 16 TiB; map_memory {} MiB", memory >> 20);
     let order = std::env::args().find(|argument| ["sequence", "random"].contains(&argument.as_str()));
     for is_random in [false, true] {
         if order.as_deref().is_none_or(|order| is_random == (order == "random")) {
-            run(blocks, memory, is_random);
+            run(blocks, &options, is_random);
         }
     }
 }
 
-fn run(blocks: u64, memory: u64, is_random: bool) {
+fn run(blocks: u64, options: &TreeOptions, is_random: bool) {
     let files = Files::new();
-    let options = TreeOptions { table_blocks: 10_752, ..TreeOptions::within(memory) };
     let mut tree = LsmMap::new(files.clone(), options.clone());
     let mut sequence = 0;
     println!("-- filled {}", if is_random { "at random" } else { "in sequence" });
@@ -82,7 +93,7 @@ fn run(blocks: u64, memory: u64, is_random: bool) {
         usage.table_blocks as f64 * BLOCK_SIZE as f64 / usage.rows as f64,
         usage.rows as f64 / blocks as f64
     );
-    reopen(tree, &files, &options, &mut sequence, &mut next);
+    reopen(tree, &files, options, &mut sequence, &mut next);
 }
 
 /// Inserts `count` blocks at the addresses from `address`, and lets merges keep up.
@@ -294,3 +305,5 @@ const VOLUME: VolumeId = VolumeId(1);
 /// 16 TiB of 4 KiB blocks.
 const FULL_BLOCKS: u64 = 1 << 32;
 const LOOKUPS: u64 = 100_000;
+const TABLE_BLOCKS: u32 = 10_752;
+const MIN_TABLE_BLOCKS: u32 = 512;

@@ -1,5 +1,4 @@
 //! Microbenchmarks of the components in the I/O path: PDU codec, checksums, encryption, parity, map and batch headers.
-//! Compression is measured too, although the product does not use it.
 
 use std::hint::black_box;
 
@@ -32,34 +31,6 @@ fn encryption(criterion: &mut Criterion) {
         group.throughput(Throughput::Bytes(data.len() as u64));
         group.bench_function("encrypt", |bencher| bencher.iter(|| cipher.conceal(9, black_box(&mut data))));
         group.bench_function("decrypt", |bencher| bencher.iter(|| cipher.reveal(9, black_box(&mut data))));
-    }
-}
-
-/// The cost per block that compression would add to a write, whether or not the block shrinks (docs/benchmarks.md).
-fn compression(criterion: &mut Criterion) {
-    let program = std::env::current_exe().and_then(std::fs::read).expect("a program can read itself");
-    let text = include_bytes!("parts.rs").repeat(8);
-    let mut random = vec![0; 1 << 20];
-    rand::fill(&mut random[..]);
-    let mut group = criterion.benchmark_group("LZ4 of 4 KiB");
-    group.throughput(Throughput::Bytes(BLOCK_SIZE as u64));
-    for (name, data) in [("program", program), ("text", text), ("random", random)] {
-        let blocks: Vec<&[u8]> = data.as_chunks::<BLOCK_SIZE>().0.iter().map(|block| &block[..]).collect();
-        let compressed: Vec<Vec<u8>> = blocks.iter().map(|block| lz4_flex::block::compress(block)).collect();
-        let left: usize = compressed.iter().map(|block| block.len().min(BLOCK_SIZE)).sum();
-        println!("{name}: compressed to {} %", left * 100 / (blocks.len() * BLOCK_SIZE));
-        let mut out = vec![0; lz4_flex::block::get_maximum_output_size(BLOCK_SIZE)];
-        let mut next = blocks.iter().cycle();
-        group.bench_function(format!("{name}, compress"), |bencher| {
-            bencher
-                .iter(|| lz4_flex::block::compress_into(next.next().expect("the iterator cycles"), &mut out));
-        });
-        let mut next = compressed.iter().cycle();
-        group.bench_function(format!("{name}, decompress"), |bencher| {
-            bencher.iter(|| {
-                lz4_flex::block::decompress_into(next.next().expect("the iterator cycles"), &mut out)
-            });
-        });
     }
 }
 
@@ -219,5 +190,5 @@ fn batch_of(blocks: u64) -> BatchHeader {
     }
 }
 
-criterion_group!(parts, checksums, encryption, compression, xor, double_parity, codec, map, batches);
+criterion_group!(parts, checksums, encryption, xor, double_parity, codec, map, batches);
 criterion_main!(parts);

@@ -2,7 +2,7 @@
 # Writes a stopped node, with its disks and state, to tests/system/fixtures/NAME.tar.gz. tests/system/pool_expansion.rs
 # opens these. Usage: pool-fixture.sh PROGRAMS NAME [grown|double|forged]
 # PROGRAMS is the folder with a release's gemeld and gemel. With `grown`, the pool also gets a fifth disk and a fast tier.
-# With `double`, both tiers are then converted to double parity.
+# With `double`, both tiers are then converted to double parity, and the volume is compressed.
 # With `forged`, a host writes blocks that turn parity into headers, and the node is killed, so that its log must be replayed.
 set -eu
 programs=$(realpath "$1")
@@ -54,6 +54,8 @@ if [ "${3:-}" = double ]; then
     gemel pool expand "$folder/disk-7" --parity 2 --yes
     gemel pool expand "$folder/disk-8" "$folder/disk-9" --fast --parity 2 --yes
     until gemel pool show | grep -q "any two disks"; do sleep 0.2; done
+    gemel volume set data --compress on
+    gemel pool compress --wait
     gemel volume create narrow --size 1M --tier capacity
 fi
 signal=TERM

@@ -16,7 +16,7 @@ nextest="cargo nextest run --locked --workspace --profile full --no-fail-fast"
 # These only compute, so they run beside the others, which mostly wait. Their output follows at the end.
 searches() {
     # A seed of a cluster takes several times as long as one of a store.
-    step sim idle sh -c "$make sim WORLD=store SEEDS=$seeds && $make sim WORLD='cluster replication' SEEDS=$((seeds * 3 / 10))"
+    step sim idle sh -c "$make sim WORLD=store SEEDS=$seeds && $make sim WORLD='cluster compressed map-repair replication' SEEDS=$((seeds * 3 / 10))"
     step sim-parts idle env SEEDS=$((seeds / 4)) $nextest \
         -E 'package(gemel-mirror) & test(random_runs) | package(gemel-scsi) & test(random_runs_keep)'
     step mutants idle $make mutants

@@ -22,6 +22,7 @@ mod profile;
 mod raw;
 mod replication;
 mod report;
+mod scale;
 mod scrub;
 mod selection;
 mod stream;
@@ -61,6 +62,8 @@ const DEFAULT_GROUPS: &[Group] = &[
 const OTHER_GROUPS: &[Group] = &[
     fresh::GROUP,
     variants::PARITY,
+    scale::LARGE,
+    scale::COMPRESSION,
     cleaning::GROUP,
     copy::GROUP,
     scrub::GROUP,

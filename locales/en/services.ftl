@@ -72,47 +72,6 @@ delivery-timed-out = timed out after { $seconds } s
 
 disk-health-failing = disk { $disk } ({ $path }) of node { $node } is failing: { $detail }
 disk-health-recovered = disk { $disk } ({ $path }) of node { $node } is healthy again
-disk-health-many-errors = { $count } unreadable or corrupt blocks in 24 hours
-disk-health-slow = high latency: { $own } ms per operation, compared with { $others } ms on the other disks
-smart-device-inaccessible = cannot access { $path }: { $error }
-smartctl-not-installed = smartctl is missing: install the package smartmontools
-smartctl-not-started = cannot run smartctl: { $error }
-smartctl-timed-out = smartctl timed out after { $seconds } s
-smartctl-output-invalid = cannot parse the output of smartctl: { $error }
-smart-not-supported = the device does not support SMART
-smart-self-assessment-failed = SMART predicts imminent failure
-smart-pending-sectors = { $count ->
-    [one] { $count } unreadable (pending) sector
-   *[other] { $count } unreadable (pending) sectors
-}
-smart-uncorrectable-sectors = { $count ->
-    [one] { $count } uncorrectable sector
-   *[other] { $count } uncorrectable sectors
-}
-smart-reallocated-sectors = { $count ->
-    [one] { $count } reallocated sector
-   *[other] { $count } reallocated sectors
-}
-smart-grown-defects = { $count ->
-    [one] { $count } grown defect
-   *[other] { $count } grown defects
-}
-smart-media-errors = { $count ->
-    [one] { $count } media error
-   *[other] { $count } media errors
-}
-smart-endurance-used = { $percent } % of write endurance used
-smart-temperature = { $degrees } °C
-smart-power-on-hours = { $hours ->
-    [one] { $hours } power-on hour
-   *[other] { $hours } power-on hours
-}
-nvme-spare-low = available spare capacity is low
-nvme-temperature-out-of-range = temperature is out of range
-nvme-reliability-degraded = reliability is degraded
-nvme-read-only = the device has become read-only
-nvme-power-loss-protection-failed = power-loss protection has failed
-nvme-persistent-memory-read-only = persistent memory has become read-only
 
 ## Pool usage and recreation
 

@@ -90,6 +90,7 @@ setup-parity-recommended = As recommended: double from eight disks or 8 TB a dis
 setup-parity-single = Single (RAID 5): one disk may fail
 setup-parity-double = Double (RAID 6): any two disks may fail
 setup-encrypt = Encrypt the disks. This cannot be added later without replacing them.
+setup-compress = Compress new volumes. This often halves the space of system disks and databases, but not of images.
 setup-encryption = Encryption
 setup-key-warning = Copy this key file to a safe place after the setup. Without it, this node's disks cannot be read.
 setup-iscsi-network = iSCSI network

@@ -26,6 +26,7 @@ store-writes-stuck = writes are blocked because the cleaner cannot free space, a
 store-map-damaged = part of the pool's block map is unreadable and cannot be reconstructed from parity. The blocks that it describes cannot be read or cleaned, and map compaction cannot get past it. All other data is available, and no wrong data is returned. In a pair, this node recreates its pool automatically once the other node has all data; on a single node, copy the volumes elsewhere
 store-map-lost = the pool is offline: part of its block map is damaged, and the map has no space for new entries. In a pair, the other node has lost no acknowledged write, and this node recreates its pool and resyncs automatically. On a single node, restart it and copy the volumes elsewhere
 store-map-compacting = a snapshot that this node deleted while it ran solo must be recreated. The pool's block map is being fully compacted first, which takes minutes, or up to an hour in a large pool. The volume then resyncs automatically
+store-map-repaired = the damaged part of the block map was resynced from the other node: volume { $volume }, from byte { $offset }
 
 ## Expansion and tiers
 

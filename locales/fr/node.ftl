@@ -67,3 +67,47 @@ volume-name-list-truncated = les volumes { $names } et { $more } de plus
 node-holds-only-copy = le nœud { $node } est le seul à avoir une copie à jour pour { $volumes }
 parity-too-few-disks = la double parité demande au moins { $min } disques, et non { $count }
 parity-too-few-fast-disks = avec la double parité, un niveau rapide demande au moins { $min } disques, et non { $count }
+
+## État des disques
+
+disk-health-many-errors = { $count } blocs illisibles ou corrompus en 24 heures
+disk-health-slow = latence élevée : { $own } ms par opération, contre { $others } ms sur les autres disques
+smart-device-inaccessible = impossible d’accéder à { $path } : { $error }
+smartctl-not-installed = smartctl est absent : installer le paquet smartmontools
+smartctl-not-started = impossible d’exécuter smartctl : { $error }
+smartctl-timed-out = smartctl n’a pas répondu en { $seconds } s
+smartctl-output-invalid = impossible d’analyser la sortie de smartctl : { $error }
+smart-not-supported = le périphérique ne prend pas en charge SMART
+smart-self-assessment-failed = SMART prévoit une panne imminente
+smart-pending-sectors = { $count ->
+    [one] { $count } secteur illisible (en attente de réallocation)
+   *[other] { $count } secteurs illisibles (en attente de réallocation)
+}
+smart-uncorrectable-sectors = { $count ->
+    [one] { $count } secteur non corrigible
+   *[other] { $count } secteurs non corrigibles
+}
+smart-reallocated-sectors = { $count ->
+    [one] { $count } secteur réalloué
+   *[other] { $count } secteurs réalloués
+}
+smart-grown-defects = { $count ->
+    [one] { $count } défaut apparu
+   *[other] { $count } défauts apparus
+}
+smart-media-errors = { $count ->
+    [one] { $count } erreur de support
+   *[other] { $count } erreurs de support
+}
+smart-endurance-used = { $percent } % de l’endurance en écriture consommée
+smart-temperature = { $degrees } °C
+smart-power-on-hours = { $hours ->
+    [one] { $hours } heure de fonctionnement
+   *[other] { $hours } heures de fonctionnement
+}
+nvme-spare-low = la capacité de réserve est faible
+nvme-temperature-out-of-range = la température est hors limites
+nvme-reliability-degraded = la fiabilité est dégradée
+nvme-read-only = le périphérique est passé en lecture seule
+nvme-power-loss-protection-failed = la protection contre les coupures de courant est en panne
+nvme-persistent-memory-read-only = la mémoire persistante est passée en lecture seule

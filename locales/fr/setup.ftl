@@ -90,6 +90,7 @@ setup-parity-recommended = Selon la recommandation : double à partir de huit di
 setup-parity-single = Simple (RAID 5) : un disque peut tomber en panne
 setup-parity-double = Double (RAID 6) : deux disques quelconques peuvent tomber en panne
 setup-encrypt = Chiffrer les disques. Cela ne peut pas être ajouté ensuite sans les remplacer.
+setup-compress = Compresser les nouveaux volumes. Cela réduit souvent de moitié l’espace des disques système et des bases de données, mais pas celui des images.
 setup-encryption = Chiffrement
 setup-key-warning = Copiez ce fichier de clé en lieu sûr après l’installation. Sans lui, les disques de ce nœud sont illisibles.
 setup-iscsi-network = Réseau iSCSI

@@ -26,6 +26,7 @@ store-writes-stuck = les écritures sont bloquées car le nettoyage ne peut pas 
 store-map-damaged = une partie de l’index des blocs du pool est illisible et ne peut pas être reconstituée par la parité. Les blocs qu’elle décrit ne peuvent être ni lus ni nettoyés, et le compactage de l’index bute sur elle. Toutes les autres données sont disponibles, et aucune donnée erronée n’est renvoyée. Dans une paire, ce nœud recrée son pool automatiquement dès que l’autre nœud a toutes les données ; sur un nœud unique, copier les volumes ailleurs
 store-map-lost = le pool est hors ligne : une partie de son index des blocs est endommagée, et l’index n’a plus d’espace pour de nouvelles entrées. Dans une paire, l’autre nœud n’a perdu aucune écriture acquittée, et ce nœud recrée son pool et se resynchronise automatiquement. Sur un nœud unique, le redémarrer et copier les volumes ailleurs
 store-map-compacting = un instantané que ce nœud a supprimé lorsqu’il fonctionnait seul doit être recréé. L’index des blocs du pool est d’abord entièrement compacté, ce qui prend quelques minutes, et jusqu’à une heure pour un grand pool. Le volume se resynchronise ensuite automatiquement
+store-map-repaired = la partie endommagée de la table des blocs a été resynchronisée depuis l’autre nœud : volume { $volume }, à partir de l’octet { $offset }
 
 ## Agrandissement et niveaux
 

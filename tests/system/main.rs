@@ -14,6 +14,7 @@ mod browser;
 mod browser_hosts;
 mod clones;
 mod cluster_setup;
+mod compression;
 mod conformance;
 mod conformance_pair;
 mod console;

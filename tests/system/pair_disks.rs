@@ -532,7 +532,7 @@ fn a_node_whose_map_is_damaged_beyond_parity_is_resynced_automatically() {
     site.cluster.spawn("b");
     let load = site.load(0..2);
     assert!(
-        holds_within(Duration::from_secs(120), || site.has_event("b", "pool-made-anew")),
+        holds_within(Duration::from_secs(120), || site.has_event("b", "map-repaired")),
         "{}",
         site.cluster.log("b")
     );
@@ -541,7 +541,8 @@ fn a_node_whose_map_is_damaged_beyond_parity_is_resynced_automatically() {
     let mut hosts = load.finish();
     hosts.push(filled);
     site.check_on_both(&mut hosts);
-    // The new pool works normally, and its node shuts down cleanly.
+    assert!(!site.has_event("b", "pool-made-anew"));
+    // The pool works normally, and its node shuts down cleanly.
     site.cluster.stop("b");
     site.cluster.spawn("b");
     site.check_on_both(&mut hosts);

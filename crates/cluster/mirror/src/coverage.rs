@@ -106,6 +106,26 @@ impl Coverage {
 }
 
 impl Coverage {
+    /// Returns this coverage with nothing known of `blocks`, given that the store's latest version is `latest`.
+    pub(super) fn without(&self, blocks: &std::ops::Range<u64>, latest: Version) -> Self {
+        let (old, mut steps) = (self.steps(latest), Vec::new());
+        for step in
+            old.iter().map(|step| CoverageStep { end: step.end.min(BlockAddress(blocks.start)), ..*step })
+        {
+            if step.end.0 > steps.last().map_or(0, |last: &CoverageStep| last.end.0) {
+                steps.push(step);
+            }
+        }
+        steps.push(CoverageStep { end: BlockAddress(blocks.end), through: Version::default() });
+        steps.extend(old.iter().filter(|step| step.end.0 > blocks.end));
+        while steps.len() > MAX_STEPS {
+            merge_narrowest(&mut steps);
+        }
+        Self::Partial(steps)
+    }
+}
+
+impl Coverage {
     /// Encodes the coverage for the replica's metadata, in format version 1.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

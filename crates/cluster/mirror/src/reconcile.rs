@@ -42,6 +42,8 @@ pub(super) struct PreResyncSnapshots {
     /// because any part may contain a late snapshot, and a store stays prepared for one only until a snapshot is
     /// deleted.
     unlisted: RefCell<Vec<Version>>,
+    /// The blocks with a damaged map that the resync compares, in every snapshot.
+    pub(super) suspects: RefCell<Vec<std::ops::Range<u64>>>,
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
@@ -165,6 +167,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         list: &[SnapshotEntry],
     ) -> Result<(), ReplicaFailure> {
         let volume = chain.volume;
+        if after.is_none() {
+            self.discard_damaged_map(chain).await?;
+        }
         let own = self.store.snapshots(volume)?;
         let is_meant = |version: Version| {
             after.is_none_or(|after| version > after) && through.is_none_or(|through| version <= through)
@@ -228,6 +233,37 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
             self.delete_pre_resync_snapshots(chain).await?;
         }
         Ok(())
+    }
+
+    /// Has the resync compare every block for which the local map is damaged. A snapshot that is set aside has no other copy to
+    /// be compared with, so its volume keeps the damage.
+    async fn discard_damaged_map(&self, chain: &Chain) -> Result<(), ReplicaFailure> {
+        let (volume, suspect) = (chain.volume, self.store.suspect_blocks(chain.volume));
+        if suspect.is_empty() || !self.store.set_aside(volume).is_empty() {
+            return Ok(());
+        }
+        let lowered = |coverage: &Coverage| {
+            Some(
+                suspect
+                    .iter()
+                    .fold(coverage.clone(), |coverage, blocks| coverage.without(blocks, chain.last.get())),
+            )
+        };
+        chain.kept.suspects.replace(suspect.clone());
+        let is_ready = self.save(volume, lowered, Some(chain)).await
+            && self.store.discard_damaged_map(volume, suspect.clone()).await;
+
+        is_ready.then_some(()).ok_or(ReplicaFailure::Records)
+    }
+
+    /// Ends the suspicion that [`Self::discard_damaged_map`] began, once this stream's resync is complete.
+    pub(super) async fn trust_map(&self, chain: &Chain) -> Result<(), StoreError> {
+        let (compared, suspect) =
+            (chain.kept.suspects.borrow().clone(), self.store.suspect_blocks(chain.volume));
+        let is_corrected = !suspect.is_empty()
+            && suspect.iter().all(|blocks| compared.contains(blocks))
+            && self.store.set_aside(chain.volume).is_empty();
+        if is_corrected { self.store.trust_map(chain.volume).await } else { Ok(()) }
     }
 
     fn create(

@@ -221,6 +221,33 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
         chain.is_some_and(|chain| (chain.answer)(what(chain.stream)))
     }
 
+    /// Ends the stream of a complete replica whose map is damaged. The resync that follows repairs it. Returns
+    /// whether there was such a stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resync_damaged_map(&self, volume: VolumeId) -> bool {
+        let chain = self.shared.volumes.borrow().get(&volume).and_then(|replica| replica.chain.clone());
+        let is_due =
+            self.coverage(volume) == Coverage::Whole && !self.shared.store.suspect_blocks(volume).is_empty();
+        chain.filter(|_| is_due).inspect(|chain| chain.fail(ReplicaFailure::Records)).is_some()
+    }
+
+    /// Discards the damaged rows of a replica that is out of sync. Its resync would do that too, but not if appends already wait
+    /// for the merges that those rows block.
+    #[doc(hidden)]
+    pub fn discard_damaged_map(&self, volume: VolumeId) {
+        let (shared, suspect) = (self.shared.clone(), self.shared.store.suspect_blocks(volume));
+        let chain = shared.volumes.borrow().get(&volume).and_then(|replica| replica.chain.clone());
+        // It may have passed the blocks already.
+        let is_comparing =
+            chain.is_some_and(|chain| !chain.has_ended.get() && !chain.kept.suspects.borrow().is_empty());
+        if !suspect.is_empty() && !is_comparing && shared.store.set_aside(volume).is_empty() {
+            self.shared.runtime.spawn(Box::pin(async move {
+                shared.store.discard_damaged_map(volume, suspect).await;
+            }));
+        }
+    }
+
     /// Makes this node's data the volume's content, on an administrator's order. Returns whether that was recorded
     /// durably. The history through [`Coverage::least`] is what survives.
     pub async fn adopt(&self, volume: VolumeId) -> bool {
@@ -629,7 +656,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     async fn finish(&self, chain: &Rc<Chain>) {
         let (volume, stream) = (chain.volume, chain.stream);
         // Before the save: a complete replica has exactly the snapshots of its source.
-        if let Err(error) = self.delete_pre_resync_snapshots(chain).await {
+        let deleted = self.delete_pre_resync_snapshots(chain).await;
+        if let Err(error) = if deleted.is_ok() { self.trust_map(chain).await } else { deleted } {
             return chain.fail(error.into());
         }
         if !self.save(volume, |_| Some(Coverage::Whole), Some(chain)).await {

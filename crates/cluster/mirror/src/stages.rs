@@ -153,8 +153,11 @@ impl Report {
         let mut wanted: Vec<Range<u64>> = Vec::new();
         for block in chunk.clone() {
             let (source, target) = (self.at(block), there.at(block));
-            let shows_other =
-                |source: &ChangedRun| target.is_none_or(|target| target.version != source.version);
+            let shows_other = |source: &ChangedRun| {
+                target.is_none_or(|target| {
+                    (target.version, target.is_mapped) != (source.version, source.is_mapped)
+                })
+            };
             let differs = match source {
                 None => target.is_some(),
                 // The replica's store may not have recorded the hole, or may have forgotten it since the report.

@@ -6,7 +6,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::replica::{ForceRefused, LocalReplica, ReplicaReport};
+use super::replica::{ForceRefused, LocalReplica, ReplicaReport, ReplicaState};
 use super::stalls::PeerStalls;
 use super::{ClusterContext, Hosts, Timeouts};
 use gemel_base::buffer::BufferPool;
@@ -243,6 +243,20 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
             .borrow()
             .get(&volume)
             .is_some_and(|replica| replica.hand_over(Message::from(reason)))
+    }
+
+    /// Starts or advances the resync that repairs this node's map of a volume. Returns false unless the other node serves it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resync_damaged_map(&self, volume: VolumeId) -> bool {
+        match self.report(volume).map(|own| own.state) {
+            Some(ReplicaState::InSync) => self.shared.replicas.resync_damaged_map(volume),
+            Some(ReplicaState::Behind) => {
+                self.shared.replicas.discard_damaged_map(volume);
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Cleanly stops the in-sync volumes that this node serves, each with the certificate that its replicas are

@@ -43,7 +43,12 @@ pub enum Part {
     InMemory(Bytes),
     /// A read from one disk, and the checksum of each of its blocks.
     OnDisk(PortableRead, Vec<Crc32>),
+    /// A read of this many blocks from one disk, which hold the data in another form.
+    Encoded(PortableRead, usize, Decode),
 }
+
+/// Turns what was read into verified data. `None` if it is corrupt.
+pub type Decode = Box<dyn FnOnce(&[u8], &BufferPool) -> Option<Bytes> + Send>;
 
 /// Fills a buffer from a disk, on the calling thread. `None` is an I/O error.
 pub type PortableRead = Box<dyn FnOnce(AlignedBuf) -> LocalBoxFuture<'static, Option<AlignedBuf>> + Send>;
@@ -87,7 +92,7 @@ impl Transfer {
     /// # Errors
     /// The transfer itself, if it needs a disk.
     pub fn into_data(self) -> Result<Vec<Bytes>, Self> {
-        if self.parts.iter().any(|part| matches!(part, Part::OnDisk(..))) {
+        if self.parts.iter().any(|part| !matches!(part, Part::InMemory(_))) {
             return Err(self);
         }
         let data = |part| if let Part::InMemory(data) = part { Some(data) } else { None };
@@ -109,6 +114,11 @@ impl Part {
         let (read, checksums) = match self {
             Self::InMemory(data) => return Ok(data),
             Self::OnDisk(read, checksums) => (read, checksums),
+            Self::Encoded(read, blocks, decode) => {
+                let stored =
+                    read(buffers.get(blocks * BLOCK_SIZE)).await.ok_or(Failure::Unreadable(index))?;
+                return decode(&stored, buffers).ok_or(Failure::Corrupt);
+            }
         };
         let data = read(buffers.get(checksums.len() * BLOCK_SIZE)).await.ok_or(Failure::Unreadable(index))?;
         let is_good = data.chunks(BLOCK_SIZE).map(Crc32::of).eq(checksums);

@@ -101,6 +101,7 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
             space_error,
             resync_reserve,
             rebalance,
+            compress,
         }) => {
             client::require_format(&mut session.client, rebalance.as_ref().map(|_| SITE_FORMAT)).await?;
             let resync_reserve = resync_reserve.map(|switch| switch == "on");
@@ -110,6 +111,7 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
                 resync_limit_bytes_per_second: resync_limit,
                 resync_reserve,
                 rebalance: rebalance.map(|switch| switch == "on"),
+                compress: super::volume::compression(&mut session.client, compress).await?,
             };
             let cluster = session.client.change_settings(request).await?.into_inner();
             output.one(&cluster, show::cluster)?;
@@ -298,6 +300,9 @@ impl Session {
                     ControlScrubRequest { action: action.to_owned(), node: node.unwrap_or_default() };
                 let scrub = self.client.control_scrub(request).await?.into_inner();
                 self.output.one(&scrub, show::scrub)
+            }
+            PoolVerb::Compress { wait, node } => {
+                super::compress::run(&mut self.client, self.output, node, wait).await
             }
             PoolVerb::RebuildPriority { priority, node } => {
                 let priority = match priority {

@@ -14,6 +14,7 @@ mod bench;
 pub mod client;
 pub mod cluster;
 mod commands;
+mod compress;
 mod demo;
 mod drill;
 pub mod error;

@@ -199,6 +199,16 @@ fn limits_of(volume: &Volume) -> String {
     limits.join(", ")
 }
 
+/// Whether a volume is compressed, and what that has saved. Empty if it never was.
+fn compression_of(volume: &Volume) -> String {
+    let switch = if volume.compress() { "on" } else { "off" };
+    match volume.compression_ratio_percent.map(gemel_rpc::pool::show_ratio) {
+        Some(ratio) => format!("{switch}: {ratio}, {} saved", size(volume.saved_bytes)),
+        None if volume.compress() => switch.to_owned(),
+        None => String::new(),
+    }
+}
+
 /// A volume's tier policy, and why it has no effect, if so.
 fn tier_of(volume: &Volume) -> String {
     match volume.tier_note.as_str() {
@@ -271,7 +281,8 @@ pub fn cluster(cluster: &Cluster) -> String {
         None => "",
     };
     let reserve = reserve.to_owned()
-        + cluster.rebalance.map_or("", |is_on| if is_on { ", rebalance on" } else { ", rebalance off" });
+        + cluster.rebalance.map_or("", |is_on| if is_on { ", rebalance on" } else { ", rebalance off" })
+        + if cluster.compress() { ", new volumes compressed" } else { "" };
     format!(
         "Cluster {} ({}): {majority}\nLeader {leader}, term {}, applied index {}\nResync {limit}, space warning at \
          {} %, error at {} %{reserve}\n\nMembers\n{}",
@@ -446,6 +457,7 @@ pub fn volume(volume: &Volume) -> String {
         ("quota", some_size(volume.quota_bytes)),
         ("reserved", some_size(volume.reserved_bytes)),
         ("tier", tier_of(volume)),
+        ("compress", compression_of(volume)),
         ("sector", sector(volume)),
         ("target", format!("{} LUN 0", volume.target)),
         (

@@ -34,6 +34,7 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
             local,
             primary,
             tier,
+            compress,
             description,
             label,
             if_not_exists,
@@ -47,6 +48,7 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
                 local,
                 primary: primary.unwrap_or_default(),
                 tier: tier.map_or("", Tier::name).to_owned(),
+                compress: compression(client, compress).await?,
                 description: description.unwrap_or_default(),
                 labels: label.into_iter().collect(),
                 if_not_exists,
@@ -61,6 +63,7 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
             quota,
             reserve,
             tier,
+            compress,
             description,
             label,
             remove_label,
@@ -71,6 +74,7 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
                 quota_bytes: quota,
                 reserved_bytes: reserve,
                 tier: tier.map_or("", Tier::name).to_owned(),
+                compress: compression(client, compress).await?,
                 description,
                 labels: remove_label.into_iter().chain(label).collect(),
                 ..SetVolumeRequest::default()
@@ -258,6 +262,12 @@ pub async fn require_upgrade(client: &mut Client, is_needed: bool) -> Result<(),
         client.list_chap(ListChapRequest {}).await?;
     }
     Ok(())
+}
+
+/// The value of `--compress`. Fails in a cluster with an older release, which would ignore it.
+pub async fn compression(client: &mut Client, switch: Option<String>) -> Result<Option<bool>, CliError> {
+    require_format(client, switch.as_ref().map(|_| gemel_cluster::state::format::SITE_FORMAT)).await?;
+    Ok(switch.map(|switch| switch.eq_ignore_ascii_case("on")))
 }
 
 /// Checks that the node has applied a tier policy. An older release ignores the field, and reports no policy.

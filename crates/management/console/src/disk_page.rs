@@ -85,6 +85,7 @@ fn pool_part(page: &Page, pool: &Pool) -> Markup {
         (dialog(page, pool, "change_spare", "console-add-spare-title", "console-add-spare").hidden("keep", true)
             .field(disk_field(pool, "console-spare-path")))
         (page.button("control_scrub", label).hidden("node", &pool.node).hidden("action", action))
+        @if pool.compression.is_some() { (page.button("compress_pool", "console-compress-now").hidden("node", &pool.node)) }
         (dialog(page, pool, "set_rebuild_priority", "console-rebuild-priority-title", "console-save")
             .field(Field::choice("priority", "console-priority", priorities).value(&pool.rebuild_priority)))
     };

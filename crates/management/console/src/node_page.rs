@@ -47,6 +47,8 @@ pub async fn nodes(page: Page) -> Response {
             (page.dialog("change_settings", "console-cluster-settings-title", "console-save").for_administrators().field(automatic))
             (download("console-backup-title", "/download/backup").help("console-backup-help"))
         }
+        (page.dialog("change_settings", "console-compression-title", "console-save").for_administrators().help("console-compression-help")
+            .field(super::volume_page::compression_field(&page, "console-compress-new-volumes", cluster.compress())))
         (download("console-bundle-title", "/download/support").help("console-bundle-help"))
         (shut_down.danger(&status.cluster, "console-shut-down-cluster-warning"))
     };

@@ -110,6 +110,7 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
         "expand_pool" => message!("console-done-expand", node),
         "control_scrub" if given("action") == "stop" => message!("console-done-stop-scrub", node),
         "control_scrub" => message!("console-done-start-scrub", node),
+        "compress_pool" => message!("console-done-compress", node),
         "set_rebuild_priority" => message!("console-done-priority", node),
         "set_maintenance" if is_set("on") => message!("console-done-enter-maintenance", node),
         "set_maintenance" => message!("console-done-exit-maintenance", node),

@@ -136,7 +136,22 @@ fn details(page: &Page, volume: &Volume) -> Markup {
         (page.label("console-detach-progress"), detach.unwrap_or_default()),
         (page.label("console-rollback-progress"), volume.rollback_percent.map(progress).unwrap_or_default()),
         (page.label("console-tier-policy"), tier_policy(page, volume)),
+        (page.label("console-compression"), compression(page, volume)),
     ])
+}
+
+fn compression(page: &Page, volume: &Volume) -> Markup {
+    html! {
+        (page.language.words().yes_or_no(volume.compress))
+        @if let Some(ratio) = volume.compression_ratio_percent { " (" (gemel_rpc::pool::show_ratio(ratio)) ")" }
+    }
+}
+
+/// The choice between compression and none.
+pub fn compression_field(page: &Page, label: &'static str, is_on: bool) -> Field {
+    let choice =
+        |is_on: bool| (if is_on { "true" } else { "false" }, page.language.words().yes_or_no(Some(is_on)));
+    Field::choice("compress", label, [true, false].map(choice)).value(is_on)
 }
 
 /// What a host needs to find the volume.
@@ -269,6 +284,8 @@ fn settings(page: &Page, volume: &Volume) -> Markup {
             Field::text("reserved_bytes", "console-reservation").value(exact(volume.reserved_bytes)),
         ]))
         (dialog(page, volume, "set_volume", "console-tier-policy-title", "console-save").field(tier_field(page).value(&volume.tier)))
+        (dialog(page, volume, "set_volume", "console-compression-title", "console-save").help("console-compression-help")
+            .field(compression_field(page, "console-compression", volume.compress())))
         @if volume.detach.is_some() {
             (page.button("detach_clone", "console-cancel-detach").hidden("name", name).hidden("cancel", true))
         } @else if !volume.origin.is_empty() && !volume.snapshot_export {

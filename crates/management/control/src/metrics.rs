@@ -42,6 +42,7 @@ fn render(report: &EngineReport, status: &Status, is_compact: bool) -> String {
     tiers(&mut page, &report.pool);
     performance(&mut page, &report.performance);
     read_cache(&mut page, status);
+    compression(&mut page, status);
     iscsi(&mut page, report);
     process(&mut page);
     page.text
@@ -220,6 +221,25 @@ fn tiers(page: &mut Page, pool: &PoolReport) {
     page.counter("gemel_pool_tier_promoted_bytes_total", "Bytes moved to the fast tier.", promoted);
     let demoted = of(|tier| tier.demoted_bytes);
     page.counter("gemel_pool_tier_demoted_bytes_total", "Bytes moved to the capacity tier.", demoted);
+}
+
+fn compression(page: &mut Page, status: &Status) {
+    let own = status.pools.first().and_then(|own| own.compression);
+    let saved = own.map(|own| (Vec::new(), own.saved_bytes));
+    page.gauge("gemel_pool_compression_saved_bytes", "Space that compression has freed.", saved);
+    let pending = own.map(|own| (Vec::new(), own.pending_bytes));
+    page.gauge(
+        "gemel_pool_compression_pending_bytes",
+        "Data that compression has yet to examine, at most.",
+        pending,
+    );
+    let compressed = status.volumes.iter().filter(|volume| volume.saved_bytes > 0);
+    let saved = compressed.map(|volume| (volume_label(&volume.name), volume.saved_bytes));
+    page.gauge(
+        "gemel_volume_compression_saved_bytes",
+        "Space that compression has freed of the volume.",
+        saved,
+    );
 }
 
 fn read_cache(page: &mut Page, status: &Status) {

@@ -1,5 +1,7 @@
-//! Automatically recreates the pool of a node in a pair if its map is permanently damaged. The node moves its volumes
-//! to the other node, shuts down cleanly, and restarts to recreate the pool (`data::lost_pool`).
+//! Repairs the map of a node in a pair if parity cannot. A resync replaces the damaged address ranges (`store::map_repair`).
+//!
+//! If that is impossible or does not succeed within an hour, the pool is recreated. The node moves its volumes to the other
+//! node, shuts down cleanly, and restarts to recreate the pool (`data::lost_pool`).
 //!
 //! Guarantees: the node shuts down for this only if all of the following hold.
 //! - The other node has all data and can serve it alone.
@@ -15,6 +17,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::control::Control;
+use gemel_base::units::VolumeId;
 use gemel_message::{ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::engine::PoolReport;
@@ -33,12 +36,20 @@ pub async fn wait_until_needed(
     let tried = config.state_dir.join(TRIED_NAME);
     let last = std::fs::metadata(&tried).and_then(|file| file.modified()).ok();
     let age = last.and_then(|at| at.elapsed().ok()).unwrap_or(RETRY_DELAY);
-    tokio::time::sleep(RETRY_DELAY.saturating_sub(age)).await;
-    let (mut reported, mut proof) = (String::new(), None);
+    let not_before = Instant::now() + RETRY_DELAY.saturating_sub(age);
+    let (mut reported, mut proof, mut stopped_since) = (String::new(), None, None);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(report) = control.data_plane.report().await else { continue };
+        let damaged = control.data_plane.outlook().damaged_maps.clone();
+        repair(control, others, &damaged).await;
         if report.pool.map_damage != Some(MapDamage::StopsMerges) {
+            stopped_since = None;
+            continue;
+        }
+        // The store needs a moment to find the damaged ranges.
+        let delay = if damaged.is_empty() { POLL_INTERVAL } else { RETRY_DELAY };
+        if stopped_since.get_or_insert_with(Instant::now).elapsed() < delay || Instant::now() < not_before {
             continue;
         }
         let node = control.node();
@@ -57,6 +68,26 @@ pub async fn wait_until_needed(
                 reported = reason;
             }
             Err(_) => {}
+        }
+    }
+}
+
+/// Starts the repair of these volumes' maps, unless the other node's map is damaged too: it would be the only copy in sync.
+async fn repair(control: &Control, others: &PeerClients, volumes: &[VolumeId]) {
+    let Some(peer) = others.names().next().filter(|_| !volumes.is_empty()) else { return };
+    let Ok(theirs) = others.status(peer).await else { return };
+    if theirs.pools.iter().any(|pool| pool.node == peer.as_str() && !pool.map_damaged) {
+        // A resync cannot replace the rows of a snapshot that only this node has.
+        let aside = control.snapshots.set_aside("").await.unwrap_or_default();
+        let has_aside = |id| {
+            control.look(|state| {
+                state
+                    .volume_by_id(id)
+                    .is_none_or(|record| aside.iter().any(|own| own.volume == record.name.as_str()))
+            })
+        };
+        for volume in volumes.iter().filter(|id| !has_aside(**id)) {
+            control.data_plane.repair_map(*volume).await;
         }
     }
 }

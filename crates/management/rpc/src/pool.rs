@@ -98,11 +98,12 @@ impl Pool {
             && other_bytes.saturating_sub(self.capacity_bytes) > other_bytes / 100
     }
 
-    /// Its double parity, its restripe, its fast tier and its hard disks, one fact a line. Empty for a pool that has none of them.
+    /// Its double parity, its restripe, its compression, its fast tier and its hard disks, one fact a line. Empty for a pool that has none of them.
     #[must_use]
     pub fn notes(&self) -> Vec<Message> {
         let mut lines = Vec::from_iter(self.parity_note());
         lines.extend(self.restripe.as_ref().map(restripe_note));
+        lines.extend(self.compression.as_ref().map(compression_note));
         if let Some(tier) = &self.fast_tier {
             lines.push(fast_tier_note(tier));
             lines.extend((!tier.writable).then(|| message!("pool-note-fast-tier-suspended")));
@@ -140,6 +141,27 @@ pub fn percent(part: u64, whole: u64) -> Option<u32> {
 
 fn limit_note(node: &str, capacity_bytes: u64) -> Message {
     message!("pool-note-limits-mirroring", node, capacity = size(capacity_bytes))
+}
+
+/// The size of some data divided by the space that it takes, in percent.
+#[must_use]
+pub fn ratio_percent(stored_bytes: u64, saved_bytes: u64) -> u32 {
+    u32::try_from(100 + u128::from(saved_bytes) * 100 / u128::from(stored_bytes.max(1))).unwrap_or(u32::MAX)
+}
+
+/// Such a ratio for people: `2.24x`.
+#[must_use]
+pub fn show_ratio(percent: u32) -> String {
+    format!("{}.{:02}x", percent / 100, percent % 100)
+}
+
+fn compression_note(compression: &crate::management::PoolCompression) -> Message {
+    let (ratio, saved) = (show_ratio(compression.ratio_percent), size(compression.saved_bytes));
+    match size(compression.pending_bytes) {
+        _ if compression.pending_bytes == 0 => message!("pool-note-compression", ratio, saved),
+        pending if compression.running => message!("pool-note-compression-running", ratio, saved, pending),
+        pending => message!("pool-note-compression-pending", ratio, saved, pending),
+    }
 }
 
 fn restripe_note(restripe: &Rebuild) -> Message {

@@ -58,6 +58,7 @@ pub fn ask(reader: &Client, setup: &Setup, form: &Fields, refusal: Option<&Messa
                 (line("witness_address", reader.label("setup-witness-address"), ""))
                 (room("witness_room", reader.label("setup-witness-room")))
                 (on_this_machine(reader, setup, form))
+                (compression(reader, form))
                 button { (button) }
             }
         }
@@ -79,11 +80,17 @@ pub fn ask(reader: &Client, setup: &Setup, form: &Fields, refusal: Option<&Messa
                 (line("cluster", reader.label("setup-cluster-name-field"), "main"))
                 (line("name", reader.label("setup-node-name"), "a"))
                 (on_this_machine(reader, setup, form))
+                (compression(reader, form))
                 button { (button) }
             }
         }
     };
     page(reader, false, &main)
+}
+
+fn compression(reader: &Client, form: &Fields) -> Markup {
+    let is_chosen = !form.get("compress").is_empty();
+    html! { label.check { input type="checkbox" name="compress" value="on" checked[is_chosen]; (reader.label("setup-compress")) } }
 }
 
 fn on_this_machine(reader: &Client, setup: &Setup, form: &Fields) -> Markup {

@@ -76,6 +76,7 @@ impl Plan {
             witness: seat("witness", message!("setup-witness"))?,
             room,
             single: is_single,
+            compress: !form.get("compress").is_empty(),
             local: node_on_this_machine(form, given)?,
         };
         Ok(Self::Make(Box::new(init)))

@@ -1,14 +1,14 @@
 //! Requests to the data plane that are no part of the `gemel` library's interface, and may change with any release.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::engine::{ChapRule, EngineReport, ExpandRequest, ExpansionPlan, Reply};
+use crate::engine::{ChapRule, EngineReport, ExpandRequest, ExpansionPlan, Reply, VolumeReport};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_message::Message;
-use gemel_store_api::outlook::{CacheUsage, SpaceOutlook};
+use gemel_store_api::outlook::{CacheUsage, CompressionUsage, SpaceOutlook};
 
 /// A request within [`crate::engine::Request::Internal`].
 pub enum InternalRequest {
@@ -30,6 +30,11 @@ pub enum InternalRequest {
     Expand(ExpandRequest, Option<u32>, Reply<(ExpansionPlan, (u32, u32))>),
     /// Make the pool's space counts exact. This reads and writes a map that is on disk.
     Recount(Reply<()>),
+    /// Start to compress all blocks that wait for it, cold or not.
+    Compress(Reply<()>),
+    /// Have the other node replace the damaged parts of this node's map of a volume, after moving the volume there. Returns
+    /// whether the resync has started.
+    RepairMap(VolumeId, Reply<bool>),
     /// Report whether a write to a volume that this node serves is waiting for space, or has failed for lack of it since
     /// the last such request.
     PollStarved(VolumeId, Reply<bool>),
@@ -58,4 +63,19 @@ pub struct PoolOutlook {
     pub next_failure: Message,
     /// The IDs of the disks that a spare could replace.
     pub disks_with_spare: BTreeSet<String>,
+    /// What compression has achieved.
+    pub compression: CompressionUsage,
+    /// The space that it has freed, for each volume that has any.
+    pub saved_bytes: BTreeMap<VolumeId, u64>,
+    /// The volumes whose map a resync would repair.
+    pub damaged_maps: Vec<VolumeId>,
+}
+
+impl PoolOutlook {
+    /// The space that a volume and its snapshots take in the pool.
+    #[must_use]
+    pub fn stored_bytes(&self, volume: &VolumeReport) -> u64 {
+        (volume.used_bytes + volume.snapshot_bytes)
+            .saturating_sub(self.saved_bytes.get(&volume.id).copied().unwrap_or(0))
+    }
 }

@@ -340,7 +340,7 @@ impl Location {
     /// The location's disk.
     #[must_use]
     pub fn slot(self) -> Slot {
-        Slot((self.0 >> 24) as u8)
+        Slot((self.0 >> 24) as u8 & SLOT_MASK)
     }
 
     /// The location's row.
@@ -355,9 +355,56 @@ impl Location {
         self.segment().0 < geometry.segment_count
             && self.slot().index() < geometry.disk_count
             && self.row() < geometry.rows
-            && (self.0 as u32 & 0xff_ffff).is_multiple_of(SECTORS_PER_ROW)
+            && self == self.first_row()
     }
 }
+
+/// A compressed block is *packed*: it takes one to seven consecutive sectors of a column, which may lie in two rows. Their
+/// number is in the bits above the slot.
+#[doc(hidden)]
+impl Location {
+    /// The location of `count` sectors that begin `offset` sectors into this row.
+    #[must_use]
+    pub fn packed(self, offset: u32, count: u32) -> Self {
+        debug_assert!(offset < SECTORS_PER_ROW && (1..SECTORS_PER_ROW).contains(&count));
+        Self(self.first_row().0 | u64::from(count << COUNT_SHIFT | offset))
+    }
+
+    #[must_use]
+    pub fn is_packed(self) -> bool {
+        self.0 as u32 >> COUNT_SHIFT != 0
+    }
+
+    /// Its sectors, counted from the top of the column.
+    #[must_use]
+    pub fn sectors(self) -> std::ops::Range<u32> {
+        let (first, count) = (self.0 as u32 & 0xff_ffff, self.0 as u32 >> COUNT_SHIFT);
+        first..first + if count == 0 { SECTORS_PER_ROW } else { count }
+    }
+
+    /// The whole block in which it begins.
+    #[must_use]
+    pub fn first_row(self) -> Self {
+        Self::of_row(self.segment(), self.slot(), self.row())
+    }
+
+    /// The number of rows that it touches.
+    #[must_use]
+    pub fn rows(self) -> u32 {
+        self.sectors().end.div_ceil(SECTORS_PER_ROW) - self.row()
+    }
+
+    /// Like [`Self::is_within`], but it may be packed.
+    #[must_use]
+    pub fn is_valid(self, geometry: &Geometry) -> bool {
+        let row = if self.is_packed() { self.first_row() } else { self };
+        row.is_within(geometry) && self.row() + self.rows() <= geometry.rows
+    }
+}
+
+const COUNT_SHIFT: u32 = 29;
+const SLOT_MASK: u8 = MAX_SLOTS as u8 - 1;
+const _: () = assert!(MAX_SLOTS == 1 << (COUNT_SHIFT - 24));
 
 const SECTORS_PER_ROW: u32 = (BLOCK_SIZE / 512) as u32;
 

@@ -21,9 +21,13 @@
 mod bits;
 pub mod lsm;
 mod memory;
+#[doc(hidden)]
+pub mod mutant;
 mod older;
 #[doc(hidden)]
 pub mod record;
+#[doc(hidden)]
+pub mod savings;
 #[doc(hidden)]
 pub mod volume_map;
 
@@ -59,8 +63,7 @@ pub enum MapValue {
     Hole,
     /// Unrecoverable data. Reading it is a medium error.
     Lost,
-    /// Data in the log, stored plain and bound to its own identity. The map's records have fields for other encodings
-    /// and origins ([`record`]), which this release neither writes nor reads.
+    /// Data in the log. Its location tells whether it is compressed.
     Data {
         /// Its location.
         place: Location,
@@ -76,11 +79,26 @@ impl MapValue {
         !matches!(self, Self::Hole)
     }
 
+    /// Whether it counts as a whole block of space. A compressed block does not, so overwriting it needs more.
+    #[inline]
+    fn is_whole_block(&self) -> bool {
+        self.is_mapped() && !self.is_compressed()
+    }
+
+    #[inline]
+    fn is_compressed(&self) -> bool {
+        self.place().is_some_and(Location::is_packed) && !mutant::is(mutant::Mutant::CompressedBlockHasSpace)
+    }
+
     /// Whether `moved` is a move of this value: it has the same data, as far as is known. A block's history can be
     /// written twice with the same version but different data, and a move of the first write must not bring it back.
+    ///
+    /// Nor does a move undo compression: the cleaner may copy a plain block after the sweep has replaced it.
     fn may_move_as(&self, moved: &Self) -> bool {
         match (self, moved) {
-            (Self::Data { checksum, .. }, Self::Data { checksum: other, .. }) => checksum == other,
+            (Self::Data { checksum, .. }, Self::Data { checksum: other, .. }) => {
+                checksum == other && (moved.is_compressed() || !self.is_compressed())
+            }
             _ => self.is_mapped(),
         }
     }
@@ -280,7 +298,7 @@ pub trait Map {
         address: BlockAddress,
     ) -> impl Future<Output = Result<(u64, bool), StoreError>> + use<Self>;
 
-    /// Whether a new write to the block certainly needs no new space: the block has data that no snapshot keeps.
+    /// Whether a new write to the block certainly needs no new space: the block has plain data that no snapshot keeps.
     /// `newest` is the newest snapshot. This is called before each write, so it must never read from disk.
     fn has_space(&self, volume: VolumeId, address: BlockAddress, newest: Option<Version>) -> bool;
 

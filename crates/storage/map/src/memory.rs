@@ -174,6 +174,21 @@ impl MemoryMap {
         entries.skip_while(move |(own, block, _)| (*own, *block) < (volume, address))
     }
 
+    /// All entries of a volume's next thousand blocks that have any, and the address at which to continue.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn entries_from(
+        &self,
+        volume: VolumeId,
+        from: BlockAddress,
+    ) -> (Vec<(VolumeId, BlockAddress, MapEntry)>, Option<u64>) {
+        let mut newest = self.newest_entries_from(volume, from).take_while(|(own, ..)| *own == volume);
+        let mut all = Vec::from_iter(newest.by_ref().take(1024));
+        let count = all.last().map_or(0, |(_, last, _)| last.0 + 1 - from.0);
+        all.extend(self.older.range(volume, from, count).map(|(address, entry)| (volume, address, entry)));
+        (all, newest.next().map(|(_, next, _)| next.0))
+    }
+
     /// Every location that the map references, once each.
     pub fn places(&self) -> impl Iterator<Item = Location> {
         self.data_entries().map(|(_, _, _, place)| place)
@@ -266,11 +281,11 @@ impl PageCursor<'_> {
     }
 }
 
-/// Whether overwriting this entry frees its space, because no snapshot keeps it. `newest` is the newest snapshot.
+/// Whether overwriting this entry frees a whole block, because it is plain and no snapshot keeps it. `newest` is the newest snapshot.
 fn frees_space(entry: Option<MapEntry>, newest: Option<Version>) -> bool {
     let is_kept = |entry: &MapEntry| newest.is_some_and(|newest| entry.version <= newest);
     let is_kept = |entry: &MapEntry| is_kept(entry) && !mutant::is(Mutant::OlderVersionNotReserved);
-    entry.is_some_and(|entry| entry.value.is_mapped() && !is_kept(&entry))
+    entry.is_some_and(|entry| entry.value.is_whole_block() && !is_kept(&entry))
 }
 
 impl Map for MemoryMap {

@@ -1,8 +1,8 @@
 //! The checkpoint format of map entries: one record per 64 adjacent blocks.
 //!
 //! From stream version 2 on, an entry stores its block's encoding and the identity that its checksum is bound to, as
-//! log entries do. Compressed and shared blocks therefore need no new format. This release supports plain blocks that
-//! are their own origin, and rejects others instead of misreading them. From version 3 on, a record can hold any number
+//! log entries do. Both are constant, and other values are rejected: the location alone tells that a block is compressed.
+//! From version 3 on, a record can hold any number
 //! of versions of its blocks.
 //!
 //! A packed record has the same header, followed by each field's minimum and the entries' offsets from it, as in
@@ -89,11 +89,17 @@ fn fields_of(index: usize, entry: &MapEntry) -> (Fields, usize) {
         u64::from(entry.version.epoch),
         entry.version.sequence,
         u64::from(place.segment().0),
-        u64::from(place.slot().0),
+        u64::from(place.slot().0) | packing_of(place) << 8,
         u64::from(place.row()),
         u64::from(checksum.0),
     ];
     (fields, if kind == KIND_DATA { COLUMNS } else { FIRST_OF_DATA })
+}
+
+/// For a compressed block: its sector count, and its first sector in the row. Zero otherwise.
+fn packing_of(place: Location) -> u64 {
+    let sectors = place.sectors();
+    if place.is_packed() { (sectors.len() as u64) << 3 | u64::from(sectors.start % 8) } else { 0 }
 }
 
 fn columns_of(entries: impl Iterator<Item = (usize, MapEntry)>) -> [Column; COLUMNS] {
@@ -158,7 +164,13 @@ fn unpack(reader: &mut Reader<'_>, count: u32, geometry: &Geometry) -> Result<Op
 fn entry_of(fields: Fields, geometry: &Geometry) -> Option<(u8, MapEntry)> {
     let [index, kind, epoch, sequence, segment, slot, row, checksum] = fields;
     let row = u32::try_from(row).ok().filter(|row| *row < geometry.rows)?;
-    let place = Location::of_row(SegmentIndex(segment.try_into().ok()?), Slot(slot.try_into().ok()?), row);
+    let own = Some(Slot(slot as u8)).filter(|own| own.index() < geometry.disk_count)?;
+    let place = Location::of_row(SegmentIndex(segment.try_into().ok()?), own, row);
+    let place = match slot >> 8 {
+        0 => place,
+        packing @ 8..64 => place.packed(packing as u32 % 8, packing as u32 / 8),
+        _ => return None,
+    };
     let version = Version { epoch: epoch.try_into().ok()?, sequence };
     let data = (place, Crc32(checksum.try_into().ok()?));
     checked(index.try_into().ok()?, version, kind.try_into().ok()?, data, geometry)
@@ -174,7 +186,7 @@ fn checked(
 ) -> Option<(u8, MapEntry)> {
     let value = MapValue::of_parts(kind, place, checksum)?;
     let is_sound =
-        usize::from(index) < PAGE_BLOCKS && value.place().is_none_or(|place| place.is_within(geometry));
+        usize::from(index) < PAGE_BLOCKS && value.place().is_none_or(|place| place.is_valid(geometry));
     is_sound.then_some((index, MapEntry { version, value }))
 }
 

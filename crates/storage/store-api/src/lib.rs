@@ -297,6 +297,22 @@ pub trait SnapshotStore: BlockStore {
     fn takes_late_snapshots(&self, _volume: VolumeId) -> bool {
         true
     }
+    /// The blocks for which part of the volume's map is unreadable, or was discarded. A resync must compare all of them.
+    #[doc(hidden)]
+    fn suspect_blocks(&self, _volume: VolumeId) -> Vec<std::ops::Range<u64>> {
+        Vec::new()
+    }
+    /// Discards the unreadable parts of the map for blocks that [`Self::suspect_blocks`] has returned. Reading them fails
+    /// until [`Self::trust_map`]. If it returns false, the store is still working on it, and the caller retries later.
+    #[doc(hidden)]
+    async fn discard_damaged_map(&self, _volume: VolumeId, _blocks: Vec<std::ops::Range<u64>>) -> bool {
+        true
+    }
+    /// Records durably that a resync has corrected the blocks whose map was discarded.
+    #[doc(hidden)]
+    async fn trust_map(&self, _volume: VolumeId) -> Result<(), StoreError> {
+        Ok(())
+    }
     /// [`BlockStore::start_append`] for history: `version` may be older than earlier appends. Data and holes are
     /// inserted in version order. They appear in the view at `version` and in later views up to the block's next entry.
     /// Newer entries do not change. An entry is discarded unless a snapshot or the current view shows it, so take a

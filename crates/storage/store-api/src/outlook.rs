@@ -41,3 +41,26 @@ pub struct CacheUsage {
     /// Data that hosts have read from the disks instead.
     pub missed_bytes: u64,
 }
+
+/// Whether a volume's cold blocks are compressed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Compression {
+    /// None ever were.
+    #[default]
+    Never,
+    /// They are.
+    On,
+    /// They were. The other node may hold some in that form, so a resync that lacks space compresses too.
+    Formerly,
+}
+
+/// What compression has achieved in a pool.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompressionUsage {
+    /// The space that it has freed.
+    pub saved_bytes: u64,
+    /// An estimate of the data that has yet to be examined.
+    pub pending_bytes: u64,
+    /// Whether a sweep is running or has been requested.
+    pub is_sweeping: bool,
+}

@@ -5,6 +5,7 @@
 use std::future::Future;
 use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -110,6 +111,26 @@ impl Store {
         let lacking =
             || self.unknown_space(volume, written.clone(), 0).iter().map(|new| new.end - new.start).sum();
         self.shared().space.wait_for(&self.shared().runtime, volume, lacking).await;
+        if self.shared().compressor.may_have_compressed(volume) {
+            let all = written.clone().map(|blocks| blocks.end - blocks.start).sum();
+            Box::pin(self.wait_for_release(volume, all, lacking)).await;
+        }
+    }
+
+    /// Overwritten compressed blocks count until the write has settled, and in an on-disk map until a merge. A quota or a
+    /// reservation must not fail a write for that, so it waits.
+    async fn wait_for_release(&self, volume: VolumeId, written: u64, lacking: impl Fn() -> u64) {
+        let (shared, began) = (self.shared(), self.shared().runtime.now());
+        while let Some(is_allocating) = shared.space.is_allocating(volume)
+            && written > 0
+            && !shared.space.admits_compressible(volume, lacking(), written)
+            && shared.runtime.now().since(began) < MAX_RELEASE_WAIT
+            && !self.is_offline()
+            && (is_allocating
+                || self.volume_saved_bytes(volume) > 0 && compaction::request_release(shared, volume))
+        {
+            shared.runtime.sleep(RELEASE_POLL).await;
+        }
     }
 
     /// The blocks that may need new space, if there is not enough for all of them and `margin` more.
@@ -160,13 +181,19 @@ impl Store {
     }
 
     fn reserve(&self, volume: VolumeId, demand: &Demand) -> Result<(), StoreError> {
-        if demand.new_blocks > 0 && !self.shared().space.admits(volume, demand.new_blocks) {
+        let (space, compressor) = (&self.shared().space, &self.shared().compressor);
+        let is_admitted = match compressor.may_have_compressed(volume) {
+            true => space.admits_compressible(volume, demand.new_blocks, demand.blocks),
+            false => demand.new_blocks == 0 || space.admits(volume, demand.new_blocks),
+        };
+        if !is_admitted {
             // Writes that failed because the pool is offline keep their reservations.
             if self.is_offline() {
                 return Err(StoreError::Offline);
             }
             // Overwritten blocks may still be counted as used.
-            compaction::request_full_merge(self.shared());
+            compaction::request_merge(self.shared(), compaction::Effort::Thorough);
+            compressor.note_refusal(space.is_replica(volume));
             return Err(StoreError::OutOfSpace);
         }
         self.shared().space.reserve(volume, demand.reserved);
@@ -263,6 +290,7 @@ impl Store {
 /// The space that an append takes, in blocks.
 #[derive(Default)]
 struct Demand {
+    blocks: u64,
     new_blocks: u64,
     reserved: u64,
 }
@@ -274,6 +302,7 @@ impl Demand {
         let is_new = !has_space || mutant::is(Mutant::OverwriteNeedsSpace);
         // The block's space counts as used until the hole settles, and must then pass to this write.
         let is_reserved = is_new || state.is_becoming_hole(address);
+        self.blocks += 1;
         self.new_blocks += u64::from(is_new);
         self.reserved += u64::from(is_reserved);
         is_reserved
@@ -305,3 +334,6 @@ pub(super) fn aligned(array: &Array, data: Bytes) -> Bytes {
 const RECORD_COST_BYTES: u64 = 64 << 10;
 /// Maximum rounds of lookups to find out which blocks of an append are allocated.
 const MAX_SPACE_LOOKUPS: usize = 3;
+/// Below the time after which hosts abort a command.
+const MAX_RELEASE_WAIT: Duration = Duration::from_secs(20);
+const RELEASE_POLL: Duration = Duration::from_millis(5);

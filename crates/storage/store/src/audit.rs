@@ -7,7 +7,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, BlockIdentity, VolumeId};
 
 use super::contents::Contents;
-use super::map::{Map, MapEntry, MapValue, MemoryMap};
+use super::map::{Map, MapEntry, MapValue, MemoryMap, savings};
 use super::pool::Store;
 use super::segments::{Segment, SegmentState, SegmentTable};
 use gemel_store_api::{StoreError, is_shown};
@@ -102,10 +102,14 @@ impl Store {
                 return Err(format!("{index:?} counts {} blocks, has {referenced}", segment.live_blocks));
             }
         }
-        let used = contents.used_blocks();
+        let used = contents.map.total_mapped_blocks() + contents.map.total_held_blocks();
         let shown = places.entries + lost;
         if used < shown || is_exact && used > shown {
             return Err(format!("{used} blocks are counted, but {shown} exist"));
+        }
+        let space = shown - savings::free_blocks(places.savings);
+        if contents.used_blocks() < space || is_exact && contents.used_blocks() > space {
+            return Err(format!("{} blocks count as used, but {space} are", contents.used_blocks()));
         }
         Ok(())
     }
@@ -122,6 +126,7 @@ impl Store {
 struct SeenLocations {
     data: HashMap<Location, Crc32>,
     entries: u64,
+    savings: u64,
 }
 
 impl SeenLocations {
@@ -137,6 +142,7 @@ impl SeenLocations {
         let MapValue::Data { checksum, .. } = entry.value else { return true };
         let plain = checksum.bind(&BlockIdentity { volume, address, version: entry.version });
         self.entries += 1;
+        self.savings += savings::of(place);
         let other = self.data.insert(place, plain);
         let is_shared = || segments.sharers().of(place.segment()).next().is_some();
         other.is_none_or(|other| other == plain && is_shared())
@@ -154,6 +160,14 @@ fn audit_map(contents: &Contents, segments: &SegmentTable, map: &MemoryMap) -> R
             return Err(format!("{address:?} belongs to {volume:?}, which does not exist"));
         }
         *live.entry(place.segment()).or_default() += 1;
+    }
+    if segments.savings() != places.savings || contents.volumes.totals()[1] > places.savings {
+        return Err(format!(
+            "segments save {}, volumes {:?}, blocks {}",
+            segments.savings(),
+            contents.volumes.totals(),
+            places.savings
+        ));
     }
     for (volume, address, entry) in map.older_entries() {
         let version = entry.version;

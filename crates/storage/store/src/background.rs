@@ -18,13 +18,17 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, VolumeId};
 use gemel_store_api::StoreError;
 
 use super::batch::{Content, Entry};
+use super::compression::frame::{self, DECOMPRESSION_COST};
+use super::compression::read::bytes_of;
 use super::contents::Contents;
 use super::image::Pace;
 use super::log::{CLEANING, Item, PROMOTION};
 use super::map::{Lineage, Map, MapEntry, MapValue};
+use super::read::read_verified;
 use super::runs::{Piece, pieces};
 use super::shared::Shared;
 use super::statistics::add;
+use gemel_base::runtime::compute;
 
 /// A block version and the location of its data.
 #[derive(Clone, Copy)]
@@ -39,6 +43,16 @@ impl Block {
     pub(super) fn of_entry((volume, address, entry): (VolumeId, BlockAddress, MapEntry)) -> Option<Self> {
         let MapValue::Data { place, checksum } = entry.value else { return None };
         Some(Self { identity: BlockIdentity { volume, address, version: entry.version }, place, checksum })
+    }
+
+    /// The log record that moves it.
+    pub(super) fn as_move(&self) -> Entry {
+        self.item(Content::Moved { checksum: self.checksum }, None).entry
+    }
+
+    /// The `Crc32::of` its plain data.
+    pub(super) fn plain_checksum(&self) -> Crc32 {
+        self.checksum.bind(&self.identity)
     }
 
     pub(super) fn item(&self, content: Content, payload: Option<Bytes>) -> Item {
@@ -82,7 +96,10 @@ pub(super) async fn read(shared: &Shared, blocks: &[Block]) -> Vec<Item> {
     let array = &shared.array;
     let of_disk = async |slot: Slot| {
         let is_slow = is_on_hard_disks(shared, array.tier_of_slot(slot));
-        let own = blocks.iter().filter(|block| block.place.slot() == slot).map(|block| (block.place, 1));
+        let own = blocks
+            .iter()
+            .filter(|block| block.place.slot() == slot)
+            .map(|block| (block.place.first_row(), block.place.rows()));
         let read = async |Piece { first, rows, .. }| {
             array.yield_to_hosts(slot, if is_slow { MAX_YIELD } else { Duration::ZERO }).await;
             (first, array.read_rows(first.segment(), slot, first.row(), rows).await.ok())
@@ -92,20 +109,53 @@ pub(super) async fn read(shared: &Shared, blocks: &[Block]) -> Vec<Item> {
     };
     let fetched: BTreeMap<_, _> =
         join_all(array.live().iter().map(of_disk)).await.into_iter().flatten().collect();
-    let moved = |block: &Block| {
-        let (first, data) = fetched.range(..=block.place).next_back()?;
+    let copy = |block: &Block| {
+        let (first, data) = fetched.range(..=block.place.first_row()).next_back()?;
         let start = block.place.row().checked_sub(first.row())?;
-        let data = data.as_ref().filter(|_| first.down(start) == block.place)?;
-        let data = data.get(start as usize * BLOCK_SIZE..)?.get(..BLOCK_SIZE)?;
+        let data = data.as_ref().filter(|_| first.down(start) == block.place.first_row())?;
+        let data = data.get(bytes_of(block.place, first.row()))?;
         // Copied, so that the gaps that were read with it can be released.
-        (Crc32::of(data).bind(&block.identity) == block.checksum).then(|| {
-            block.item(
-                Content::Moved { checksum: block.checksum },
-                Some(array.buffers().copy_of(data).freeze()),
-            )
-        })
+        Some((
+            *block,
+            if block.place.is_packed() {
+                Bytes::copy_from_slice(data)
+            } else {
+                array.buffers().copy_of(data).freeze()
+            },
+        ))
     };
-    blocks.iter().filter_map(moved).collect()
+    let moved = |(block, data): (Block, Bytes)| {
+        let is_intact = match block.place.is_packed() {
+            true => frame::is_intact(&data, block.plain_checksum()),
+            false => Crc32::of(&data) == block.plain_checksum(),
+        };
+        is_intact.then(|| Item { entry: block.as_move(), payload: Some(data), new_blocks: 0 })
+    };
+    let mut moves = Vec::with_capacity(blocks.len());
+    for some in blocks.chunks(BLOCKS_PER_JOB) {
+        let copies = Vec::from_iter(some.iter().filter_map(copy));
+        let bytes = copies.iter().filter(|(block, _)| block.place.is_packed()).count()
+            * BLOCK_SIZE
+            * DECOMPRESSION_COST;
+        let verify = move || Vec::from_iter(copies.into_iter().filter_map(moved));
+        moves.extend(if bytes == 0 { verify() } else { compute(&*shared.runtime, bytes, verify).await });
+    }
+    moves
+}
+
+/// The move of a plain block version, from wherever it is now and if necessary from parity. `None` if it is gone, compressed or
+/// lost.
+pub(super) async fn read_again(shared: &Shared, identity: BlockIdentity) -> Result<Option<Item>, StoreError> {
+    let BlockIdentity { volume, address, version } = identity;
+    let lookup = shared.contents.borrow().map.look_up_version(volume, address, version);
+    let block = lookup.await?.and_then(|entry| Block::of_entry((volume, address, entry)));
+    let Some(block) = block.filter(|block| block.place.is_within(&shared.array.geometry())) else {
+        return Ok(None);
+    };
+    let (_pin, members) =
+        (shared.segments.pin(block.place.segment()), shared.segments.get(block.place.segment()).members);
+    let data = read_verified(&shared.array, members, block.place, block.plain_checksum()).await;
+    Ok(data.map(|data| Item { entry: block.as_move(), payload: Some(data), new_blocks: 0 }))
 }
 
 /// Writes moves to the capacity tier, if it has space to spare.
@@ -139,3 +189,5 @@ const MAX_YIELD: Duration = Duration::from_millis(30);
 const MAX_ADVANCE_WAIT: Duration = Duration::from_secs(1);
 /// Background reads in flight on a disk that does not seek.
 const CONCURRENT_READS: usize = 16;
+/// Blocks that are verified together.
+const BLOCKS_PER_JOB: usize = 64;

@@ -20,7 +20,7 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, Volume
 pub(super) use gemel_map::record::{ENCODING_PLAIN, MAX_ADDRESS};
 
 /// Number of log heads: open segments that are filled concurrently.
-pub const HEADS: usize = 2;
+pub const HEADS: usize = gemel_space::HEADS;
 
 /// Maximum number of entries in a batch.
 pub const MAX_ENTRIES: usize = 4096;
@@ -171,7 +171,7 @@ pub enum Content {
         /// The snapshot's version.
         snapshot: Version,
     },
-    /// A block of a checkpoint.
+    /// A block of a checkpoint. In the log: a block with compressed data, or one that lists such data.
     Page {
         /// Checksum of the whole block.
         checksum: Crc32,
@@ -202,7 +202,7 @@ impl Entry {
                 | Content::Snapshot { .. }
                 | Content::Clone { .. }
                 | Content::Shared { .. }
-        )
+        ) || super::compression::pack::is_directory(self)
     }
 
     /// Whether it has a payload block.

@@ -10,38 +10,30 @@
 //!
 //! A checkpoint takes effect when the superblock generation that names it is durable. Only then are segments freed:
 //! those that were empty at P and end before it, and those of the previous checkpoint.
+//!
+//! In a large pool, most checkpoints have only the changes to the segment table (`saved_table`). They keep their base.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use bytes::Bytes;
 use futures::lock::{Mutex, MutexLockFuture};
 
+use gemel_array::SegmentIndex;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, MemberSet, SegmentIndex, Tier};
-use gemel_base::buffer::AlignedBuf;
-use gemel_base::checksum::Crc32;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_array::superblock::LARGE_FORMAT;
+use gemel_store_api::StoreError;
 
-use super::batch::{BatchHeader, BatchKind, Content, Entry, HEADS, HeadRecord, SegmentUse, height};
+use super::batch::SegmentUse;
 use super::changes::HoleRetention;
-use super::checkpoint_codec::{CapturedTable, Decoder, encode_end, encode_sharers, encode_volumes};
-
+use super::checkpoint_codec::{encode_end, encode_sharers, encode_volumes};
+use super::checkpoint_stream::CheckpointWriter;
 use super::contents::Contents;
-use super::headers::memberships;
-use super::image::SegmentImage;
-use super::log::MAX_BATCH_BLOCKS;
-use super::mac::MAC_ENTRIES;
-use super::map::lsm::TreeOptions;
 use super::map::{Map, SavePosition};
+use super::mutant::{Mutant as OwnMutant, is as is_own};
 use super::root::{CheckpointReference, Root};
-use super::segments::{SegmentState, SegmentTable};
-use super::shape::Shape;
+use super::saved_table::CapturedTable;
 use super::shared::Shared;
 use super::statistics::add;
-use super::stripe::{NewStripe, StoredStripe};
-use super::tables::PoolTables;
-use gemel_store_api::StoreError;
 
 /// The owner of the checkpoints' state: whether one is being written, and how much log follows the newest.
 pub(super) struct Checkpoints {
@@ -51,6 +43,16 @@ pub(super) struct Checkpoints {
     replay_from: Cell<u64>,
     /// Log bytes since then.
     log_bytes: Cell<u64>,
+    base: RefCell<Option<Rc<Base>>>,
+}
+
+/// The last checkpoint that has the whole segment table.
+struct Base {
+    table: CapturedTable,
+    reference: CheckpointReference,
+    segments: Vec<SegmentUse>,
+    /// What later checkpoints may still spend on changes. Once that is as much as the table took, a new base costs less.
+    budget_bytes: Cell<usize>,
 }
 
 impl Checkpoints {
@@ -60,6 +62,7 @@ impl Checkpoints {
             writing: Mutex::default(),
             replay_from: Cell::new(replay_from),
             log_bytes: Cell::new(log_bytes),
+            base: RefCell::default(),
         }
     }
 
@@ -89,8 +92,18 @@ impl Checkpoints {
     }
 }
 
-/// Writes a checkpoint of all settled batches, and frees the segments that only the previous checkpoint needed.
+/// Writes a checkpoint of all settled batches, and frees the segments that only the previous checkpoint needed. It
+/// depends on no earlier one.
 pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
+    write_with(shared, false).await
+}
+
+/// The same, but it may depend on a base.
+pub(super) async fn write_changes(shared: &Rc<Shared>) -> Result<(), StoreError> {
+    write_with(shared, true).await
+}
+
+async fn write_with(shared: &Rc<Shared>, may_use_base: bool) -> Result<(), StoreError> {
     let _one_at_a_time = shared.checkpoints.lock().await;
     let position = shared.log.position();
     let log_bytes = shared.checkpoints.log_bytes();
@@ -121,16 +134,27 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
     } else {
         releasable
     };
+    let keeps_base = shared.is_large() && shared.array.is_whole();
+    let base = shared.checkpoints.base.borrow().clone().filter(|base| {
+        let is_worthwhile = base.budget_bytes.get() > 0 && shared.space.has_room_for_changes();
+        may_use_base && keeps_base && is_worthwhile && head.table.is_like(&base.table)
+    });
     let mut writer = CheckpointWriter::new(shared.clone());
-    let written = write_contents(shared, &mut writer, head).await;
-    let reference = match written {
-        Ok(reference) => reference,
+    let written = write_contents(shared, &mut writer, (&head, base.as_deref())).await;
+    let (reference, table_bytes) = match written {
+        Ok(written) => written,
         Err(error) => {
             writer.abandon();
             return Err(error);
         }
     };
     shared.array.flush().await.map_err(|_| StoreError::Offline)?;
+    if head.is_extended
+        || base.is_some()
+        || shared.contents.borrow().volumes.values().any(|state| state.backlog.is_some())
+    {
+        shared.array.require_format(LARGE_FORMAT).await.map_err(|_| StoreError::Offline)?;
+    }
     let late = mutant::is(Mutant::CheckpointPositionAfterMap);
     let position = if late { shared.log.position() } else { position };
     let root = Root { checkpoint: Some(reference), replay: Some(position), joints: Vec::new() };
@@ -138,7 +162,20 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
     shared.array.commit(encoded).await.map_err(|_| StoreError::Offline)?;
     shared.checkpoints.replay_from.set(position.last_number);
     shared.checkpoints.log_bytes.update(|bytes| bytes - log_bytes);
-    shared.space.note_checkpoint(segments);
+    shared.space.note_checkpoint(segments, keeps_base);
+    let mut used = writer.used;
+    if let Some(base) = base {
+        base.budget_bytes.update(|left| left.saturating_sub(table_bytes));
+        used.extend(base.segments.iter().filter(|_| !is_own(OwnMutant::BaseFreed)));
+    } else {
+        let base = Base {
+            table: head.table,
+            reference,
+            segments: used.clone(),
+            budget_bytes: Cell::new(table_bytes),
+        };
+        shared.checkpoints.base.replace(keeps_base.then(|| Rc::new(base)));
+    }
     for (volume, newest) in passed {
         if let Some(volume) = shared.contents.borrow_mut().volumes.get_mut(&volume) {
             volume.passed = newest;
@@ -152,7 +189,7 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
         };
         releasable.extend(map.tables().forget_retired(retired));
     }
-    release(shared, releasable, &writer.used);
+    release(shared, releasable, &used);
     Ok(())
 }
 
@@ -179,7 +216,8 @@ fn encode_head(shared: &Shared, releasable: &[SegmentIndex], early: Option<Captu
         map.tables().save(&map.tree().tables(), &mut bytes);
     }
     let next = save_piece(&shared.holes, &mut contents, SavePosition::START, &mut bytes);
-    (Head { table, bytes, next }, retired)
+    let is_extended = contents.tree().is_some_and(|map| map.tree().is_extended());
+    (Head { table, bytes, next, is_extended }, retired)
 }
 
 /// The beginning of a stream, and the position at which saving the map continues.
@@ -187,6 +225,8 @@ struct Head {
     table: CapturedTable,
     bytes: Vec<u8>,
     next: Option<SavePosition>,
+    /// Whether the map's records need pool format 7. Compressed blocks have raised the format when they were written.
+    is_extended: bool,
 }
 
 fn save_piece(
@@ -199,13 +239,23 @@ fn save_piece(
     map.save(from, |volume, hole| holes.may_forget(volumes, volume, hole), piece)
 }
 
+/// Also returns the bytes that the segment table took.
 async fn write_contents(
     shared: &Rc<Shared>,
     writer: &mut CheckpointWriter,
-    head: Head,
-) -> Result<CheckpointReference, StoreError> {
-    for piece in head.table {
+    (head, base): (&Head, Option<&Base>),
+) -> Result<(CheckpointReference, usize), StoreError> {
+    let pieces: Box<dyn Iterator<Item = Vec<u8>>> = match base {
+        Some(base) => Box::new(head.table.changes(&base.table, base.reference)),
+        None => Box::new(head.table.pieces()),
+    };
+    let mut table_bytes = 0;
+    for (number, piece) in pieces.enumerate() {
+        table_bytes += piece.len();
         writer.put(&piece).await?;
+        if number % PIECES_PER_SLICE == PIECES_PER_SLICE - 1 {
+            shared.runtime.give_way().await;
+        }
     }
     writer.put(&head.bytes).await?;
     let (mut next, mut piece) = (head.next, Vec::new());
@@ -219,7 +269,7 @@ async fn write_contents(
     encode_sharers(&mut piece, &shared.segments.table());
     encode_end(&mut piece);
     writer.put(&piece).await?;
-    writer.finish().await
+    Ok((writer.finish().await?, table_bytes))
 }
 
 /// Frees the `releasable` segments, except those that the new checkpoint has `used`.
@@ -228,208 +278,5 @@ fn release(shared: &Shared, mut releasable: Vec<SegmentIndex>, used: &[SegmentUs
     shared.segments.free(releasable, &shared.array, shared.options.discard.then_some(&shared.runtime));
 }
 
-/// Splits the byte stream of a checkpoint into batches.
-struct CheckpointWriter {
-    shared: Rc<Shared>,
-    identity: u64,
-    pending: Vec<u8>,
-    blocks_written: u64,
-    number: u64,
-    previous: Crc32,
-    first: Option<SegmentUse>,
-    current: Option<(SegmentUse, MemberSet, u32)>,
-    next: Option<SegmentUse>,
-    used: Vec<SegmentUse>,
-}
-
-impl CheckpointWriter {
-    fn new(shared: Rc<Shared>) -> Self {
-        // Every counter repeats after a crash, and a header of the interrupted checkpoint may remain on a failed disk.
-        let identity = shared.runtime.random() >> 1;
-        Self {
-            shared,
-            identity,
-            pending: Vec::new(),
-            blocks_written: 0,
-            number: 0,
-            previous: Crc32(0),
-            first: None,
-            current: None,
-            next: None,
-            used: Vec::new(),
-        }
-    }
-
-    async fn put(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
-        for piece in bytes.chunks(MAX_BATCH_BLOCKS * BLOCK_SIZE) {
-            self.pending.extend_from_slice(piece);
-            while self.pending.len() >= MAX_BATCH_BLOCKS * BLOCK_SIZE {
-                self.write_batch().await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn finish(&mut self) -> Result<CheckpointReference, StoreError> {
-        while !self.pending.is_empty() {
-            self.write_batch().await?;
-        }
-        if let Some(unused) = self.next.take() {
-            self.used.retain(|used| *used != unused);
-            self.shared.segments.abandon(unused.segment);
-        }
-        let Some(first) = self.first else { return Err(StoreError::Offline) };
-        Ok(CheckpointReference { identity: self.identity, first, batches: self.number })
-    }
-
-    /// Frees the segments of a checkpoint that could not be completed.
-    fn abandon(&mut self) {
-        self.used.drain(..).for_each(|used| self.shared.segments.abandon(used.segment));
-    }
-
-    async fn write_batch(&mut self) -> Result<(), StoreError> {
-        let rows = self.shared.array.geometry().rows;
-        let (place, members, first_row) = self.next_rows(rows)?;
-        let layout = self.shared.array.parity().stripe(place.segment, members, self.number);
-        let columns = layout.data_columns();
-        let mut count = self.pending.len().div_ceil(BLOCK_SIZE).min(MAX_BATCH_BLOCKS);
-        while height(MAC_ENTRIES + count, count, columns) > (rows - first_row) as usize {
-            count -= 1;
-        }
-        let payloads = self.take_blocks(count);
-        let pages = payloads.iter().map(|block| self.page_entry(block));
-        let entries: Vec<Entry> =
-            [Shape::default().with_layout(layout).entry()].into_iter().chain(pages).collect();
-        let batch_height = height(entries.len(), count, columns) as u32;
-        let mut heads = [HeadRecord::default(); HEADS];
-        heads[0] = HeadRecord { current: Some(place), next: self.next };
-        let header = BatchHeader {
-            kind: BatchKind::Checkpoint,
-            pool: self.shared.array.pool(),
-            key: self.shared.array.log_key(),
-            incarnation: self.identity,
-            number: self.number,
-            place,
-            first_row,
-            height: batch_height,
-            members,
-            previous: self.previous,
-            acknowledged_through: 0,
-            heads,
-            entries,
-        };
-        let authenticator = self.shared.log.authenticator();
-        let (stripe, checksum) = NewStripe::new(authenticator, &header, payloads);
-        let stripe = stripe.into_columns(&*self.shared.runtime).await;
-
-        add(&self.shared.statistics.checkpoint_blocks, u64::from(batch_height) * columns as u64);
-        let written = self.shared.array.write_stripe(place.segment, first_row, layout, stripe).await;
-        written.map_err(|_| StoreError::Offline)?;
-        self.number += 1;
-        self.previous = checksum;
-        self.current = Some((place, members, first_row + batch_height));
-        Ok(())
-    }
-
-    /// Finds a segment with space for at least one block.
-    fn next_rows(&mut self, rows: u32) -> Result<(SegmentUse, MemberSet, u32), StoreError> {
-        if self.shared.array.is_offline() {
-            return Err(StoreError::Offline); // there may be no disks left to stripe across
-        }
-        if let Some(current) = self.current.filter(|(_, members, row)| {
-            height(1, 1, self.shared.array.parity().data_columns(*members)) <= (rows - row) as usize
-        }) {
-            return Ok(current);
-        }
-        let members = self.shared.space.members_for_writing();
-        let mut take = || {
-            let taken = self.shared.segments.allocate(Tier::Capacity, SegmentState::Checkpoint, members);
-            let taken = taken.ok_or(StoreError::OutOfSpace)?;
-            self.used.push(taken);
-            Ok::<_, StoreError>(taken)
-        };
-        let place = match self.next.take() {
-            Some(next) => next,
-            None => take()?,
-        };
-        self.next = Some(take()?);
-        self.shared.segments.open(place.segment, members);
-        self.first.get_or_insert(place);
-        Ok((place, members, 0))
-    }
-
-    fn take_blocks(&mut self, count: usize) -> Vec<Bytes> {
-        let length = self.pending.len().min(count * BLOCK_SIZE);
-        let mut buffer = AlignedBuf::zeroed(count * BLOCK_SIZE);
-        buffer[..length].copy_from_slice(&self.pending[..length]);
-        self.pending.drain(..length);
-        let bytes = buffer.freeze();
-        (0..count).map(|n| bytes.slice(n * BLOCK_SIZE..(n + 1) * BLOCK_SIZE)).collect()
-    }
-
-    fn page_entry(&mut self, block: &Bytes) -> Entry {
-        let address = BlockAddress(self.blocks_written);
-        self.blocks_written += 1;
-        let content = Content::Page { checksum: Crc32::of(block) };
-        Entry { volume: VolumeId(0), address, version: Version::default(), content }
-    }
-}
-
-/// Why a checkpoint could not be read back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum LoadError {
-    #[error("batch {batch} of the checkpoint is damaged and cannot be reconstructed from parity")]
-    Damaged { batch: u64 },
-    #[error("the array is offline")]
-    Offline,
-}
-
-/// Reads a checkpoint, and marks the segments that it occupies.
-pub(super) async fn load(
-    array: &Array,
-    reference: &CheckpointReference,
-    tables: &PoolTables,
-    options: &TreeOptions,
-) -> Result<(Contents, SegmentTable), LoadError> {
-    let tree = Some((tables.clone(), options.clone()));
-    let mut decoder = Decoder::new(array.geometry(), tree);
-    let mut used = Vec::new();
-    let mut next = Some(reference.first);
-    let mut number = 0;
-    while number < reference.batches {
-        let damaged = LoadError::Damaged { batch: number };
-        let place = next.take().ok_or(damaged)?;
-        let image = SegmentImage::read(array, place.segment).await.map_err(|_| LoadError::Offline)?;
-        let accept = |header: &BatchHeader| {
-            header.kind == BatchKind::Checkpoint
-                && header.incarnation == reference.identity
-                && header.place == place
-        };
-        let batches = image.batches(&memberships(array, place.segment), accept);
-        // The segment table in the checkpoint predates the checkpoint's own segments.
-        let members = batches.first().map_or(array.slots(Tier::Capacity), |header| header.members);
-        used.push((place, members));
-        for header in batches {
-            if header.number != number || number == reference.batches {
-                break;
-            }
-            let damaged = LoadError::Damaged { batch: number };
-            for block in
-                StoredStripe::new(&header, &image.blocks()).payload(image.authenticator()).ok_or(damaged)?
-            {
-                decoder.feed(&block).map_err(|_| damaged)?;
-            }
-            number += 1;
-            next = header.heads[0].next;
-        }
-        if next.is_none() && number < reference.batches {
-            return Err(LoadError::Damaged { batch: number });
-        }
-    }
-    let (contents, mut segments) = decoder.finish().ok_or(LoadError::Damaged { batch: number })?;
-    for (place, members) in used {
-        segments.observe(place, members, 0);
-        segments.get_mut(place.segment).state = SegmentState::Checkpoint;
-    }
-    Ok((contents, segments))
-}
+/// Pieces of the segment table that are encoded before yielding to other tasks.
+const PIECES_PER_SLICE: usize = 64;

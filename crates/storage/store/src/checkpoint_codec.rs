@@ -4,33 +4,35 @@
 //! The volumes follow the map so that every snapshot for which the map's records keep a version is included. Earlier
 //! releases scan the map for each snapshot that replay deletes, and would otherwise drop that version as unreferenced.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Geometry, MemberSet, SegmentIndex};
+use gemel_array::{Geometry, SegmentIndex};
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
-use super::batch::COUNTER_END;
+use super::compression::Backlog;
 use super::contents::{Contents, VolumeState, Volumes};
 use super::map::lsm::{TAG_TREE, TreeOptions};
 use super::map::record::{PACKED, TAG_PACKED_PAGE, TAG_PAGE};
 use super::map::{Map, MemoryMap, StoreMap, TreeMap, View};
-use super::segments::{Chunk, Segment, SegmentState, SegmentTable, SharedRange};
+use super::saved_table::SavedTable;
+use super::segments::{SegmentState, SegmentTable, SharedRange};
 use super::tables::{PoolTables, TAG_TABLE_LOCATION};
 use gemel_store_api::MAX_SNAPSHOT_RECORD_BYTES;
 
-/// Maximum size of a segment's entry in the stream.
-pub(super) const SEGMENT_BYTES: usize = 1 + 4 + 8 + 8 + 4;
-
 /// Version 1 stores neither encoding nor origin for a block. Version 2 has no snapshots, and its volumes precede the
 /// map. Version 3 holds an in-memory map. Version 4 holds the locations of the SSTables, the LSM tree's records, and
-/// each segment's live block count. An in-memory map is written as version 3.
-const STREAM_VERSION: u32 = 4;
-const STREAM_VERSION_IN_MEMORY: u32 = 3;
-const TAG_TABLE: u8 = 1;
+/// each segment's live block count. Version 5 adds each segment's savings, and is written only if there are any. An in-memory map is
+/// written as version 3.
+pub(super) const STREAM_VERSION_WITH_SAVINGS: u32 = 5;
+pub(super) const STREAM_VERSION: u32 = 4;
+pub(super) const STREAM_VERSION_IN_MEMORY: u32 = 3;
+pub(super) const TAG_TABLE: u8 = 1;
+/// These two take the place of the table in a checkpoint of changes.
+pub(super) const TAG_BASE: u8 = 11;
+pub(super) const TAG_CHANGES: u8 = 12;
+const TAG_BACKLOG: u8 = 13;
 const TAG_VOLUME: u8 = 2;
 const TAG_END: u8 = 4;
 const TAG_SNAPSHOT: u8 = 5;
@@ -40,70 +42,6 @@ const TAG_SHARER: u8 = 9;
 /// Bytes of a range of shared blocks in the stream.
 pub(super) const SHARER_BYTES: usize = 1 + 4 + 4 + 8 + 12 + 2;
 
-/// The segment table at one instant. It starts the stream, and yields its encoding in pieces.
-pub(super) struct CapturedTable {
-    head: Vec<u8>,
-    chunks: std::vec::IntoIter<Chunk>,
-    /// The first segment of the next chunk.
-    next: SegmentIndex,
-    released: Vec<SegmentIndex>,
-    /// With an on-disk map: the blocks that only memtables reference. They are left out, because replay counts them
-    /// again.
-    in_memory: Option<BTreeMap<SegmentIndex, u32>>,
-    tail: Vec<u8>,
-}
-
-impl CapturedTable {
-    /// Captures the table. The segments in `released`, which must be sorted, are written as free.
-    pub(super) fn of(contents: &Contents, segments: &SegmentTable, released: &[SegmentIndex]) -> Self {
-        assert!(released.is_sorted());
-        let (mut head, mut tail) = (Vec::new(), Vec::new());
-        head.put_u8(TAG_TABLE);
-        head.put_u32(if contents.tree().is_some() { STREAM_VERSION } else { STREAM_VERSION_IN_MEMORY });
-        head.put_u64(segments.next_generation());
-        head.put_u32(segments.count() as u32);
-        let in_memory = contents.tree().map(|map| {
-            let mut counts: BTreeMap<SegmentIndex, u32> = BTreeMap::new();
-            map.places_in_memory()
-                .for_each(|(place, rows)| *counts.entry(place.segment()).or_default() += rows);
-            counts
-        });
-        if mutant::is(Mutant::SnapshotsBeforeMapInCheckpoint) {
-            put_volumes(&mut tail, contents);
-        }
-        let chunks = segments.capture().into_iter();
-        Self { head, chunks, next: SegmentIndex(0), released: released.to_vec(), in_memory, tail }
-    }
-}
-
-impl Iterator for CapturedTable {
-    type Item = Vec<u8>;
-
-    fn next(&mut self) -> Option<Vec<u8>> {
-        let Some(chunk) = self.chunks.next() else {
-            return Some(std::mem::take(&mut self.tail)).filter(|tail| !tail.is_empty());
-        };
-        let mut bytes = std::mem::take(&mut self.head);
-        bytes.reserve(chunk.len() * SEGMENT_BYTES);
-        let mut released =
-            self.released[self.released.partition_point(|index| *index < self.next)..].iter().peekable();
-        for segment in chunk.iter() {
-            let is_released = released.next_if_eq(&&self.next).is_some();
-            let in_use = matches!(segment.state, SegmentState::Open | SegmentState::Sealed) && !is_released;
-            bytes.put_u8(u8::from(in_use));
-            bytes.put_u32(segment.members.0);
-            bytes.put_u64(segment.generation);
-            bytes.put_u64(segment.last_batch);
-            if let Some(in_memory) = &self.in_memory {
-                let replayed = in_memory.get(&self.next).copied().unwrap_or(0);
-                bytes.put_u32(if in_use { segment.live_blocks.saturating_sub(replayed) } else { 0 });
-            }
-            self.next.0 += 1;
-        }
-        Some(bytes)
-    }
-}
-
 /// Encodes the volumes, each followed by its snapshots. Call it after the map has been encoded.
 pub(super) fn encode_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
     if !mutant::is(Mutant::SnapshotsBeforeMapInCheckpoint) {
@@ -111,7 +49,7 @@ pub(super) fn encode_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
     }
 }
 
-fn put_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
+pub(super) fn put_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
     for (volume, state) in contents.volumes.iter() {
         bytes.put_u8(TAG_VOLUME);
         bytes.put_u32(volume.0);
@@ -124,6 +62,11 @@ fn put_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
             bytes.put_u32(volume.0);
             bytes.put_u32(parent.volume.0);
             put_version(bytes, parent.at);
+        }
+        if let Some(backlog) = &state.backlog {
+            bytes.put_u8(TAG_BACKLOG);
+            bytes.put_u32(volume.0);
+            backlog.encode(bytes);
         }
         for snapshot in state.snapshots.entries().filter(|_| !mutant::is(Mutant::SnapshotLostInCheckpoint)) {
             bytes.put_u8(TAG_SNAPSHOT);
@@ -170,6 +113,8 @@ pub(super) struct Decoder {
     geometry: Geometry,
     pending: Vec<u8>,
     version: u32,
+    /// The segment table as it is saved, until the last change has been applied to it.
+    saved: Option<SavedTable>,
     segments: Option<SegmentTable>,
     volumes: Volumes,
     map: StoreMap,
@@ -187,7 +132,20 @@ impl Decoder {
     pub(super) fn new(geometry: Geometry, tree: Option<(PoolTables, TreeOptions)>) -> Self {
         let (pending, version, segments, volumes, ended) = Default::default();
         let map = StoreMap::Memory(MemoryMap::default());
-        Self { geometry, pending, version, segments, volumes, map, tree, ended }
+        Self { geometry, pending, version, saved: None, segments, volumes, map, tree, ended }
+    }
+
+    /// Takes the next piece of the checkpoint whose segment table the stream changes. The rest of that one is ignored.
+    pub(super) fn feed_base(&mut self, piece: &[u8]) -> Result<(), Malformed> {
+        if self.saved.is_some() {
+            return Ok(());
+        }
+        self.pending.extend_from_slice(piece);
+        let table = self.pending.strip_prefix(&[TAG_TABLE]).ok_or(Malformed)?;
+        if let Ok(saved) = SavedTable::read(&mut Reader::new(table), &self.geometry) {
+            (self.saved, self.pending) = (Some(saved.ok_or(Malformed)?), Vec::new());
+        }
+        Ok(())
     }
 
     /// Takes the next piece.
@@ -221,8 +179,20 @@ impl Decoder {
     /// Reads one record from the front of `bytes`.
     fn step(&mut self, bytes: &[u8]) -> Result<Step, Malformed> {
         let mut reader = Reader::new(bytes);
-        let read = match reader.u8() {
-            Ok(TAG_TABLE) => self.read_table(&mut reader),
+        let tag = reader.u8();
+        if !matches!(tag, Ok(TAG_BASE | TAG_CHANGES)) {
+            self.restore_table()?;
+        }
+        let read = match tag {
+            Ok(TAG_TABLE) => SavedTable::read(&mut reader, &self.geometry).map(|saved| {
+                self.saved = saved;
+                self.saved.is_some()
+            }),
+            Ok(TAG_BASE) => self.saved.as_mut().ok_or(Malformed)?.read_base(&mut reader),
+            Ok(TAG_CHANGES) => {
+                self.saved.as_mut().ok_or(Malformed)?.read_changes(&mut reader, &self.geometry)
+            }
+            Ok(TAG_BACKLOG) => self.read_backlog(&mut reader),
             Ok(TAG_VOLUME) => self.read_volume(&mut reader),
             Ok(TAG_PARENT) => self.read_parent(&mut reader),
             Ok(TAG_SNAPSHOT) => self.read_snapshot(&mut reader),
@@ -250,37 +220,22 @@ impl Decoder {
         }
     }
 
-    fn read_table(&mut self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
-        let (version, next_generation, count) = (reader.u32()?, reader.u64()?, reader.u32()?);
-        let is_known = (1..=STREAM_VERSION).contains(&version);
-        if !is_known || count > self.geometry.segment_count || next_generation > COUNTER_END {
-            return Ok(false);
-        }
-        let has_tree = version >= STREAM_VERSION;
-        let segment_bytes = if has_tree { SEGMENT_BYTES } else { SEGMENT_BYTES - 4 };
-        if reader.remaining() < count as usize * segment_bytes {
-            return Err(CutShort);
-        }
-        if has_tree && self.tree.is_none() {
-            return Ok(false);
-        }
-        let mut segments = Vec::with_capacity(count as usize);
-        for _ in 0..count {
-            let state = if reader.u8()? == 1 { SegmentState::Sealed } else { SegmentState::Free };
-            let members = MemberSet(reader.u32()?).intersection(self.geometry.all_slots());
-            let (generation, last_batch) = (reader.u64()?, reader.u64()?);
-            let live_blocks = if has_tree { reader.u32()? } else { 0 };
-            segments.push(Segment { state, generation, members, live_blocks, last_batch, ..Segment::FREE });
-        }
-        // The pool may have been expanded since.
-        segments.resize(self.geometry.segment_count as usize, Segment::FREE);
-        let segments = SegmentTable::restore(segments, next_generation);
-        if let Some((tables, options)) = self.tree.take().filter(|_| has_tree) {
+    /// Builds the segment table, and the map that goes with it, once the saved one is complete.
+    fn restore_table(&mut self) -> Result<(), Malformed> {
+        let Some(saved) = self.saved.take() else { return Ok(()) };
+        self.version = saved.version();
+        let segments = saved.restore(&self.geometry);
+        if self.version >= STREAM_VERSION {
+            let (tables, options) = self.tree.take().ok_or(Malformed)?;
             self.map = StoreMap::Tree(TreeMap::new(tables, options, segments.uses()));
         }
-        self.version = version;
         self.segments = Some(segments);
-        Ok(true)
+        Ok(())
+    }
+
+    fn read_backlog(&mut self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
+        let (volume, backlog) = (VolumeId(reader.u32()?), Backlog::decode(reader)?);
+        Ok(self.volumes.get_mut(&volume).map(|state| state.backlog = Some(backlog)).is_some())
     }
 
     fn read_table_location(&mut self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
@@ -336,4 +291,4 @@ fn read_version(reader: &mut Reader<'_>) -> Result<Version, CutShort> {
 }
 
 /// Larger than any record. The largest is the segment table with the maximum number of segments.
-const MAX_RECORD_BYTES: usize = 1 << 28;
+const MAX_RECORD_BYTES: usize = 1 << 29;

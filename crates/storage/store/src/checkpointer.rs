@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::checkpoint;
-use super::checkpoint_codec::SEGMENT_BYTES;
 use super::cleaner::report_if_stuck;
 use super::log::{CLEANING, FOREGROUND};
 use super::map::TreeMap;
 use super::map::lsm::TreeOptions;
+use super::saved_table::SEGMENT_BYTES;
 use super::shared::Shared;
 use gemel_array::Tier;
 use gemel_base::runtime::yield_now;
@@ -46,7 +46,7 @@ pub(super) async fn write_if(shared: &Rc<Shared>, is_wanted: impl Fn(&Shared) ->
         yield_now().await;
         return true;
     }
-    let is_written = checkpoint::write(shared).await.is_ok();
+    let is_written = checkpoint::write_changes(shared).await.is_ok();
     if !is_written {
         // Otherwise writes that wait for space would cause an endless series of immediate retries.
         let free = || shared.segments.table().free_count();

@@ -19,9 +19,12 @@ use gemel_store_api::pool::MapDamage;
 use super::checkpoint;
 use super::log::FOREGROUND;
 use super::map::TreeMap;
+pub(super) use super::map::lsm::Effort;
 use super::pool::Store;
 use super::segments::SegmentState;
 use super::shared::Shared;
+use super::{map_repair, range_merges};
+use futures::future::select;
 use gemel_store_api::StoreError;
 
 /// The state of compaction.
@@ -46,7 +49,9 @@ pub(super) struct Compaction {
     /// Each volume's change count before the last full compaction for late snapshots, and whether one is in progress.
     merged_for_late: RefCell<BTreeMap<VolumeId, u64>>,
     is_merging_for_late: Cell<bool>,
-    /// That compaction was reported as an event, and has not succeeded since.
+    /// The same count before the last one that its quota or reservation asked for.
+    merged_for_release: RefCell<BTreeMap<VolumeId, u64>>,
+    /// The compaction for late snapshots was reported as an event, and has not succeeded since.
     was_late_reported: Cell<bool>,
 }
 
@@ -59,6 +64,13 @@ impl Compaction {
     /// Whether compaction cannot continue, because a block of the map is unreadable.
     pub(super) fn has_failed(&self) -> bool {
         self.has_failed.get()
+    }
+
+    /// Records that all known damage has been discarded.
+    pub(super) fn note_repaired(&self) {
+        self.beyond_parity.take();
+        self.has_failed.set(false);
+        self.was_reported.set(false);
     }
 
     /// Records whether a scrub has found unrecoverable blocks in an SSTable's segment.
@@ -88,11 +100,14 @@ impl Store {
     }
 }
 
-/// Requests a full compaction because space seems exhausted, unless it would not change the counts. Returns whether one
-/// will run or is running.
-pub(super) fn request_full_merge(shared: &Shared) -> bool {
+/// Requests merges because space seems exhausted, unless they would not change the counts: of the ranges that are worth `effort`
+/// in a large pool, and otherwise of the whole map. Returns whether any will run or is running.
+pub(super) fn request_merge(shared: &Shared, effort: Effort) -> bool {
     let (compaction, contents) = (&shared.compaction, shared.contents.borrow());
     let Some(map) = contents.tree().filter(|_| !compaction.has_failed.get()) else { return false };
+    if shared.is_large() {
+        return shared.ranges.request(shared, effort) || map.tree().is_merging_oldest();
+    }
     // Deletions from before the pool was opened are not tracked.
     let is_wanted = !compaction.has_merged_all.get() || !map.tree().is_nearly_exact();
     if is_wanted && may_merge_all(shared) && !compaction.is_full_wanted.replace(true) {
@@ -101,14 +116,31 @@ pub(super) fn request_full_merge(shared: &Shared) -> bool {
     compaction.is_full_wanted.get() || map.tree().is_merging_oldest()
 }
 
+/// The same for a volume at its quota or reservation, for which even a few overwritten compressed blocks matter.
+pub(super) fn request_release(shared: &Shared, volume: VolumeId) -> bool {
+    let compaction = &shared.compaction;
+    let changes = shared.contents.borrow().tree().and_then(|map| map.tree().changes().remove(&volume));
+    if let Some(changes) = changes.filter(|_| !shared.is_large() && may_merge_all(shared))
+        && compaction.merged_for_release.borrow_mut().insert(volume, changes) != Some(changes)
+    {
+        compaction.is_full_wanted.set(true);
+        shared.progress.notify();
+    }
+    request_merge(shared, Effort::Thorough)
+}
+
 /// Whether a full compaction would include all records so far.
 fn may_merge_all(shared: &Shared) -> bool {
     shared.compaction.lacks_checkpoint.get() != Some(shared.statistics.checkpoints.get())
 }
 
 /// Whether to run a full compaction before any write is refused: space is low, and much was deleted that counts as used
-/// until compaction reaches it.
+/// until compaction reaches it. A large pool merges ranges for that.
 fn is_full_merge_due(shared: &Shared, map: &TreeMap) -> bool {
+    if shared.is_large() {
+        let has_many_dead = shared.space.has_many_dead_blocks(shared.segments.table().total_live_space());
+        return has_many_dead && may_merge_all(shared) && !map.tree().is_nearly_exact();
+    }
     let (now, began) = (shared.runtime.now(), shared.compaction.began_early.get());
     shared.space.max_unreleased_blocks().is_some_and(|blocks| map.tree().has_given_up(blocks))
         && may_merge_all(shared)
@@ -125,6 +157,10 @@ async fn run(shared: Rc<Shared>) {
         let began = shared.runtime.now();
         let stepped = step(&shared).await;
         let has_failed = matches!(stepped, Err(StoreError::Medium { .. }));
+        if has_failed != failing_since.is_some() {
+            // The other node can replace the rows before the pool has to stop. Or they may have become readable.
+            map_repair::look_again(&shared);
+        }
         if !has_failed {
             failing_since = None;
         } else if began.since(*failing_since.get_or_insert(began)) < TRANSIENT_ERROR_LIMIT {
@@ -139,15 +175,23 @@ async fn run(shared: Rc<Shared>) {
                 shared.progress.notify();
                 let is_urgent = shared.contents.borrow().is_map_behind()
                     || shared.log.is_stalled(FOREGROUND)
-                    || shared.compaction.is_full_wanted.get();
+                    || shared.compaction.is_full_wanted.get()
+                    || shared.ranges.is_urgent();
                 let worked = shared.runtime.now().since(began);
                 let pause = if is_urgent { Duration::ZERO } else { worked.min(MAX_PAUSE) };
                 shared.runtime.sleep(pause).await;
             }
-            Ok(false) | Err(StoreError::OutOfSpace) => progress.await,
+            Ok(false) | Err(StoreError::OutOfSpace) => match shared.ranges.next_look(&shared) {
+                Some(delay) => drop(select(progress, shared.runtime.sleep(delay)).await),
+                None => progress.await,
+            },
             Err(error) => {
                 report(&shared, &error);
-                if shared.contents.borrow().is_map_behind() && error != StoreError::Offline {
+                map_repair::note_damaged(&shared, None);
+                if shared.contents.borrow().is_map_behind()
+                    && !shared.map_repair.is_discarding()
+                    && error != StoreError::Offline
+                {
                     stop_pool(&shared);
                     return;
                 }
@@ -189,6 +233,9 @@ async fn step(shared: &Rc<Shared>) -> Result<bool, StoreError> {
         for_holes.holes.may_forget(&for_holes.contents.borrow().volumes, volume, hole)
     };
     begin_full_merge(shared).await;
+    if shared.is_large() && range_merges::step(shared).await? {
+        return Ok(true);
+    }
     let merging = {
         let contents = shared.contents.borrow();
         let Some(map) = contents.tree() else { return Ok(false) };
@@ -214,9 +261,7 @@ pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
         map.tree().expect_full_merge()
     };
     // Compaction does not see the memtables. Without space for a checkpoint, it runs on the existing SSTables only.
-    shared.compaction.awaits_checkpoint.set(true);
-    let is_written = checkpoint::write(shared).await.is_ok();
-    shared.compaction.awaits_checkpoint.set(false);
+    let is_written = flush(shared).await;
     let contents = shared.contents.borrow();
     if !is_written {
         contents.tree().into_iter().for_each(|map| map.tree().expect_no_full_merge(&unreleased));
@@ -226,6 +271,19 @@ pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
         shared.compaction.has_merged_all.set(true);
         shared.compaction.is_full_wanted.set(false);
     }
+}
+
+/// Writes a checkpoint for a merge that should see all records so far. Returns whether there was space for it.
+pub(super) async fn flush(shared: &Rc<Shared>) -> bool {
+    shared.compaction.awaits_checkpoint.set(true);
+    let is_written = checkpoint::write_changes(shared).await.is_ok();
+    shared.compaction.awaits_checkpoint.set(false);
+    is_written
+}
+
+/// Merges what is needed for the savings of the blocks that have been compressed to count.
+pub(super) async fn count_savings(shared: &Rc<Shared>) -> Result<(), StoreError> {
+    if shared.is_large() { range_merges::merge_promising(shared).await } else { merge_all(shared).await }
 }
 
 /// Compacts the whole map into one run, and writes a checkpoint to free the replaced SSTables. All counts are exact
@@ -255,9 +313,9 @@ pub(super) async fn merge_all(shared: &Rc<Shared>) -> Result<(), StoreError> {
 
 /// Whether a *late* snapshot may be created: one that is older than some change to its volume. Versions that no
 /// snapshot shows can stay in SSTables long after their blocks were cleaned away, and a late snapshot would expose
-/// them. A full compaction must therefore run first. This starts it and returns false; the caller retries.
+/// them. The volume's rows must therefore be merged first. This starts it and returns false; the caller retries.
 pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> bool {
-    let changes = match shared.contents.borrow().tree() {
+    let mut changes = match shared.contents.borrow().tree() {
         Some(map) => map.tree().changes(),
         None => return true,
     };
@@ -277,8 +335,15 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
     }
     let merging = shared.clone();
     shared.runtime.spawn(Box::pin(async move {
-        if merge_all(&merging).await.is_ok() {
-            *merging.compaction.merged_for_late.borrow_mut() = changes;
+        let is_large = merging.is_large();
+        let merged = if is_large {
+            range_merges::merge_volume(&merging, volume).await
+        } else {
+            merge_all(&merging).await
+        };
+        if merged.is_ok() {
+            changes.retain(|own, _| !is_large || *own == volume);
+            merging.compaction.merged_for_late.borrow_mut().append(&mut changes);
             merging.compaction.was_late_reported.set(false);
         }
         merging.compaction.is_merging_for_late.set(false);

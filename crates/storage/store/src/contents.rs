@@ -8,7 +8,9 @@ use bytes::Bytes;
 
 use super::batch::{Content, Entry};
 
+use super::compression::Backlog;
 use super::map::lsm::{MergeStep, TreeOptions};
+use super::map::savings;
 use super::map::{HoleContext, Map, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View};
 use super::segments::{SegmentTable, SharedRange};
 use super::sharing;
@@ -26,12 +28,13 @@ pub(super) struct Contents {
     pub(super) volumes: Volumes,
 }
 
-/// The volumes, and the bytes that a checkpoint needs for them.
-pub(super) type Volumes = VolumeMap<VolumeState, 1>;
+/// The volumes, and the bytes that a checkpoint needs for them, and their savings.
+pub(super) type Volumes = VolumeMap<VolumeState, 2>;
 
-impl Summed<1> for VolumeState {
-    fn amounts(&self) -> [u64; 1] {
-        [self.record.len() as u64 + 64 + self.snapshots.saved_bytes()]
+impl Summed<2> for VolumeState {
+    fn amounts(&self) -> [u64; 2] {
+        let backlog = self.backlog.as_ref().map_or(0, |_| 5 + Backlog::BYTES);
+        [self.record.len() as u64 + 64 + self.snapshots.saved_bytes() + backlog, self.savings]
     }
 }
 
@@ -61,6 +64,10 @@ pub(super) struct VolumeState {
     pub(super) is_dropping: bool,
     /// Holes that were appended but have not settled. A write to these blocks needs new space.
     pub(super) pending_holes: Vec<Range<u64>>,
+    /// What the compression sweep has yet to examine, once it has begun with the volume.
+    pub(super) backlog: Option<Backlog>,
+    /// With the map in memory: the [savings] of its compressed blocks.
+    pub(super) savings: u64,
 }
 
 impl Contents {
@@ -107,6 +114,38 @@ impl Contents {
     /// blocks is applied in steps: the result is the record for the remainder.
     #[must_use]
     pub(super) fn apply(
+        &mut self,
+        entry: &Entry,
+        place: Option<Location>,
+        payload: Option<&Bytes>,
+        segments: &mut SegmentTable,
+    ) -> Option<Entry> {
+        let before = segments.savings();
+        let rest = self.apply_record(entry, place, payload, segments);
+        self.note_savings(entry.volume, before, segments);
+        rest
+    }
+
+    /// Credits a volume with the change of all segments' savings since they were `before`.
+    fn note_savings(&mut self, volume: VolumeId, before: u64, segments: &SegmentTable) {
+        if segments.savings() != before
+            && let Some(state) = self.volumes.get_mut(&volume)
+        {
+            state.savings = (state.savings + segments.savings()).saturating_sub(before);
+        }
+    }
+
+    /// Computes the savings of an in-memory map after replay.
+    pub(super) fn recount_savings(&mut self) {
+        self.volumes.for_each_mut(|_, state| state.savings = 0);
+        for (volume, .., place) in self.map.memory().into_iter().flat_map(MemoryMap::data_entries) {
+            if let Some(state) = place.is_packed().then(|| self.volumes.get_mut(&volume)).flatten() {
+                state.savings += savings::of(place);
+            }
+        }
+    }
+
+    fn apply_record(
         &mut self,
         entry: &Entry,
         place: Option<Location>,
@@ -170,9 +209,24 @@ impl Contents {
         }
     }
 
-    /// Blocks used by volumes and their snapshots.
+    /// The space that volumes and their snapshots use, in blocks.
     pub(super) fn used_blocks(&self) -> u64 {
-        self.map.total_mapped_blocks() + self.map.total_held_blocks()
+        (self.map.total_mapped_blocks() + self.map.total_held_blocks())
+            .saturating_sub(self.saved_blocks(None))
+    }
+
+    /// The blocks of a volume and its snapshots, compressed or not.
+    pub(super) fn plain_blocks(&self, volume: VolumeId) -> u64 {
+        self.map.mapped_blocks(volume) + self.map.held_blocks(volume)
+    }
+
+    /// The space that compression has freed in a volume, or in all, in blocks.
+    pub(super) fn saved_blocks(&self, volume: Option<VolumeId>) -> u64 {
+        savings::free_blocks(match (self.tree(), volume) {
+            (Some(map), _) => map.tree().savings(volume),
+            (None, Some(volume)) => self.volumes.get(&volume).map_or(0, |state| state.savings),
+            (None, None) => self.volumes.totals()[1],
+        })
     }
 
     /// Applies the first of two consecutive snapshot deletions on one volume. The second releases the blocks of both.
@@ -251,8 +305,11 @@ impl Contents {
     /// Applies the data records of consecutive blocks at once. `first` is the record of the first block.
     pub(super) fn apply_extent(&mut self, first: &Entry, extent: MapExtent, segments: &mut SegmentTable) {
         let Some(state) = self.volumes.get_mut(&first.volume) else { return };
+        let before = segments.savings();
         state.note_write(first.version);
+        state.note_data(first, extent.blocks());
         self.map.apply_extent(first.volume, first.address, extent, state.snapshots.versions(), segments);
+        self.note_savings(first.volume, before, segments);
     }
 
     fn apply_volume(&mut self, entry: &Entry, payload: &Bytes, length: u16) {
@@ -274,6 +331,7 @@ impl Contents {
         let Entry { volume, address, version, .. } = *entry;
         let Some(state) = self.volumes.get_mut(&volume) else { return };
         state.note_write(version);
+        state.note_data(entry, blocks.into());
         let range = SharedRange { volume, address, version, count: blocks };
         let is_within = |extents: &Vec<MapExtent>| {
             extents.iter().all(|extent| extent.place.segment().index() < segments.count())
@@ -310,6 +368,9 @@ impl Contents {
         let state = self.volumes.get_mut(&volume)?;
         if matches!(entry.content, Content::Data { .. } | Content::Hole { .. } | Content::Unreadable) {
             state.note_write(version);
+        }
+        if matches!(entry.content, Content::Data { .. }) {
+            state.note_data(entry, 1);
         }
         state.newest = state.newest.max(version);
         let snapshots = state.snapshots.versions();
@@ -350,6 +411,14 @@ impl VolumeState {
             self.late[0] = Some(self.late[0].map_or(version, |late| late.min(version)));
         }
         self.newest = self.newest.max(version);
+    }
+
+    /// Records new data in `count` blocks from that of `first` on.
+    #[inline]
+    fn note_data(&mut self, first: &Entry, count: u64) {
+        if let Some(backlog) = &mut self.backlog {
+            backlog.note_write(first.address.0..first.address.0 + count, first.version);
+        }
     }
 
     /// Records that a checkpoint begins, which covers everything so far.

@@ -218,12 +218,16 @@ async fn defragment_window(
     volume: VolumeId,
     from: BlockAddress,
 ) -> Result<Outcome, StoreError> {
-    let entries = background::find(&shared.contents, Lineage::newest(volume), from, WINDOW_BLOCKS).await?;
+    let mut entries =
+        background::find(&shared.contents, Lineage::newest(volume), from, WINDOW_BLOCKS).await?;
     if tiering::is_in_place(shared, &entries) {
         return Ok(Outcome::Unchanged);
     }
+    // The log keeps compressed blocks apart from the others.
+    entries.sort_by_key(|block| block.place.is_packed());
     let is_next = |place: Location, next: Location| {
-        next == Location::of_row(place.segment(), place.slot(), place.row() + 1)
+        (place.segment(), place.slot(), place.sectors().end)
+            == (next.segment(), next.slot(), next.sectors().start)
     };
     let breaks = entries.windows(2).filter(|pair| !is_next(pair[0].place, pair[1].place)).count();
     let (rows, columns) = (

@@ -78,7 +78,7 @@ impl Store {
         let (geometry, slots) = (record.geometry, record.slots(Tier::Capacity));
         let segments = record.segment_count(Tier::Capacity);
         let mut planned =
-            PoolShape { geometry, slots, parity: record.parity, segments, has_tree: shared.has_tree() };
+            PoolShape { geometry, slots, parity: record.parity, segments, ..shared.space.shape() };
         planned.has_tree |= planned.outgrows_memory(shared.options.map_memory_bytes);
         let fast_bytes =
             |slots, segments| u64::from(segments) * planned.segment_blocks(slots) * BLOCK_SIZE as u64;
@@ -136,7 +136,9 @@ fn adopt_geometry(shared: &Rc<Shared>) {
     let array = &shared.array;
     shared.segments.grow(array);
     if let Some(map) = shared.contents.borrow().tree() {
-        map.tree().set_table_blocks(tree_options(array, &shared.options).table_blocks);
+        let TreeOptions { table_blocks, tiers, .. } = tree_options(array, &shared.options);
+        map.tree().set_table_blocks(table_blocks);
+        map.tree().set_tiers(tiers);
     }
     liveness::enable(shared);
     restripe::start(shared);
@@ -157,12 +159,13 @@ fn keeps_tree(array: &Array, options: &StoreOptions) -> bool {
     }
 }
 
-/// The options for the LSM tree, with SSTables limited to fit in one segment.
+/// The options for the LSM tree, with SSTables limited to fit in one segment, and with as many levels as the pool needs.
 pub(super) fn tree_options(array: &Array, options: &StoreOptions) -> TreeOptions {
     let segment_blocks = array.data_blocks(array.slots(Tier::Capacity)) as u32;
     // The footer is at most a twelfth.
     let table_blocks = (segment_blocks * 7 / 8).clamp(1, options.tree.table_blocks);
     TreeOptions { table_blocks, ..options.tree.clone() }
+        .with_levels_for(PoolShape::of(array, true).usable_blocks())
 }
 
 /// Converts the in-memory map of a pool that is being opened, if it is too large.

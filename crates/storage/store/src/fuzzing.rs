@@ -8,10 +8,11 @@
 use bytes::Bytes;
 
 use super::batch::{BatchHeader, HeaderError, sign};
-use super::checkpoint_codec::{CapturedTable, Decoder, encode_end, encode_volumes};
+use super::checkpoint_codec::{Decoder, encode_end, encode_volumes};
 use super::contents::Contents;
 use super::map::{Map, MemoryMap, SavePosition, StoreMap};
 use super::root::Root;
+use super::saved_table::CapturedTable;
 use super::segments::SegmentTable;
 use gemel_array::{Geometry, Location};
 use gemel_base::checksum::Crc32;
@@ -132,7 +133,7 @@ fn contents(stream: &[u8], piece_bytes: usize) -> Option<(Contents, SegmentTable
 
 fn encode(contents: &mut Contents, segments: &SegmentTable, is_packed: bool) -> Vec<u8> {
     contents.map.allow_packing(is_packed);
-    let mut bytes: Vec<u8> = CapturedTable::of(contents, segments, &[]).flatten().collect();
+    let mut bytes: Vec<u8> = CapturedTable::of(contents, segments, &[]).pieces().flatten().collect();
     let table_bytes = bytes.len();
     let mut next = Some(SavePosition::START);
     while let Some(from) = next {

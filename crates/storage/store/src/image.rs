@@ -15,7 +15,10 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 
+use super::background::Block;
 use super::batch::{BatchHeader, BatchKind};
+use super::compression::pack;
+use super::compression::read::{bytes_of, recover};
 use super::headers::{Found, HeaderSearch};
 use super::mac::Authenticator;
 
@@ -128,6 +131,20 @@ impl SegmentImage {
             (|block: &[u8]| Crc32::of(block) == checksum, Location::of_row(self.segment, slot, row));
         let read = self.raw(slot, row).filter(|block| matches(block));
         read.or_else(|| self.search.payload_at(&self.blocks(), members, place, matches))
+    }
+
+    /// The frame of a compressed block whose plain data has `checksum`: as read, or else reconstructed.
+    pub(super) fn frame(&self, members: MemberSet, place: Location, checksum: Crc32) -> Option<Bytes> {
+        let rows = recover(&self.search, &self.blocks(), members, (place, checksum))?;
+        Some(Bytes::copy_from_slice(&rows.concat()[bytes_of(place, place.row())]))
+    }
+
+    /// The compressed blocks of a batch; `None` if one of its directories is lost.
+    pub(super) fn compressed_blocks(&self, members: MemberSet, header: &BatchHeader) -> Option<Vec<Block>> {
+        let listed = |(place, checksum): (Location, Crc32)| {
+            pack::listed(header, &self.verified(members, place.slot(), place.row(), checksum)?)
+        };
+        Some(pack::directories(header).map(listed).collect::<Option<Vec<_>>>()?.concat())
     }
 
     /// The batch header that begins in `row`, if `accept` accepts one. Tries every disk, and then reconstruction with

@@ -1,7 +1,8 @@
 //! Liveness bitmaps: which blocks of a segment an on-disk map references. With one, the cleaner needs no lookups.
 //!
 //! A bit is toggled whenever its location gains or loses a reference. A bitmap is used only if the number of set bits
-//! equals the segment's reference count. Then no location has two references, and a clear bit means none. A referenced
+//! equals the segment's reference count. Then no location has two references, and a clear bit means none.
+//! Compressed blocks have no bits, so a segment that has any needs lookups. A referenced
 //! block may be dead, because the map learns of overwrites late. Moving it anyway is harmless: the map ignores a move
 //! of a version that it no longer shows. To save that write, the cleaner looks for overwrites in mostly live victims.
 //!
@@ -138,7 +139,8 @@ impl Liveness {
 
     /// Adds a reference that the scan has found.
     fn add_scanned(&mut self, first: Location, rows: u32) {
-        if let Some(tracked) = self.bitmaps.get_mut(&first.segment()).filter(|tracked| !tracked.is_complete) {
+        let tracked = self.bitmaps.get_mut(&first.segment());
+        if let Some(tracked) = tracked.filter(|tracked| !tracked.is_complete && !first.is_packed()) {
             tracked.bitmap.toggle(first, rows);
         }
     }

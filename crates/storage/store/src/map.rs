@@ -16,10 +16,11 @@ use futures::future::Either;
 pub use gemel_map::*;
 
 use self::lsm::{DataEntries, LsmMap, MergeStep, TreeOptions, VisibleBlock};
+use crate::background::Block;
 use crate::runs::Runs;
 use crate::segments::SegmentTable;
 use crate::tables::PoolTables;
-use gemel_array::mutant::{self, Mutant};
+use gemel_array::mutant::{Mutant, is as is_mutant};
 use gemel_array::{Geometry, Location, SegmentIndex};
 use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
@@ -73,7 +74,7 @@ impl SegmentGenerations {
 
     /// Translates a physical location to the tree's form, using the segment's current generation.
     fn named(&self, place: Location) -> Location {
-        if mutant::is(Mutant::PlacesByNumber) {
+        if is_mutant(Mutant::PlacesByNumber) {
             return place;
         }
         let generation = self.0.borrow().generations.get(place.segment().index()).copied().unwrap_or(0);
@@ -83,7 +84,7 @@ impl SegmentGenerations {
     /// Translates a location from the tree's form; `None` if that generation has ended.
     #[inline]
     fn found(&self, place: Location) -> Option<Location> {
-        if mutant::is(Mutant::PlacesByNumber) {
+        if is_mutant(Mutant::PlacesByNumber) {
             return Some(place);
         }
         let (uses, named) = (self.0.borrow(), place.segment().0);
@@ -174,7 +175,7 @@ impl TreeMap {
     /// Updates the live counts for the locations that a flush or merge released.
     pub(crate) fn apply_merge_step(&self, step: &MergeStep, segments: &mut SegmentTable) {
         let mut named = TranslatedReferences { references: segments, uses: &self.uses };
-        if mutant::is(Mutant::LostPlacesNotTold) {
+        if is_mutant(Mutant::LostPlacesNotTold) {
             return;
         }
         step.lost.iter().for_each(|place| named.lost(*place));
@@ -262,6 +263,32 @@ impl StoreMap {
                 }
             }
             Ok(runs)
+        })
+    }
+
+    /// The next few thousand kept versions with data of a volume's blocks, and the address at which to continue.
+    pub(crate) fn versions_from(
+        &self,
+        volume: VolumeId,
+        from: u64,
+    ) -> impl Future<Output = Result<(Vec<Block>, Option<u64>), StoreError>> + use<> {
+        let map = match self {
+            Self::Memory(map) => {
+                let (entries, next) = map.entries_from(volume, BlockAddress(from));
+                return Either::Left(ready(Ok((
+                    entries.into_iter().filter_map(Block::of_entry).collect(),
+                    next,
+                ))));
+            }
+            Self::Tree(map) => map,
+        };
+        let (looking, uses) = (map.data_entries((volume, from)), map.uses.clone());
+        Either::Right(async move {
+            let (entries, next) = looking.await?;
+            let blocks = entries.into_iter().filter_map(|(volume, address, entry)| {
+                Block::of_entry((volume, address, uses.find_entry(entry)))
+            });
+            Ok((blocks.collect(), next.filter(|next| next.0 == volume).map(|next| next.1)))
         })
     }
 

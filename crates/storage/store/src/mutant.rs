@@ -18,5 +18,13 @@ seeded_bugs! {
         RebuildIgnoresSpareParity,
         /// A conversion ends although the map's tables still have single parity.
         TablesNotConverted,
+        /// Replay skips the moves that compress blocks.
+        DirectoryNotReplayed,
+        /// The cleaner empties a segment although a directory of its compressed blocks is lost.
+        LostDirectoryUnnoticed,
+        /// A checkpoint of changes frees its base.
+        BaseFreed,
+        /// A checkpoint of changes leaves out segments of which only the live count has changed.
+        ChangedCountNotSaved,
     }
 }

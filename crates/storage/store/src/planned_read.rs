@@ -28,8 +28,8 @@ pub(super) async fn plan(
     // The runs that are read from disks, each with the index of its part and its pin.
     let (mut parts, mut on_disks) = (Vec::with_capacity(runs.len()), Vec::new());
     for run in runs {
-        let (place, checksums) = match &run.source {
-            Source::Rows { place, checksums } => (*place, checksums),
+        let (place, rows) = match &run.source {
+            Source::Rows { .. } | Source::Compressed(_) => run.source.rows()?,
             Source::Lost => return None,
             Source::Zeros => {
                 parts.extend((0..run.count).map(|_| Part::InMemory(zero_block())));
@@ -40,7 +40,18 @@ pub(super) async fn plan(
             parts.push(Part::InMemory(data));
             continue;
         }
-        parts.push(Part::OnDisk(array.portable_read(place)?, checksums.clone()));
+        let read = array.portable_read(place)?;
+        parts.push(match &run.source {
+            Source::Compressed(frames) => {
+                let frames = frames.clone();
+                Part::Encoded(
+                    read,
+                    rows as usize,
+                    Box::new(move |stored, buffers| frames.decode(stored, buffers)),
+                )
+            }
+            source => Part::OnDisk(read, source.checksums().to_vec()),
+        });
         let pin =
             (!mutant::is(Mutant::ReleaseUnderReaders)).then(|| shared.segments.pin_owned(place.segment()));
         on_disks.push((parts.len() - 1, run, pin));
@@ -55,18 +66,18 @@ pub(super) async fn plan(
 
 /// Counts the disk read of a run that is part `index` of a read of `blocks` blocks, and offers its data to the cache.
 fn finish_run(shared: &Shared, (index, run): (usize, &Run), blocks: u64, outcome: &Outcome) {
-    let Some(rows) = cached_rows(shared, run) else { return };
+    let Some((place, _)) = run.source.rows() else { return };
     match outcome {
         Ok(read) => {
-            shared.array.note_portable_read(rows.place.slot(), read.elapsed);
+            shared.array.note_portable_read(place.slot(), read.elapsed);
             let mut cache = shared.cache.borrow_mut();
-            if let Some(data) = read.pieces.get(index).filter(|_| cache.is_on()) {
+            if let Some((data, rows)) =
+                read.pieces.get(index).filter(|_| cache.is_on()).zip(cached_rows(shared, run))
+            {
                 cache.offer(rows, blocks, || data.clone());
             }
         }
-        Err(failure) if *failure == Failure::Unreadable(index) => {
-            shared.array.note_read_error(rows.place.slot())
-        }
+        Err(failure) if *failure == Failure::Unreadable(index) => shared.array.note_read_error(place.slot()),
         Err(_) => {}
     }
 }

@@ -14,6 +14,7 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::message;
 
 use super::cache::Rows;
+use super::compression::read::{self as compressed, Frames};
 use super::runs::{Run, Source};
 use super::segments::{SegmentPin, Segments};
 use super::shared::Shared;
@@ -114,11 +115,15 @@ impl RunData {
 
 /// How the cache knows a run. Its segment must have been pinned since the lookup, unless there was no await.
 pub(super) fn cached_rows<'a>(shared: &Shared, run: &'a Run) -> Option<Rows<'a>> {
-    let Source::Rows { place, checksums } = &run.source else { return None };
+    let place = match &run.source {
+        Source::Rows { place, .. } => *place,
+        Source::Compressed(frames) if frames.are_adjacent() => frames.places[0],
+        Source::Compressed(_) | Source::Zeros | Source::Lost => return None,
+    };
     Some(Rows {
-        place: *place,
+        place,
         generation: shared.segments.table().get(place.segment()).generation,
-        checksums,
+        checksums: run.source.checksums(),
     })
 }
 
@@ -130,10 +135,7 @@ pub(super) async fn checksum(
     address: BlockAddress,
 ) -> Result<Option<Crc32>, StoreError> {
     let runs = plan(shared, volume, at, address, 1).await?;
-    Ok(runs.first().and_then(|run| match &run.source {
-        Source::Rows { checksums, .. } => checksums.first().copied(),
-        Source::Zeros | Source::Lost => None,
-    }))
+    Ok(runs.first().and_then(|run| run.source.checksums().first().copied()))
 }
 
 /// The checksums of those blocks in a range that hold data.
@@ -146,11 +148,10 @@ pub(super) async fn checksums(
 ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
     let mut all = Vec::new();
     for run in plan(shared, volume, at, address, count).await? {
-        match run.source {
-            Source::Zeros => {}
-            Source::Lost => return Err(StoreError::Medium { volume, address: run.first }),
-            Source::Rows { checksums, .. } => all.extend((run.first.0..).map(BlockAddress).zip(checksums)),
+        if matches!(run.source, Source::Lost) {
+            return Err(StoreError::Medium { volume, address: run.first });
         }
+        all.extend((run.first.0..).map(BlockAddress).zip(run.source.checksums().iter().copied()));
     }
     Ok(all)
 }
@@ -170,9 +171,10 @@ pub(super) async fn plan(
     let geometry = shared.array.geometry();
     // The locations in a table are not checked when it is loaded.
     for run in &mut runs {
-        let is_outside =
-            |place: Location| !place.is_within(&geometry) || place.row() + run.count > geometry.rows;
-        if matches!(run.source, Source::Rows { place, .. } if is_outside(place)) {
+        let is_outside = |(place, rows): (Location, u32)| {
+            !place.is_within(&geometry) || place.row() + rows > geometry.rows
+        };
+        if run.source.rows().is_some_and(is_outside) {
             run.source = Source::Lost;
         }
     }
@@ -200,6 +202,9 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ru
     let (place, checksums) = match &run.source {
         Source::Zeros => return Ok(RunData::Slices(vec![zero_block(); run.count as usize])),
         Source::Lost => return Err(StoreError::Medium { volume, address: run.first }),
+        Source::Compressed(frames) => {
+            return Box::pin(read_compressed(shared, volume, run.first, frames)).await;
+        }
         Source::Rows { place, checksums } => (*place, checksums),
     };
     if shared.read_ahead.has_any()
@@ -233,6 +238,29 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ru
             Some(block) => blocks.push(block),
             None if array.is_offline() => return Err(StoreError::Offline),
             None => return Err(report_lost(shared, volume, address, place)),
+        }
+        add(&shared.statistics.rebuilt_blocks, 1);
+    }
+    Ok(RunData::Slices(blocks))
+}
+
+async fn read_compressed(
+    shared: &Rc<Shared>,
+    volume: VolumeId,
+    first: BlockAddress,
+    frames: &Frames,
+) -> Result<RunData, StoreError> {
+    if let Some(data) = compressed::read(shared, frames).await {
+        return Ok(RunData::Buffer(data));
+    }
+    let mut blocks = Vec::with_capacity(frames.places.len());
+    for ((address, place), checksum) in
+        (first.0..).map(BlockAddress).zip(&frames.places).zip(&frames.checksums)
+    {
+        match compressed::repair(shared, *place, *checksum).await {
+            Some(block) => blocks.push(block),
+            None if shared.array.is_offline() => return Err(StoreError::Offline),
+            None => return Err(report_lost(shared, volume, address, *place)),
         }
         add(&shared.statistics.rebuilt_blocks, 1);
     }
@@ -283,7 +311,7 @@ pub(super) async fn read_verified(
 
 /// Pins the segment that a run is read from.
 fn pin<'a>(segments: &'a Segments, run: &Run) -> Option<SegmentPin<'a>> {
-    let Source::Rows { place, .. } = run.source else { return None };
+    let (place, _) = run.source.rows()?;
     (!mutant::is(Mutant::ReleaseUnderReaders)).then(|| segments.pin(place.segment()))
 }
 

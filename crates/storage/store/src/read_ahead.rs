@@ -21,7 +21,7 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
 use super::elevator::{self, Elevator};
 use super::read::{cached_rows, has_checksums, plan};
-use super::runs::{Run, Source, pieces};
+use super::runs::{Run, pieces};
 use super::shared::Shared;
 
 /// The readers, and what has been fetched for them.
@@ -101,8 +101,14 @@ impl ReadAhead {
         }
     }
 
-    /// What has been fetched with the row at `place`, and which of its rows are the first of `rows` from there.
-    fn claim(&self, place: Location, generation: u64, rows: u32) -> Option<(Data, Range<u32>)> {
+    /// What has been fetched with the row at `place`, and which of its rows are the first of `rows` from there. With
+    /// `keeps_last`, the last of them is still wanted afterwards.
+    fn claim(
+        &self,
+        place: Location,
+        generation: u64,
+        (rows, keeps_last): (u32, bool),
+    ) -> Option<(Data, Range<u32>)> {
         let mut all = self.fetched.borrow_mut();
         let covers = |(first, fetched): &(&Location, &mut Fetched)| {
             fetched.generation == generation && place.row() < first.row() + fetched.rows
@@ -111,8 +117,9 @@ impl ReadAhead {
         // Only those of different readers overlap.
         let (&first, fetched) = all.range_mut(column).rev().take(MAX_STREAMS).find(covers)?;
         let start = place.row() - first.row();
+        let kept = u32::from(keeps_last && start + rows <= fetched.rows);
         let (data, rows) = (fetched.data.clone(), start..fetched.rows.min(start + rows));
-        fetched.wanted = fetched.wanted.saturating_sub(rows.len() as u32);
+        fetched.wanted = fetched.wanted.saturating_sub(rows.len() as u32 - kept);
         if fetched.wanted == 0 {
             drop(all);
             self.remove(first);
@@ -228,12 +235,12 @@ async fn request(shared: Rc<Shared>, ((volume, at), began): (View, u64), blocks:
     let (array, count) = (&shared.array, blocks.end - blocks.start);
     let Ok(runs) = plan(&shared, volume, at, BlockAddress(blocks.start), count).await else { return };
     let rows = |run: &Run| {
-        let Source::Rows { place, .. } = run.source else { return None };
+        let (place, rows) = run.source.rows()?;
         let is_useful = array.tier_of(place.segment()) == Tier::Capacity
             && !array.lacks_column(place.slot(), place.segment())
             && !array.is_bypassed(place.slot())
             && !cached_rows(&shared, run).is_some_and(|rows| shared.cache.borrow_mut().has(rows));
-        is_useful.then_some((place, run.count))
+        is_useful.then_some((place, rows))
     };
     let ranges = Vec::from_iter(runs.iter().filter_map(rows));
     let (seeks, max_seeks) =
@@ -253,14 +260,23 @@ async fn request(shared: Rc<Shared>, ((volume, at), began): (View, u64), blocks:
 }
 
 /// The verified data of consecutive blocks, if they have been requested ahead.
-pub(super) async fn take(
+pub(super) async fn take(shared: &Shared, place: Location, checksums: &[Crc32]) -> Option<Vec<Bytes>> {
+    let (pieces, mut rest) = (take_rows(shared, (place, checksums.len() as u32), false).await?, checksums);
+    let are_good = pieces
+        .iter()
+        .all(|piece| rest.split_off(..piece.len() / BLOCK_SIZE).is_some_and(|own| has_checksums(piece, own)));
+    are_good.then_some(pieces)
+}
+
+/// Consecutive rows as read, if they have been requested ahead. `shares_last` tells that the next read needs the last one too.
+pub(super) async fn take_rows(
     shared: &Shared,
-    mut place: Location,
-    mut checksums: &[Crc32],
+    (mut place, mut left): (Location, u32),
+    shares_last: bool,
 ) -> Option<Vec<Bytes>> {
     let (generation, mut all) = (shared.segments.get(place.segment()).generation, Vec::new());
-    while !checksums.is_empty() {
-        let (mut data, rows) = shared.read_ahead.claim(place, generation, checksums.len() as u32)?;
+    while left > 0 {
+        let (mut data, rows) = shared.read_ahead.claim(place, generation, (left, shares_last))?;
         let data = loop {
             if shared.array.is_bypassed(place.slot()) {
                 return None;
@@ -269,10 +285,8 @@ pub(super) async fn take(
                 break data.ok()?.slice(rows.start as usize * BLOCK_SIZE..rows.end as usize * BLOCK_SIZE);
             }
         };
-        let own;
-        (own, checksums) = checksums.split_at(rows.len());
-        all.push(has_checksums(&data, own).then_some(data)?);
-        place = place.down(rows.len() as u32);
+        all.push(data);
+        (place, left) = (place.down(rows.len() as u32), left - rows.len() as u32);
     }
     Some(all)
 }

@@ -47,7 +47,19 @@ impl Store {
             };
             let content = Content::Moved { checksum };
             let entry = Entry { volume: owner, address, version: shown.version, content };
-            self.submit(vec![Item { entry, payload: Some(data.clone()), new_blocks: 0 }]).await?;
+            // A plain move does not apply to a compressed block, but does to a lost one.
+            let lost = Item {
+                entry: Entry { content: Content::Lost, ..entry.clone() },
+                payload: None,
+                new_blocks: 0,
+            };
+            let lost = place.filter(|place| place.is_packed()).map(|_| lost);
+            self.submit(
+                lost.into_iter()
+                    .chain([Item { entry, payload: Some(data.clone()), new_blocks: 0 }])
+                    .collect(),
+            )
+            .await?;
             let Some(place) = place.filter(|_| !mutant::is(Mutant::RestoredGivenUp)) else { return Ok(true) };
             // A cleaner that read the segment earlier will mark the block as lost after this move.
             while shared.segments.victims().contains(&place.segment()) {

@@ -103,7 +103,7 @@ fn is_due(restripe: &Restripe, segment: &Segment) -> bool {
 fn due_blocks(shared: &Shared) -> u64 {
     let segments = shared.segments.table();
     let due = segments.iter().filter(|(_, segment)| is_due(&shared.restripe, segment));
-    due.map(|(_, segment)| u64::from(segment.live_blocks)).sum()
+    due.map(|(index, _)| u64::from(segments.live_space(index))).sum()
 }
 
 async fn run(shared: Rc<Shared>) {

@@ -4,6 +4,7 @@ use gemel_array::Location;
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 
+use super::compression::read::Frames;
 use super::map::{MapEntry, MapExtent, MapValue};
 
 /// Consecutive blocks that one operation reads.
@@ -21,6 +22,26 @@ pub(super) enum Source {
         place: Location,
         checksums: Vec<Crc32>,
     },
+    Compressed(Frames),
+}
+
+impl Source {
+    /// The first of the rows that hold the blocks, and their number.
+    pub(super) fn rows(&self) -> Option<(Location, u32)> {
+        match self {
+            Self::Rows { place, checksums } => Some((*place, checksums.len() as u32)),
+            Self::Compressed(frames) => Some(frames.rows()),
+            Self::Zeros | Self::Lost => None,
+        }
+    }
+
+    /// The blocks' own checksums, if they have data.
+    pub(super) fn checksums(&self) -> &[Crc32] {
+        match self {
+            Self::Rows { checksums, .. } | Self::Compressed(Frames { checksums, .. }) => checksums,
+            Self::Zeros | Self::Lost => &[],
+        }
+    }
 }
 
 /// Collects the runs of a lookup in a volume, block by block.
@@ -76,9 +97,29 @@ impl Runs {
         }
     }
 
+    fn push_compressed(&mut self, block: BlockAddress, place: Location, checksum: Crc32) {
+        if let Some(Run { count, source: Source::Compressed(frames), .. }) = self.all.last_mut()
+            && (*count as usize) < MAX_COMPRESSED_RUN_BLOCKS
+            && frames.join(place, checksum)
+        {
+            return *count += 1;
+        }
+        self.all.push(Run {
+            first: block,
+            count: 1,
+            source: Source::Compressed(Frames::one(place, checksum)),
+        });
+    }
+
     /// Extends the last run with the blocks that continue it, and starts new runs for the rest.
     #[inline]
     fn push_rows(&mut self, block: BlockAddress, place: Location, all: &[Crc32]) {
+        if place.is_packed() {
+            let each = |(offset, checksum): (u32, &Crc32)| {
+                self.push_compressed(block.offset(offset.into()), place.down(offset), *checksum)
+            };
+            return (0..).zip(all).for_each(each);
+        }
         let mut done = 0;
         if let Some(Run { count, source: Source::Rows { place: first, checksums }, .. }) = self.all.last_mut()
             && place == first.down(*count)
@@ -133,6 +174,8 @@ pub(super) fn pieces(mut ranges: Vec<(Location, u32)>, is_on_hard_disks: bool) -
 
 /// Maximum blocks per disk read: 1 MiB.
 const MAX_RUN_BLOCKS: usize = 256;
+/// Other I/O waits while a run is decompressed, for about a millisecond.
+const MAX_COMPRESSED_RUN_BLOCKS: usize = 64;
 
 #[cfg(test)]
 mod tests {
@@ -159,7 +202,7 @@ mod tests {
         let summary = |runs: &Runs| -> Vec<_> {
             let rows = |run: &Run| match &run.source {
                 Source::Rows { place, checksums } => (run.first.0, run.count, place.row(), checksums.clone()),
-                Source::Zeros | Source::Lost => panic!("all is data"),
+                _ => panic!("all is plain data"),
             };
             runs.all.iter().map(rows).collect()
         };

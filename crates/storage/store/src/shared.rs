@@ -7,11 +7,14 @@
 //! | [`Segments`] | The segment table with its free lists, pins, the cleaner's victims, deferred segments and discards |
 //! | [`Checkpoints`] | The checkpoint lock, the start of replay and its cost |
 //! | [`Compaction`] | Requests for full compactions, and known damage to the map |
+//! | [`RangeMerges`] | Requests for merges of a large map's ranges |
+//! | [`MapRepair`] | The unreadable rows of the map, and their replacement |
+//! | [`Compressor`] | Which volumes are compressed, and requests for a sweep |
 //! | [`HoleRetention`] | The versions through which holes may be purged |
 //! | [`Sharing`] | The copies in flight, and the pruning of shared ranges |
 //! | [`Repair`] | The rebuild's progress and priority, and the damaged blocks |
 //! | [`ReadCache`] | Data that hosts have read |
-//! | [`Restripe`], [`Tiering`], [`ReadAhead`] | The state of these tasks |
+//! | [`Restripe`], [`Tiering`], [`ReadAhead`], [`Scans`] | The state of these tasks |
 //!
 //! The map and the volumes ([`Contents`]) are plain data that every part may read. All of this belongs to one thread,
 //! and no borrow is held across an await.
@@ -27,10 +30,14 @@ use gemel_base::signal::Signal;
 use super::cache::ReadCache;
 use super::changes::HoleRetention;
 use super::checkpoint::Checkpoints;
+use super::cleaner::Scans;
 use super::compaction::Compaction;
+use super::compression::Compressor;
 use super::contents::Contents;
 use super::log::Log;
+use super::map_repair::MapRepair;
 use super::options::StoreOptions;
+use super::range_merges::RangeMerges;
 use super::read_ahead::ReadAhead;
 use super::rebuild::Repair;
 use super::restripe::Restripe;
@@ -57,6 +64,10 @@ pub(super) struct Shared {
     pub(super) segments: Rc<Segments>,
     pub(super) checkpoints: Checkpoints,
     pub(super) compaction: Compaction,
+    pub(super) ranges: RangeMerges,
+    pub(super) map_repair: MapRepair,
+    pub(super) compressor: Compressor,
+    pub(super) scans: Scans,
     pub(super) holes: HoleRetention,
     pub(super) sharing: Sharing,
     pub(super) repair: Repair,
@@ -96,6 +107,10 @@ impl Shared {
             segments,
             checkpoints,
             compaction: Compaction::default(),
+            ranges: RangeMerges::default(),
+            map_repair: MapRepair::default(),
+            compressor: Compressor::default(),
+            scans: Scans::default(),
             sharing: Sharing::default(),
             repair: Repair::default(),
             restripe: Restripe::default(),
@@ -114,6 +129,7 @@ impl Shared {
     pub(super) fn stop(&self) {
         self.is_stopped.set(true);
         self.log.wake_tasks();
+        self.compressor.wake();
         self.progress.notify();
     }
 
@@ -126,6 +142,11 @@ impl Shared {
     /// Whether the map is an LSM tree on disk.
     pub(super) fn has_tree(&self) -> bool {
         self.contents.borrow().tree().is_some()
+    }
+
+    /// Whether the pool merges ranges of its map, and writes checkpoints of changes. Earlier releases cannot read either.
+    pub(super) fn is_large(&self) -> bool {
+        self.log.allows_dense_format() && self.space.shape().is_large()
     }
 
     /// The working disks of a tier.

@@ -93,13 +93,10 @@ async fn look_up(
     if is_rolled_back()? {
         return Ok(None);
     }
-    let is_damaged = runs.iter().any(|run| matches!(run.source, Source::Lost));
-    let segment = |run: &Run| match run.source {
-        Source::Rows { place, .. } => Some(place.segment()),
-        Source::Zeros | Source::Lost => None,
-    };
+    let is_shareable = !runs.iter().any(|run| matches!(run.source, Source::Lost | Source::Compressed(_)));
+    let segment = |run: &Run| Some(run.source.rows()?.0.segment());
     let segments = runs.iter().filter_map(segment).collect();
-    Ok((!is_damaged).then(|| SourceLookup { digest: digest(&runs), runs, segments, newest }))
+    Ok(is_shareable.then(|| SourceLookup { digest: digest(&runs), runs, segments, newest }))
 }
 
 /// Looks up blocks, and waits until their segments may be pinned. A lookup that exceeds the limit on pins must be the
@@ -136,7 +133,7 @@ fn digest(runs: &[Run]) -> Crc32 {
                 let bytes: Vec<[u8; 4]> = checksums.iter().map(|checksum| checksum.0.to_le_bytes()).collect();
                 hasher.update(bytes.as_flattened());
             }
-            Source::Zeros | Source::Lost => {
+            Source::Zeros | Source::Lost | Source::Compressed(_) => {
                 (0..run.count).for_each(|_| hasher.update(&zeros.0.to_le_bytes()));
             }
         }
@@ -164,7 +161,15 @@ pub(super) async fn find(
 ) -> Result<Option<Rc<PinnedBlocks>>, StoreError> {
     // This comes before the limit check: a sweep is needed most when there are too many ranges.
     sweep_if_many(shared);
-    if count == 0 || count > MAX_SHARED_BLOCKS || shared.segments.table().sharers().len() >= MAX_SHARERS {
+    // The other node may have compressed these blocks already.
+    let origins = shared.contents.borrow().ancestors(source).into_iter().map(|view| view.volume);
+    let may_be_compressed =
+        origins.chain([source]).any(|volume| shared.compressor.may_have_compressed(volume));
+    if may_be_compressed
+        || count == 0
+        || count > MAX_SHARED_BLOCKS
+        || shared.segments.table().sharers().len() >= MAX_SHARERS
+    {
         return Ok(None);
     }
     let limit = shared.space.shape().max_pinned_segments().min(2 + (count / MIN_IN_SEGMENT) as usize);
@@ -225,8 +230,8 @@ impl PinnedBlocks {
         for run in &self.runs {
             match &run.source {
                 Source::Rows { place, checksums } => record.put(*place, checksums, &mut all),
-                // A lookup that finds lost blocks is never shared.
-                Source::Zeros | Source::Lost => {
+                // A lookup that finds lost or compressed blocks is never shared.
+                Source::Zeros | Source::Lost | Source::Compressed(_) => {
                     record.finish(&mut all);
                     let count = u64::from(run.count);
                     let content = Content::Hole { count };

@@ -448,6 +448,10 @@ impl TableStorage for PoolTables {
         self.0.shared.borrow().upgrade().is_some_and(|shared| shared.log.allows_dense_format())
     }
 
+    fn merges_ranges(&self) -> bool {
+        self.0.shared.borrow().upgrade().is_some_and(|shared| shared.is_large())
+    }
+
     fn abandon(&self, table: TableId) {
         let Some(begun) = self.0.begun.borrow_mut().remove(&table) else { return };
         let Some(shared) = self.0.shared.borrow().upgrade() else { return };

@@ -16,6 +16,7 @@ use super::batch::Content;
 use super::compaction;
 use super::contents::{Contents, VolumeState};
 use super::map::{Lineage, Map, StoreMap, View};
+use super::map_repair;
 use super::snapshots::Rollback;
 use gemel_store_api::{
     BlockRun, BlockWrite, Changes, MAX_ANCESTORS, SnapshotEntry, SnapshotStore, StoreError, set_aside_of,
@@ -103,6 +104,18 @@ impl SnapshotStore for Store {
 
     fn takes_late_snapshots(&self, volume: VolumeId) -> bool {
         compaction::takes_late_snapshots(self.shared(), volume)
+    }
+
+    fn suspect_blocks(&self, volume: VolumeId) -> Vec<std::ops::Range<u64>> {
+        map_repair::suspect_blocks(self.shared(), volume)
+    }
+
+    async fn discard_damaged_map(&self, volume: VolumeId, blocks: Vec<std::ops::Range<u64>>) -> bool {
+        map_repair::discard(self, volume, blocks).await
+    }
+
+    async fn trust_map(&self, volume: VolumeId) -> Result<(), StoreError> {
+        map_repair::trust(self.shared(), volume).await
     }
 
     fn start_append_at(

@@ -25,6 +25,7 @@ mod detach;
 mod growth;
 mod hosts;
 mod identity;
+mod map_repair;
 mod member;
 mod mutants;
 
@@ -98,6 +99,10 @@ struct RunSettings {
     has_schedules: bool,
     /// All members start on an older release and are upgraded at random times.
     is_upgraded: bool,
+    /// The pools compress all volumes.
+    compresses: bool,
+    /// Pools with a map on disk behave as large ones.
+    is_large: bool,
     /// Maximum message latency, in microseconds.
     latency: u64,
     /// Maximum delay between the quorum thread and the data plane, in microseconds.
@@ -147,6 +152,8 @@ impl Cluster {
             has_window: !is_orderly && seed.is_multiple_of(3),
             has_schedules: !is_orderly && seed % 16 == 15,
             is_upgraded: !is_orderly && seed % 5 == 3,
+            compresses: seed & gemel_store_sim::COMPRESSED_SEEDS != 0,
+            is_large: seed & gemel_store_sim::LARGE_SEEDS != 0,
             latency: if is_orderly { 60 } else { [30, 100, 100, 500][random.index(4)] },
             handling: if is_orderly { 50 } else { [20, 200, 2000][random.index(3)] },
         };

@@ -213,6 +213,20 @@ impl Room {
         incarnation.claim_pool(&store, is_stale).await?;
         // Small, so that most reads still meet the disks' faults.
         store.set_cache_bytes(48 << 10);
+        let cluster = &incarnation.cluster;
+        if cluster.setting.is_large {
+            store.set_nominal_size(1 << 40);
+        }
+        if cluster.setting.compresses {
+            store.set_cold_age(Duration::from_millis(30));
+            // Clones have the numbers after those of the first volumes.
+            (0..32).for_each(|volume| {
+                store.set_compression(VolumeId(volume), gemel_store_api::outlook::Compression::On)
+            });
+        }
+        if store.compression().saved_bytes > 0 {
+            cluster.count_event("pools opened with savings");
+        }
         Ok(store)
     }
 }

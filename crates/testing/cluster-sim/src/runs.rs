@@ -24,7 +24,7 @@ use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_disk::{DiskErrorKind, Operation};
 use gemel_store_api::BlockStore;
-use gemel_store_sim::TREE_SEEDS;
+use gemel_store_sim::{COMPRESSED_SEEDS, LARGE_SEEDS, TREE_SEEDS};
 use gemel_testkit::fault::{Effect, Fault, Frequency};
 
 /// The time limit of a run.
@@ -84,6 +84,11 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
         inject_fault(&cluster, failing).await?;
         repair_some(&cluster)?;
     }
+    finish(cluster, hosts).await
+}
+
+/// Lets the cluster recover, stops the hosts, and checks everything.
+pub(super) async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
     cluster.trace(|| "heal".to_owned());
     heal(&cluster).await?;
     cluster.trace(|| "stop".to_owned());
@@ -486,6 +491,13 @@ const REQUIRED_COVERAGE: [&str; 58] = [
 #[test]
 fn random_runs_of_the_cluster_lose_nothing() {
     run_seeds("cluster", CI_SEEDS, &REQUIRED_COVERAGE, run);
+}
+
+#[test]
+fn random_runs_of_compressed_volumes_lose_nothing() {
+    // Every other pool with a map on disk behaves as a large one.
+    let run = |seed| run(seed | COMPRESSED_SEEDS | (seed % 2 * LARGE_SEEDS));
+    run_seeds("compressed", CI_SEEDS / 4, &["pools opened with savings"], run);
 }
 
 /// Runs the seeds that the environment selects, or else `ci_seeds` of them, on two threads.

@@ -26,6 +26,8 @@ pub(super) struct SharedState {
     pub(super) blocks: u64,
     /// The distance in the volume between consecutive blocks of the oracle.
     stride: u64,
+    /// Whether overwrites may need space, because the old blocks were compressed.
+    compresses: bool,
     pub(super) oracle: RefCell<Oracle>,
     /// The first failure.
     pub(super) problem: RefCell<Option<String>>,
@@ -53,7 +55,8 @@ pub(super) struct SharedState {
 }
 
 impl SharedState {
-    pub(super) fn new(theme: Theme, blocks: u64, stride: u64) -> Rc<Self> {
+    pub(super) fn new(plan: &crate::plan::Plan) -> Rc<Self> {
+        let crate::plan::Plan { theme, blocks, stride, compresses, .. } = *plan;
         let (oracle, problem, pending_blocks, starved, refusals, medium_errors, drops) = Default::default();
         let (snapshots, snapshot_drops, snapshot_reads, late_writes, clones, drops_refused) =
             Default::default();
@@ -63,6 +66,7 @@ impl SharedState {
             theme,
             blocks,
             stride,
+            compresses,
             oracle,
             problem,
             pending_blocks,
@@ -232,7 +236,7 @@ impl Client {
         }
         let write = BlockWrite::Shared { address: self.site.block_address(extent.address), blocks: shared };
         let _has_room = self.store.prepare(VolumeId(extent.volume), std::slice::from_ref(&write)).await;
-        let takes_no_space = self.site.oracle.borrow_mut().is_mapped(extent);
+        let takes_no_space = self.site.oracle.borrow_mut().is_mapped(extent) && !self.site.compresses;
         let sequence = self.site.oracle.borrow_mut().share(extent, tenant, from.address);
         let Some(sequence) = sequence else { return Ok(()) };
         let done = self.append(extent, sequence, vec![write]).await;
@@ -269,7 +273,7 @@ impl Client {
         let blank = |n| BlockWrite::Data { address: address(n), data: data.clone(), checksum };
         let blanks: Vec<BlockWrite> = (0..extent.count).map(blank).collect();
         let _prepared = self.store.prepare(VolumeId(extent.volume), &blanks).await;
-        let takes_no_space = self.site.oracle.borrow_mut().is_mapped(extent);
+        let takes_no_space = self.site.oracle.borrow_mut().is_mapped(extent) && !self.site.compresses;
         let sequence = self.site.oracle.borrow_mut().submit(extent, false);
         let block = |n: u64| {
             let mut data = AlignedBuf::zeroed(BLOCK_SIZE);

@@ -49,6 +49,7 @@ use gemel_store::map::MemoryMap;
 use gemel_store::root::Root;
 use gemel_store::segments::SegmentState;
 use gemel_store::{IdleThreshold, PoolError, RecoveryError, Store, StoreOptions};
+use gemel_store_api::outlook::Compression;
 use gemel_store_api::{BlockStore, StoreError};
 use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::medium::SimulatedMedium;
@@ -93,6 +94,11 @@ pub fn run_theme(seed: u64, theme: Theme) -> Result<Report, String> {
     if seed & DOUBLE_PARITY_SEEDS != 0 {
         plan::with_double_parity(&mut plan, &random);
     }
+    // Reading is how a pool compresses.
+    plan.compresses = seed & COMPRESSED_SEEDS != 0 && theme != Theme::WritesOnly;
+    plan.is_large = seed & LARGE_SEEDS != 0;
+    // A release without MACs cannot open their format.
+    plan.upgrades &= !plan.compresses && !plan.is_large;
     let pool = PoolUnderTest::new(plan, &random);
     let limit = executor_sleep(&executor, RUN_TIMEOUT);
     let result = executor.block_on(async {
@@ -144,7 +150,7 @@ impl PoolUnderTest {
             |n| if n < plan.disks - plan.fast_disks { plan.disk_bytes(plan.segments) } else { fast_bytes };
         let medium = |n| SimulatedMedium::new(&format!("disk{n}"), bytes(n), random.next());
         let media = (0..plan.disks).map(medium).collect();
-        let site = SharedState::new(plan.theme, plan.blocks, plan.stride);
+        let site = SharedState::new(&plan);
         let (report, phase) = (Cell::default(), Cell::new("formatting"));
         let (media, spare_disks) = (RefCell::new(media), SpareDisks::default());
         let (being_added, reached, is_double) = Default::default();
@@ -320,6 +326,14 @@ impl PoolUnderTest {
         let (store, recovery) = Store::open(array, world.clone(), options, sink).await?;
         // A release without MACs cannot open that format.
         store.allow_dense_format(!self.plan.upgrades);
+        if self.plan.is_large {
+            store.set_nominal_size(1 << 40);
+        }
+        if self.plan.compresses {
+            store.set_cold_age(Duration::from_millis(60));
+            // The temporary volumes have the next numbers.
+            (0..32).for_each(|volume| store.set_compression(VolumeId(volume), Compression::On));
+        }
         store.set_cache_bytes([0, 256 << 10, 64 << 20][incarnation as usize % 3]);
         self.note(|report| {
             report.kept_unproven += recovery.kept_unproven;
@@ -573,6 +587,7 @@ impl PoolUnderTest {
             report.writes += statistics.written_blocks.get();
             report.reads += statistics.read_blocks.get();
             report.crashes += 1;
+            report.saved_blocks += store.compression().saved_bytes / BLOCK_SIZE as u64;
             report.discards = self.media().iter().map(|medium| medium.counters().discards).sum();
             report.refused_for_space += self.site.refusals.take();
             report.medium_errors += self.site.medium_errors.take();
@@ -695,6 +710,10 @@ pub const ENCRYPTED_SEEDS: u64 = 1 << 33;
 pub const GROWING_SEEDS: u64 = 1 << 34;
 /// Seeds with this bit use double parity.
 pub const DOUBLE_PARITY_SEEDS: u64 = 1 << 35;
+/// Seeds with this bit compress their volumes.
+pub const COMPRESSED_SEEDS: u64 = 1 << 36;
+/// Seeds with this bit and [`TREE_SEEDS`] merge and write checkpoints as large pools do.
+pub const LARGE_SEEDS: u64 = 1 << 37;
 /// Virtual time after which a run counts as hanging.
 const RUN_TIMEOUT: Duration = Duration::from_secs(900);
 const LOG_KEY: LogKey = LogKey([0x5e; 16]);

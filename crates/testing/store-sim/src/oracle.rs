@@ -164,14 +164,22 @@ impl Oracle {
         }
     }
 
-    /// Fills a block so that every sector holds the volume, address, sequence number and its own position.
+    /// Fills a block so that every sector holds the volume, address, sequence number and its own position. Between none and
+    /// all of the sectors are incompressible.
     pub(super) fn stamp(data: &mut [u8], volume: u32, address: u64, sequence: u64) {
         for (sector, bytes) in data.chunks_mut(512).enumerate() {
             let fields = [STAMP, u64::from(volume), address, sequence, sector as u64];
             for (field, value) in fields.into_iter().enumerate() {
                 bytes[field * 8..field * 8 + 8].copy_from_slice(&value.to_le_bytes());
             }
-            bytes[40..].fill((sequence % 251) as u8);
+            let noise =
+                (sequence << 32 ^ address << 8 ^ sector as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+            let is_noise = (sector as u64) < (sequence + address) % 9;
+            let step =
+                |word: &u64| Some(if is_noise { (word ^ word >> 29).wrapping_mul(noise) } else { *word });
+            for (bytes, word) in bytes[40..].chunks_mut(8).zip(std::iter::successors(Some(noise), step)) {
+                bytes.copy_from_slice(&word.to_le_bytes());
+            }
         }
     }
 

@@ -125,6 +125,10 @@ pub(super) struct Plan {
     pub(super) has_hard_disks: bool,
     /// The pool is formatted with double parity.
     pub(super) is_double: bool,
+    /// The volumes are compressed.
+    pub(super) compresses: bool,
+    /// The pool behaves as one of 1 TiB.
+    pub(super) is_large: bool,
     /// Expansions may add the second parity.
     pub(super) converts: bool,
     /// One more disk that gets faults, as soon as all data has double parity.
@@ -204,6 +208,8 @@ impl Plan {
             has_hard_disks: false,
             later_tree: None,
             is_double: false,
+            compresses: false,
+            is_large: false,
             converts: false,
             extra_victim: None,
         }

@@ -63,6 +63,7 @@ pub struct Report {
     pub promoted_blocks: u64,
     pub demoted_blocks: u64,
     pub lost_fast_tiers: u64,
+    pub saved_blocks: u64,
     pub trace_hash: u64,
 }
 

@@ -8,7 +8,7 @@ use gemel_array::{SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_store::Store;
-use gemel_store::batch::BatchHeader;
+use gemel_store::batch::{BatchHeader, Content};
 use gemel_store::segments::{Segment, SegmentState};
 
 impl PoolUnderTest {
@@ -81,7 +81,8 @@ impl PoolUnderTest {
                 if Crc32::of(&block(place.slot(), place.row())) != checksum {
                     return Err(format!("scrub of {index:?}: {entry:?} does not match its checksum"));
                 }
-                blocks += 1;
+                // A page holds up to eight compressed blocks.
+                blocks += if matches!(entry.content, Content::Page { .. }) { 8 } else { 1 };
             }
         }
         if blocks + store.most_shared_blocks(index) < segment.live_blocks {

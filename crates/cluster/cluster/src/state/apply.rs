@@ -143,6 +143,7 @@ impl ControlState {
             Command::SetRebalance { is_on } => {
                 Ok(Outcome::of(std::mem::replace(&mut self.is_rebalancing, is_on) != is_on))
             }
+            Command::SetCompression { volume, is_on } => self.set_compression(volume.as_ref(), is_on),
             Command::Batch(commands) => self.apply_batch(incarnation, commands),
         }
     }

@@ -118,6 +118,8 @@ impl ControlState {
         {
             record.in_sync = of.in_sync;
             record.origin = Some(origin);
+            let is_inherited = self.is_compressed(of.id);
+            self.compression.volumes.extend(is_inherited.then_some((id, true)));
         }
         Ok(outcome)
     }

@@ -553,6 +553,14 @@ pub enum Command {
         /// True to rebalance.
         is_on: bool,
     },
+    /// Turns compression on or off. Idempotent. Since format 21.
+    #[doc(hidden)]
+    SetCompression {
+        /// The volume; `None` sets the default for new ones.
+        volume: Option<VolumeName>,
+        /// True to compress.
+        is_on: bool,
+    },
     /// Applies all of these commands or none. They must be ones that the quorum does not examine: no epoch, format or batch.
     /// Since format 21.
     #[doc(hidden)]

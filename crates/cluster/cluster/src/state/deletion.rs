@@ -161,6 +161,7 @@ impl ControlState {
         let Some(record) = self.volumes.remove(&id) else { return };
         self.replications.remove(&id);
         self.retire_luns(id, None);
+        self.compression.volumes.remove(&id);
         self.detach_policies(id);
         self.deferred.purged.remove(&id);
         self.deferred.snapshots.remove(&id);

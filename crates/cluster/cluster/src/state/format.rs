@@ -107,6 +107,7 @@ impl Command {
             | Self::SetSecondFactor { .. }
             | Self::UseCode { .. }
             | Self::SetRebalance { .. }
+            | Self::SetCompression { .. }
             | Self::Batch(_)
             | Self::AllowInitiator { initiator: AllowedInitiator::Host(_), .. }
             | Self::AllowReading { initiator: AllowedInitiator::Host(_), .. }

@@ -13,6 +13,7 @@ pub mod alert;
 mod apply;
 pub mod clone;
 mod command;
+mod compression;
 pub mod deferred;
 pub mod deletion;
 pub mod detach;
@@ -143,6 +144,9 @@ pub struct ControlState {
     /// Volumes that were blank when a host began to format them, and that nothing else can have written since. Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     formatting: BTreeSet<VolumeId>,
+    /// Since format 21.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    compression: compression::Compression,
 }
 
 impl ControlState {
@@ -180,6 +184,7 @@ impl ControlState {
             is_rebalancing: false,
             displacements: 0,
             formatting: BTreeSet::new(),
+            compression: compression::Compression::default(),
         }
     }
 

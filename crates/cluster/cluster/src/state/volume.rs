@@ -270,6 +270,7 @@ impl ControlState {
         }
         self.choose_target(&mut record);
         let id = record.id;
+        self.compression.volumes.extend(self.compression.is_default.then_some((id, true)));
         self.volumes.insert(id, Arc::new(record));
         Outcome::VolumeCreated { id }
     }

@@ -24,6 +24,15 @@ pub enum PoolVerb {
         #[arg(long)]
         node: Option<String>,
     },
+    /// Compress the data of compressed volumes now, instead of when it is cold. In a pair, each node compresses its own copy.
+    Compress {
+        /// Wait until it is done, and show the progress.
+        #[arg(long)]
+        wait: bool,
+        /// Node name (default: all nodes).
+        #[arg(long)]
+        node: Option<String>,
+    },
     /// Set the share of disk time that a rebuild or a restripe may use.
     RebuildPriority {
         /// Rebuild priority.

@@ -30,6 +30,9 @@ pub enum VolumeVerb {
         /// Tier policy, for pools that have a fast tier (default: auto).
         #[arg(long, ignore_case = true)]
         tier: Option<Tier>,
+        /// Whether its cold data is compressed (default: as `gemel cluster set --compress` says).
+        #[arg(long, ignore_case = true, value_parser = ["on", "off"])]
+        compress: Option<String>,
         /// A description, on one line.
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
@@ -117,7 +120,7 @@ pub enum VolumeVerb {
         #[arg(long)]
         shrink: bool,
     },
-    /// Set a volume's description, labels, limits, quota and tier policy.
+    /// Set a volume's description, labels, limits, quota, tier policy and compression.
     #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
     Set {
         #[arg(value_name = "NAME", required = true, help = HELP)]
@@ -137,6 +140,9 @@ pub enum VolumeVerb {
         /// Tier policy, for pools that have a fast tier.
         #[arg(long, group = "what", ignore_case = true)]
         tier: Option<Tier>,
+        /// Whether cold data is compressed. Overwriting compressed data needs new space in the pool.
+        #[arg(long, group = "what", ignore_case = true, value_parser = ["on", "off"])]
+        compress: Option<String>,
         /// A description, on one line; '' removes it.
         #[arg(long, group = "what", value_name = "TEXT")]
         description: Option<String>,

@@ -80,6 +80,9 @@ pub enum ClusterVerb {
         /// Whether volumes are spread over both nodes again, by load, a minute after a node is back and in sync.
         #[arg(long, value_parser = ["on", "off"])]
         rebalance: Option<String>,
+        /// Whether new volumes are compressed. Existing ones keep their setting.
+        #[arg(long, ignore_case = true, value_parser = ["on", "off"])]
+        compress: Option<String>,
     },
     /// Upgrade the witness and the nodes one by one, while hosts keep working.
     ///
@@ -132,6 +135,9 @@ pub struct InitArguments {
     /// Create a single node without mirroring. It cannot be converted to a pair later.
     #[arg(long, conflicts_with_all = ["address", "peer", "witness", "room"])]
     pub single: bool,
+    /// Compress the cold data of new volumes, unless they are created with `--compress off`.
+    #[arg(long)]
+    pub compress: bool,
     /// Disks, addresses and paths of this machine.
     #[command(flatten)]
     pub local: LocalArguments,

@@ -67,6 +67,9 @@ pub fn run(arguments: &InitArguments) -> Result<Created, CliError> {
     let Some((own, peers)) = check_peers(arguments)? else {
         let setting_up = places.begin(false)?;
         let made = Created::new(&places, cluster, name);
+        if arguments.compress {
+            found_compressed_single(&places, cluster, name)?;
+        }
         setting_up.finish(&configuration(&places, &arguments.local, (name, cluster), None)?)?;
         return Ok(made);
     };
@@ -76,11 +79,34 @@ pub fn run(arguments: &InitArguments) -> Result<Created, CliError> {
     let create = Command::CreateCluster { name: cluster.clone(), uuid, created_unix_ms: unix_ms() };
     let rooms = arguments.room.iter().cloned();
     let rooms = rooms.map(|RoomArgument { member, room }| Command::SetRoom { member, room: Some(room) });
-    let state =
-        ControlState::founded([create, Command::SetRebalance { is_on: true }].into_iter().chain(rooms))
-            .map_err(|error| local(&error))?;
+    let state = ControlState::founded(
+        [create, Command::SetRebalance { is_on: true }]
+            .into_iter()
+            .chain(rooms)
+            .chain(arguments.compress.then_some(COMPRESS)),
+    )
+    .map_err(|error| local(&error))?;
     found(&places, &arguments.local, InitialCluster { cluster, uuid, authority, state, own, peers })
 }
+
+/// Saves the control state of a single node, which otherwise creates it at its first start.
+fn found_compressed_single(
+    places: &MemberPaths,
+    cluster: &ClusterName,
+    name: &NodeName,
+) -> Result<(), CliError> {
+    let create = Command::CreateCluster {
+        name: cluster.clone(),
+        uuid: ClusterUuid(random()?),
+        created_unix_ms: unix_ms(),
+    };
+    let state = ControlState::founded([create, Command::AddNode { name: name.clone() }, COMPRESS])
+        .map_err(|error| local(&error))?;
+    let records = gemel_node::state_directory::StateDirectory::open(&places.state_dir);
+    records.and_then(|records| records.save_control(&state.encode())).map_err(|error| local(&error))
+}
+
+const COMPRESS: Command = Command::SetCompression { volume: None, is_on: true };
 
 /// The initial contents of a cluster.
 pub struct InitialCluster<'a> {

@@ -221,6 +221,7 @@ impl DemoDirectory {
             witness,
             room: Vec::new(),
             single: nodes == 1,
+            compress: false,
             local: self.local_arguments(first, ports)?,
         })
     }

@@ -59,7 +59,7 @@ impl DataPlane {
         let deleted: BTreeSet<VolumeId> =
             self.core.look(|state| state.disposable_volumes().map(|record| record.id).collect());
         let hidden = report.volumes.extract_if(.., |volume| deleted.contains(&volume.id));
-        report.pool.deleted_bytes = hidden.map(|volume| volume.used_bytes + volume.snapshot_bytes).sum();
+        report.pool.deleted_bytes = hidden.map(|volume| self.outlook().stored_bytes(&volume)).sum();
         report.pool.used_bytes = report.pool.used_bytes.saturating_sub(report.pool.deleted_bytes);
     }
 
@@ -80,10 +80,10 @@ impl DataPlane {
     /// Asks the data plane for its current report, in which deleted volumes do not count.
     pub(crate) async fn report(&self) -> Result<Box<EngineReport>, Refusal> {
         let mut report = self.ask(Request::Report).await?;
-        self.hide_deleted(&mut report);
-        *self.pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = report.pool.clone();
         let outlook = Arc::new(self.ask_outlook().await?);
         *self.outlook.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = outlook;
+        self.hide_deleted(&mut report);
+        *self.pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = report.pool.clone();
         Ok(report)
     }
 
@@ -137,8 +137,13 @@ impl DataPlane {
         self.ask(|reply| Request::Internal(InternalRequest::Outlook(reply))).await
     }
 
+    /// Starts the resync that repairs this node's map of a volume. Returns whether it did.
+    pub(crate) async fn repair_map(&self, volume: VolumeId) -> bool {
+        self.ask(|reply| Request::Internal(InternalRequest::RepairMap(volume, reply))).await.unwrap_or(false)
+    }
+
     /// The outlook that came with the last report.
-    pub(super) fn outlook(&self) -> Arc<PoolOutlook> {
+    pub(crate) fn outlook(&self) -> Arc<PoolOutlook> {
         self.outlook.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
 

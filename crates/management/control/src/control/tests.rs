@@ -146,9 +146,9 @@ fn on_a_node(test: impl AsyncFnOnce(&Control)) -> Vec<TierPolicy> {
                     policies.extend(state.volumes().map(|record| TierPolicy::from(record.tier)));
                     drop(reply.send(Ok(())));
                 }
-                Request::ExpandPool(_, reply) => {
+                Request::Internal(InternalRequest::Expand(.., reply)) => {
                     let plan = ExpansionPlan { capacity_bytes: (1000, 2000), ..ExpansionPlan::default() };
-                    drop(reply.send(Ok(plan)));
+                    drop(reply.send(Ok((plan, (1, 1)))));
                 }
                 _ => {}
             }

@@ -96,7 +96,8 @@ impl Call for messages::ChangeSettingsRequest {
             .map(|is_on| format!(" --resync-reserve {}", if is_on { "on" } else { "off" }));
         let rebalance =
             self.rebalance.map(|is_on| format!(" --rebalance {}", if is_on { "on" } else { "off" }));
-        let settings = [limit, warning, error, reserve, rebalance].map(Option::unwrap_or_default);
+        let compress = self.compress.map(|is_on| format!(" --compress {}", if is_on { "on" } else { "off" }));
+        let settings = [limit, warning, error, reserve, rebalance, compress].map(Option::unwrap_or_default);
         audited(format!("cluster set{}", settings.concat()))
     }
 

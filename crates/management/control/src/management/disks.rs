@@ -95,6 +95,25 @@ impl Call for messages::SetRebuildPriorityRequest {
     }
 }
 
+impl Call for messages::CompressPoolRequest {
+    const ROUTES: &[Route] = &[post("/pool/compress")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("pool compress{}", on(&self.node)))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Pool> {
+        match service.named(&request, &request.get_ref().node).await? {
+            Some(mut other) => other.compress_pool(forwarded(request.into_inner())).await,
+            None => answer(service.control.disks.compress().await),
+        }
+    }
+}
+
 impl Call for messages::ControlScrubRequest {
     const ROUTES: &[Route] = &[post("/pool/scrub")];
 

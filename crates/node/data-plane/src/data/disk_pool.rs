@@ -43,6 +43,7 @@ use gemel_node::engine::{ExpandRequest, ExpansionPlan, PerformanceReport, PoolRe
 use gemel_node::event_log::EventReporter;
 use gemel_node::internal_requests::PoolOutlook;
 use gemel_store::{IdleThreshold, Store, StoreOptions};
+use gemel_store_api::outlook::Compression;
 use gemel_store_api::pool::TierPolicy;
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 use gemel_store_api::{SnapshotSummary, StoreError};
@@ -502,6 +503,18 @@ impl Pool for DiskPool {
 
     fn outlook(&self) -> PoolOutlook {
         self.pool_outlook()
+    }
+
+    fn set_compression(&self, volume: VolumeId, compression: Compression) {
+        self.store.set_compression(volume, compression);
+    }
+
+    fn begin_compressing(&self) {
+        self.store.begin_compressing();
+    }
+
+    fn saved_bytes(&self, volume: VolumeId) -> u64 {
+        self.store.volume_saved_bytes(volume)
     }
 
     fn rooms(&self, volume: VolumeId) -> SpaceLimits {

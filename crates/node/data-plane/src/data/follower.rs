@@ -1,4 +1,4 @@
-//! Applies the control state to the volumes of this node, local or mirrored: names, limits, quotas, tier policies, labels,
+//! Applies the control state to the volumes of this node, local or mirrored: names, limits, quotas, tier policies, compression, labels,
 //! access, and which volumes are deleted. A new setting of a volume is applied here and nowhere else.
 //!
 //! In a pair the states come from the quorum. The control thread also passes the state after a command, to know that the
@@ -27,6 +27,7 @@ use gemel_node::engine::EngineError;
 use gemel_node::internal_requests::ChapSource;
 use gemel_node::volume_spec::volume_spec;
 use gemel_store_api::SnapshotStore;
+use gemel_store_api::outlook::Compression;
 use gemel_volume::Volume;
 
 /// Follows the control state.
@@ -77,6 +78,7 @@ impl<P: Pool> Follower<P> {
         }
         let deleted = state.disposable_volumes().map(|record| record.id);
         self.volumes.pool().set_deleted(deleted.chain(state.tombstones().map(|(id, _)| id)).collect());
+        self.follow_compression(&state);
         for id in changed.iter().filter(|id| state.volume_by_id(**id).is_none()) {
             self.applied.borrow_mut().remove(id);
             self.pending_labels.borrow_mut().remove(id);
@@ -94,6 +96,17 @@ impl<P: Pool> Follower<P> {
             let (follower, pending) =
                 (self.clone(), Vec::from_iter(self.pending_labels.borrow().keys().copied()));
             tokio::task::spawn_local(async move { follower.store_labels(&pending).await });
+        }
+    }
+
+    fn follow_compression(&self, state: &ControlState) {
+        let (before, now, pool) = (self.newest.borrow(), state.compressed_volumes(), self.volumes.pool());
+        let before = before.as_deref().map(ControlState::compressed_volumes);
+        if before != Some(now) {
+            before.into_iter().flatten().for_each(|(id, _)| pool.set_compression(*id, Compression::Never));
+            for (id, is_on) in now {
+                pool.set_compression(*id, if *is_on { Compression::On } else { Compression::Formerly });
+            }
         }
     }
 

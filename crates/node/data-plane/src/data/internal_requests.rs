@@ -7,6 +7,7 @@ use futures::FutureExt;
 
 use super::pool::Pool;
 use super::{DataThread, answer};
+use gemel_message::message;
 use gemel_node::internal_requests::InternalRequest;
 
 impl<P: Pool> DataThread<P> {
@@ -65,6 +66,26 @@ impl<P: Pool> DataThread<P> {
                 let pool = self.pool.clone();
                 self.spawn_request(reply, async move { Ok(pool.recount().await?) });
             }
+            InternalRequest::Compress(reply) => {
+                self.pool.begin_compressing();
+                answer(reply, Ok(()));
+            }
+            InternalRequest::RepairMap(id, reply) => {
+                let Some(mirrored) = self.mirrored.clone() else { return answer(reply, Ok(false)) };
+                let is_leaving =
+                    mirrored.node().hand_over(id, &String::from(message!("handover-for-map-repair")));
+                // Failback would return the volume before the next request.
+                let started = async move {
+                    while !mirrored.node().resync_damaged_map(id) {
+                        tokio::time::sleep(HANDOVER_POLL).await;
+                    }
+                };
+                let timeout = if is_leaving { HANDOVER_TIMEOUT } else { Duration::ZERO };
+                self.spawn_request(
+                    reply,
+                    tokio::time::timeout(timeout, started).map(|started| Ok(started.is_ok())),
+                );
+            }
             InternalRequest::PollStarved(id, reply) => {
                 answer(reply, self.device(id).map(|volume| volume.poll_starved()))
             }
@@ -73,3 +94,5 @@ impl<P: Pool> DataThread<P> {
 }
 
 const USABLE_POLL: Duration = Duration::from_millis(1);
+const HANDOVER_POLL: Duration = Duration::from_millis(50);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -99,6 +99,21 @@ impl PoolShape {
     }
 }
 
+/// Refuses a pool beyond the size for which its memory and its restart time hold.
+pub(super) fn check_size(geometry: &gemel_array::Geometry, data_disks: usize) -> Result<(), Message> {
+    const MAX_BYTES: u64 = 512 << 40;
+    const MAX_SEGMENTS: u32 = 1 << 25;
+    let blocks = u64::from(geometry.segment_count) * u64::from(geometry.rows) * data_disks.max(1) as u64;
+    let (bytes, show) = (blocks.saturating_mul(BLOCK_SIZE as u64), gemel_rpc::size::show);
+    match geometry.segment_count {
+        _ if bytes > MAX_BYTES => {
+            Err(message!("pool-too-large", size = show(bytes), limit = show(MAX_BYTES)))
+        }
+        0..=MAX_SEGMENTS => Ok(()),
+        _ => Err(message!("pool-segments-too-small", limit = MAX_SEGMENTS)),
+    }
+}
+
 /// Creates a new, empty pool on disks from `Encryption::open_new`: those of the capacity tier, and those of the fast one.
 pub(super) async fn make_pool(
     (capacity, fast): (&Disks, &Disks),
@@ -114,6 +129,14 @@ pub(super) async fn make_pool(
     options.segment_bytes =
         shape.max_segment_bytes.filter(|bytes| *bytes < u64::from(rows) * BLOCK_SIZE as u64);
     Array::plan_tiers(capacity, fast, &options).map_err(|error| error.to_message())?;
+    // A pool that an earlier release has formatted can be recreated at any size.
+    if shape.max_segment_bytes.is_none() {
+        let parity = 1 + usize::from(shape.has_double_parity[0]);
+        check_size(
+            &Array::plan(capacity, &options).map_err(|error| error.to_message())?,
+            capacity.len().saturating_sub(parity),
+        )?;
+    }
     let disks = &[capacity, fast].concat();
     if force {
         disks.iter().try_for_each(|disk| wipe_signatures(&disk.properties().path))?;

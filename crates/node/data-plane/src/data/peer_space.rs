@@ -66,7 +66,8 @@ fn unmirrored_usage(pool: &impl Pool, state: &ControlState, own: &NodeName) -> U
         |record: &VolumeRecord| !record.is_deleted() || state.descendant_in_use(record.id).is_some();
     let local =
         state.volumes_of(VolumeKind::Local).filter(|record| record.primary == *own && is_in_use(record));
-    let local_bytes = local.map(|record| pool.used_bytes(record.id) + pool.snapshot_bytes(record.id)).sum();
+    let stored = |id| (pool.used_bytes(id) + pool.snapshot_bytes(id)).saturating_sub(pool.saved_bytes(id));
+    let local_bytes = local.map(|record| stored(record.id)).sum();
     UnmirroredUsage { local_bytes, deleted_bytes: pool.deleted_bytes() }
 }
 

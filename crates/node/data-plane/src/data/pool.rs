@@ -11,6 +11,7 @@ use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::{DiskChange, ExpandRequest, ExpansionPlan, PerformanceReport, PoolReport};
 use gemel_node::internal_requests::PoolOutlook;
+use gemel_store_api::outlook::Compression;
 use gemel_store_api::pool::TierPolicy;
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 use gemel_store_api::{ChangeLog, SnapshotStore, SnapshotSummary};
@@ -115,6 +116,17 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     fn set_space_rule(&self, volume: VolumeId, rule: SpaceRule);
     /// Sets the tier on which a volume's data is kept. The policy is not stored: it is set whenever the volume is opened.
     fn set_tier_policy(&self, _volume: VolumeId, _policy: TierPolicy) {}
+    /// Sets whether a volume's cold blocks are compressed. The setting is not stored.
+    #[doc(hidden)]
+    fn set_compression(&self, _volume: VolumeId, _compression: Compression) {}
+    /// Starts to compress all blocks that wait for it.
+    #[doc(hidden)]
+    fn begin_compressing(&self) {}
+    /// The space that compression has freed of a volume and its snapshots.
+    #[doc(hidden)]
+    fn saved_bytes(&self, _volume: VolumeId) -> u64 {
+        0
+    }
     /// Sets whether space limits are enforced for a volume. They are while this node serves it.
     fn bind_space(&self, volume: VolumeId, is_bound: bool);
     /// Sets whether a volume is in sync on the other node, whose pool then also limits its space.

@@ -67,8 +67,8 @@ impl Drop for Server {
     }
 }
 
+/// A `kill` command would hang: it closes its copies of the open files, and that waits for the stopped server.
 fn signal(process: u32, number: i32) {
-    assert!(
-        Command::new("kill").arg(format!("-{number}")).arg(process.to_string()).status().unwrap().success()
-    );
+    // SAFETY: the call takes no pointers.
+    assert_eq!(unsafe { libc::kill(process.cast_signed(), number) }, 0);
 }

@@ -12,7 +12,7 @@ use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::VolumeId;
 
 use super::super::bits::{self, BitWriter};
-use super::record::{Key, Row};
+use super::record::{Key, Row, after};
 
 /// Finds the data blocks of a table that have rows for a volume's block.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -107,6 +107,22 @@ impl Index {
     /// The data blocks that would hold the rows for a key. Later blocks hold greater keys.
     pub(super) fn blocks_of(&self, key: Key) -> Range<u32> {
         self.search(key).0
+    }
+
+    /// The number of data blocks that begin before a key.
+    pub(super) fn blocks_before(&self, key: Key) -> u32 {
+        match key {
+            (VolumeId(0), 0) => 0,
+            (volume, 0) => self.blocks_of((VolumeId(volume.0 - 1), u64::MAX)).end,
+            (volume, address) => self.blocks_of((volume, address - 1)).end,
+        }
+    }
+
+    /// The keys whose lookups may need a data block. Without an end, they reach to the end of the table.
+    pub(super) fn keys_of(&self, block: u32) -> (Key, Option<Key>) {
+        let candidates =
+            (block + 1..self.count).map(|later| self.fence(later)).flat_map(|key| [key, after(key)]);
+        (self.fence(block), { candidates }.find(|key| self.blocks_of(*key).start > block))
     }
 
     /// The data blocks that may have rows for any of these addresses.

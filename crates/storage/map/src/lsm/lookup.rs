@@ -16,7 +16,7 @@ use super::super::{Lineage, MapEntry, MapExtent, View};
 use super::cache::{Cache, Pins, Unreadable};
 use super::collector::{Collector, Wanted};
 use super::index::Index;
-use super::record::{Key, LogRecord, Resolved, Row, resolve, shown_at};
+use super::record::{END_OF_KEYS, Key, LogRecord, Resolved, Row, resolve, shown_at};
 use super::storage::{TableId, TableStorage};
 use super::sweep::{Blocks, Group, Missing, Source, Sweep};
 use super::table::Table;
@@ -198,7 +198,11 @@ impl<S: TableStorage> Tree<S> {
                 && table.index.borrow().as_ref().is_some_and(lists_it)
         };
         let upper = state.runs.iter().filter(|run| run.level != BOTTOM);
-        is_in_memory || upper.flat_map(|run| run.tables_of(volume, &blocks).0).any(may_have_newer)
+        let mut is_newer = is_in_memory;
+        for run in upper {
+            run.for_tables_of(volume, &blocks, |table, _| is_newer = is_newer || may_have_newer(table));
+        }
+        is_newer
     }
 
     /// The version of the block's entry that follows `version`.
@@ -307,7 +311,7 @@ impl<S: TableStorage> Tree<S> {
         let lineage = Lineage::newest(volume);
         let limit = self.state.borrow().options.mixed_regions;
         let mark = |block: BlockAddress, shown: Option<(VolumeId, MapEntry)>| {
-            let entry = shown.map(|(_, entry)| entry).filter(|entry| entry.value.is_mapped());
+            let entry = shown.map(|(_, entry)| entry).filter(|entry| entry.value.is_whole_block());
             if let (Some(entry), Some(volume)) = (entry, self.state.borrow_mut().volumes.get_mut(&volume)) {
                 volume.space.mark(block.0, entry.version, limit);
             }
@@ -355,6 +359,10 @@ impl<S: TableStorage> Attempt<'_, S> {
                 .zip(all.iter().rposition(VisibleBlock::is_nothing));
             let Some((first, last)) = unknown else { break };
             let unknown = blocks.start + first as u64..blocks.start + last as u64 + 1;
+            for (suspect, through) in state.damage.suspect_among(volume, unknown.clone()) {
+                let open = suspect.filter(|address| all[(address - blocks.start) as usize].is_nothing());
+                { open }.try_for_each(|address| self.require_newer(state, (volume, address), at, through))?;
+            }
             let extents = self.gather(state, volume, unknown, Wanted::ShownAt(at), |address, kept| {
                 if let Some(shown) = shown_at(kept, at).filter(|shown| Some(shown.version) > floor) {
                     all[(address - blocks.start) as usize].or_entry(volume, shown.entry());
@@ -373,6 +381,23 @@ impl<S: TableStorage> Attempt<'_, S> {
             }
         }
         Ok(all)
+    }
+
+    /// Fails unless the view at `at` shows an entry after `through`, which no lost row can have hidden.
+    fn require_newer(
+        &self,
+        state: &State,
+        (volume, address): Key,
+        at: Version,
+        through: Version,
+    ) -> Result<(), Stop> {
+        let mut is_newer = false;
+        self.gather(state, volume, address..address + 1, Wanted::ShownAt(at), |_, kept| {
+            is_newer = shown_at(kept, at).is_some_and(|shown| shown.version > through);
+        })?;
+        is_newer
+            .then_some(())
+            .ok_or(Stop::Failed(StoreError::Medium { volume, address: BlockAddress(address) }))
     }
 
     /// The fallback if part of the map is unreadable: looks up block by block, up to the first one that needs that
@@ -416,15 +441,14 @@ impl<S: TableStorage> Attempt<'_, S> {
             collector.next_source();
         }
         for run in state.runs.iter().rev() {
-            let (tables, here) = run.tables_of(volume, &blocks);
-            for table in tables {
-                let Some(summary) = table.meta.summary(volume) else { continue };
+            run.for_tables_of(volume, &blocks, |table, here| {
+                let Some(summary) = table.meta.summary(volume) else { return };
                 let open = collector.open_to(summary.greatest);
-                let open = open.start.max(here.start)..open.end;
+                let open = open.start.max(here.start)..open.end.min(here.end);
                 if !open.is_empty() {
                     missing.extend(self.rows_in(table, volume, &open, |row| collector.take(&row, &open)));
                 }
-            }
+            });
             collector.next_source();
             if wanted == Wanted::ShownAt(Version::GREATEST)
                 && blocks.end == blocks.start + 1
@@ -492,8 +516,8 @@ impl<S: TableStorage> Attempt<'_, S> {
         let mut sources = Vec::new();
         for run in &state.runs {
             let start = run.from.max(from);
-            let passed = run.tables.partition_point(|table| table.meta.last < start);
-            let here: Vec<Rc<Table>> = run.tables[passed..]
+            let passed = run.tables().partition_point(|table| table.meta.last < start);
+            let here: Vec<Rc<Table>> = run.tables()[passed..]
                 .iter()
                 .take_while(|table| table.meta.first < until)
                 .filter(|table| is_wanted(table))
@@ -503,7 +527,10 @@ impl<S: TableStorage> Attempt<'_, S> {
             if let Some(behind) = here.get(TABLES_PER_RUN) {
                 until = until.min(behind.meta.first);
             }
-            sources.push(Source::of_run(here, start));
+            if let Some(behind) = run.parts(start..END_OF_KEYS).nth(PARTS_PER_RUN) {
+                until = until.min(behind.start);
+            }
+            sources.push(Source::of_run(here, run.parts(start..END_OF_KEYS).take(PARTS_PER_RUN)));
         }
         for memtable in state.memtables().rev() {
             let (rows, end) = memtable.rows_from(from, memtable_rows);
@@ -526,7 +553,13 @@ impl<S: TableStorage> Attempt<'_, S> {
             return Ok((u64::MAX - address, None));
         };
         let (mut sweep, until) = self.sweep(state, from, ROWS_PER_QUERY, |_| true);
-        let until = behind(until, view.volume);
+        let mut until = behind(until, view.volume);
+        for (suspect, through) in state.damage.suspect_among(view.volume, address..u64::MAX) {
+            if suspect.start == address {
+                self.require_newer(state, from, view.at, through)?;
+            }
+            until = until.min(suspect.start.max(address + 1));
+        }
         let (mut group, mut found) = (Group::default(), Resolved::default());
         let (mut end, mut first) = (address, None);
         let mut goes_on = |shown: Option<bool>| *first.get_or_insert(shown) == shown;
@@ -689,6 +722,8 @@ fn key_of(missing: &Missing) -> (TableId, Option<u32>) {
 
 /// Maximum tables of a run that one call scans.
 const TABLES_PER_RUN: usize = 64;
+/// The same for the parts of a run between its gaps.
+const PARTS_PER_RUN: usize = 16;
 const ROWS_PER_MEMTABLE: usize = 1024;
 /// Rows that one allocation query scans and takes from each memtable. It is small because runs may be single blocks.
 const ROWS_PER_QUERY: usize = 64;

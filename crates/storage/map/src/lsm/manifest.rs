@@ -1,15 +1,20 @@
 //! The manifest: the records that a checkpoint stores for the LSM tree.
 //!
-//! It lists the volumes with their snapshots and known allocation, the runs with their tables, and the merges in
+//! It lists the volumes with their snapshots and known allocation, the runs with their tables and gaps, and the merges in
 //! progress with their positions. It does not include the memtables: replay starts at the log position where the oldest
 //! unflushed memtable began. Replay may repeat log records that are already in tables, which changes nothing.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use super::damage::SUSPECT_BYTES;
+use super::reclaimable::HINT_BYTES;
 use super::record::{History, Key};
+use super::run::Run;
 use super::table::{MAX_COUNT, Table, TableMeta};
-use super::tree::{Job, Run, State};
+use super::tree::{Job, State};
+use crate::mutant::{Mutant as OwnMutant, is as is_own};
+use crate::savings::UNITS_PER_BLOCK;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{Version, VolumeId};
@@ -43,6 +48,11 @@ pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
             bytes.put_u32(ALIVE);
         }
         records.push(bytes);
+        if known.savings > 0 {
+            records.push(
+                [&[TAG_TREE, SAVINGS][..], &volume.0.to_le_bytes(), &known.savings.to_le_bytes()].concat(),
+            );
+        }
         let (floor, full) = known.space.full_regions();
         for part in full.chunks(REGIONS_PER_RECORD) {
             let mut bytes = vec![TAG_TREE, SPACE];
@@ -63,13 +73,31 @@ pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
         bytes.put_u32(run.from.0.0);
         bytes.put_u64(run.from.1);
         records.push(bytes);
-        for table in run.tables.iter() {
+        for gap in run.gaps().iter().filter(|_| !is_own(OwnMutant::GapsLostInManifest)) {
+            let mut bytes = vec![TAG_TREE, GAP];
+            for (volume, address) in [gap.start, gap.end] {
+                bytes.put_u32(volume.0);
+                bytes.put_u64(address);
+            }
+            records.push(bytes);
+        }
+        for table in run.tables() {
             let mut bytes = vec![TAG_TREE, TABLE];
             table.meta.encode(&mut bytes);
             records.push(bytes);
         }
     }
+    let tagged = |tag: u8| move |bytes: Vec<u8>| [&[TAG_TREE, tag][..], &bytes].concat();
+    records.extend(state.hints.encode().map(tagged(HINT)).chain(state.damage.encode().map(tagged(SUSPECT))));
     records
+}
+
+/// An upper bound on the bytes of the records that only pool format 7 has, beyond those that [`History::saved_bytes`] includes.
+pub(super) fn extended_bytes(state: &State) -> u64 {
+    let gaps = state.runs.iter().map(|run| run.gaps().len()).sum::<usize>();
+    let others =
+        state.hints.len() * (2 + HINT_BYTES) + state.damage.suspect_volumes().count() * (2 + SUSPECT_BYTES);
+    (gaps * 26 + others) as u64
 }
 
 /// Loads a record after its tag. Returns whether it is valid.
@@ -82,7 +110,9 @@ pub(super) fn load(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, C
             let (level, number) = (reader.u8()?, reader.u64()?);
             let from: Key = (VolumeId(reader.u32()?), reader.u64()?);
             let from = if mutant::is(Mutant::MergePositionForgotten) { (VolumeId(0), 0) } else { from };
-            state.runs.push(Run { number, level, from, tables: Rc::default() });
+            let mut run = Run::new(number, level);
+            run.from = from;
+            state.runs.push(run);
             Ok(true)
         }
         TABLE => {
@@ -90,10 +120,21 @@ pub(super) fn load(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, C
             let table = Rc::new(Table::new(meta, None, state.retired.clone()));
             state.count_older(&table, true);
             let Some(run) = state.runs.last_mut() else { return Ok(false) };
-            let is_behind = run.tables.last().is_none_or(|last| last.meta.last < table.meta.first);
-            Rc::make_mut(&mut run.tables).push(table);
+            let is_behind = run.tables().last().is_none_or(|last| last.meta.last < table.meta.first);
+            run.append(vec![table]);
             Ok(is_behind)
         }
+        GAP => {
+            let gap = (VolumeId(reader.u32()?), reader.u64()?)..(VolumeId(reader.u32()?), reader.u64()?);
+            Ok(state.runs.last_mut().is_some_and(|run| run.load_gap(gap)))
+        }
+        SAVINGS => {
+            let (volume, savings) = (VolumeId(reader.u32()?), reader.u64()?);
+            let known = state.volumes.get_mut(&volume).filter(|_| savings <= MAX_COUNT * UNITS_PER_BLOCK);
+            Ok(known.map(|known| known.savings = savings).is_some())
+        }
+        HINT => state.hints.load(reader),
+        SUSPECT => state.damage.load(reader),
         _ => Ok(false),
     }
 }
@@ -174,6 +215,10 @@ const VOLUME: u8 = 2;
 const RUN: u8 = 3;
 const TABLE: u8 = 4;
 const SPACE: u8 = 5;
+const GAP: u8 = 6;
+const SAVINGS: u8 = 7;
+const HINT: u8 = 8;
+const SUSPECT: u8 = 9;
 /// Marks a snapshot as existing. Earlier releases also list deleted snapshots, with other values.
 const ALIVE: u32 = u32::MAX;
 const REGIONS_PER_RECORD: usize = 1024;

@@ -12,6 +12,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -20,12 +21,14 @@ use bytes::Bytes;
 use super::block::BlockBuilder;
 use super::cache::{Cache, Pins, Unreadable};
 use super::memtable::Memtable;
-use super::merger::{Limits, Merger, Need};
+use super::merger::{Kind, Limits, Merger, Need};
+use super::reclaimable::Hints;
 use super::record::{END_OF_KEYS, History, Key};
+use super::run::Run;
 use super::storage::{TableId, TableStorage};
 use super::sweep::{Missing, Source};
 use super::table::{Table, TableBuilder, TableMeta};
-use super::tree::{BOTTOM, Job, Run, State, TreeOptions};
+use super::tree::{BOTTOM, Job, State, TreeOptions};
 use gemel_array::Location;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -41,27 +44,52 @@ pub struct MergeStep {
 }
 
 /// The tables that were written for the keys before `until`.
-struct MergeOutput {
-    tables: Vec<Rc<Table>>,
-    until: Key,
-    lost: Vec<Location>,
+#[derive(Default)]
+pub(super) struct MergeOutput {
+    pub(super) tables: Vec<Rc<Table>>,
+    /// `None` at the end of the inputs.
+    pub(super) until: Option<Key>,
+    pub(super) lost: Vec<Location>,
     counted: BTreeMap<VolumeId, i64>,
-    written_blocks: u64,
+    savings: BTreeMap<VolumeId, i64>,
+    hints: Hints,
+    pub(super) written_blocks: u64,
     forgot_holes: bool,
 }
 
+impl MergeOutput {
+    /// Updates the volumes' counts for tables that replace others.
+    pub(super) fn account(&self, state: &mut State) {
+        for (volume, change) in &self.counted {
+            if let Some(volume) = state.volumes.get_mut(volume) {
+                volume.in_tables = volume.in_tables.saturating_add_signed(*change);
+            }
+        }
+        self.account_tables(state);
+    }
+
+    fn account_tables(&self, state: &mut State) {
+        self.tables.iter().for_each(|table| state.count_older(table, true));
+        for (volume, change) in &self.savings {
+            if let Some(volume) = state.volumes.get_mut(volume) {
+                volume.savings = volume.savings.saturating_add_signed(*change);
+            }
+        }
+    }
+}
+
 /// The inputs of a step, and the rules for what it may drop.
-struct Rules<'a, F> {
+pub(super) struct Rules<'a, F> {
     /// The input tables, which are not freed while the step holds them.
-    tables: BTreeMap<TableId, Rc<Table>>,
-    is_flush: bool,
+    pub(super) tables: BTreeMap<TableId, Rc<Table>>,
+    pub(super) kind: Kind,
     /// No older records exist outside the inputs.
-    is_all: bool,
-    has_presence: bool,
+    pub(super) is_all: bool,
+    pub(super) has_presence: bool,
     /// Per volume, the oldest version in the memtables and runs that are newer than the inputs.
-    oldest_above: BTreeMap<VolumeId, Version>,
-    may_forget: &'a F,
-    state: &'a RefCell<State>,
+    pub(super) oldest_above: BTreeMap<VolumeId, Version>,
+    pub(super) may_forget: &'a F,
+    pub(super) state: &'a RefCell<State>,
 }
 
 impl<F: Fn(VolumeId, Version) -> bool> Rules<'_, F> {
@@ -91,7 +119,7 @@ pub(super) async fn flush<S: TableStorage>(
     let is_all = state.borrow().runs.is_empty();
     let rules = Rules {
         tables: BTreeMap::new(),
-        is_flush: true,
+        kind: Kind::Flush,
         is_all,
         has_presence: true,
         oldest_above: BTreeMap::new(),
@@ -105,12 +133,12 @@ pub(super) async fn flush<S: TableStorage>(
         return Ok(Some(discard(made))); // another flush finished first
     }
     state.frozen.pop_front();
-    let turn = install_flush(&mut state, &memtable, made);
+    let turn = install_flush(&mut state, &memtable, made, storage.merges_ranges());
     note_indexes(&state, cache);
     Ok(Some(turn))
 }
 
-fn install_flush(state: &mut State, memtable: &Memtable, made: MergeOutput) -> MergeStep {
+fn install_flush(state: &mut State, memtable: &Memtable, made: MergeOutput, keeps_hints: bool) -> MergeStep {
     let mut in_tables: BTreeMap<VolumeId, u64> = BTreeMap::new();
     for summary in made.tables.iter().flat_map(|table| &table.meta.volumes) {
         *in_tables.entry(summary.volume).or_default() += summary.counted;
@@ -123,12 +151,16 @@ fn install_flush(state: &mut State, memtable: &Memtable, made: MergeOutput) -> M
         state.in_memory = state.in_memory.saturating_sub(was);
         state.in_tables += counted;
     }
-    made.tables.iter().for_each(|table| state.count_older(table, true));
+    made.account_tables(state);
     if !made.tables.is_empty() {
-        let number = state.next_run;
+        let mut run = Run::new(state.next_run, 0);
         state.next_run += 1;
-        let tables = Rc::new(made.tables);
-        state.runs.push(Run { number, level: 0, from: (VolumeId(0), 0), tables });
+        // The first run hides nothing.
+        if keeps_hints && !state.runs.is_empty() {
+            state.hints.absorb(made.hints, run.number);
+        }
+        run.append(made.tables);
+        state.runs.push(run);
     }
     MergeStep { lost: made.lost, written_blocks: made.written_blocks }
 }
@@ -151,16 +183,14 @@ pub(super) async fn merge<S: TableStorage>(
         let Some(job) = next_job(&state_now) else { return Ok(None) };
         let inputs: Vec<&Run> = job.inputs.iter().filter_map(|number| state_now.run(*number)).collect();
         let from = inputs.iter().map(|run| run.from).max().unwrap_or(END_OF_KEYS);
-        let sources = inputs
-            .iter()
-            .map(|run| Source::of_run(run.tables.iter().map(|table| table.meta.clone()).collect(), from));
-        let tables = inputs.iter().flat_map(|run| run.tables.iter());
+        let sources = inputs.iter().map(|run| source(run.tables(), run.parts(from..END_OF_KEYS)));
+        let tables = inputs.iter().flat_map(|run| run.tables().iter());
         let oldest = state_now.runs.iter().find(|run| run.number != job.output);
         let is_all = oldest.is_some_and(|run| Some(&run.number) == job.inputs.first());
         let output = state_now.run(job.output);
         let rules = Rules {
             tables: tables.map(|table| (table.meta.id, table.clone())).collect(),
-            is_flush: false,
+            kind: Kind::Step,
             is_all,
             has_presence: output.is_some_and(|run| run.level != BOTTOM),
             oldest_above: oldest_above(&state_now, &job),
@@ -181,6 +211,14 @@ pub(super) async fn merge<S: TableStorage>(
     Ok(Some(turn))
 }
 
+/// The rows of these tables for `parts`.
+pub(super) fn source(
+    tables: &[Rc<Table>],
+    parts: impl Iterator<Item = Range<Key>>,
+) -> Source<Arc<TableMeta>> {
+    Source::of_run(tables.iter().map(|table| table.meta.clone()).collect(), parts)
+}
+
 /// Per volume, the oldest version among the records that are later in the log than a merge's inputs.
 fn oldest_above(state: &State, job: &Job) -> BTreeMap<VolumeId, Version> {
     let mut oldest: BTreeMap<VolumeId, Version> = BTreeMap::new();
@@ -195,34 +233,33 @@ fn oldest_above(state: &State, job: &Job) -> BTreeMap<VolumeId, Version> {
             .for_each(|volume| memtable.oldest(volume).into_iter().for_each(|v| note(volume, v)));
     }
     for run in state.runs.iter().filter(|run| run.number != job.output && !job.inputs.contains(&run.number)) {
-        let summaries = run.tables.iter().flat_map(|table| &table.meta.volumes);
+        let summaries = run.tables().iter().flat_map(|table| &table.meta.volumes);
         summaries.for_each(|summary| note(summary.volume, summary.smallest));
     }
     oldest
 }
 
 fn install_merge(state: &mut State, job: &Job, made: MergeOutput) -> MergeStep {
-    made.tables.iter().for_each(|table| state.count_older(table, true));
-    for (volume, change) in &made.counted {
-        if let Some(volume) = state.volumes.get_mut(volume) {
-            volume.in_tables = volume.in_tables.saturating_add_signed(*change);
-        }
-    }
+    made.account(state);
+    let until = made.until.unwrap_or(END_OF_KEYS);
     if let Some(output) = state.run_mut(job.output) {
-        Rc::make_mut(&mut output.tables).extend(made.tables);
+        output.append(made.tables);
     }
     let mut gone = Vec::new();
     for number in &job.inputs {
         let Some(run) = state.run_mut(*number) else { continue };
-        run.from = made.until;
-        let passed = run.tables.partition_point(|table| table.meta.last < made.until);
-        gone.extend(Rc::make_mut(&mut run.tables).drain(..passed));
+        run.from = until;
+        let passed = run.tables().partition_point(|table| table.meta.last < until);
+        gone.extend(run.replace(0..passed, Vec::new()));
     }
     for table in gone {
         state.count_older(&table, false);
     }
-    if made.until == END_OF_KEYS {
-        let is_blank = |run: &Run| run.number == job.output && run.tables.is_empty();
+    if until == END_OF_KEYS {
+        if state.oldest_job() == Some(job) {
+            state.hints.forget_before(job.output);
+        }
+        let is_blank = |run: &Run| run.number == job.output && run.tables().is_empty();
         state.runs.retain(|run| !job.inputs.contains(&run.number) && !is_blank(run));
         state.jobs.retain(|other| other != job);
         forget_dropped(state);
@@ -231,15 +268,11 @@ fn install_merge(state: &mut State, job: &Job, made: MergeOutput) -> MergeStep {
 }
 
 /// Forgets the deleted volumes that have no records left.
-fn forget_dropped(state: &mut State) {
+pub(super) fn forget_dropped(state: &mut State) {
     let dropped = std::mem::take(&mut state.dropped);
     let is_left = |volume: &VolumeId| {
         state.memtables().any(|memtable| memtable.oldest(*volume).is_some())
-            || state
-                .runs
-                .iter()
-                .flat_map(|run| run.tables.iter())
-                .any(|table| table.meta.summary(*volume).is_some())
+            || state.tables().any(|table| table.meta.summary(*volume).is_some())
     };
     let left = dropped.into_iter().filter(is_left).collect();
     state.dropped = left;
@@ -290,7 +323,7 @@ fn start(state: &mut State, inputs: Vec<u64>, level: u8) {
     let Some(first) = first else { return };
     let number = state.next_run;
     state.next_run += 1;
-    state.runs.insert(first, Run { number, level, from: (VolumeId(0), 0), tables: Rc::default() });
+    state.runs.insert(first, Run::new(number, level));
     state.jobs.push(Job { inputs, output: number });
 }
 
@@ -312,15 +345,15 @@ fn next_job(state: &State) -> Option<Job> {
     state.jobs.iter().min_by_key(level).cloned()
 }
 
-fn note_indexes(state: &State, cache: &Rc<RefCell<Cache>>) {
+pub(super) fn note_indexes(state: &State, cache: &Rc<RefCell<Cache>>) {
     let mut cache = cache.borrow_mut();
-    for table in state.runs.iter().flat_map(|run| run.tables.iter()).filter(|table| table.used.get() == NEW) {
+    for table in state.tables().filter(|table| table.used.get() == NEW) {
         cache.note_index(table);
     }
 }
 
-/// Writes tables from sources: all of a flush, or one of a merge.
-async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
+/// Writes tables from sources: all of a flush, one of a merge step, or those of a range.
+pub(super) async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
     storage: &S,
     cache: &Rc<RefCell<Cache>>,
     sources: Vec<Source<Arc<TableMeta>>>,
@@ -334,19 +367,22 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
         (builder, Unfinished { storage, table })
     };
     let (builder, mut unfinished) = begin();
-    let limits = Limits { is_all: rules.is_all, table_blocks, is_one_table: !rules.is_flush };
+    let limits = Limits { is_all: rules.is_all, table_blocks, kind: rules.kind };
     let mut merger = Box::new(Merger::new(sources, builder, limits));
-    let (tables, lost, counted, written_blocks, forgot_holes) = Default::default();
-    let mut made = MergeOutput { tables, until: END_OF_KEYS, lost, counted, written_blocks, forgot_holes };
+    let mut made = MergeOutput::default();
     let until = loop {
         // A flush is not urgent while the memtables have space left.
-        let is_leisurely =
-            rules.is_flush && rules.state.borrow().memtables_worth() < TreeOptions::PRESSING_MEMTABLES;
+        let is_leisurely = rules.kind == Kind::Flush
+            && rules.state.borrow().memtables_worth() < TreeOptions::PRESSING_MEMTABLES;
         let bytes = if is_leisurely { BACKGROUND_APPEND_BYTES } else { APPEND_BYTES };
         let need;
         (need, merger) = storage.compute(bytes * MERGING_COST, move || (merger.advance(bytes), merger)).await;
         match need {
-            Need::Read(missing) => load(storage, cache, &rules.tables, missing, &mut merger).await?,
+            Need::Read(missing) => {
+                let (Missing::Index(meta) | Missing::Blocks(meta, _)) = missing.clone();
+                let loading = load(storage, cache, &rules.tables, missing, &mut merger);
+                loading.await.inspect_err(|_| rules.state.borrow_mut().damage.note(meta.id))?;
+            }
             Need::History(volume) => _ = merger.histories.insert(volume, rules.history(volume)),
             Need::Hole(volume, hole) => merger.answer_hole(volume, hole, rules.may_forget(volume, hole)),
             Need::Append => append(storage, &mut merger.builder, &mut made).await?,
@@ -358,8 +394,9 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
         }
     };
     complete(&mut unfinished, &mut merger.builder, &mut made, rules.state).await?;
-    let Merger { lost, counted, forgot_holes, .. } = *merger;
-    Ok(MergeOutput { until, lost, counted, forgot_holes, ..made })
+    let Merger { lost, counted, savings, hints, forgot_holes, closed_at, .. } = *merger;
+    let until = closed_at.or(Some(until)).filter(|until| *until != END_OF_KEYS);
+    Ok(MergeOutput { until, lost, counted, savings, hints, forgot_holes, ..made })
 }
 
 /// Reads what a merger lacks.

@@ -13,7 +13,8 @@ use foldhash::HashMap;
 use super::block;
 use super::cache::BlockKey;
 use super::index::Index;
-use super::record::{END_OF_KEYS, History, Key, Resolved, Row, resolve};
+use super::reclaimable::Hints;
+use super::record::{END_OF_KEYS, History, Key, LogRecord, Resolved, Row, resolve};
 use super::storage::TableId;
 use super::sweep::{Blocks, Group, Missing, Source, Sweep};
 use super::table::{TableBuilder, TableMeta};
@@ -37,9 +38,16 @@ pub(super) struct Merger {
     keys: u64,
     /// Locations that the output no longer references.
     pub(super) lost: Vec<Location>,
-    /// The change in each volume's count of used blocks.
+    /// How many of them are in another segment than the one before. Only those are expensive to release.
+    lost_breaks: usize,
+    /// The change in each volume's count of used blocks, and in the savings of its tables.
     pub(super) counted: BTreeMap<VolumeId, i64>,
+    pub(super) savings: BTreeMap<VolumeId, i64>,
     pub(super) forgot_holes: bool,
+    /// In a flush: the holes and the moves that compress, which release space once they are merged.
+    pub(super) hints: Hints,
+    /// In a range merge: the key from which it takes only the rows of the oldest run.
+    pub(super) closed_at: Option<Key>,
 }
 
 /// What a step may drop, and where it ends.
@@ -49,8 +57,17 @@ pub(super) struct Limits {
     pub(super) is_all: bool,
     /// The data blocks of a full table.
     pub(super) table_blocks: u32,
-    /// Whether it ends after one table. A flush writes as many as it needs.
-    pub(super) is_one_table: bool,
+    pub(super) kind: Kind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Writes as many tables as it needs.
+    Flush,
+    /// Ends after one table.
+    Step,
+    /// Takes the rows of newer runs from this key on, for about one table, and all rows of its oldest source.
+    Range(Key),
 }
 
 /// Why a merger has stopped.
@@ -92,8 +109,12 @@ impl Merger {
             found,
             keys,
             lost,
+            lost_breaks: 0,
             counted,
+            savings: BTreeMap::new(),
             forgot_holes,
+            hints: Hints::default(),
+            closed_at: None,
         }
     }
 
@@ -119,12 +140,24 @@ impl Merger {
         if self.has_group {
             return Ok(());
         }
-        let Limits { table_blocks, is_one_table, .. } = self.limits;
+        let Limits { table_blocks, kind, .. } = self.limits;
         let is_full = self.builder.blocks() >= table_blocks;
-        let is_long = self.keys >= u64::from(table_blocks) * KEYS_PER_BLOCK || self.lost.len() >= MAX_LOST;
-        if is_one_table && (is_full || is_long) {
-            return Err(self.sweep.position(&self.loaded).map_or_else(Need::Read, Need::End));
-        } else if is_full {
+        let is_long = self.keys >= u64::from(table_blocks) * KEYS_PER_BLOCK
+            || self.lost_breaks + self.lost.len() / 8 >= MAX_LOST;
+        match kind {
+            Kind::Step if is_full || is_long => {
+                return Err(self.sweep.position(&self.loaded).map_or_else(Need::Read, Need::End));
+            }
+            Kind::Range(start) if (is_full || is_long) && self.closed_at.is_none() => {
+                let position = self.sweep.position(&self.loaded).map_err(Need::Read)?;
+                if position > start {
+                    self.sweep.keep_only_oldest();
+                    self.closed_at = Some(position);
+                }
+            }
+            _ => {}
+        }
+        if is_full {
             return Err(Need::NextTable);
         }
         self.has_group = self.sweep.step(&self.loaded, &mut self.group).map_err(Need::Read)?;
@@ -135,13 +168,23 @@ impl Merger {
     fn take_group(&mut self) -> Result<(), Need> {
         let Group { volume, start, end, .. } = self.group;
         let Some(history) = self.histories.get(&volume).ok_or(Need::History(volume))? else {
-            self.lost.extend(self.group.records.iter().filter_map(|record| record.place()));
+            self.take_deleted();
             return Ok(());
         };
         resolve(&mut self.group.records, history, self.limits.is_all, &mut self.found);
         let forgotten = self.purgeable_holes(volume)?;
         self.forgot_holes |= forgotten > 0;
-        self.lost.append(&mut self.found.lost);
+        self.release();
+        let sum = |records: &[LogRecord]| records.iter().map(LogRecord::savings).sum::<i64>();
+        let is_flush = self.limits.kind == Kind::Flush;
+        let savings = sum(&self.found.kept) - if is_flush { 0 } else { sum(&self.group.records) };
+        if savings != 0 {
+            *self.savings.entry(volume).or_default() += savings;
+        }
+        let releases = |kept: &LogRecord| !kept.is_mapped() || kept.is_move && kept.value.is_compressed();
+        if is_flush && self.found.kept.iter().any(releases) {
+            self.hints.add(volume, start..end, self.limits.table_blocks);
+        }
         if self.found.counted != 0 {
             *self.counted.entry(volume).or_default() += self.found.counted;
         }
@@ -152,6 +195,27 @@ impl Merger {
             self.builder.push(Row { volume, start, end, order: 0, record: *record }, is_older);
         }
         Ok(())
+    }
+
+    /// Drops the records of a deleted volume, unless a range merge has released enough.
+    fn take_deleted(&mut self) {
+        let Group { volume, start, end, ref records } = self.group;
+        if self.closed_at.is_some() {
+            return records
+                .iter()
+                .for_each(|&record| self.builder.push(Row { volume, start, end, order: 0, record }, false));
+        }
+        self.found.lost.clear();
+        self.found.lost.extend(records.iter().filter_map(LogRecord::place));
+        self.release();
+    }
+
+    fn release(&mut self) {
+        for place in self.found.lost.drain(..) {
+            self.lost_breaks +=
+                usize::from(self.lost.last().is_none_or(|last| last.segment() != place.segment()));
+            self.lost.push(place);
+        }
     }
 
     /// How many of the oldest surviving records are holes that may be purged.
@@ -174,12 +238,14 @@ impl Merger {
         if !matches!(self.histories.get(&volume), Some(Some(_))) {
             return 0;
         }
-        let (mut taken, mut counted) = (0, 0);
+        let (mut taken, mut counted, mut savings) = (0, 0, 0);
         self.sweep.take_plain(|row| {
             let takes = row.volume == volume && builder.blocks() < limits.table_blocks;
             if takes {
                 let record = row.record.alone(limits.is_all);
                 counted += i64::from(record.counts) - i64::from(row.record.counts);
+                savings +=
+                    record.savings() - if limits.kind == Kind::Flush { 0 } else { row.record.savings() };
                 builder.push(Row { order: 0, record, ..*row }, false);
                 taken += 1;
             }
@@ -187,6 +253,9 @@ impl Merger {
         });
         if counted != 0 {
             *self.counted.entry(volume).or_default() += counted;
+        }
+        if savings != 0 {
+            *self.savings.entry(volume).or_default() += savings;
         }
         taken
     }
@@ -218,5 +287,5 @@ impl Blocks<Arc<TableMeta>> for Loaded {
 
 /// Maximum keys that a step scans per block of its table. This ends a step that drops most of its input.
 const KEYS_PER_BLOCK: u64 = 4096;
-/// Maximum locations that a step releases, for example after a volume was deleted. They are processed without yielding.
+/// Maximum scattered locations that a step releases, for example after a volume was deleted. They are processed without yielding.
 const MAX_LOST: usize = 1 << 20;

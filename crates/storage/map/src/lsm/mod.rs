@@ -16,6 +16,7 @@
 mod block;
 mod cache;
 mod collector;
+mod damage;
 mod extents;
 mod index;
 mod lookup;
@@ -23,8 +24,11 @@ mod manifest;
 mod memtable;
 mod merge;
 mod merger;
+mod range_merge;
+mod reclaimable;
 mod record;
 mod references;
+mod run;
 mod sorted_rows;
 mod space;
 mod storage;
@@ -41,6 +45,8 @@ use std::rc::Rc;
 use super::{HoleContext, Lineage, Map, MapEntry, MapExtent, References, SavePosition};
 pub use block::is_intact;
 use cache::Cache;
+#[doc(hidden)]
+pub use damage::LostRows;
 use gemel_array::{Geometry, Location, SegmentIndex};
 use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
@@ -49,6 +55,8 @@ use lookup::Tree;
 pub use lookup::VisibleBlock;
 pub use manifest::TAG_TREE;
 pub use merge::MergeStep;
+#[doc(hidden)]
+pub use reclaimable::Effort;
 use record::LogRecord;
 use space::AllocationCache;
 pub use storage::{TableId, TableStorage};
@@ -138,6 +146,7 @@ impl<S: TableStorage> LsmMap<S> {
     pub fn number_tables_from(&self, first: TableId) {
         let mut state = self.tree.state.borrow_mut();
         state.next_table = state.next_table.max(first.0);
+        state.first_new_table = state.next_table;
     }
 
     /// The storage of the tables.
@@ -334,7 +343,7 @@ impl<S: TableStorage> LsmMap<S> {
     #[must_use]
     pub fn is_nearly_exact(&self) -> bool {
         let state = self.tree.state.borrow();
-        let (oldest, all) = (state.oldest_rows(), state.runs.iter().map(tree::Run::rows).sum::<u64>());
+        let (oldest, all) = (state.oldest_rows(), state.runs.iter().map(run::Run::rows).sum::<u64>());
         let in_memory: usize = state.memtables().map(memtable::Memtable::len).sum();
         // One row may be a hole over very many blocks.
         let news = (all - oldest + in_memory as u64).saturating_add(state.unmapped);
@@ -351,7 +360,7 @@ impl<S: TableStorage> LsmMap<S> {
     #[must_use]
     pub fn tables(&self) -> Vec<TableId> {
         let state = self.tree.state.borrow();
-        state.runs.iter().flat_map(|run| run.tables.iter()).map(|table| table.meta.id).collect()
+        state.tables().map(|table| table.meta.id).collect()
     }
 
     /// The locations that only memtables reference, as a first location and a row count. Replay counts them again.
@@ -366,7 +375,7 @@ impl<S: TableStorage> LsmMap<S> {
     pub fn usage(&self) -> TreeUsage {
         let (state, mut cache) = (self.tree.state.borrow(), self.tree.cache.borrow_mut());
         let (cache_bytes, index_bytes) = cache.memory();
-        let tables = || state.runs.iter().flat_map(|run| run.tables.iter());
+        let tables = || state.tables();
         TreeUsage {
             memory_statements: state.memtables().map(memtable::Memtable::len).sum(),
             cache_bytes,
@@ -379,6 +388,83 @@ impl<S: TableStorage> LsmMap<S> {
             block_reads: cache.block_reads,
             index_reads: cache.index_reads,
         }
+    }
+}
+
+/// Compression, range merges and the repair of tables, which need pool format 7.
+#[doc(hidden)]
+impl<S: TableStorage> LsmMap<S> {
+    /// Whether its manifest needs that format.
+    pub fn is_extended(&self) -> bool {
+        let state = self.tree.state.borrow();
+        state.totals().savings > 0 || manifest::extended_bytes(&state) > 0
+    }
+
+    /// Sets [`TreeOptions::tiers`], which may only grow.
+    pub fn set_tiers(&self, tiers: u8) {
+        self.tree.state.borrow_mut().options.tiers = tiers;
+    }
+
+    /// The [savings](crate::savings) of a volume, or of all. They count once a merge has found that the blocks are live.
+    pub fn savings(&self, volume: Option<VolumeId>) -> u64 {
+        let state = self.tree.state.borrow();
+        volume.map_or_else(
+            || state.totals().savings,
+            |volume| state.volumes.get(&volume).map_or(0, |known| known.savings),
+        )
+    }
+
+    /// Whether the memtables have writes that may have replaced compressed blocks.
+    pub fn may_have_replaced_compressed(&self) -> bool {
+        let state = self.tree.state.borrow();
+        state.totals().savings > 0
+            && state.volumes.values().any(|volume| volume.savings > 0 && volume.in_memory > 0)
+    }
+
+    /// The keys that are best merged next to release space, if any are worth `effort`. It visits every table's metadata.
+    pub fn reclaimable(&self, effort: Effort) -> Option<Range<(VolumeId, u64)>> {
+        reclaimable::best(&self.tree.state.borrow(), effort)
+    }
+
+    /// Merges all runs for the first of `keys`, and returns the key before which the counts are now exact. Otherwise like
+    /// [`Self::merge`], with whose calls it must not overlap. It writes up to three tables.
+    pub fn merge_range(
+        &self,
+        keys: Range<(VolumeId, u64)>,
+    ) -> impl Future<Output = Result<(MergeStep, (VolumeId, u64)), StoreError>> + use<S> {
+        let tree = self.tree.clone();
+        async move { range_merge::step((&tree.storage, &tree.state, &tree.cache), keys).await }
+    }
+
+    /// Records that part of a table could not be read.
+    pub fn note_damaged(&self, table: TableId) {
+        self.tree.state.borrow_mut().damage.note(table);
+    }
+
+    /// The unreadable rows of such tables, and of those at which a merge has failed.
+    pub fn locate_damage(&self) -> impl Future<Output = Result<Vec<LostRows>, StoreError>> + use<S> {
+        let tree = self.tree.clone();
+        async move { damage::locate(&tree).await }
+    }
+
+    /// Continues without these rows. Their blocks become suspect, and cannot be looked up until [`Self::trust`] is called.
+    pub fn discard(&self, rows: &LostRows) {
+        damage::discard(&mut self.tree.state.borrow_mut(), rows);
+    }
+
+    /// The suspect blocks of a volume.
+    pub fn suspect_blocks(&self, volume: VolumeId) -> Vec<Range<u64>> {
+        self.tree.state.borrow().damage.suspect_among(volume, 0..u64::MAX).map(|(blocks, _)| blocks).collect()
+    }
+
+    /// The volumes that have any.
+    pub fn suspect_volumes(&self) -> Vec<VolumeId> {
+        self.tree.state.borrow().damage.suspect_volumes().collect()
+    }
+
+    /// Records that the entries of a volume's suspect blocks have been corrected.
+    pub fn trust(&self, volume: VolumeId) {
+        self.tree.state.borrow_mut().damage.trust(volume);
     }
 }
 
@@ -577,7 +663,11 @@ impl<S: TableStorage> Map for LsmMap<S> {
         let state = self.tree.state.borrow();
         let jobs = state.jobs.iter().map(|job| 16 + 8 * job.inputs.len() as u64);
         let heads = 64 + 4 * state.dropped.len() as u64 + 32 * state.runs.len() as u64;
-        heads + state.totals().saved_bytes + jobs.sum::<u64>() + state.table_bytes
+        heads
+            + state.totals().saved_bytes
+            + jobs.sum::<u64>()
+            + state.table_bytes
+            + manifest::extended_bytes(&state)
     }
 
     fn load(&mut self, reader: &mut Reader<'_>, _: u32, _: &Geometry) -> Result<bool, CutShort> {

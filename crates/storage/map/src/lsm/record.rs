@@ -49,6 +49,12 @@ impl LogRecord {
         self.value.place()
     }
 
+    /// What it subtracts from its volume's used space.
+    #[inline]
+    pub(super) fn savings(&self) -> i64 {
+        self.place().filter(|_| self.counts).map_or(0, crate::savings::of) as i64
+    }
+
     pub(super) fn is_mapped(&self) -> bool {
         self.value.is_mapped()
     }
@@ -77,6 +83,16 @@ impl Row {
 /// A block's key.
 pub(super) type Key = (VolumeId, u64);
 
+/// The key that follows another in its volume.
+pub(super) fn after((volume, address): Key) -> Key {
+    (volume, address.saturating_add(1))
+}
+
+/// The keys of a volume. No block has the greatest address.
+pub(super) fn keys_of(volume: VolumeId) -> std::ops::Range<Key> {
+    (volume, 0)..(volume, u64::MAX)
+}
+
 /// Greater than every key.
 pub(super) const END_OF_KEYS: Key = (VolumeId(u32::MAX), u64::MAX);
 
@@ -92,7 +108,7 @@ pub(super) struct History {
 impl History {
     /// How many bytes a manifest needs for it, at most.
     pub(super) fn saved_bytes(&self) -> u64 {
-        64 + self.snapshots.len() as u64 * 24
+        80 + self.snapshots.len() as u64 * 24
     }
 
     pub(super) fn newest_snapshot(&self) -> Option<Version> {

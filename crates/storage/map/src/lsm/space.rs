@@ -5,7 +5,7 @@
 //! that. A write to an unknown block counts as new space until a merge finds that it was an overwrite (see account.md).
 //! A caller that needs certainty requests a lookup.
 //!
-//! Invariant: the newest entry of a marked block has data, and is newer than `floor`.
+//! Invariant: the newest entry of a marked block has plain data, and is newer than `floor`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -173,10 +173,17 @@ impl AllocationCache {
     /// The state that a manifest stores: the floor, and the runs of full regions as first region and count.
     pub(super) fn full_regions(&self) -> (Option<Version>, Vec<(u64, u64)>) {
         let mut runs: Vec<(u64, u64)> = Vec::new();
-        for number in self.full_among(0, NO_REGION) {
-            match runs.last_mut() {
-                Some((first, count)) if *first + *count == number => *count += 1,
-                _ => runs.push((number, 1)),
+        for (index, word) in &self.full {
+            let mut left = *word;
+            while left != 0 {
+                let offset = left.trailing_zeros();
+                let length = (left >> offset).trailing_ones();
+                left &= u64::MAX.checked_shl(offset + length).unwrap_or(0);
+                let (number, length) = (index * 64 + u64::from(offset), u64::from(length));
+                match runs.last_mut() {
+                    Some((first, count)) if *first + *count == number => *count += length,
+                    _ => runs.push((number, length)),
+                }
             }
         }
         (self.floor, runs)
@@ -192,7 +199,11 @@ impl AllocationCache {
     pub(super) fn restore(&mut self, floor: Option<Version>, runs: impl IntoIterator<Item = (u64, u64)>) {
         self.set_floor(floor);
         for (first, count) in runs {
-            (first..first + count).for_each(|number| self.set_full(number, true));
+            for (number, mask) in words_of(first..first + count) {
+                let word = self.full.entry(number / 64).or_default();
+                self.full_count += u64::from((mask & !*word).count_ones());
+                *word |= mask;
+            }
         }
     }
 

@@ -43,6 +43,12 @@ pub trait TableStorage: 'static {
         false
     }
 
+    /// Whether the caller merges ranges, so that flushes must note where that pays. Earlier releases cannot read those notes.
+    #[doc(hidden)]
+    fn merges_ranges(&self) -> bool {
+        false
+    }
+
     /// Discards an unfinished table, which may not have been created yet.
     fn abandon(&self, table: TableId);
 

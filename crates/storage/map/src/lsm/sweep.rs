@@ -12,6 +12,7 @@ use super::index::Index;
 use super::memtable::Memtable;
 use super::record::{END_OF_KEYS, Key, LogRecord, Row};
 use super::table::{Table, TableMeta};
+use crate::mutant::{self, Mutant};
 use gemel_base::units::VolumeId;
 
 /// A reference to a table. A merge uses only the metadata, so that it can run on another thread.
@@ -50,9 +51,11 @@ pub(super) trait Blocks<T> {
     fn index(&self, table: &T) -> Option<Arc<Index>>;
 }
 
-/// Rows starting at a key, sorted by first block and within a block in log order.
+/// The rows for some ranges of keys, sorted by first block and within a block in log order.
 pub(super) struct Source<T> {
-    from: Key,
+    /// The current range, and the later ones in reverse order.
+    keys: Range<Key>,
+    later: Vec<Range<Key>>,
     /// The buffered rows, and the index of the next one.
     rows: Arc<Vec<Row>>,
     position: usize,
@@ -74,7 +77,8 @@ enum Rest<T> {
 
 impl<T: TableHandle> Source<T> {
     pub(super) fn of_rows(rows: Vec<Row>) -> Self {
-        Self { from: (VolumeId(0), 0), rows: Arc::new(rows), position: 0, rest: Rest::Nothing }
+        let keys = (VolumeId(0), 0)..END_OF_KEYS;
+        Self { keys, later: Vec::new(), rows: Arc::new(rows), position: 0, rest: Rest::Nothing }
     }
 
     /// All rows of a frozen memtable.
@@ -82,31 +86,64 @@ impl<T: TableHandle> Source<T> {
         Self { rest: Rest::Memtable(memtable, (VolumeId(0), 0)), ..Self::of_rows(Vec::new()) }
     }
 
-    /// The tables of a run, from a key on.
-    pub(super) fn of_run(tables: Vec<T>, from: Key) -> Self {
-        let table = tables.partition_point(|table| table.meta().last < from);
-        Self { from, rest: Rest::Run { tables, table, block: None }, ..Self::of_rows(Vec::new()) }
+    /// The tables of a run, within ascending ranges of keys.
+    pub(super) fn of_run(tables: Vec<T>, parts: impl Iterator<Item = Range<Key>>) -> Self {
+        let mut later = Vec::from_iter(parts);
+        later.reverse();
+        let rest = Rest::Run { tables, table: 0, block: None };
+        let mut source = Self { later, rest, ..Self::of_rows(Vec::new()) };
+        source.seek();
+        source
+    }
+
+    /// Goes to the next range. Returns whether there is one.
+    fn seek(&mut self) -> bool {
+        (self.rows, self.position) = (Arc::default(), 0);
+        let (Some(keys), Rest::Run { tables, table, block }) = (self.later.pop(), &mut self.rest) else {
+            self.rest = Rest::Nothing;
+            return false;
+        };
+        (*table, *block) = (tables.partition_point(|table| table.meta().last < keys.start), None);
+        self.keys = keys;
+        true
     }
 
     /// Advances to the next row, and returns its first key.
     #[inline]
     fn settle(&mut self, blocks: &impl Blocks<T>) -> Result<Key, Missing<T>> {
         loop {
-            // Skip rows that end before the source's start.
-            while let Some(row) = self.rows.get(self.position) {
-                if (row.volume, row.end) > self.from {
-                    return Ok(row.key().max(self.from));
+            // Skip rows that end before the range.
+            while let Some(row) = self.rows.get(self.position).filter(|row| row.key() < self.keys.end) {
+                if (row.volume, row.end) > self.keys.start {
+                    return Ok(row.key().max(self.keys.start));
                 }
                 self.position += 1;
             }
-            let Some(rows) = self.rest.next(self.from, blocks)? else { return Ok(END_OF_KEYS) };
-            (self.rows, self.position) = (rows, 0);
+            let is_past = self.position < self.rows.len();
+            match if is_past { None } else { self.rest.next(&self.keys, blocks)? } {
+                Some(rows) => (self.rows, self.position) = (rows, 0),
+                None if self.seek() => {}
+                None => return Ok(END_OF_KEYS),
+            }
         }
+    }
+
+    /// The current row, for its blocks in the range from `start` on.
+    #[inline]
+    fn row_from(&self, start: u64) -> Row {
+        let (row, (volume, end)) = (self.rows[self.position], self.keys.end);
+        let is_cut = volume == row.volume && !mutant::is(Mutant::HoleReachesIntoGap);
+        Row { start, end: if is_cut { row.end.min(end) } else { row.end }, ..row }
     }
 }
 
 impl<T: TableHandle> Rest<T> {
-    fn next<B: Blocks<T>>(&mut self, from: Key, blocks: &B) -> Result<Option<Arc<Vec<Row>>>, Missing<T>> {
+    /// The next rows. It asks for no block that begins after `keys`, because one in a gap may be unreadable.
+    fn next<B: Blocks<T>>(
+        &mut self,
+        keys: &Range<Key>,
+        blocks: &B,
+    ) -> Result<Option<Arc<Vec<Row>>>, Missing<T>> {
         match self {
             Self::Nothing | Self::Memtable(_, END_OF_KEYS) => Ok(None),
             Self::Memtable(memtable, next) => {
@@ -115,23 +152,23 @@ impl<T: TableHandle> Rest<T> {
                 Ok(Some(Arc::new(rows)))
             }
             Self::Run { tables, table: number, block: next } => loop {
-                let Some(table) = tables.get(*number) else { return Ok(None) };
+                let Some(table) = tables.get(*number).filter(|table| table.meta().first < keys.end) else {
+                    return Ok(None);
+                };
+                let (meta, index) =
+                    (table.meta(), || blocks.index(table).ok_or_else(|| Missing::Index(table.clone())));
                 let block = match *next {
                     Some(block) => block,
-                    None if table.meta().first >= from => 0,
-                    None => {
-                        blocks
-                            .index(table)
-                            .ok_or_else(|| Missing::Index(table.clone()))?
-                            .blocks_of(from)
-                            .start
-                    }
+                    None if meta.first >= keys.start => 0,
+                    None => index()?.blocks_of(keys.start).start,
                 };
-                if block == table.meta().data_blocks {
+                let count =
+                    if meta.last < keys.end { meta.data_blocks } else { index()?.blocks_before(keys.end) };
+                if block >= count {
                     (*number, *next) = (*number + 1, Some(0));
                     continue;
                 }
-                let end = table.meta().data_blocks.min(block + B::READ_AHEAD);
+                let end = count.min(block + B::READ_AHEAD);
                 let rows =
                     blocks.rows(table, block).ok_or_else(|| Missing::Blocks(table.clone(), block..end))?;
                 *next = Some(block + 1);
@@ -216,6 +253,13 @@ impl<T: TableHandle> Sweep<T> {
         Ok(if self.active.is_empty() { next } else { next.min((self.volume, self.at)) })
     }
 
+    /// Ends all sources but the oldest. Call it between two groups, after [`Self::position`].
+    pub(super) fn keep_only_oldest(&mut self) {
+        self.sources.truncate(1);
+        self.heads.truncate(1);
+        self.active.retain(|(rank, _)| *rank == 0);
+    }
+
     /// The fast path: takes rows for as long as each is the only record for its block, has data, and is not a move.
     /// Such rows need no resolving, and they are the majority. `each` returns whether it accepted the row.
     pub(super) fn take_plain(&mut self, mut each: impl FnMut(&Row) -> bool) {
@@ -230,7 +274,10 @@ impl<T: TableHandle> Sweep<T> {
             // The last buffered row is left out, because its successor is unknown.
             for pair in source.rows[first..].windows(2).take_while(|pair| pair[0].key() < others) {
                 let (row, next) = (&pair[0], pair[1].key());
-                let is_plain = row.key() < next && row.record.is_mapped() && !row.record.is_move;
+                let is_plain = row.key() < next
+                    && next < source.keys.end
+                    && row.record.is_mapped()
+                    && !row.record.is_move;
                 if !is_plain || !each(row) {
                     return;
                 }
@@ -267,7 +314,7 @@ impl<T: TableHandle> Sweep<T> {
         let here = (self.volume, self.at);
         for (rank, source) in self.sources.iter_mut().enumerate() {
             while self.heads[rank] == here {
-                self.points.push((rank, Row { start: self.at, ..source.rows[source.position] }));
+                self.points.push((rank, source.row_from(self.at)));
                 source.position += 1;
                 self.heads[rank] = source.settle(blocks).inspect_err(|_| self.unsettled.push(rank))?;
             }

@@ -5,6 +5,7 @@
 //! range and the summaries, so opening the tree reads no table.
 
 use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 
 use super::block::{self, BlockBuilder};
 use super::index::Index;
-use super::record::{Key, Row};
+use super::record::{Key, Row, after, keys_of};
 use super::storage::TableId;
 
 /// A summary of a table's rows for one volume.
@@ -57,6 +58,14 @@ impl TableMeta {
     pub(super) fn summary(&self, volume: VolumeId) -> Option<&Summary> {
         let index = self.volumes.binary_search_by_key(&volume, |summary| summary.volume).ok()?;
         self.volumes.get(index)
+    }
+
+    /// For each volume, its summary and the keys among which its rows are.
+    pub(super) fn extents(&self) -> impl Iterator<Item = (&Summary, Range<Key>)> {
+        self.volumes.iter().map(|summary| {
+            let all = keys_of(summary.volume);
+            (summary, all.start.max(self.first)..all.end.min(after(self.last)))
+        })
     }
 
     /// The bytes that [`Self::encode`] writes, plus a record header.
@@ -298,7 +307,6 @@ impl TableBuilder {
     }
 }
 
-/// Format of tables.
 /// Far more blocks than a table has, and more rows than a pool has. Sums of such counts do not overflow.
 const MAX_BLOCKS: u32 = 1 << 24;
 pub(super) const MAX_COUNT: u64 = 1 << 44;

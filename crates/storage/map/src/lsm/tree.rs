@@ -1,13 +1,15 @@
 //! The state of the LSM tree (memtables, runs and volumes), and how log records change it.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::ops::Range;
-use std::rc::Rc;
+
 use std::sync::Arc;
 
 use super::super::{MapExtent, MapValue, References};
+use super::damage::Damage;
 use super::memtable::Memtable;
+use super::reclaimable::Hints;
 use super::record::{History, Key, LogRecord, Resolved, Row};
+use super::run::Run;
 use super::space::{AllocationCache, FULL_REGION_BYTES, REGION_BLOCKS, REGION_BYTES};
 use super::table::{Retired, Table};
 use crate::volume_map::{Summed, VolumeMap};
@@ -81,6 +83,26 @@ impl TreeOptions {
         Self { index_bytes: cache_bytes - cache_bytes / 32, cache_bytes, mixed_regions, ..defaults }
     }
 
+    /// Adds levels until a merge into the bottom, which rewrites all of `blocks`, brings a fair share of them. Fewer levels than
+    /// usual are a deliberate choice, and stay.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_levels_for(mut self, blocks: u64) -> Self {
+        /// The bottom is at most this many times as large as the levels above can get.
+        const MAX_BOTTOM_RATIO: u64 = 16;
+        const MAX_TIERS: u8 = 8;
+        let held = |tree: &Self| {
+            (tree.memtable_statements * tree.last_tier_runs) as u64
+                * (tree.tier_runs as u64).pow(u32::from(tree.tiers) - 1)
+        };
+        while (Self::default().tiers..MAX_TIERS).contains(&self.tiers)
+            && held(&self) * MAX_BOTTOM_RATIO < blocks
+        {
+            self.tiers += 1;
+        }
+        self
+    }
+
     /// The maximum memory of a tree with `blocks` blocks.
     #[must_use]
     pub fn max_bytes(&self, blocks: u64) -> u64 {
@@ -97,30 +119,6 @@ impl TreeOptions {
 
     fn memtable_bytes(&self) -> usize {
         Self::MAX_MEMTABLES * self.memtable_statements * LOG_RECORD_BYTES
-    }
-}
-
-/// A sorted run: tables of ascending keys.
-pub(super) struct Run {
-    pub(super) number: u64,
-    /// 0 for flushed memtables; [`BOTTOM`] for the oldest run.
-    pub(super) level: u8,
-    /// Keys before this one have already been merged into the output run.
-    pub(super) from: Key,
-    pub(super) tables: Rc<Vec<Rc<Table>>>,
-}
-
-impl Run {
-    /// The tables that may have rows for `blocks`, and the part of `blocks` for which this run is still authoritative.
-    pub(super) fn tables_of(&self, volume: VolumeId, blocks: &Range<u64>) -> (&[Rc<Table>], Range<u64>) {
-        let (start, end) = (self.from.max((volume, blocks.start)), (volume, blocks.end));
-        let tables = &self.tables[self.tables.partition_point(|table| table.meta.last < start)..];
-        let count = tables.iter().take_while(|table| start < end && table.meta.first < end).count();
-        (&tables[..count], start.1..blocks.end)
-    }
-
-    pub(super) fn rows(&self) -> u64 {
-        self.tables.iter().map(|table| table.meta.rows).sum()
     }
 }
 
@@ -143,6 +141,10 @@ pub(super) struct VolumeState {
     pub(super) space: AllocationCache,
     /// The number of changes since the tree was opened that may have hidden earlier entries.
     pub(super) changes: u64,
+    /// The [savings](crate::savings) of the compressed records in tables that count.
+    pub(super) savings: u64,
+    /// Tables with lower numbers were written before a snapshot was last deleted.
+    pub(super) snapshot_dropped_at: u64,
 }
 
 /// Sums over all volumes.
@@ -150,13 +152,14 @@ pub(super) struct Totals {
     pub(super) mapped_blocks: u64,
     pub(super) held_blocks: u64,
     pub(super) saved_bytes: u64,
+    pub(super) savings: u64,
     mixed_regions: u64,
 }
 
-impl Summed<4> for VolumeState {
-    fn amounts(&self) -> [u64; 4] {
+impl Summed<5> for VolumeState {
+    fn amounts(&self) -> [u64; 5] {
         let saved_bytes = self.history.saved_bytes() + self.space.saved_bytes();
-        [self.counted() - self.held(), self.held(), saved_bytes, self.space.mixed() as u64]
+        [self.counted() - self.held(), self.held(), saved_bytes, self.savings, self.space.mixed() as u64]
     }
 }
 
@@ -186,7 +189,7 @@ impl VolumeState {
 /// The state of the tree.
 pub(super) struct State {
     pub(super) options: TreeOptions,
-    pub(super) volumes: VolumeMap<VolumeState, 4>,
+    pub(super) volumes: VolumeMap<VolumeState, 5>,
     /// Deleted volumes that may still have records.
     pub(super) dropped: BTreeSet<VolumeId>,
     pub(super) active: Memtable,
@@ -212,6 +215,10 @@ pub(super) struct State {
     pub(super) unmapped: u64,
     /// Single-block holes since then.
     pub(super) unmapped_alone: u64,
+    /// The number of the first table that was written since the tree was opened.
+    pub(super) first_new_table: u64,
+    pub(super) hints: Hints,
+    pub(super) damage: Damage,
     pub(super) found: Resolved,
 }
 
@@ -234,6 +241,9 @@ impl State {
             has_dropped: false,
             unmapped: 0,
             unmapped_alone: 0,
+            first_new_table: 0,
+            hints: Hints::default(),
+            damage: Damage::default(),
             found: Resolved::default(),
         }
     }
@@ -256,6 +266,9 @@ impl State {
         let has_gone = known.history.observe(snapshots);
         known.changes += u64::from(has_gone);
         self.has_dropped |= has_gone;
+        if has_gone {
+            known.snapshot_dropped_at = self.next_table;
+        }
         known.space.set_floor(known.history.newest_snapshot());
     }
 
@@ -279,7 +292,11 @@ impl State {
             // constantly.
             self.late_records += u64::from(is_late && !record.is_move);
             state.changes += u64::from(!record.is_move);
-            if record.is_mapped() && !record.is_move {
+            if record.value.is_compressed() {
+                state.space.clear(address, address + 1, limit);
+                record.counts = !record.is_move;
+                state.in_memory += u64::from(record.counts);
+            } else if record.is_mapped() && !record.is_move {
                 let had_space = !is_late && state.space.mark(address, record.version, limit) && marks_hold;
                 record.counts = !had_space;
                 state.in_memory += u64::from(record.counts);
@@ -363,13 +380,14 @@ impl State {
     }
 
     pub(super) fn totals(&self) -> Totals {
-        let [mapped_blocks, held_blocks, saved_bytes, mixed_regions] = self.volumes.totals();
-        Totals { mapped_blocks, held_blocks, saved_bytes, mixed_regions }
+        let [mapped_blocks, held_blocks, saved_bytes, savings, mixed_regions] = self.volumes.totals();
+        Totals { mapped_blocks, held_blocks, saved_bytes, savings, mixed_regions }
     }
 
     pub(super) fn drop_volume(&mut self, volume: VolumeId) {
         self.has_dropped |= self.volumes.remove(&volume).is_some();
         self.dropped.insert(volume);
+        self.damage.trust(volume);
     }
 
     /// Freezes the active memtable and starts an empty one.
@@ -399,6 +417,11 @@ impl State {
 
     pub(super) fn run_mut(&mut self, number: u64) -> Option<&mut Run> {
         self.runs.iter_mut().find(|run| run.number == number)
+    }
+
+    /// All tables, those of the oldest run first.
+    pub(super) fn tables(&self) -> impl Iterator<Item = &std::rc::Rc<Table>> {
+        self.runs.iter().flat_map(Run::tables)
     }
 
     /// Accounts for a table that was added to or removed from the tree: its older versions, and its size in the

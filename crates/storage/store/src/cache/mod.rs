@@ -113,7 +113,10 @@ impl ReadCache {
     /// The entry that has the rows, and the number of its rows before them.
     fn find(&mut self, rows: Rows<'_>) -> Option<(&mut Entry, usize)> {
         let Rows { place, generation, checksums } = rows;
-        let column = Location::of_row(place.segment(), place.slot(), 0)..=place;
+        // Compressed blocks are found only by the first of an entry.
+        let column =
+            if place.is_packed() { place } else { Location::of_row(place.segment(), place.slot(), 0) }
+                ..=place;
         let before = self.entries.get_mut(&place.segment())?.range_mut(column).rev();
         before.take(MAX_CANDIDATES).find_map(|(first, entry)| {
             let skipped = (place.row() - first.row()) as usize;

@@ -12,10 +12,13 @@ use super::is_mostly_live;
 use super::sparse::{self, Victim};
 use crate::background::{self, Block};
 use crate::batch::{BatchHeader, Content};
+use crate::compression::frame::DECOMPRESSION_COST;
+use crate::compression::pack;
 use crate::image::SegmentImage;
 use crate::liveness;
 use crate::log::Item;
 use crate::map::{Map, MapEntry, MapValue};
+use crate::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::segments::Segment;
 use crate::shared::Shared;
 use crate::sharing;
@@ -55,13 +58,17 @@ pub(super) async fn collect(
         image.map(Arc::new).map_err(|_| StoreError::Offline)
     };
     let header_bytes = array.data_blocks(info.members) as usize * ENTRY_COST_BYTES;
-    let is_sparse = !background::is_on_hard_disks(shared, array.tier_of(segment))
+    let is_sparse = shared.segments.table().live_space(segment) == info.live_blocks
+        && !background::is_on_hard_disks(shared, array.tier_of(segment))
         && info.members.iter().all(|slot| !array.lacks_column(slot, segment));
     let mut listed = None;
     if is_sparse {
         let headers = victim.read_headers().await;
-        listed =
-            compute(&*shared.runtime, header_bytes, move || Some(blocks_of(&headers.batches(&info)?))).await;
+        let is_plain = |batches: &Vec<BatchHeader>| {
+            batches.iter().all(|header| !header.entries.iter().any(pack::is_directory))
+        };
+        let list = move || Some(blocks_of(&headers.batches(&info).filter(is_plain)?, Vec::new()));
+        listed = compute(&*shared.runtime, header_bytes, list).await;
     }
     let ((listed, has_all_headers), image) = match listed {
         Some(listed) => ((listed, true), None),
@@ -73,7 +80,7 @@ pub(super) async fn collect(
     };
     let (mut referenced, unknown) = drop_dead(shared, segment, listed);
     // On hard disks, a lookup takes a seek, which costs more than the move that it may save.
-    if is_mostly_live(&shared.array, &info) && !shared.options.has_hard_disks {
+    if is_mostly_live(shared, segment) && !shared.options.has_hard_disks {
         referenced = without_overwritten(shared, &referenced).await;
     }
     let (mut live, older) = look_up(shared, &unknown).await?;
@@ -88,13 +95,26 @@ pub(super) async fn collect(
     };
     if !is_all {
         // A header is unrecoverable, but the map still knows the contents of the segment.
-        let inside = shared.contents.borrow().map.entries_in(segment);
-        (live, referenced) = (inside.await?.into_iter().filter_map(Block::of_entry).collect(), Vec::new());
+        referenced.clear();
+        match shared.scans.found_in(shared, segment)? {
+            Some(found) => {
+                live.extend(look_up(shared, &found).await?.0);
+                live.sort_unstable_by_key(|block| {
+                    (block.identity.volume, block.identity.address, block.identity.version)
+                });
+                live.dedup_by_key(|block| block.identity);
+            }
+            None => {
+                let inside = shared.contents.borrow().map.entries_in(segment);
+                live = inside.await?.into_iter().filter_map(Block::of_entry).collect();
+            }
+        }
     }
     let not_looked_up = referenced.chunk_by(|one, other| one.identity.volume == other.identity.volume);
     let not_looked_up = not_looked_up.map(|blocks| blocks[0].identity.volume).collect();
     let image = match image {
         Some(image) => image,
+        None if live.iter().any(|block| block.place.is_packed()) => read_whole().await?,
         None => match victim.read_blocks([&live[..], &referenced].concat()).await {
             Some(moves) => return Ok(Collected { moves, not_looked_up, older, may_be_more: false }),
             None => read_whole().await?,
@@ -107,19 +127,23 @@ pub(super) async fn collect(
     Ok(Collected { moves, not_looked_up, older, may_be_more: !lost.is_empty() && image.is_partial() })
 }
 
-/// The blocks that the segment's headers list, in address order, and whether every header was found.
+/// The blocks that the segment's headers list, in address order, and whether every header and directory was found.
 fn list(image: &SegmentImage, segment: &Segment, live: MemberSet) -> (Vec<Block>, bool) {
     let batches = image.batches(&[segment.members, live], |header| sparse::is_of(segment, header));
-    (blocks_of(&batches), batches.last().is_some_and(|last| last.number >= segment.last_batch))
+    let compressed =
+        Vec::from_iter(batches.iter().map(|header| image.compressed_blocks(segment.members, header)));
+    let is_all = batches.last().is_some_and(|last| last.number >= segment.last_batch)
+        && (compressed.iter().all(Option::is_some) || is_own(OwnMutant::LostDirectoryUnnoticed));
+    (blocks_of(&batches, compressed.into_iter().flatten().flatten().collect()), is_all)
 }
 
-/// The blocks that headers list, in address order.
-fn blocks_of(batches: &[BatchHeader]) -> Vec<Block> {
+/// The blocks that headers list, together with `compressed`, in address order.
+fn blocks_of(batches: &[BatchHeader], compressed: Vec<Block>) -> Vec<Block> {
     let blocks = batches.iter().flat_map(BatchHeader::entries_with_places).filter_map(|(entry, place)| {
         let (Content::Data { checksum } | Content::Moved { checksum }) = entry.content else { return None };
         Some(Block { identity: entry.identity(), place: place?, checksum })
     });
-    let mut blocks: Vec<Block> = blocks.collect();
+    let mut blocks: Vec<Block> = blocks.chain(compressed).collect();
     blocks.sort_unstable_by_key(|block| (block.identity.volume, block.identity.address, block.place));
     blocks
 }
@@ -187,11 +211,15 @@ async fn copy_out(
     blocks: &[Block],
 ) -> (Vec<Item>, Vec<Block>) {
     let (mut moves, mut lost) = (Vec::with_capacity(blocks.len()), Vec::new());
-    let slice =
-        if shared.runtime.offloads(BLOCKS_PER_JOB * BLOCK_SIZE) { BLOCKS_PER_JOB } else { BLOCKS_PER_SLICE };
+    let cost = if blocks.iter().any(|block| block.place.is_packed()) { DECOMPRESSION_COST } else { 1 };
+    let slice = if cost == 1 && shared.runtime.offloads(BLOCKS_PER_JOB * BLOCK_SIZE) {
+        BLOCKS_PER_JOB
+    } else {
+        BLOCKS_PER_SLICE
+    };
     for some in blocks.chunks(slice) {
         let (image, buffers, some) = (image.clone(), shared.array.buffers().clone(), some.to_vec());
-        let bytes = some.len() * BLOCK_SIZE;
+        let bytes = some.len() * BLOCK_SIZE * cost;
         let (copied, failed) =
             compute(&*shared.runtime, bytes, move || copy(&image, members, &some, &buffers)).await;
         moves.extend(copied);
@@ -208,8 +236,11 @@ fn copy(
     blocks: &[Block],
     buffers: &BufferPool,
 ) -> (Vec<Item>, Vec<Block>) {
-    let (mut buffer, mut copied, mut lost) = (buffers.get(blocks.len() * BLOCK_SIZE), Vec::new(), Vec::new());
-    for block in blocks {
+    let (compressed, blocks): (Vec<Block>, Vec<Block>) =
+        blocks.iter().partition(|block| block.place.is_packed());
+    let (mut buffer, mut copied, mut lost) =
+        (buffers.get(blocks.len().max(1) * BLOCK_SIZE), Vec::new(), Vec::new());
+    for block in &blocks {
         let (slot, row) = (block.place.slot(), block.place.row());
         let raw = mutant::is(Mutant::MoveUnverified).then(|| image.raw(slot, row)).flatten();
         let checksum = raw.map_or(block.checksum, |raw| Crc32::of(&raw).bind(&block.identity));
@@ -224,6 +255,12 @@ fn copy(
     let buffer = buffer.freeze();
     for (index, item) in copied.iter_mut().enumerate() {
         item.payload = Some(buffer.slice(index * BLOCK_SIZE..(index + 1) * BLOCK_SIZE));
+    }
+    for block in compressed {
+        match image.frame(members, block.place, block.plain_checksum()) {
+            None => lost.push(block),
+            payload => copied.push(Item { entry: block.as_move(), payload, new_blocks: 0 }),
+        }
     }
     (copied, lost)
 }

@@ -5,6 +5,7 @@
 
 mod collect;
 mod round;
+mod scans;
 mod sparse;
 mod victims;
 
@@ -13,17 +14,18 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
 
-use gemel_array::{Array, Tier};
+use gemel_array::{SegmentIndex, Tier};
 use gemel_base::event::{Event, Severity};
 use gemel_message::message;
 
 use super::checkpointer::{self, emptied_segments};
 use super::compaction;
 use super::log::FOREGROUND;
-use super::segments::Segment;
+
 use super::shared::Shared;
 
 pub(super) use round::Round;
+pub(super) use scans::Scans;
 use victims::Shortlist;
 pub(super) use victims::may_clean;
 
@@ -119,22 +121,19 @@ fn victims_in_progress(shared: &Shared) -> usize {
 
 /// Whether a victim that is being cleaned is [mostly live](is_mostly_live).
 pub(super) fn is_costly(shared: &Shared) -> bool {
-    shared
-        .segments
-        .victims()
-        .iter()
-        .any(|victim| is_mostly_live(&shared.array, &shared.segments.get(*victim)))
+    shared.segments.victims().iter().any(|victim| is_mostly_live(shared, *victim))
 }
 
 /// Cleaning costs u / (1 - u) moves per write if it moves the share u of each victim. Above one half, every wasted
 /// block causes several more writes, so it pays to avoid waste.
-fn is_mostly_live(array: &Array, segment: &Segment) -> bool {
-    u64::from(segment.live_blocks) * 2 > array.data_blocks(segment.members)
+fn is_mostly_live(shared: &Shared, segment: SegmentIndex) -> bool {
+    u64::from(shared.segments.table().live_space(segment)) * 2
+        > shared.array.data_blocks(shared.segments.get(segment).members)
 }
 
 /// Moves the live blocks of `victims`. Returns false if the pool has stopped.
 #[cfg(test)]
-pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<gemel_array::SegmentIndex>) -> bool {
+pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bool {
     OptionFuture::from(Round::collect(shared, victims, None).await.map(Round::finish)).await == Some(true)
 }
 
@@ -147,13 +146,15 @@ async fn rest(shared: &Shared) {
     }
 }
 
-/// Reports that writes are stuck, so that they never block silently. The space accounting (`space::capacity`) should
+/// Reports that writes are stuck, so that they never block silently. The space accounting (`gemel-space`) should
 /// make that impossible: while writes wait, cleaning can always reclaim something. It may first have to wait for
 /// discards, or for reads in emptied segments; no new reads start there, and the disk timeout bounds each. `head` is
 /// the log head that lacks space: the cleaner's if its moves are waiting.
 pub(super) fn report_if_stuck(shared: &Shared, head: usize) {
     let is_in_need = shared.log.is_stalled(FOREGROUND) && !shared.log.is_idle();
-    let will_merge = || compaction::request_full_merge(shared) && shared.space.has_room_to_merge();
+    let will_merge = || {
+        compaction::request_merge(shared, compaction::Effort::Exhaustive) && shared.space.has_room_to_merge()
+    };
     if !is_in_need || will_merge() {
         return;
     }

@@ -1,6 +1,6 @@
 //! Chooses the segments to clean.
 //!
-//! A large pool has a million segments. They are ranked in slices, and only now and then; each round chooses from the
+//! A large pool has ten million segments. They are ranked in slices, and only now and then; each round chooses from the
 //! shortlist of the best.
 
 use std::collections::BinaryHeap;
@@ -8,7 +8,7 @@ use std::collections::BinaryHeap;
 use crate::batch::height;
 use crate::log::{FOREGROUND, MAX_BATCH_BLOCKS};
 use crate::mac::MAC_ENTRIES;
-use crate::segments::{Segment, SegmentState};
+use crate::segments::{Segment, SegmentState, SegmentTable};
 use crate::shared::Shared;
 
 use gemel_array::mutant::{self, Mutant};
@@ -51,8 +51,7 @@ impl Shortlist {
             for index in
                 (first..total.min(first + SEGMENTS_PER_SLICE)).map(|index| SegmentIndex(index as u32))
             {
-                let segment = segments.get(index);
-                let Some(cost) = ranking.cost(segment) else { continue };
+                let Some(cost) = ranking.cost(&segments, index) else { continue };
                 let is_better =
                     best.len() < length || best.peek().is_some_and(|worst| (cost, index) < *worst);
                 if is_better && segments.tier_of(index) == Tier::Capacity && ranking.is_available(index) {
@@ -69,9 +68,8 @@ impl Shortlist {
     fn best(&self, shared: &Shared, min_gain: u64) -> Option<(Vec<SegmentIndex>, u64)> {
         let (ranking, segments) = (Ranking::new(shared), shared.segments.table());
         let ranked = self.segments.iter().filter_map(|index| {
-            let segment = segments.get(*index);
-            let cost = ranking.cost(segment).filter(|_| ranking.is_available(*index))?;
-            Some((cost, *index, u64::from(segment.live_blocks)))
+            let cost = ranking.cost(&segments, *index).filter(|_| ranking.is_available(*index))?;
+            Some((cost, *index, u64::from(segments.live_space(*index))))
         });
         let mut ranked: Vec<_> = ranked.collect();
         ranked.sort_unstable();
@@ -121,14 +119,15 @@ impl<'a> Ranking<'a> {
 
     /// The cost of cleaning a segment, the lower the better; `None` if it has nothing to clean.
     ///
-    /// It goes by the number of live blocks, not by utilization: every victim frees one segment, and its live blocks
+    /// It goes by the space of the live blocks, not by utilization: every victim frees one segment, and its live blocks
     /// take the same space whatever its width. If cleaning gains more than half a segment, age counts too
     /// (cost-benefit): old blocks tend to stay live, whereas new ones may soon die. This also applies while writes wait:
     /// under a skewed workload, choosing the emptiest segments would make twice as many wait.
-    fn cost(&self, segment: &Segment) -> Option<(bool, u64)> {
+    fn cost(&self, segments: &SegmentTable, index: SegmentIndex) -> Option<(bool, u64)> {
+        let segment = segments.get(index);
         let is_settled = segment.state == SegmentState::Sealed && segment.last_batch <= self.durable;
         (is_settled && !segment.is_empty() && !segment.is_unknown).then(|| {
-            let live = u64::from(segment.live_blocks);
+            let live = u64::from(segments.live_space(index));
             let (gain, age) = (self.output.saturating_sub(live), self.durable - segment.last_batch + 1);
             if gain > self.output / 2 { (false, (live << 36) / (gain * age)) } else { (true, live) }
         })
@@ -141,8 +140,8 @@ impl<'a> Ranking<'a> {
 
 /// Whether a segment has live blocks, and nothing keeps them from being moved now.
 pub(crate) fn may_clean(shared: &Shared, index: SegmentIndex) -> bool {
-    let (ranking, segment) = (Ranking::new(shared), shared.segments.get(index));
-    ranking.cost(&segment).is_some() && ranking.is_available(index)
+    let ranking = Ranking::new(shared);
+    ranking.cost(&shared.segments.table(), index).is_some() && ranking.is_available(index)
 }
 
 /// Finds a segment that an earlier release wrote to the one surviving disk of a two-disk pool. Moving its blocks puts
@@ -160,7 +159,7 @@ pub(super) fn on_one_disk(shared: &Shared, is_none: &mut bool) -> Option<Segment
     let mut found = segments.iter().filter(is_on_one).peekable();
     *is_none = found.peek().is_none(); // there will be no new ones
     let found =
-        found.find(|(index, segment)| ranking.cost(segment).is_some() && ranking.is_available(*index));
+        found.find(|(index, _)| ranking.cost(&segments, *index).is_some() && ranking.is_available(*index));
     found.map(|(index, _)| index)
 }
 

@@ -4,12 +4,14 @@ use bytes::Bytes;
 
 use gemel_array::Location;
 use gemel_array::geometry::StripeLayout;
-use gemel_array::superblock::MIN_FORMAT;
+use gemel_array::superblock::{LARGE_FORMAT, MIN_FORMAT};
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::units::{BlockAddress, BlockIdentity};
 
 use super::pending::{DataRun, Item};
+use crate::background::Block;
 use crate::batch::{BatchHeader, Content, Entry, block_place, header_blocks, put_data_entries, put_entry};
+use crate::compression::pack;
 
 /// A log record that takes effect when its batch is durable.
 pub(super) struct Settling {
@@ -70,7 +72,29 @@ impl<'a> Assembly<'a> {
         let place = entry.has_payload().then(|| self.place(1));
         let record = payload.as_ref().filter(|_| entry.has_record()).cloned();
         self.payload.extend(payload);
-        self.settling.push(Settling { entry, place, payload: record, new_blocks, checksums: Vec::new() });
+        let Some(directory) = record.as_ref().filter(|_| pack::is_directory(&entry)) else {
+            return self.settling.push(Settling {
+                entry,
+                place,
+                payload: record,
+                new_blocks,
+                checksums: Vec::new(),
+            });
+        };
+        self.format = LARGE_FORMAT;
+        let settling = |block: Block| Settling {
+            entry: block.as_move(),
+            place: Some(block.place),
+            payload: None,
+            new_blocks,
+            checksums: Vec::new(),
+        };
+        self.settling.extend(
+            pack::listed(self.header, directory)
+                .expect("it was made for this batch")
+                .into_iter()
+                .map(settling),
+        );
     }
 
     /// Adds a run as one extent in each column that it reaches.

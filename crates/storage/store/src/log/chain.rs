@@ -298,8 +298,8 @@ impl Chain {
                     contents.pad_with(&mut self.moves);
                 }
             }
-            CLEANING => contents.take(&mut self.moves, |_| true),
-            _ => contents.take(&mut self.promotions, |_| true),
+            CLEANING => contents.take_moves(&mut self.moves, self.identity.1),
+            _ => contents.take_moves(&mut self.promotions, self.identity.1),
         }
         let placement = Placement::of(open, &contents, resources);
         Some(self.append(
@@ -320,7 +320,7 @@ impl Chain {
     pub(super) fn stage(&mut self, resources: &BatchResources<'_>) -> Option<StagedPayload> {
         let (open, rows) = self.heads.writable_rows(CLEANING, resources)?;
         let mut contents = BatchContents::new(rows as usize, open.stripe.data_columns());
-        contents.take(&mut self.moves, |_| true);
+        contents.take_moves(&mut self.moves, self.identity.1);
         Some(self.staged.insert(Staged { placement: Placement::staged(open), contents }).payload())
     }
 

@@ -6,7 +6,9 @@ use std::rc::Rc;
 use super::MAX_BATCH_BLOCKS;
 use super::pending::{DataRun, Item, Pending, Records, Tracker};
 use crate::batch::{MAX_ENTRIES, header_blocks, height};
+use crate::compression::pack::{BatchSize, Packing, SECTORS};
 use crate::mac::MAC_ENTRIES;
+use gemel_array::superblock::LogKey;
 
 /// The contents of a batch that is being built.
 pub(crate) struct BatchContents {
@@ -22,6 +24,10 @@ pub(crate) struct BatchContents {
     columns: usize,
     /// The maximum number of payload blocks.
     pub(crate) max_blocks: usize,
+    /// The log key, while it may take compressed blocks.
+    key: Option<LogKey>,
+    /// It ends with compressed blocks, whose places depend on its size.
+    is_closed: bool,
 }
 
 impl BatchContents {
@@ -35,6 +41,8 @@ impl BatchContents {
             rows,
             columns,
             max_blocks: MAX_BATCH_BLOCKS,
+            key: None,
+            is_closed: false,
         }
     }
 
@@ -67,6 +75,12 @@ impl BatchContents {
         }
     }
 
+    /// Takes queued moves while they fit, compressed or not.
+    pub(super) fn take_moves(&mut self, moves: &mut VecDeque<Pending>, key: LogKey) {
+        self.key = Some(key);
+        self.take(moves, |_| true);
+    }
+
     /// Fills the rest of the last row with moves.
     pub(super) fn pad_with(&mut self, moves: &mut VecDeque<Pending>) {
         if self.records > 0 {
@@ -88,10 +102,15 @@ impl BatchContents {
         match &mut pending.records {
             Records::Items(items) => {
                 self.items.reserve(items.len().min(MAX_BATCH_BLOCKS));
-                while let Some(item) = items.front().filter(|_| may_go(items))
+                while let Some(item) = items.front().filter(|item| !item.is_compressed() && may_go(items))
                     && self.count_in(1, usize::from(item.payload.is_some()), max_blocks)
                 {
                     self.items.extend(items.pop_front());
+                }
+                if let Some(key) =
+                    self.key.filter(|_| !self.is_closed && items.front().is_some_and(Item::is_compressed))
+                {
+                    self.take_compressed(items, key, max_blocks);
                 }
             }
             Records::Run(run) => {
@@ -116,14 +135,41 @@ impl BatchContents {
         is_complete
     }
 
+    /// Ends the batch with as many of these compressed blocks as fit.
+    fn take_compressed(&mut self, moves: &mut VecDeque<Item>, key: LogKey, max_blocks: usize) {
+        let before = BatchSize { entries: self.entries(), payloads: self.payloads };
+        let (all, mut best) = (&*moves.make_contiguous(), None);
+        // The counts between these are undecided.
+        let (mut fitting, mut too_many) = (0, all.len().min(max_blocks * SECTORS) + 1);
+        let mut count = too_many - 1;
+        while count > fitting {
+            let packing = Packing::of(&all[..count], before, self.columns);
+            match self.has_room(packing.size, max_blocks) {
+                true => (fitting, best) = (count, Some(packing)),
+                false => too_many = count,
+            }
+            count = fitting.midpoint(too_many);
+        }
+        let Some(packing) = best else { return };
+        let items = packing.into_items(&all[..fitting], key);
+        (self.records, self.payloads, self.is_closed) =
+            (self.records + items.len(), self.payloads + items.len(), true);
+        self.items.extend(items);
+        moves.drain(..fitting);
+    }
+
+    fn has_room(&self, BatchSize { entries, payloads }: BatchSize, max_blocks: usize) -> bool {
+        let header = header_blocks(entries);
+        header <= self.rows
+            && header + payloads <= self.rows * self.columns
+            && payloads <= max_blocks
+            && entries <= MAX_ENTRIES
+    }
+
     /// Counts more records and payload blocks, if they fit.
     fn count_in(&mut self, records: usize, payloads: usize, max_blocks: usize) -> bool {
         let (entries, payloads) = (self.entries() + records, self.payloads + payloads);
-        let header = header_blocks(entries);
-        let fits = header <= self.rows
-            && header + payloads <= self.rows * self.columns
-            && payloads <= max_blocks
-            && entries <= MAX_ENTRIES;
+        let fits = !self.is_closed && self.has_room(BatchSize { entries, payloads }, max_blocks);
         if fits {
             (self.records, self.payloads) = (self.records + records, payloads);
         }

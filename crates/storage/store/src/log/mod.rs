@@ -41,10 +41,8 @@ pub(crate) use pacing::Meter;
 pub(crate) use pending::{Completion, DataRun, Item, Pending, Records, Tracker};
 pub(crate) use writer::start;
 
-/// The head that foreground writes go to.
-pub(crate) const FOREGROUND: usize = 0;
-/// The head that the cleaner's moves go to.
-pub(crate) const CLEANING: usize = 1;
+pub(crate) use gemel_space::{CLEANING, FOREGROUND};
+
 /// The queue of moves to the fast tier. The other two queues have the numbers of their heads.
 pub(crate) const PROMOTION: usize = 2;
 
@@ -120,7 +118,9 @@ impl Log {
     }
 
     /// Queues moves, which keep their order with all other records of `queue`. The store must not have stopped.
-    pub(crate) fn append_moves(&self, queue: usize, items: Vec<Item>) -> Completion {
+    pub(crate) fn append_moves(&self, queue: usize, mut items: Vec<Item>) -> Completion {
+        // They end a batch, so they must not alternate with others.
+        items.sort_by_key(Item::is_compressed);
         let (tracker, done) = Tracker::new();
         self.chain.borrow_mut().enqueue(queue, Pending { records: Records::Items(items.into()), tracker });
         self.work.notify();

@@ -3,7 +3,7 @@
 //! Cleaned segments are freed by a checkpoint, which costs the same for one segment as for a thousand: it writes the
 //! whole in-memory map, or an SSTable and the segment table. If hosts took every free segment, fewer and fewer would be
 //! cleaned between checkpoints, until checkpoints dominated all writes. Some segments are therefore kept in reserve
-//! (`space::watermarks`). While the reserve is short, hosts may write only part of what each round of cleaning gains.
+//! (`gemel_space::Watermarks`). While the reserve is short, hosts may write only part of what each round of cleaning gains.
 //! They get that credit in small steps as the round proceeds, so that they are slowed down evenly.
 //!
 //! Guarantees: hosts are throttled only during a cleaning round, and each round holds them for at most [`MAX_HOLD`] at

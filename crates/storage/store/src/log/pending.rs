@@ -8,7 +8,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::channel::oneshot;
 
-use gemel_base::units::{Version, VolumeId};
+use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_store_api::StoreError;
 use gemel_store_api::extent::Extent;
 
@@ -66,10 +66,17 @@ impl DataRun {
 #[derive(Clone)]
 pub(crate) struct Item {
     pub(crate) entry: Entry,
-    /// The payload block, if the entry has one: `BLOCK_SIZE` bytes, block-aligned.
+    /// The payload block, if the entry has one: `BLOCK_SIZE` bytes, block-aligned. A move may have a shorter
+    /// [frame](crate::compression::frame) instead.
     pub(crate) payload: Option<Bytes>,
     /// The number of blocks for which new space was reserved.
     pub(crate) new_blocks: u32,
+}
+
+impl Item {
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.payload.as_ref().is_some_and(|payload| payload.len() < BLOCK_SIZE)
+    }
 }
 
 /// The result of an append. It is cancelled only if the log is dropped.

@@ -27,9 +27,11 @@ use gemel_base::runtime::Runtime;
 use gemel_message::{Message, ToMessage, message};
 
 use super::batch::{BatchHeader, Content, Entry};
-use super::checkpoint::{self, LoadError};
+use super::checkpoint_stream::{self, LoadError};
+use super::compression::pack;
 use super::contents::Contents;
 use super::map::StoreMap;
+use super::mutant::{Mutant as OwnMutant, is as is_own};
 use super::options::StoreOptions;
 use super::root::{LogPosition, Root};
 use super::segments::{SegmentState, SegmentTable};
@@ -141,7 +143,7 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
             loop {
                 let tables = PoolTables::new(array.clone());
                 let loading =
-                    checkpoint::load(array, reference, &tables, &tree_options(array, options)).await;
+                    checkpoint_stream::load(array, reference, &tables, &tree_options(array, options)).await;
                 match loading {
                     Ok(loaded) => break loaded,
                     Err(LoadError::Damaged { .. }) => check_disks_readable(array).await?,
@@ -240,6 +242,9 @@ fn finish(
             }
         }
     }
+    if segments.savings() > 0 {
+        contents.recount_savings();
+    }
     Ok(())
 }
 
@@ -272,6 +277,15 @@ async fn apply(
             if payload.is_none() {
                 check_disks_readable(array).await?;
                 payload = crate::read::read_verified(array, members, place, checksum).await;
+            }
+            if pack::is_directory(entry) && !array.is_offline() {
+                // Without it, the blocks stay where they were moved from. Only a later checkpoint would have freed that.
+                let listed = payload.and_then(|directory| pack::listed(header, &directory));
+                for block in listed.into_iter().flatten().filter(|_| !is_own(OwnMutant::DirectoryNotReplayed))
+                {
+                    let _ = contents.apply(&block.as_move(), Some(block.place), None, segments);
+                }
+                continue;
             }
             // Without its record, only the copy's blocks are lost, and the peer may repair them. Everything else stays
             // readable.

@@ -12,16 +12,18 @@ use std::cell::LazyCell;
 use std::rc::Rc;
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Location, SegmentIndex};
+use gemel_array::{Location, MemberSet, SegmentIndex};
 
 use gemel_base::checksum::Crc32;
-use gemel_base::units::{BlockAddress, VolumeId};
+use gemel_base::units::{BlockAddress, BlockIdentity, VolumeId};
 
 use super::background;
 use super::batch::{BatchHeader, BatchKind};
+use super::compression::read as compressed;
 use super::image::SegmentImage;
 use super::map::lsm::{TableId, is_intact};
 use super::map::{Map, MapValue};
+use super::map_repair;
 use super::narrow::taken_after;
 use super::pool::Store;
 use super::read::read_verified;
@@ -117,12 +119,16 @@ impl<'a> Scope<'a> {
         let info = Some(shared.segments.get(index)).filter(|info| info.state != SegmentState::Free)?;
         let mut heads = shared.log.position().heads.into_iter();
         let head = heads.find(|head| head.current.is_some_and(|open| open.segment == index));
-        let stripes = shared.contents.borrow().tree().and_then(|map| map.tables().stripes_in(index));
+        let contents = shared.contents.borrow();
+        let stripes = contents
+            .tree()
+            .filter(|_| info.state == SegmentState::Table)
+            .and_then(|map| map.tables().stripes_in(index));
         Some(Self { shared, index, info, through: shared.log.durable().min(info.last_batch), head, stripes })
     }
 
     /// Verifies and repairs the segment. `on_block` gets every block of each row that could be verified, also for the disks
-    /// that lack it. Returns false if a lost header hides blocks.
+    /// that lack it. Returns false if a lost header or directory hides blocks.
     pub(super) async fn scrub(
         &self,
         image: &SegmentImage,
@@ -145,12 +151,16 @@ impl<'a> Scope<'a> {
                     BatchKind::Log => !is_checkpoint && header.number <= through,
                 }
         };
-        let mut live_blocks = 0;
+        let (mut live_blocks, mut has_directories) = (0, true);
         let (mut last_batch, mut end, mut taken, mut lost) = (0, 0, 0, Vec::new());
         for header in image.batches(&[info.members, shared.array.live()], accept) {
             (last_batch, end, taken) =
                 (header.number, header.first_row + header.height, taken_after(&header));
             live_blocks += scrub_batch(&rows, &header, report, &mut lost).await;
+            match check_compressed(&rows, (&header, info.members), report, &lost).await {
+                Some(live) => live_blocks += live,
+                None => has_directories = false,
+            }
             note_lost_blocks(shared, &header.entries).await;
             if end / ROWS_PER_SLICE > header.first_row / ROWS_PER_SLICE {
                 shared.runtime.give_way().await;
@@ -169,7 +179,7 @@ impl<'a> Scope<'a> {
             Some(head) => (end, taken) < (head.free_row(), head.taken()),
             None => last_batch < through,
         };
-        Ok(is_checkpoint || !is_missing)
+        Ok(is_checkpoint || has_directories && !is_missing)
     }
 }
 
@@ -214,6 +224,9 @@ async fn scrub_table(rows: &Rows<'_>, table: TableId, stripes: &[TableStripe], r
         }
     }
     rows.shared.compaction.note_scrubbed(rows.segment, !lost.is_empty());
+    if !lost.is_empty() {
+        map_repair::note_damaged(rows.shared, Some(table));
+    }
 }
 
 /// Scrubs a segment with an unrecoverable header. The map still knows its contents. The batches up to `through` were
@@ -230,10 +243,18 @@ async fn scrub_by_map(
     let inside = shared.contents.borrow().map.entries_in(index);
     for (volume, address, live) in tolerate_map_damage(inside.await, report)? {
         let MapValue::Data { place, checksum } = live.value else { continue };
-        let identity = gemel_base::units::BlockIdentity { volume, address, version: live.version };
+        let identity = BlockIdentity { volume, address, version: live.version };
         let plain = checksum.bind(&identity);
         report.checked_blocks += 1;
         let (slot, row) = (place.slot(), place.row());
+        if place.is_packed() {
+            let is_lost = compressed::repair(shared, place, plain).await.is_none();
+            if is_lost && !report.unrecoverable.contains(&(volume, address)) {
+                report.found += 1;
+                report.unrecoverable.push((volume, address));
+            }
+            continue;
+        }
         if image.raw(slot, row).is_some_and(|raw| Crc32::of(&raw) == plain) {
             continue;
         }
@@ -288,6 +309,32 @@ async fn scrub_batch(
         }
     }
     live_blocks
+}
+
+/// Reports the live compressed blocks of a scrubbed batch that are in `lost` rows. With an in-memory map, returns how many are
+/// live. `None` if a directory is lost.
+async fn check_compressed(
+    rows: &Rows<'_>,
+    (header, members): (&BatchHeader, MemberSet),
+    report: &mut ScrubReport,
+    lost: &[Location],
+) -> Option<u32> {
+    let (shared, mut live_blocks) = (rows.shared, 0);
+    if shared.has_tree() && lost.is_empty() {
+        return Some(0);
+    }
+    for block in rows.image.compressed_blocks(members, header)? {
+        let (place, BlockIdentity { volume, address, version }) = (block.place, block.identity);
+        let is_hit = (0..place.rows()).any(|offset| lost.contains(&place.first_row().down(offset)));
+        if (is_hit || !shared.has_tree()) && is_live(&shared.contents, volume, address, version, place).await
+        {
+            live_blocks += 1;
+            if is_hit && rows.image.frame(members, place, block.plain_checksum()).is_none() {
+                report.unrecoverable.push((volume, address));
+            }
+        }
+    }
+    Some(live_blocks)
 }
 
 /// Rows scrubbed before yielding to host I/O.

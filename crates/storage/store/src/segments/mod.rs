@@ -28,7 +28,7 @@ use deferred::DeferredSegments;
 
 pub(crate) use pins::{CopyPin, SegmentPin};
 pub(crate) use sharers::SharedRange;
-pub(crate) use table::Chunk;
+pub(crate) use table::{CHUNK_SEGMENTS, Chunk};
 pub use table::{Segment, SegmentState, SegmentTable};
 pub(crate) use victims::Victims;
 

@@ -13,7 +13,7 @@ use gemel_array::{Geometry, Location, MemberSet, SegmentIndex, Tier};
 use super::sharers::{SharedRange, Sharers};
 use crate::batch::{BatchHeader, SegmentUse};
 use crate::liveness::Liveness;
-use crate::map::{References, SegmentGenerations};
+use crate::map::{References, SegmentGenerations, savings};
 
 /// What a segment is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +105,9 @@ pub struct SegmentTable {
     uses: SegmentGenerations,
     /// By tier: the number of segments that hold SSTables.
     tables: [usize; 2],
+    /// The sums of all segments' live blocks, and of their savings.
+    live_blocks: u64,
+    savings: u64,
     sharers: Sharers,
     pub(crate) liveness: Liveness,
 }
@@ -127,10 +130,10 @@ impl FreeList {
     }
 }
 
-/// Consecutive segments: [`CHUNK_SEGMENTS`], or fewer at the end.
-pub(crate) type Chunk = Rc<Vec<Segment>>;
+/// Consecutive segments: [`CHUNK_SEGMENTS`], or fewer at the end. Each has the [savings] of its live blocks.
+pub(crate) type Chunk = Rc<Vec<(Segment, u32)>>;
 
-const CHUNK_SEGMENTS: usize = 256;
+pub(crate) const CHUNK_SEGMENTS: usize = 256;
 
 impl SegmentTable {
     /// A table of free segments.
@@ -152,7 +155,10 @@ impl SegmentTable {
             (0..).map(SegmentIndex).zip(&segments).filter(|(_, segment)| segment.is_reclaimable());
         let mut table = Self {
             reclaimable: reclaimable.map(|(index, _)| index).collect(),
-            chunks: segments.chunks(CHUNK_SEGMENTS).map(|chunk| Rc::new(chunk.to_vec())).collect(),
+            chunks: segments
+                .chunks(CHUNK_SEGMENTS)
+                .map(|chunk| Rc::new(chunk.iter().map(|segment| (*segment, 0)).collect()))
+                .collect(),
             count: segments.len(),
             changed: None,
             layout: Layout::default(),
@@ -161,6 +167,8 @@ impl SegmentTable {
             counting: false,
             uses,
             tables: [0; 2],
+            live_blocks: segments.iter().map(|segment| u64::from(segment.live_blocks)).sum(),
+            savings: 0,
             sharers: Sharers::default(),
             liveness: Liveness::default(),
         };
@@ -170,13 +178,16 @@ impl SegmentTable {
 
     /// Adds free segments until there are `count`, and sets the tier of each segment.
     pub(crate) fn grow(&mut self, count: usize, layout: Layout) {
+        if (count, &layout) == (self.count, &self.layout) {
+            return;
+        }
         let added = (self.count..count).map(|index| SegmentIndex(index as u32));
         let free = self.free.iter_mut().flat_map(|free| std::mem::take(&mut free.segments));
         let free: Vec<_> = free.chain(added).collect();
         for _ in self.count..count {
             match self.chunks.last_mut().filter(|chunk| chunk.len() < CHUNK_SEGMENTS) {
-                Some(chunk) => Rc::make_mut(chunk).push(Segment::FREE),
-                None => self.chunks.push(Rc::new(vec![Segment::FREE])),
+                Some(chunk) => Rc::make_mut(chunk).push((Segment::FREE, 0)),
+                None => self.chunks.push(Rc::new(vec![(Segment::FREE, 0)])),
             }
         }
         (self.count, self.layout) = (count, layout);
@@ -250,13 +261,12 @@ impl SegmentTable {
     #[must_use]
     pub fn recount(&mut self, references: impl Iterator<Item = Location>) -> Option<Location> {
         self.counting = true;
-        self.for_each_mut(|segment| segment.live_blocks = 0);
+        (0..self.count as u32).for_each(|index| self.forget_references(SegmentIndex(index)));
         for place in references {
-            let info = self.get_mut(place.segment());
-            if !matches!(info.state, SegmentState::Open | SegmentState::Sealed) {
+            if !matches!(self.get(place.segment()).state, SegmentState::Open | SegmentState::Sealed) {
                 return Some(place);
             }
-            info.live_blocks += 1;
+            self.gained(place);
         }
         self.find_free();
         None
@@ -264,11 +274,41 @@ impl SegmentTable {
 
     /// Records that no segment holds a batch after `last_number`.
     pub fn end_at(&mut self, last_number: u64) {
-        self.for_each_mut(|segment| segment.last_batch = segment.last_batch.min(last_number));
+        let later = Vec::from_iter(
+            self.iter().filter(|(_, segment)| segment.last_batch > last_number).map(|(index, _)| index),
+        );
+        later.into_iter().for_each(|index| self.get_mut(index).last_batch = last_number);
     }
 
-    fn for_each_mut(&mut self, mut change: impl FnMut(&mut Segment)) {
-        (0..self.count as u32).for_each(|index| change(self.get_mut(SegmentIndex(index))));
+    /// The space that a segment's live blocks take, in blocks.
+    pub(crate) fn live_space(&self, segment: SegmentIndex) -> u32 {
+        let (info, saved) = &self.chunks[segment.index() / CHUNK_SEGMENTS][segment.index() % CHUNK_SEGMENTS];
+        info.live_blocks.saturating_sub(saved / savings::UNITS_PER_BLOCK as u32)
+    }
+
+    /// The sum of that over all segments.
+    pub(crate) fn total_live_space(&self) -> u64 {
+        self.live_blocks.saturating_sub(self.savings / savings::UNITS_PER_BLOCK)
+    }
+
+    /// The sum of all segments' savings.
+    pub(crate) fn savings(&self) -> u64 {
+        self.savings
+    }
+
+    /// Changes a segment's savings.
+    pub(crate) fn update_savings(&mut self, segment: SegmentIndex, change: impl FnOnce(u32) -> u32) {
+        let own = &mut Rc::make_mut(&mut self.chunks[segment.index() / CHUNK_SEGMENTS])
+            [segment.index() % CHUNK_SEGMENTS]
+            .1;
+        let before = std::mem::replace(own, change(*own));
+        self.savings = self.savings + u64::from(*own) - u64::from(before);
+    }
+
+    fn forget_references(&mut self, segment: SegmentIndex) {
+        self.live_blocks = self.live_blocks.saturating_sub(u64::from(self.get(segment).live_blocks));
+        self.get_mut(segment).live_blocks = 0;
+        self.update_savings(segment, |_| 0);
     }
 
     fn find_free(&mut self) {
@@ -297,7 +337,9 @@ impl SegmentTable {
 
     /// All segments.
     pub fn iter(&self) -> impl Iterator<Item = (SegmentIndex, &Segment)> {
-        (0u32..).map(SegmentIndex).zip(self.chunks.iter().flat_map(|chunk| chunk.iter()))
+        (0u32..)
+            .map(SegmentIndex)
+            .zip(self.chunks.iter().flat_map(|chunk| chunk.iter().map(|(segment, _)| segment)))
     }
 
     /// The current contents of the table. Later changes do not affect them.
@@ -320,7 +362,7 @@ impl SegmentTable {
     /// One segment.
     #[must_use]
     pub fn get(&self, segment: SegmentIndex) -> &Segment {
-        &self.chunks[segment.index() / CHUNK_SEGMENTS][segment.index() % CHUNK_SEGMENTS]
+        &self.chunks[segment.index() / CHUNK_SEGMENTS][segment.index() % CHUNK_SEGMENTS].0
     }
 
     /// One segment, mutably.
@@ -331,6 +373,7 @@ impl SegmentTable {
         }
         &mut Rc::make_mut(&mut self.chunks[segment.index() / CHUNK_SEGMENTS])
             [segment.index() % CHUNK_SEGMENTS]
+            .0
     }
 
     /// Brings `reclaimable` up to date.
@@ -385,7 +428,8 @@ impl SegmentTable {
         self.next_generation = self.next_generation.max(segment_use.generation + 1);
         let info = self.get_mut(segment_use.segment);
         if info.generation != segment_use.generation {
-            (info.live_blocks, info.is_emptied) = (0, false);
+            info.is_emptied = false;
+            self.forget_references(segment_use.segment);
             self.sharers.forget(segment_use.segment);
         }
         let info = self.get_mut(segment_use.segment);
@@ -421,7 +465,8 @@ impl SegmentTable {
         assert!(is_unused, "segment {segment:?} is still in use");
         assert_ne!(info.state, SegmentState::Free);
         let was_table = info.state == SegmentState::Table;
-        (info.state, info.live_blocks, info.is_emptied) = (SegmentState::Free, 0, false);
+        (info.state, info.is_emptied) = (SegmentState::Free, false);
+        self.forget_references(segment);
         self.tables[self.layout.tier_of(segment) as usize] -= usize::from(was_table);
         self.uses.end(segment);
         self.liveness.forget(segment);
@@ -442,7 +487,13 @@ impl References for SegmentTable {
     fn gained_rows(&mut self, first: Location, rows: u32) {
         if self.counting {
             self.get_mut(first.segment()).live_blocks += rows;
-            self.liveness.toggle(first, rows);
+            self.live_blocks += u64::from(rows);
+            match first.is_packed() {
+                true => self.update_savings(first.segment(), |own| {
+                    own.saturating_add(savings::of(first) as u32 * rows)
+                }),
+                false => self.liveness.toggle(first, rows),
+            }
         }
     }
 
@@ -451,7 +502,13 @@ impl References for SegmentTable {
             let info = self.get_mut(place.segment());
             assert!(info.live_blocks > 0, "segment {:?} released more than it holds", place.segment());
             info.live_blocks -= 1;
-            self.liveness.toggle(place, 1);
+            self.live_blocks = self.live_blocks.saturating_sub(1);
+            match place.is_packed() {
+                true => {
+                    self.update_savings(place.segment(), |own| own.saturating_sub(savings::of(place) as u32))
+                }
+                false => self.liveness.toggle(place, 1),
+            }
         }
     }
 }

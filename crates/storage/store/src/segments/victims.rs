@@ -37,6 +37,15 @@ impl Segments {
     }
 }
 
+impl Segments {
+    /// Records that the live blocks of a segment can be determined again.
+    pub(crate) fn mark_known(&self, segment: SegmentIndex) {
+        self.table.borrow_mut().get_mut(segment).is_unknown = false;
+        self.deferred.forget(segment);
+        self.progress.notify();
+    }
+}
+
 impl Victims<'_> {
     /// Records that a victim had read errors. Returns how long it is deferred; `None` if the failure is permanent.
     /// `is_silent` tells whether the disks are completely unreadable.

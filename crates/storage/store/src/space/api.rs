@@ -6,7 +6,9 @@ use gemel_base::units::VolumeId;
 use gemel_store_api::outlook::SpaceOutlook;
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 
-use super::{PoolState, Space, bytes};
+use gemel_space::{PoolState, bytes};
+
+use super::Space;
 use crate::compaction;
 use crate::map::Map;
 use crate::pool::Store;
@@ -16,7 +18,7 @@ use crate::pool::Store;
 pub struct PoolUsage {
     /// The space that volumes may use.
     pub capacity_bytes: u64,
-    /// The space used by volumes and their snapshots.
+    /// The space used by volumes and their snapshots, after compression.
     pub used_bytes: u64,
     /// The part of the used space that only snapshots reference.
     pub snapshot_bytes: u64,
@@ -72,7 +74,7 @@ impl Store {
         }
         let headroom = space.headroom();
         if space.peer.poll_full_merge(headroom, self.shared().runtime.now()) {
-            compaction::request_full_merge(self.shared());
+            compaction::request_merge(self.shared(), compaction::Effort::Thorough);
         }
         Some(headroom)
     }
@@ -118,6 +120,12 @@ impl Store {
     #[must_use]
     pub fn space_outlook(&self) -> SpaceOutlook {
         self.space().outlook()
+    }
+
+    /// For simulations: makes the pool reserve space, merge and write checkpoints as if its data disks had `bytes`.
+    #[doc(hidden)]
+    pub fn set_nominal_size(&self, bytes: u64) {
+        self.space().pool.nominal_bytes.set(Some(bytes));
     }
 
     fn space(&self) -> &Space {

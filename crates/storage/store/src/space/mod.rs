@@ -1,93 +1,13 @@
-//! The owner of all space accounting: capacity, reserves, admission, headroom and the peer's limit.
-//!
-//! Space is counted in two units. *Blocks* decide whether a write is admitted (`admission`): against the pool's
-//! `capacity`, the volumes' `quotas` and the `peer`'s pool, with deleted volumes counting as free (`reclaim`).
-//! *Segments* decide when an admitted write can proceed: each kind of writer leaves `reserves` for the others, and
-//! `watermarks` tell the cleaner and the checkpointer when to free more.
-//!
-//! Invariants:
-//! - Overwrites and unmaps are never refused. Only blocks that need new space are.
-//! - While admitted writes wait for a segment, cleaning can always free one (`capacity` has the proof).
-//!
-//! This concerns the capacity tier. It can hold all data by itself, so a `fast_tier` adds no capacity, and writes never
-//! depend on it. The module does no I/O, and sees the pool only through [`PoolState`].
+//! Connects the space accounting, which is in `gemel-space`, to the store. It also has that of the fast tier.
 
-mod admission;
 mod api;
-mod capacity;
 mod fast_tier;
-mod peer;
-mod pool_state;
-mod quotas;
-mod reclaim;
-mod reserves;
-#[cfg(test)]
-mod tests;
-mod watermarks;
-
-use std::cell::Cell;
-
-use gemel_base::signal::Signal;
-use gemel_base::units::BLOCK_SIZE;
-
-use peer::PeerSpace;
-use quotas::Quotas;
-use reclaim::Reclaim;
+mod open_pool;
 
 pub use api::PoolUsage;
-pub(crate) use capacity::PoolShape;
 pub(crate) use fast_tier::FastTierSpace;
-pub(crate) use pool_state::{OpenPool, PoolState};
-pub(crate) use reserves::HeadReserves;
+pub(crate) use gemel_space::{HeadReserves, PoolShape};
+pub(crate) use open_pool::OpenPool;
 
-/// The space accounting of one pool.
-///
-/// Its methods read the map and the segment table, so the caller must not have borrowed either mutably.
-pub(crate) struct Space<P = OpenPool> {
-    pool: P,
-    /// Blocks reserved for appends that have not settled.
-    pending_blocks: Cell<u64>,
-    quotas: Quotas,
-    peer: PeerSpace,
-    reclaim: Reclaim,
-    /// A disk has failed, and new segments are striped across the remaining disks only.
-    is_narrow: Cell<bool>,
-    /// The segments budgeted for the newest checkpoint. The next checkpoint frees that many.
-    last_checkpoint: Cell<usize>,
-    /// Additional segments that hosts must leave free for moves in flight that free none.
-    move_reserve: Cell<usize>,
-    /// The blocks of one segment of the fast tier, if there is one.
-    demotion_blocks: Cell<Option<usize>>,
-    /// Segments that the cleaner should free for defragmentation, beyond those that writes need.
-    defragment_target: Cell<usize>,
-    /// Notified when a reserve shrinks, so that the log may take more segments.
-    work: Signal,
-}
-
-impl<P: PoolState> Space<P> {
-    /// The accounting of a pool whose newest checkpoint takes `checkpoint_segments`. `work` wakes the log's writer.
-    pub(crate) fn new(pool: P, checkpoint_segments: usize, work: Signal) -> Self {
-        Self {
-            pool,
-            pending_blocks: Cell::new(0),
-            quotas: Quotas::default(),
-            peer: PeerSpace::default(),
-            reclaim: Reclaim::default(),
-            is_narrow: Cell::new(false),
-            last_checkpoint: Cell::new(checkpoint_segments),
-            move_reserve: Cell::new(0),
-            demotion_blocks: Cell::new(None),
-            defragment_target: Cell::new(0),
-            work,
-        }
-    }
-
-    /// The current dimensions of the capacity tier, from which its capacity follows.
-    pub(crate) fn shape(&self) -> PoolShape {
-        self.pool.shape()
-    }
-}
-
-fn bytes(blocks: u64) -> u64 {
-    blocks * BLOCK_SIZE as u64
-}
+/// The space accounting of an open pool.
+pub(crate) type Space = gemel_space::Space<OpenPool>;

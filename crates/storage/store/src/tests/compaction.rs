@@ -30,7 +30,7 @@ fn back_to_back_checkpoints_do_not_starve_compaction() {
     };
     shared.runtime.spawn(Box::pin(checkpoints(shared.clone(), is_done.clone())));
     pool.write(VOLUME, 0..1).unwrap();
-    assert!(compaction::request_full_merge(shared));
+    assert!(compaction::request_merge(shared, compaction::Effort::Thorough));
     // Each checkpoint adds an SSTable, so these writes stall unless compaction runs.
     (0..300).for_each(|address| pool.write(VOLUME, address..address + 1).unwrap());
     is_done.set(true);

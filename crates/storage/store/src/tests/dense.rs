@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::future::join;
 
-use super::double_parity;
 use super::hostile::{change, invisible_difference, overwrite};
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
+use super::{compression, double_parity, large_pool};
 use crate::batch::{BatchHeader, BatchKind, Content, Entry};
 use crate::image::SegmentImage;
 use crate::mutant::{Mutant, with};
@@ -104,16 +104,25 @@ fn a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery() {
 fn an_old_block_beside_a_stripe_is_not_taken_for_the_next_header() {
     for is_reconstructed in [false, true] {
         let mut pool = Pool::new(12, 16, 40, StoreOptions::default());
-        write_alone(&pool, 0..2);
-        // No seal follows that would take the place.
-        let (array, position) = (pool.store.array(), pool.store.shared().log.position());
-        let last = headers(&pool, position.heads[0].current.unwrap().segment).pop().unwrap();
-        let (full, taken) = (StripeLayout::new(array.live(), 0), narrow::taken_after(&last));
-        let members = narrow::stripe_beside(full, last.first_row, taken, 1).unwrap().members();
+        let (last, members) = loop {
+            write_alone(&pool, 0..2);
+            // After the seal, nothing follows that would take the place.
+            pool.wait(Duration::from_secs(1));
+            let head = pool.store.shared().log.position().heads[0];
+            let last = headers(&pool, head.current.unwrap().segment).pop().unwrap();
+            let full = StripeLayout::new(pool.store.array().live(), 0);
+            if let Some(stripe) = narrow::stripe_beside(full, last.first_row, narrow::taken_after(&last), 1) {
+                break (last, stripe.members());
+            }
+        };
+        let (array, position, taken) =
+            (pool.store.array(), pool.store.shared().log.position(), narrow::taken_after(&last));
         let shape = Shape { is_shared: true, is_beside: true, taken, ..Shape::default() };
         let drop = Entry { volume: VOLUME, content: Content::VolumeDropped, ..mac::blank_entry() };
         let (number, previous) = (last.number + 1, position.last_checksum);
-        let forged = BatchHeader { number, previous, members, entries: vec![shape.entry(), drop], ..last };
+        // The seal has the MAC of an empty payload.
+        let entries = vec![Entry { address: shape.entry().address, ..last.entries[0].clone() }, drop];
+        let forged = BatchHeader { number, previous, members, entries, ..last };
         let offset = array.offset(forged.place.segment, forged.first_row);
         members.iter().for_each(|slot| overwrite(&pool, slot, offset, &forged.encode().0));
         if is_reconstructed {
@@ -198,7 +207,7 @@ fn longest_write_beside_slow_moves(is_dense: bool) -> Duration {
 
 #[test]
 fn every_own_mutant_is_found() {
-    search::all_are_found("store (rows, staging and double parity)", &Mutant::ALL, |mutant| {
+    search::all_are_found("store (pool formats 6 and 7)", &Mutant::ALL, |mutant| {
         let scenario: fn() = match mutant {
             Mutant::LostHeaderInRowUnnoticed => the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row,
             Mutant::DiscardedStripeInRowKept => a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery,
@@ -211,6 +220,11 @@ fn every_own_mutant_is_found() {
             }
             Mutant::TablesNotConverted => {
                 double_parity::a_full_pool_is_converted_and_then_loses_any_two_disks
+            }
+            Mutant::DirectoryNotReplayed => compression::compressed_blocks_survive_a_power_cut,
+            Mutant::LostDirectoryUnnoticed => compression::the_cleaner_moves_the_blocks_of_a_lost_directory,
+            Mutant::BaseFreed | Mutant::ChangedCountNotSaved => {
+                large_pool::a_checkpoint_writes_only_what_has_changed
             }
         };
         with(mutant, || Found::by_test(scenario))

@@ -420,7 +420,7 @@ fn assert_written_together(pool: &Pool, stale: Slot) {
     assert_eq!(pool.store.snapshots(ATTACKER).unwrap()[0].record, RECORD, "{stale:?}");
 }
 
-fn open_read_only(pool: &Pool, outdated: Option<Slot>) -> crate::Store {
+pub(super) fn open_read_only(pool: &Pool, outdated: Option<Slot>) -> crate::Store {
     let world = pool.executor.world("rescue");
     let copies = COPY_OFFSETS
         .map(|at| Superblock::decode(&pool.media[0].peek(at..at + SUPERBLOCK_BYTES as u64)).unwrap());

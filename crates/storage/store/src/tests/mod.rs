@@ -2,13 +2,16 @@
 
 mod cache;
 mod compaction;
+mod compression;
 mod dense;
 mod double_parity;
 mod forged_rows;
 pub(crate) mod healing;
 mod hostile;
 mod large;
+mod large_pool;
 mod liveness;
+mod map_repair;
 mod mutants;
 mod peer_space;
 mod pool;

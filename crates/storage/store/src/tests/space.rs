@@ -116,7 +116,7 @@ fn unmapped_space_is_reclaimed_after_a_failed_checkpoint() {
     let shared = pool.store.shared();
     let take = || shared.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
     let taken: Vec<_> = std::iter::from_fn(take).collect();
-    assert!(compaction::request_full_merge(shared));
+    assert!(compaction::request_merge(shared, compaction::Effort::Thorough));
     pool.block_on(compaction::begin_full_merge(shared));
     taken.iter().for_each(|taken| shared.segments.abandon(taken.segment));
     pool.block_on(pool.store.renew_checkpoint()).unwrap();

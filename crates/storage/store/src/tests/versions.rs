@@ -10,9 +10,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 
 use crate::batch::{Content, Entry, SegmentUse};
-use crate::checkpoint_codec::{CapturedTable, Decoder, encode_end, encode_volumes};
+use crate::checkpoint_codec::{Decoder, encode_end, encode_volumes};
 use crate::contents::Contents;
 use crate::map::{Lineage, Map, MapEntry, MapValue, SavePosition, View};
+use crate::saved_table::CapturedTable;
 use crate::segments::{SegmentState, SegmentTable};
 use gemel_array::{Geometry, Location, MemberSet, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
@@ -232,7 +233,7 @@ impl History {
     }
 
     fn begin_checkpoint(&mut self) {
-        let bytes = CapturedTable::of(&self.contents, &self.segments, &[]).flatten().collect();
+        let bytes = CapturedTable::of(&self.contents, &self.segments, &[]).pieces().flatten().collect();
         let state = self.contents.volumes.get_mut(&VOLUME);
         let passed = state.map_or_else(Version::default, |state| {
             state.begin_checkpoint();

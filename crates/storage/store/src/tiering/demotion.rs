@@ -140,7 +140,7 @@ fn victims(shared: &Shared) -> (Vec<SegmentIndex>, usize) {
         segment.state == SegmentState::Sealed && !segment.is_empty() && !segment.is_unknown
     });
     let mut oldest: Vec<_> =
-        sealed.map(|(index, segment)| (segment.generation, index, segment.live_blocks)).collect();
+        sealed.map(|(index, segment)| (segment.generation, index, segments.live_space(index))).collect();
     if oldest.len() > CANDIDATES {
         oldest.select_nth_unstable(CANDIDATES);
         oldest.truncate(CANDIDATES);

@@ -19,7 +19,7 @@ use gemel_store_api::pool::TierPolicy;
 
 use super::background::Block;
 use super::pool::Store;
-use super::runs::{Run, Source};
+use super::runs::Run;
 use super::segments::SegmentState;
 use super::shared::Shared;
 use super::space::FastTierSpace;
@@ -128,10 +128,10 @@ impl Store {
         let shared = self.shared();
         let (tiering, segments) = (&shared.tiering, shared.segments.table());
         let blocks = |members| shared.array.data_blocks(members);
-        let used = segments.of(Tier::Fast).map(|(_, segment)| match segment.state {
+        let used = segments.of(Tier::Fast).map(|(index, segment)| match segment.state {
             SegmentState::Table => blocks(segment.members),
             _ if segment.is_emptied => 0,
-            _ => u64::from(segment.live_blocks).min(blocks(segment.members)),
+            _ => u64::from(segments.live_space(index)).min(blocks(segment.members)),
         });
         let bytes = |blocks: u64| blocks * BLOCK_SIZE as u64;
         tiering.is_on().then(|| FastTierUsage {
@@ -210,7 +210,7 @@ pub(super) fn note_read(shared: &Shared, volume: VolumeId, runs: &[Run], is_scan
     let Some(first) = runs.first().filter(|_| tiering.is_on()) else { return };
     let mut is_miss = false;
     for run in runs {
-        if let Source::Rows { place, .. } = run.source {
+        if let Some((place, _)) = run.source.rows() {
             let tier = shared.array.tier_of(place.segment());
             add(&tiering.read[tier as usize], run.count.into());
             is_miss |= tier == Tier::Capacity;

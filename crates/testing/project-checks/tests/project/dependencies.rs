@@ -14,6 +14,7 @@ const LAYERS: &[&[&str]] = &[
     &["store-api", "disk", "iscsi", "test-support", "client"],
     &["array", "volume", "testkit", "load", "initiator", "counterparts"],
     &["map"],
+    &["space"],
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "replication", "rpc", "peer", "store-sim", "authentication"],
     &["mirror-stream", "witness", "image", "cluster-sim", "csi"],

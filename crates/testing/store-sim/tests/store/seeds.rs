@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use gemel_store_sim::{
-    DOUBLE_PARITY_SEEDS, ENCRYPTED_SEEDS, GROWING_SEEDS, Report, TREE_SEEDS, Theme, run, run_theme,
+    COMPRESSED_SEEDS, DOUBLE_PARITY_SEEDS, ENCRYPTED_SEEDS, GROWING_SEEDS, LARGE_SEEDS, Report, TREE_SEEDS,
+    Theme, run, run_theme,
 };
 use gemel_test_support::seed_offset;
 
@@ -90,15 +91,37 @@ fn random_seeds_lose_nothing_while_the_pool_grows() {
 /// The same runs with double parity and one more faulty disk. Half of the pools grow, and most of those are converted.
 #[test]
 fn random_seeds_lose_nothing_with_double_parity() {
+    run_kinds(
+        "with double parity",
+        DOUBLE_PARITY_SEEDS,
+        [0, TREE_SEEDS, GROWING_SEEDS, GROWING_SEEDS + TREE_SEEDS],
+    );
+}
+
+#[test]
+fn random_seeds_lose_nothing_with_compression() {
+    assert!(run(COMPRESSED_SEEDS + 1).unwrap().saved_blocks > 0);
+    let others =
+        [0, TREE_SEEDS, GROWING_SEEDS + DOUBLE_PARITY_SEEDS, GROWING_SEEDS + TREE_SEEDS + LARGE_SEEDS];
+    run_kinds("with compression", COMPRESSED_SEEDS, others);
+}
+
+#[test]
+fn random_seeds_lose_nothing_in_large_pools() {
+    run_kinds("in large pools", LARGE_SEEDS + TREE_SEEDS, [0, 0, GROWING_SEEDS, DOUBLE_PARITY_SEEDS]);
+}
+
+/// Runs seeds with the bits `kind`: a quarter with each of `others` too.
+fn run_kinds(name: &str, kind: u64, others: [u64; 4]) {
     if number("SEED").or(number("FIRST")).is_some() {
         return; // specific seeds are requested, which the first test runs
     }
-    let (seeds, mut failures) = (number("SEEDS").unwrap_or(CI_DOUBLE_PARITY_SEEDS).div_ceil(4), Vec::new());
-    for (index, kind) in (0..).zip([0, TREE_SEEDS, GROWING_SEEDS, GROWING_SEEDS + TREE_SEEDS]) {
-        let first = DOUBLE_PARITY_SEEDS + kind + seed_offset() + index * seeds;
+    let (seeds, mut failures) = (number("SEEDS").unwrap_or(CI_SEEDS_OF_A_KIND).div_ceil(4), Vec::new());
+    for (index, other) in (0..).zip(others) {
+        let first = kind + other + seed_offset() + index * seeds;
         failures.extend(run_all(first..first + seeds).1);
     }
-    println!("sim: {} seeds with double parity, {} failed", seeds * 4, failures.len());
+    println!("sim: {} seeds {name}, {} failed", seeds * 4, failures.len());
     assert!(failures.is_empty(), "failing seeds: {failures:?}");
 }
 
@@ -183,7 +206,7 @@ const CI_TREE_SEEDS: u64 = 30;
 const CI_ENCRYPTED_SEEDS: u64 = 10;
 /// Additional seeds on pools that grow.
 const CI_GROWING_SEEDS: u64 = 20;
-/// Additional seeds with double parity.
-const CI_DOUBLE_PARITY_SEEDS: u64 = 32;
+/// Additional seeds with double parity, with compression, and in large pools.
+const CI_SEEDS_OF_A_KIND: u64 = 32;
 /// With at least this many seeds, as in `make test-full`, every counted situation must be reached.
 const COVERAGE_SEEDS: u64 = 1000;

@@ -259,3 +259,23 @@ fn a_later_state_knows_which_volumes_have_changed_and_finds_them_by_their_new_na
     assert!(state.volumes_of(VolumeKind::Local).map(|record| record.id.0).eq([201]));
     assert_ne!(state.target_name(&name("v70")), state.target_name(&name("renamed")));
 }
+
+#[test]
+fn compression_is_set_by_volume_or_for_new_ones_and_remembered() {
+    let mut machine = Machine::with_nodes(&["a"]);
+    let set = |volume: Option<&str>, is_on| Command::SetCompression {
+        volume: volume.map(|name| name.parse().unwrap()),
+        is_on,
+    };
+    machine.must(create("old", 1 << 30, Redundancy::Local, "a"));
+    assert_eq!(machine.must(set(Some("old"), false)), Outcome::Unchanged);
+    machine.must(set(None, true));
+    machine.must(create("new", 1 << 30, Redundancy::Local, "a"));
+    let (old, new) = (machine.record("old").id, machine.record("new").id);
+    assert_eq!([old, new].map(|id| machine.state.is_compressed(id)), [false, true]);
+    machine.must(set(Some("new"), false));
+    assert_eq!(*machine.state.compressed_volumes(), [(new, false)].into());
+    let restoring = Vec::from_iter(machine.state.compression_commands());
+    assert_eq!(restoring, [set(Some("new"), true), set(Some("new"), false), set(None, true)]);
+    assert_eq!(ControlState::decode(&machine.state.encode()).unwrap(), machine.state);
+}

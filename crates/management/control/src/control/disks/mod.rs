@@ -1,5 +1,6 @@
 //! Commands for disks, spares and the pool scrub, and the alerts about failing or unencrypted disks.
 
+mod compression;
 mod expansion;
 mod performance;
 pub(super) mod pool;

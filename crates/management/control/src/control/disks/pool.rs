@@ -64,7 +64,7 @@ impl Disks {
             growth_bytes_per_day: forecast.map(|forecast| forecast.bytes_per_day.max(0.0) as u64),
             full_ms: forecast.and_then(|forecast| forecast.full_unix_ms),
             unused_disks: Vec::new(),
-            map_damaged: pool.map_damage.is_some(),
+            map_damaged: pool.map_damage.is_some() || !outlook.damaged_maps.is_empty(),
             awaited_blocks: pool.awaited_blocks as u64,
             restripe: pool.restripe.map(rebuild_message),
             fast_tier: pool.fast_tier.map(fast_tier_message),
@@ -76,6 +76,7 @@ impl Disks {
             converting: outlook.is_converting,
             redundancy: Some(pool.redundancy),
             read_cache: self.read_cache(),
+            compression: self.compression(state, pool),
         }
     }
 

@@ -54,6 +54,7 @@ impl Members {
             });
         let resync_reserve = Some(self.core.look(ControlState::has_resync_reserve));
         let rebalance = Some(self.core.look(ControlState::is_rebalancing));
+        let compress = Some(self.core.look(ControlState::compresses_new_volumes));
         let format = self.core.look(ControlState::format);
         let (name, uuid) = cluster
             .map_or_else(Default::default, |cluster| (cluster.name.to_string(), cluster.uuid.to_string()));
@@ -68,6 +69,7 @@ impl Members {
                 resync_limit_bytes_per_second,
                 resync_reserve,
                 rebalance,
+                compress,
                 format,
                 ..messages::Cluster::default()
             };
@@ -114,6 +116,7 @@ impl Members {
             resync_limit_bytes_per_second,
             resync_reserve,
             rebalance,
+            compress,
             format,
         }
     }

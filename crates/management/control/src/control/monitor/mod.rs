@@ -124,6 +124,7 @@ impl Monitor {
                         self.rebuild_stall().is_some(),
                     ));
                     items.extend(self.disks.resync_reserve_alert(state, &report.pool));
+                    items.extend(self.disks.savings_alert(state, &report.pool));
                     items.extend(self.disks.failing_disk_alerts(&report.pool));
                     items.extend(self.disks.unencrypted_disks_alert(&report.pool));
                     items.extend(self.snapshots.quiesced_hosts_alert());

@@ -80,6 +80,7 @@ impl Operation {
             request.resync_reserve.filter(|is_on| *is_on != self.core.look(ControlState::has_resync_reserve));
         commands.extend(reserve.map(|is_on| Command::SetResyncReserve { is_on }));
         commands.extend(request.rebalance.map(|is_on| Command::SetRebalance { is_on }));
+        commands.extend(request.compress.map(|is_on| Command::SetCompression { volume: None, is_on }));
         self.core.check_all(commands.clone())?;
         self.core.apply(commands).await?;
         Ok(self.members.cluster())

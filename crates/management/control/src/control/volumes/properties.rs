@@ -1,4 +1,4 @@
-//! A volume's settings: limits, space, tier, home, retention window, description and labels. All settings of a request
+//! A volume's settings: limits, space, tier, compression, home, retention window, description and labels. All settings of a request
 //! are checked before the first is applied.
 
 use std::collections::BTreeMap;
@@ -92,6 +92,7 @@ impl Volumes {
         let commands = [
             (limits != before).then(|| Command::SetVolumeLimits { volume: volume(), limits }),
             tier.map(|tier| Command::SetVolumeTier { volume: volume(), tier }),
+            request.compress.map(|is_on| Command::SetCompression { volume: Some(volume()), is_on }),
             home.map(|home| Command::SetHome { volume: volume(), home }),
             window.map(|seconds| Command::SetRetentionWindow { volume: volume(), seconds }),
             is_described.then(|| Command::DescribeVolume {
@@ -115,7 +116,7 @@ impl Volumes {
         let unused = |id: Option<VolumeId>, reserved_bytes: u64| {
             let volume = id.and_then(|id| report.volume(id));
             reserved_bytes
-                .saturating_sub(volume.map_or(0, |volume| volume.used_bytes + volume.snapshot_bytes))
+                .saturating_sub(volume.map_or(0, |volume| self.data_plane.outlook().stored_bytes(volume)))
         };
         let needed = self.core.look(|state| {
             let is_here = |record: &&VolumeRecord| {
@@ -169,6 +170,7 @@ pub fn properties_of(request: &messages::CreateVolumeRequest) -> SetVolumeReques
         reserved_bytes: number(request.reserved_bytes),
         retention_seconds: number(request.retention_seconds),
         tier: request.tier.clone(),
+        compress: request.compress,
         description: text(&request.description),
         home: text(&request.home),
         labels: request.labels.clone(),
@@ -222,6 +224,10 @@ fn describe(volume: &VolumeName, command: &Command) -> Option<(&'static str, Mes
         Command::SetVolumeTier { tier, .. } => {
             ("volume-tier", message!("volume-tier-set", volume, tier = tier.name()))
         }
+        Command::SetCompression { is_on: true, .. } => {
+            ("volume-compression", message!("volume-compression-on", volume))
+        }
+        Command::SetCompression { .. } => ("volume-compression", message!("volume-compression-off", volume)),
         Command::SetRetentionWindow { seconds, .. } => {
             ("retention-window", describe_window(volume, *seconds))
         }

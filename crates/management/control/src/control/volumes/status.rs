@@ -14,6 +14,7 @@ use gemel_node::engine::EngineReport;
 use gemel_pair::ReplicaState;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::VolumeState;
+use gemel_rpc::pool::ratio_percent;
 use gemel_rpc::text::encode;
 
 impl Volumes {
@@ -46,6 +47,8 @@ impl Volumes {
         });
         let (tier_note, tier_note_text) = encode(&self.tier_note(record, report));
         let window = state.retention_of(record);
+        let outlook = self.data_plane.outlook();
+        let saved_bytes = outlook.saved_bytes.get(&record.id).copied().unwrap_or(0);
         messages::Volume {
             name: record.name.to_string(),
             size_bytes: record.size_bytes,
@@ -97,6 +100,11 @@ impl Volumes {
             replication: replication_message(&self.replication_activities, state, record),
             policies: state.policies_of(record).map(|(name, _)| name.to_string()).collect(),
             protected: Some(state.is_protected(record)),
+            compress: Some(state.is_compressed(record.id)),
+            saved_bytes,
+            compression_ratio_percent: served
+                .filter(|_| saved_bytes > 0)
+                .map(|own| ratio_percent(outlook.stored_bytes(own), saved_bytes)),
             ..identity(state, record)
         }
     }

@@ -192,6 +192,18 @@ impl SnapshotStore for DiskPool {
         self.store.takes_late_snapshots(volume)
     }
 
+    fn suspect_blocks(&self, volume: VolumeId) -> Vec<std::ops::Range<u64>> {
+        self.store.suspect_blocks(volume)
+    }
+
+    async fn discard_damaged_map(&self, volume: VolumeId, blocks: Vec<std::ops::Range<u64>>) -> bool {
+        self.store.discard_damaged_map(volume, blocks).await
+    }
+
+    async fn trust_map(&self, volume: VolumeId) -> Result<(), StoreError> {
+        self.store.trust_map(volume).await
+    }
+
     fn start_append_at(
         &self,
         volume: VolumeId,

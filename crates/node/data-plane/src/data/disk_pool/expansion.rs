@@ -10,6 +10,7 @@ use super::super::disk_changes::{new_uuid, with_hint};
 use super::super::new_pool;
 use super::super::pool::PoolError;
 use super::{DiskPool, note_disks};
+use gemel_array::Geometry;
 use gemel_array::{ExpandError, NewDisks, ReplaceError, Tier};
 use gemel_disk::DiskProperties;
 use gemel_disk::encrypted::record::DATA_START;
@@ -51,6 +52,16 @@ impl DiskPool {
         if plan.capacity_bytes.1 < plan.capacity_bytes.0 {
             let (from, to) = (size(plan.capacity_bytes.0), size(plan.capacity_bytes.1));
             return Err(message!("pool-expand-reduces-capacity", from, to).into());
+        }
+        if !is_fast {
+            let (geometry, data_disks) = (self.store.array().geometry(), plan.disks.1 - plan.parity.1);
+            // Volumes get 85 % of a pool of such a size.
+            let segments = plan.capacity_bytes.1 / 85 * 100
+                / (u64::from(geometry.rows) * 4096 * data_disks.max(1) as u64);
+            new_pool::check_size(
+                &Geometry { segment_count: u32::try_from(segments).unwrap_or(u32::MAX), ..geometry },
+                data_disks,
+            )?;
         }
         if !is_dry_run {
             let recorded = self.registry.change(|pages| {

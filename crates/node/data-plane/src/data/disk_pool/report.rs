@@ -63,6 +63,9 @@ impl DiskPool {
             needed_disks: ids(&|slot| needed.contains(slot)),
             next_failure: array.next_failure(),
             disks_with_spare: ids(&|slot| array.has_spare_for(slot)),
+            compression: self.store.compression(),
+            saved_bytes: self.store.saved_bytes_by_volume(),
+            damaged_maps: self.store.volumes_with_damaged_map(),
         }
     }
 

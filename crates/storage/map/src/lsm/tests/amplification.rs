@@ -59,7 +59,7 @@ fn measure(blocks: u64, memtable: usize) {
     }
     let index: usize = {
         let state = tree.tree.state.borrow();
-        let tables = state.runs.iter().flat_map(|run| run.tables.iter());
+        let tables = state.runs.iter().flat_map(|run| run.tables().iter());
         tables.map(|table| table.index.borrow().as_ref().map_or(0, |index| index.memory())).sum()
     };
     let bytes = usage.table_blocks as f64 * 4096.0 / usage.rows as f64;

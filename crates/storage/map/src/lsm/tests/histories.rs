@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use self::lookups::{changed_since, history_since, look_up};
 use self::records::Op;
-use super::super::{LsmMap, TableId, TreeOptions};
+use super::super::{Effort, LsmMap, TableId, TreeOptions};
 use super::MemoryStorage;
 use crate::{
     HoleContext, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition, Uncounted,
-    View,
+    View, savings,
 };
 use gemel_array::{Geometry, Location};
 use gemel_base::checksum::Crc32;
@@ -78,6 +78,7 @@ struct World_ {
     /// The tree's incarnation. Results from an earlier one are ignored.
     incarnation: RefCell<u32>,
     has_late_snapshots: bool,
+    merges_ranges: bool,
     features: u32,
     compared: RefCell<u64>,
 }
@@ -245,9 +246,14 @@ async fn keep_up_in(
         }
         let flushing = tree.borrow().flush();
         let merging = tree.borrow().merge(may_forget(&world));
-        let turn = match world.random.below(3) {
+        let effort = [Effort::Cheap, Effort::Thorough, Effort::Exhaustive][world.random.index(3)];
+        let (volume, address) = (world.lineage().volume(), world.address());
+        let keys = tree.borrow().reclaimable(effort).unwrap_or((volume, address)..(volume, address + 50));
+        let merging_range = tree.borrow().merge_range(keys);
+        let turn = match world.random.below(3 + u64::from(world.merges_ranges)) {
             0 => flushing.await,
             1 => merging.await,
+            3 => merging_range.await.map(|(step, _)| Some(step)),
             // Abandon the step wherever it is.
             _ => {
                 let sleep = machine.sleep(Duration::from_micros(world.random.below(300)));
@@ -350,6 +356,15 @@ fn check_counts(world: &Rc<World_>, is_exact: bool) {
         let of_model = (model.mapped_blocks(*volume), model.held_blocks(*volume));
         assert!(of_tree.0 + of_tree.1 >= of_model.0 + of_model.1, "{of_tree:?} {of_model:?}");
         assert!(!is_exact || of_tree == of_model, "{volume:?}: {of_tree:?}, not {of_model:?}");
+        let own = model.data_entries().filter(|(owner, ..)| owner == volume);
+        let savings: u64 = own.map(|(.., place)| savings::of(place)).sum();
+        let units =
+            |(mapped, held): (u64, u64), savings| (mapped + held) * savings::UNITS_PER_BLOCK - savings;
+        let (counted, real) = (units(of_tree, tree.savings(Some(*volume))), units(of_model, savings));
+        assert!(
+            counted >= real && (!is_exact || counted == real),
+            "{volume:?} counts {counted} units, has {real}"
+        );
     }
     if is_exact {
         let left: Vec<Location> =
@@ -386,6 +401,7 @@ fn run_with(seed: u64, features: u32) -> u64 {
     let tree = LsmMap::new(storage.clone(), options.clone());
     let world = Rc::new(World_ {
         has_late_snapshots: seed % 4 == 3 && features & 1 != 0,
+        merges_ranges: !seed.is_multiple_of(3),
         features,
         random: random.clone(),
         storage,
@@ -451,7 +467,7 @@ fn run_with(seed: u64, features: u32) -> u64 {
     *world.compared.borrow()
 }
 
-/// Makes some blocks unreadable. Lookups must either fail or be correct.
+/// Makes some blocks unreadable, and then discards their rows. Lookups must either fail or be correct, and merges continue.
 async fn damage(world: &Rc<World_>) {
     for (table, bytes) in world.storage.tables.borrow().iter() {
         for block in 0..(bytes.len() / 4096) as u32 {
@@ -462,27 +478,60 @@ async fn damage(world: &Rc<World_>) {
             }
         }
     }
+    let tree = world.tree();
+    for _ in 0..2 {
+        for _ in 0..100 {
+            look_up(world.clone(), true).await;
+        }
+        tree.borrow().tables().into_iter().for_each(|table| tree.borrow().note_damaged(table));
+        let locating = tree.borrow().locate_damage();
+        locating.await.unwrap().iter().for_each(|rows| tree.borrow().discard(rows));
+    }
+    merge_all(world).await;
     for _ in 0..100 {
         look_up(world.clone(), true).await;
     }
 }
 
-/// Creates a snapshot that is older than a change to its volume, after a full compaction and a checkpoint.
+/// Creates a snapshot that is older than a change to its volume, after a compaction and a checkpoint.
 async fn late_snapshot(world: &Rc<World_>, machine: &Rc<World>) -> Saved {
     *world.incarnation.borrow_mut() += 1;
     machine.sleep(Duration::from_millis(10)).await;
-    merge_all(world).await;
+    let mut ids = Vec::from_iter(world.volumes.borrow().keys().copied());
+    ids.retain(|id| {
+        !world.volumes.borrow().values().any(|other| other.parent.is_some_and(|parent| parent.volume == *id))
+    });
+    let volume = ids[world.random.index(ids.len())];
+    if world.merges_ranges {
+        merge_volume(world, volume).await
+    } else {
+        merge_all(world).await
+    }
     let saved = checkpoint(world, 1).await;
     let volumes = &mut *world.volumes.borrow_mut();
-    let has_clones =
-        |id: VolumeId| volumes.values().any(|other| other.parent.is_some_and(|parent| parent.volume == id));
-    let ids: Vec<VolumeId> = volumes.keys().copied().filter(|id| !has_clones(*id)).collect();
-    let volume = ids[world.random.index(ids.len())];
     let newest = volumes[&volume].newest;
     let op = Op::Snapshot(volume, version(newest - world.random.below(newest.clamp(1, 200))));
     world.apply(op, volumes, true);
     world.log.borrow_mut().push(op);
     saved
+}
+
+/// Merges all rows of a volume, range by range.
+async fn merge_volume(world: &Rc<World_>, volume: VolumeId) {
+    let (tree, mut keys) = (world.tree(), (volume, 0)..(volume, u64::MAX));
+    tree.borrow().freeze();
+    flush_all(world).await;
+    while !keys.is_empty() {
+        let merging = tree.borrow().merge_range(keys.clone());
+        let (step, reached) = merging.await.unwrap();
+        step.lost.into_iter().for_each(|place| world.counts.borrow_mut().lost(place));
+        assert!(std::mem::replace(&mut keys.start, reached) < reached);
+    }
+    let (tree, model) = (tree.borrow(), world.model.borrow());
+    assert_eq!(
+        tree.mapped_blocks(volume) + tree.held_blocks(volume),
+        model.mapped_blocks(volume) + model.held_blocks(volume)
+    );
 }
 
 /// Merges everything into one run.
@@ -539,6 +588,19 @@ fn run_many(seeds: std::ops::Range<u64>) {
         }
     }
     println!("{} histories, {compared} blocks compared", seeds.end - seeds.start);
+}
+
+#[test]
+pub(super) fn overwriting_a_compressed_block_needs_space() {
+    let (volume, address) = (VolumeId(1), BlockAddress(0));
+    let plain = Location::of_row(gemel_array::SegmentIndex(1), gemel_array::Slot(0), 0);
+    let has_space = [plain, plain.packed(0, 3)].map(|place| {
+        let mut map = MemoryMap::default();
+        let entry = MapEntry { version: version(1), value: MapValue::Data { place, checksum: Crc32(1) } };
+        map.apply(volume, address, entry, &[], &mut Counts::default());
+        map.has_space(volume, address, None)
+    });
+    assert_eq!(has_space, [true, false]);
 }
 
 #[test]

@@ -96,6 +96,10 @@ impl TableStorage for MemoryStorage {
         true
     }
 
+    fn merges_ranges(&self) -> bool {
+        true
+    }
+
     fn abandon(&self, table: TableId) {
         self.tables.borrow_mut().remove(&table);
     }

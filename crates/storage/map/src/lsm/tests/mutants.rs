@@ -22,3 +22,20 @@ fn find(mutant: Mutant) -> Option<Found> {
     let (first, count) = (search::first(), search::seeds().unwrap_or(200));
     Found::by_seed(first..=first + count - 1, |seed| with(mutant, || run(seed)), run)
 }
+
+#[test]
+fn every_own_mutant_is_found() {
+    let run = |seed| {
+        histories::run(seed);
+        Ok::<(), ()>(())
+    };
+    let seeds = search::first()..=search::first() + search::seeds().unwrap_or(200) - 1;
+    search::all_are_found("map (ranges and compression)", &crate::mutant::Mutant::ALL, |mutant| {
+        if mutant == crate::mutant::Mutant::CompressedBlockHasSpace {
+            return crate::mutant::with(mutant, || {
+                Found::by_test(histories::overwriting_a_compressed_block_needs_space)
+            });
+        }
+        Found::by_seed(seeds.clone(), |seed| crate::mutant::with(mutant, || run(seed)), run)
+    });
+}

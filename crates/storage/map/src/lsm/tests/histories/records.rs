@@ -132,7 +132,11 @@ impl World_ {
                 };
                 if let MapValue::Data { checksum, .. } = entry.value {
                     let checksum = if random.chance(100_000) { Crc32(checksum.0 ^ 1) } else { checksum };
-                    entry.value = MapValue::Data { place: self.place(), checksum };
+                    // As in a pool, a block keeps its compressed size.
+                    let (place, sectors) = (self.place(), 1 + checksum.0 / 2 % 7);
+                    let place =
+                        if random.coin() { place.packed(random.below(8) as u32, sectors) } else { place };
+                    entry.value = MapValue::Data { place, checksum };
                 }
                 if random.chance(100_000) {
                     entry.version.sequence = entry.version.sequence.saturating_sub(random.below(3));

@@ -6,54 +6,19 @@
 //!
 //! The pool itself handles disks that fail a write or hang.
 
-mod behaviour;
-mod smart;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use self::behaviour::DiskBehaviour;
 use super::control::Control;
 use gemel_message::message;
+use gemel_node::disk_health::behaviour::DiskBehaviour;
+use gemel_node::disk_health::{POLL_INTERVAL, smart};
 use gemel_node::engine::{DiskReport, DiskState, PoolReport};
 use gemel_node::event_log::EventReporter;
 
-/// The health of a device.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Health {
-    /// The disk is a file, which has no health data.
-    File,
-    /// The health is unknown, for this reason.
-    Unknown(String),
-    /// The device is healthy; the text has further details.
-    Good(String),
-    /// The device is failing or about to fail.
-    Failing(String),
-}
-
-impl Health {
-    /// The state as one word.
-    #[must_use]
-    pub fn name(&self) -> &'static str {
-        match self {
-            Self::File => "file",
-            Self::Unknown(_) => "unknown",
-            Self::Good(_) => "good",
-            Self::Failing(_) => "failing",
-        }
-    }
-
-    /// The device's details, or why its health is unknown.
-    #[must_use]
-    pub fn detail(&self) -> &str {
-        match self {
-            Self::File => "",
-            Self::Unknown(detail) | Self::Good(detail) | Self::Failing(detail) => detail,
-        }
-    }
-}
+pub use gemel_node::disk_health::Health;
 
 /// Health by disk path.
 pub type HealthByPath = BTreeMap<String, Health>;
@@ -142,8 +107,6 @@ fn report_change(
     }
 }
 
-/// Interval between polls of the pool's counters.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Approximate interval between SMART queries.
 const SMART_INTERVAL: Duration = Duration::from_secs(15 * 60);
 

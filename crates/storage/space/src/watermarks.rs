@@ -2,11 +2,11 @@
 
 use super::reserves::CLEANER_SEGMENTS;
 use super::{PoolState, Space, bytes};
-use crate::log::{CLEANING, FOREGROUND};
+use crate::{CLEANING, FOREGROUND};
 
 /// The free segments at one instant, and the levels that the cleaner works towards.
 #[derive(Clone, Copy)]
-pub(crate) struct Watermarks {
+pub struct Watermarks {
     free: usize,
     /// Cleaning for writes starts below this.
     low: usize,
@@ -18,19 +18,19 @@ pub(crate) struct Watermarks {
 
 impl Watermarks {
     /// Whether writes have enough free segments, even without `segments` of them.
-    pub(crate) fn can_spare(&self, segments: usize) -> bool {
+    pub fn can_spare(&self, segments: usize) -> bool {
         self.free >= self.low + segments
     }
 
     /// The segments that are missing for writes and defragmentation.
-    pub(crate) fn missing(&self) -> usize {
+    pub fn missing(&self) -> usize {
         self.target.saturating_sub(self.free)
     }
 }
 
 impl<P: PoolState> Space<P> {
     /// The current free segments and levels.
-    pub(crate) fn watermarks(&self) -> Watermarks {
+    pub fn watermarks(&self) -> Watermarks {
         let segments = self.shape().segments as usize;
         let demotion = self.demotion_blocks.get().map_or(0, |blocks| self.segments_to_move(blocks));
         let low = self.keep_free()[FOREGROUND] + CLEANER_SEGMENTS.max(demotion) + segments / 64;
@@ -39,36 +39,36 @@ impl<P: PoolState> Space<P> {
     }
 
     /// Has the cleaner keep enough segments free to demote one segment of the fast tier, which holds `blocks` blocks.
-    pub(crate) fn set_demotion_blocks(&self, blocks: usize) {
+    pub fn set_demotion_blocks(&self, blocks: usize) {
         self.demotion_blocks.set(Some(blocks));
     }
 
     /// Has the cleaner free `segments` segments for defragmentation, beyond those that writes need.
-    pub(crate) fn set_defragment_target(&self, segments: usize) {
+    pub fn set_defragment_target(&self, segments: usize) {
         self.defragment_target.set(segments);
     }
 
     /// Whether hosts must be throttled to the cleaner's rate, if it had `cleaned` segments that were not free yet at the
     /// time of `marks`.
-    pub(crate) fn is_cleaner_behind(&self, marks: &Watermarks, cleaned: usize) -> bool {
+    pub fn is_cleaner_behind(&self, marks: &Watermarks, cleaned: usize) -> bool {
         marks.free + cleaned < self.keep_free()[FOREGROUND] + marks.pacing_reserve
     }
 
     /// The space that the cleaner has yet to reclaim for writes, beyond `emptied` segments.
-    pub(crate) fn cleaner_debt_bytes(&self, emptied: usize) -> u64 {
+    pub fn cleaner_debt_bytes(&self, emptied: usize) -> u64 {
         let marks = self.watermarks();
         bytes(marks.low.saturating_sub(marks.free + emptied) as u64 * self.segment_blocks())
     }
 
     /// A checkpoint frees the empty segments but writes the whole map, so it should free this many, unless nothing else
     /// is left to do. crates/testing/store-sim/tests/store/amplification.rs shows what the threshold costs.
-    pub(crate) fn worthwhile_segments(&self) -> usize {
+    pub fn worthwhile_segments(&self) -> usize {
         (self.shape().segments as usize / 32).max(2 * self.checkpoint_segments())
     }
 
     /// Whether a checkpoint that frees `emptied` log segments and `retired` SSTables is due while segments are
     /// [missing](Watermarks::missing): it frees enough of them, or hosts are about to run out.
-    pub(crate) fn is_checkpoint_due(&self, marks: &Watermarks, emptied: usize, retired: usize) -> bool {
+    pub fn is_checkpoint_due(&self, marks: &Watermarks, emptied: usize, retired: usize) -> bool {
         let keep_free = self.keep_free();
         // Hosts write into this margin while the checkpoint is in progress.
         let margin = marks.pacing_reserve / 2;
@@ -80,13 +80,25 @@ impl<P: PoolState> Space<P> {
     }
 
     /// Whether SSTables take so much of their budget that the retired ones should be freed.
-    pub(crate) fn is_table_budget_short(&self) -> bool {
-        self.pool.table_segments() * 4 > self.shape().table_budget() * 3
+    pub fn is_table_budget_short(&self) -> bool {
+        self.pool.table_segments() * 4 > self.table_budget() * 3
+    }
+
+    /// Whether less than an eighth of the capacity is free.
+    pub fn is_nearly_full(&self) -> bool {
+        self.pool.used_blocks() * 8 > self.shape().usable_blocks() * 7
+    }
+
+    /// Whether the whole map must be merged now, given that segments count `live_blocks`. That takes most of a day, and must have
+    /// released the overwritten ones before the cleaner finds no victim.
+    pub fn has_many_dead_blocks(&self, live_blocks: u64) -> bool {
+        let shape = self.shape();
+        shape.is_very_large() && live_blocks * 100 > shape.raw_blocks() * 89
     }
 
     /// If space is low, the number of unmapped blocks above which a full compaction should release them before any
     /// write is refused.
-    pub(crate) fn max_unreleased_blocks(&self) -> Option<u64> {
+    pub fn max_unreleased_blocks(&self) -> Option<u64> {
         let usable = self.shape().usable_blocks();
         (self.pool.used_blocks() * 4 > usable * 3).then_some(usable / 64)
     }

@@ -12,16 +12,16 @@ use gemel_base::units::BLOCK_SIZE;
 
 use super::capacity::PoolShape;
 use super::{PoolState, Space};
-use crate::batch::HEADS;
-use crate::log::{CLEANING, FOREGROUND};
+use crate::HEADS;
+use crate::{CLEANING, FOREGROUND};
 
 /// The free segments that each log head must leave, at one instant.
 #[derive(Clone, Copy)]
-pub(crate) struct HeadReserves([usize; HEADS]);
+pub struct HeadReserves([usize; HEADS]);
 
 /// Reserves free segments against host writes, for moves that free none. Without it, hosts could take the segments that
 /// the moves need. The moves would then take the cleaner's reserve, and no segment could be freed again.
-pub(crate) struct MoveReservation<'a> {
+pub struct MoveReservation<'a> {
     reserve: &'a Cell<usize>,
     segments: usize,
     work: &'a Signal,
@@ -35,7 +35,7 @@ impl<P: PoolState> Space<P> {
     /// - There is no space yet for a checkpoint across fewer disks. No segment could ever be freed again.
     ///
     /// With double parity it always keeps its width.
-    pub(crate) fn members_for_writing(&self) -> MemberSet {
+    pub fn members_for_writing(&self) -> MemberSet {
         let (live, PoolShape { slots: all, parity, .. }) = (self.pool.live(), self.shape());
         if parity.is_double(all) {
             return all;
@@ -52,29 +52,29 @@ impl<P: PoolState> Space<P> {
     }
 
     /// The blocks that a newly opened segment holds, headers included.
-    pub(crate) fn segment_blocks(&self) -> u64 {
+    pub fn segment_blocks(&self) -> u64 {
         self.shape().segment_blocks(self.members_for_writing())
     }
 
     /// The new segments that `blocks` blocks fill, not counting headers.
-    pub(crate) fn segments_filled_by(&self, blocks: u64) -> usize {
+    pub fn segments_filled_by(&self, blocks: u64) -> usize {
         blocks.div_ceil(self.segment_blocks()) as usize
     }
 
     /// What the heads must leave free while the next batch is built.
-    pub(crate) fn head_reserves(&self) -> HeadReserves {
+    pub fn head_reserves(&self) -> HeadReserves {
         let mut reserves = self.keep_free();
         reserves[FOREGROUND] += self.move_reserve.get();
         HeadReserves(reserves)
     }
 
     /// Whether there is a free segment that `head` may take, at the latest when the moves in flight are done.
-    pub(crate) fn has_free_segment(&self, head: usize) -> bool {
+    pub fn has_free_segment(&self, head: usize) -> bool {
         self.pool.free_segments() > self.keep_free()[head]
     }
 
     /// Reserves the segments for moving `blocks` blocks; `None` if too few are free.
-    pub(crate) fn reserve_for_moves(&self, blocks: usize) -> Option<MoveReservation<'_>> {
+    pub fn reserve_for_moves(&self, blocks: usize) -> Option<MoveReservation<'_>> {
         let (reserve, work) = (&self.move_reserve, &self.work);
         if mutant::is(Mutant::OrderTakesAllRoom) {
             return Some(MoveReservation { reserve, segments: 0, work });
@@ -87,38 +87,59 @@ impl<P: PoolState> Space<P> {
     }
 
     /// Makes hosts leave `segments` more segments free, whether or not there are so many.
-    #[cfg(test)]
-    pub(crate) fn set_move_reserve(&self, segments: usize) {
+    pub fn set_move_reserve(&self, segments: usize) {
         self.move_reserve.set(segments);
     }
 
     /// The segments that a checkpoint of the current map takes.
-    pub(crate) fn checkpoint_segments(&self) -> usize {
+    pub fn checkpoint_segments(&self) -> usize {
         self.segments_for(self.pool.checkpoint_bytes(), self.members_for_writing())
     }
 
     /// Records that a checkpoint is durable, for which [`Self::checkpoint_segments`] was `segments`.
-    pub(crate) fn note_checkpoint(&self, segments: usize) {
+    /// With `keeps_base`, later ones may store only the changes.
+    pub fn note_checkpoint(&self, segments: usize, keeps_base: bool) {
         self.last_checkpoint.set(segments);
+        self.keeps_base.set(keeps_base);
+    }
+
+    /// Whether there is space for a checkpoint of changes, which frees hardly any, and then for a whole one.
+    pub fn has_room_for_changes(&self) -> bool {
+        self.pool.free_segments() >= self.keep_free()[CLEANING]
+    }
+
+    /// The segments budgeted for SSTables. The map also has the blocks for which compression has made space.
+    pub(super) fn table_budget(&self) -> usize {
+        let (shape, saved) = (self.shape(), self.pool.saved_blocks(None));
+        let more =
+            if shape.has_tree && saved > 0 { saved / 63 / shape.segment_blocks(shape.slots) } else { 0 };
+        shape.table_budget() + more as usize
+    }
+
+    /// Whether there is space for the SSTables of a range merge.
+    pub fn has_room_to_merge_range(&self) -> bool {
+        let free = self.pool.free_segments();
+        free >= 2 * SEGMENTS_PER_STEP + self.checkpoint_segments()
+            && self.pool.table_segments() + 2 * SEGMENTS_PER_STEP + MIN_TABLE_RESERVE <= self.table_budget()
     }
 
     /// Whether there is space for the SSTable that a compaction step writes. It may exceed the budget if nothing else
     /// would bring the SSTables back within it.
-    pub(crate) fn has_room_to_merge(&self) -> bool {
+    pub fn has_room_to_merge(&self) -> bool {
         let (free, taken) = (self.pool.free_segments(), self.pool.table_segments() + SEGMENTS_PER_STEP);
         let may_exceed = || {
             self.pool.needs_compaction()
                 && free >= SEGMENTS_PER_STEP + self.checkpoint_segments()
                 && !mutant::is(Mutant::CompactionStopsAtBudget)
         };
-        free >= SEGMENTS_PER_STEP && (taken <= self.shape().table_budget() || may_exceed())
+        free >= SEGMENTS_PER_STEP && (taken <= self.table_budget() || may_exceed())
     }
 
     /// Whether a checkpoint must wait, because its SSTable would take the last space in which compaction can work. The
     /// cleaner's moves keep causing checkpoints while hosts are stalled.
-    pub(crate) fn checkpoint_waits_for_compaction(&self) -> bool {
+    pub fn checkpoint_waits_for_compaction(&self) -> bool {
         self.pool.needs_compaction()
-            && self.pool.table_segments() + MIN_TABLE_RESERVE > self.shape().table_budget()
+            && self.pool.table_segments() + MIN_TABLE_RESERVE > self.table_budget()
             && self.has_room_to_merge()
             && !mutant::is(Mutant::CheckpointsStarveCompaction)
     }
@@ -130,13 +151,13 @@ impl<P: PoolState> Space<P> {
         let checkpoint = self.segments_for(bytes, members);
         let fewer = self.fewer_members().unwrap_or(members);
         // The unused part of the SSTable budget stays reserved.
-        let tables = self.shape().table_budget().saturating_sub(self.pool.table_segments());
+        let tables = self.table_budget().saturating_sub(self.pool.table_segments());
         let mut keep = [0; HEADS];
         keep[FOREGROUND] = self.segments_to_grow(bytes, members, fewer) + tables + CLEANER_SEGMENTS;
         // The cleaner must make progress even if that budget is not available, as in a pool that was full when its map
         // was converted to a tree.
         keep[CLEANING] = checkpoint + tables.min(MIN_TABLE_RESERVE);
-        keep
+        keep.map(|segments| segments + if self.keeps_base.get() { checkpoint } else { 0 })
     }
 
     /// The free segments that moving `blocks` blocks needs. It allows for headers, a partly filled last segment, and the
@@ -183,7 +204,7 @@ impl<P: PoolState> Space<P> {
 
 impl HeadReserves {
     /// Whether `head` may take one of `free` segments.
-    pub(crate) fn may_allocate(self, head: usize, free: usize) -> bool {
+    pub fn may_allocate(self, head: usize, free: usize) -> bool {
         free > self.0[head]
     }
 }

@@ -11,8 +11,8 @@ use gemel_store_api::space::{Headroom, SpaceRule};
 use super::admission::Verdict;
 use super::capacity::PoolShape;
 use super::{PoolState, Space, bytes};
-use crate::log::{CLEANING, FOREGROUND};
-use crate::map::MemoryMap;
+use crate::{CLEANING, FOREGROUND};
+use gemel_map::MemoryMap;
 
 const VOLUME: VolumeId = VolumeId(1);
 const OTHER: VolumeId = VolumeId(2);
@@ -202,7 +202,14 @@ fn a_checkpoint_waits_for_enough_empty_segments_unless_hosts_have_run_out() {
 fn space() -> Space<FakePool> {
     let (geometry, slots) = (Geometry { disk_count: 4, rows: 100, segment_count: 200 }, MemberSet::first(4));
     let pool = FakePool {
-        shape: PoolShape { geometry, slots, parity: Default::default(), segments: 200, has_tree: false },
+        shape: PoolShape {
+            geometry,
+            slots,
+            parity: Default::default(),
+            segments: 200,
+            has_tree: false,
+            nominal_bytes: None,
+        },
         live: slots,
         is_starved: false,
         volumes: BTreeMap::new(),
@@ -254,6 +261,10 @@ impl PoolState for FakePool {
 
     fn volume_blocks(&self, volume: VolumeId) -> u64 {
         self.volumes.get(&volume).copied().unwrap_or(0)
+    }
+
+    fn saved_blocks(&self, _: Option<VolumeId>) -> u64 {
+        0
     }
 
     fn free_segments(&self) -> usize {

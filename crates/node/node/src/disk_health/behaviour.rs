@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use crate::engine::{DiskReport, DiskState};
 use gemel_message::{Message, message};
-use gemel_node::engine::{DiskReport, DiskState};
 
 /// The observed behaviour of the disks.
 #[derive(Default)]
-pub(super) struct DiskBehaviour {
+pub struct DiskBehaviour {
     /// By disk ID.
     disks: BTreeMap<String, Record>,
 }
@@ -32,7 +32,7 @@ struct Record {
 
 impl DiskBehaviour {
     /// Records the disks' counters. Returns the failing disks by path, each with the reason.
-    pub(super) fn observe(&mut self, now: Instant, disks: &[DiskReport]) -> BTreeMap<String, String> {
+    pub fn observe(&mut self, now: Instant, disks: &[DiskReport]) -> BTreeMap<String, String> {
         let members: Vec<&DiskReport> = disks.iter().filter(|disk| disk.state == DiskState::Ok).collect();
         self.disks.retain(|id, _| members.iter().any(|disk| disk.id == *id));
         let lately: Vec<Option<Duration>> = members
@@ -56,7 +56,7 @@ impl DiskBehaviour {
     }
 
     /// Whether a disk is flagged as slow.
-    pub(super) fn is_slow(&self, disk: &DiskReport) -> bool {
+    pub fn is_slow(&self, disk: &DiskReport) -> bool {
         self.disks.get(&disk.id).is_some_and(|record| record.slowness.is_some())
     }
 }

@@ -3,6 +3,8 @@
 //! A quota limits the space of a volume and its snapshots. The unused part of a volume's reservation is unavailable to
 //! other volumes. Blocks of appends that have not settled count as used.
 //!
+//! Both count plain bytes: compression does not raise a quota, and what it saves in a reservation stays reserved.
+//!
 //! The rules are not stored on disk, so the caller sets them after opening the store. Without rules, the check costs an
 //! append one lookup.
 
@@ -16,7 +18,7 @@ use super::{PoolState, bytes};
 
 /// The quotas and reservations of all volumes.
 #[derive(Default)]
-pub(super) struct Quotas {
+pub struct Quotas {
     of_volumes: RefCell<BTreeMap<VolumeId, Account>>,
     /// The sum of all reservations, used or not.
     reserved_blocks: Cell<u64>,
@@ -32,7 +34,8 @@ struct Account {
 }
 
 impl Quotas {
-    pub(super) fn set_rule(&self, volume: VolumeId, rule: SpaceRule) {
+    /// Sets a volume's quota and reservation.
+    pub fn set_rule(&self, volume: VolumeId, rule: SpaceRule) {
         let mut accounts = self.of_volumes.borrow_mut();
         let before = accounts.get(&volume).map_or(0, |known| reserved_blocks(known.rule));
         self.reserved_blocks.update(|total| total - before + reserved_blocks(rule));
@@ -43,7 +46,8 @@ impl Quotas {
         }
     }
 
-    pub(super) fn set_enforced(&self, volume: VolumeId, is_enforced: bool) {
+    /// Sets whether this node serves a volume.
+    pub fn set_enforced(&self, volume: VolumeId, is_enforced: bool) {
         let mut enforced = self.enforced.borrow_mut();
         let _ = if is_enforced { enforced.insert(volume) } else { enforced.remove(&volume) };
     }
@@ -58,19 +62,44 @@ impl Quotas {
         &self,
         pool: &impl PoolState,
         volume: VolumeId,
-        blocks: u64,
+        (blocks, quota_blocks): (u64, u64),
         free_blocks: u64,
     ) -> bool {
         if self.of_volumes.borrow().is_empty() || !self.is_enforced(volume) {
             return true;
         }
         let fits = |reserved: u64| blocks + reserved <= free_blocks;
-        self.is_within_quota(pool, volume, blocks)
+        self.is_within_quota(pool, volume, quota_blocks)
             && (fits(self.max_reserved_blocks()) || fits(self.reserved_for_others(pool, volume)))
     }
 
     pub(super) fn is_within_quota(&self, pool: &impl PoolState, volume: VolumeId, blocks: u64) -> bool {
         self.headroom(pool, volume).is_none_or(|quota| blocks <= quota.free_bytes / BLOCK_SIZE as u64)
+    }
+
+    /// Whether its quota allows a write to a volume that may have compressed blocks. Overwrites of those look like new blocks,
+    /// and count twice until a merge. The volume may therefore exceed its quota by one write, and by its savings up to a sixteenth.
+    pub(super) fn allows_compressible(&self, pool: &impl PoolState, volume: VolumeId) -> bool {
+        let accounts = self.of_volumes.borrow();
+        let limited =
+            accounts.get(&volume).filter(|account| account.rule.quota_bytes > 0 && self.is_enforced(volume));
+        limited.is_none_or(|account| {
+            let (quota, saved) =
+                (account.rule.quota_bytes / BLOCK_SIZE as u64, pool.saved_blocks(Some(volume)));
+            account.used_blocks(pool, volume) + saved <= quota + saved.min(quota / 16)
+        })
+    }
+
+    /// Whether such a volume is within its reservation, with the same tolerance.
+    pub(super) fn is_within_reservation(&self, pool: &impl PoolState, volume: VolumeId) -> bool {
+        self.of_volumes.borrow().get(&volume).is_some_and(|account| {
+            let (reserved, saved) = (reserved_blocks(account.rule), pool.saved_blocks(Some(volume)));
+            reserved > 0 && account.used_blocks(pool, volume) <= reserved + saved.min(reserved / 16)
+        })
+    }
+
+    pub(super) fn pending_blocks(&self, volume: VolumeId) -> Option<u64> {
+        self.of_volumes.borrow().get(&volume).map(|account| account.pending_blocks)
     }
 
     /// The unused blocks of the other volumes' reservations.
@@ -91,7 +120,8 @@ impl Quotas {
         let accounts = self.of_volumes.borrow();
         let account = accounts.get(&volume).filter(|account| account.rule.quota_bytes > 0)?;
         let capacity_bytes = account.rule.quota_bytes;
-        let free_bytes = capacity_bytes.saturating_sub(bytes(account.used_blocks(pool, volume)));
+        let plain_blocks = account.used_blocks(pool, volume) + pool.saved_blocks(Some(volume));
+        let free_bytes = capacity_bytes.saturating_sub(bytes(plain_blocks));
         Some(Headroom { capacity_bytes, free_bytes })
     }
 

@@ -32,12 +32,44 @@ pub(super) struct Shortfall {
 
 impl<P: PoolState> Space<P> {
     /// Whether a volume may certainly allocate `blocks` new blocks.
-    pub(crate) fn admits(&self, volume: VolumeId, blocks: u64) -> bool {
+    pub fn admits(&self, volume: VolumeId, blocks: u64) -> bool {
         self.verdict(volume, blocks) == Verdict::Yes
     }
 
+    /// The same for a write of `written` blocks, `new_blocks` of them new here, to a volume that may have compressed blocks.
+    ///
+    /// The nodes compress at different times, so an overwrite here may need space there. The primary therefore requires the
+    /// peer to have space for all blocks, and the replica may exceed its capacity by a little.
+    pub fn admits_compressible(&self, volume: VolumeId, new_blocks: u64, written: u64) -> bool {
+        let usable = self.shape().usable_blocks();
+        let fits_nearly =
+            !self.pool.is_starved() && self.committed_blocks() + new_blocks <= usable + usable / 64;
+        if self.is_replica(volume) {
+            return new_blocks == 0 || fits_nearly;
+        }
+        let (quotas, pool) = (&self.quotas, &self.pool);
+        let is_within_quota = || new_blocks == 0 || quotas.allows_compressible(pool, volume);
+        let fits = || {
+            self.peer.free_blocks(volume).is_none_or(|(_, reported)| written <= reported)
+                && (new_blocks == 0 || self.verdict_for(volume, new_blocks, 0) == Verdict::Yes)
+        };
+        // The old blocks of an overwrite are released only after it.
+        let is_reserved = || (new_blocks == 0 || fits_nearly) && quotas.is_within_reservation(pool, volume);
+        is_within_quota() && (fits() || is_reserved())
+    }
+
+    /// Whether a volume with a quota or a reservation has writes in flight; `None` for other volumes.
+    pub fn is_allocating(&self, volume: VolumeId) -> Option<bool> {
+        self.quotas.pending_blocks(volume).map(|blocks| blocks > 0)
+    }
+
+    /// Whether the other node serves a volume.
+    pub fn is_replica(&self, volume: VolumeId) -> bool {
+        self.peer.is_mirrored(volume) && !self.quotas.is_enforced(volume)
+    }
+
     /// The last blocks of the pool or of the volume's quota, which overwrites must not seem to use up.
-    pub(crate) fn margin(&self, volume: VolumeId) -> u64 {
+    pub fn margin(&self, volume: VolumeId) -> u64 {
         let quota =
             self.quotas.headroom(&self.pool, volume).map(|quota| quota.capacity_bytes / BLOCK_SIZE as u64);
         self.shape().usable_blocks().min(quota.unwrap_or(u64::MAX)) / 16
@@ -46,12 +78,7 @@ impl<P: PoolState> Space<P> {
     /// Waits, for a bounded time, while only newer reports can tell whether the peer has space for an append, or while
     /// it needs the space of deleted volumes. `lacking` gives its new blocks, or 0 once they are admitted. An append
     /// that follows without yielding sees the same state.
-    pub(crate) async fn wait_for(
-        &self,
-        runtime: &RuntimeHandle,
-        volume: VolumeId,
-        lacking: impl Fn() -> u64,
-    ) {
+    pub async fn wait_for(&self, runtime: &RuntimeHandle, volume: VolumeId, lacking: impl Fn() -> u64) {
         let began = runtime.now();
         let mut unsure_since = began;
         while self.peer.is_known(volume) || self.reclaim.is_any() {
@@ -75,7 +102,7 @@ impl<P: PoolState> Space<P> {
     }
 
     /// Reserves `blocks` blocks for an append.
-    pub(crate) fn reserve(&self, volume: VolumeId, blocks: u64) {
+    pub fn reserve(&self, volume: VolumeId, blocks: u64) {
         self.pending_blocks.update(|pending| pending + blocks);
         if self.quotas.is_enforced(volume) {
             self.peer.note_allocation(volume, blocks);
@@ -84,24 +111,30 @@ impl<P: PoolState> Space<P> {
     }
 
     /// Releases the reservation of blocks that have settled.
-    pub(crate) fn release(&self, volume: VolumeId, blocks: u64) {
+    pub fn release(&self, volume: VolumeId, blocks: u64) {
         self.pending_blocks.update(|pending| pending - blocks);
         // Blocks reserved before the rule existed were not counted.
         self.quotas.update_pending(volume, |pending| pending.saturating_sub(blocks));
     }
 
     /// Records that a volume was dropped.
-    pub(crate) fn forget(&self, volume: VolumeId) {
+    pub fn forget(&self, volume: VolumeId) {
         self.peer.forget(volume);
     }
 
     /// Whether a volume may allocate `blocks` new blocks.
     pub(super) fn verdict(&self, volume: VolumeId, blocks: u64) -> Verdict {
+        self.verdict_for(volume, blocks, blocks)
+    }
+
+    /// The same if only `quota_blocks` of them count against the volume's quota.
+    fn verdict_for(&self, volume: VolumeId, blocks: u64, quota_blocks: u64) -> Verdict {
         let free = self.free_blocks().min(self.free_for_resync(volume, blocks));
         if blocks > free || self.pool.is_starved() {
             return Verdict::No;
         }
-        let fits = |free: u64| blocks <= free && self.quotas.allow(&self.pool, volume, blocks, free);
+        let fits =
+            |free: u64| blocks <= free && self.quotas.allow(&self.pool, volume, (blocks, quota_blocks), free);
         let at_peer = self.peer.free_blocks(volume).filter(|_| self.quotas.is_enforced(volume));
         let (min, max) = at_peer.unwrap_or((free, free));
         if fits(free.min(min)) {
@@ -114,7 +147,7 @@ impl<P: PoolState> Space<P> {
     }
 
     /// Whether a volume may grow by `bytes`, if necessary after waiting.
-    pub(super) fn may_grow(&self, volume: VolumeId, bytes: u64) -> bool {
+    pub fn may_grow(&self, volume: VolumeId, bytes: u64) -> bool {
         let blocks = bytes.div_ceil(BLOCK_SIZE as u64);
         self.verdict(volume, blocks) != Verdict::No || self.may_reclaim(volume, blocks)
     }
@@ -134,7 +167,7 @@ impl<P: PoolState> Space<P> {
     }
 
     /// The pool's capacity, and what is neither used nor reserved for appends.
-    pub(super) fn headroom(&self) -> Headroom {
+    pub fn headroom(&self) -> Headroom {
         Headroom {
             capacity_bytes: bytes(self.shape().usable_blocks()),
             free_bytes: bytes(self.free_blocks()),
@@ -142,7 +175,7 @@ impl<P: PoolState> Space<P> {
     }
 
     /// The limits of a volume that this node serves. The space of deleted volumes counts as free.
-    pub(super) fn limits(&self, volume: VolumeId) -> SpaceLimits {
+    pub fn limits(&self, volume: VolumeId) -> SpaceLimits {
         let headroom = |capacity_bytes: u64, used_bytes: u64, deleted_bytes: u64| Headroom {
             capacity_bytes,
             free_bytes: (capacity_bytes + deleted_bytes).saturating_sub(used_bytes).min(capacity_bytes),

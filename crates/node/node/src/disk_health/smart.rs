@@ -9,7 +9,7 @@ use super::Health;
 use gemel_message::{Message, message};
 
 /// Queries the device behind `path`. `suspicions` counts the consecutive queries that reported bad sectors.
-pub(super) async fn poll(path: &Path, suspicions: &mut u32) -> Health {
+pub async fn poll(path: &Path, suspicions: &mut u32) -> Health {
     let device = match device_under(path) {
         Ok(Some(device)) => device,
         Ok(None) => return Health::File,

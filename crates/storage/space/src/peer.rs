@@ -26,7 +26,7 @@ use gemel_store_api::space::Headroom;
 
 /// The known state of the peer's pool.
 #[derive(Default)]
-pub(super) struct PeerSpace {
+pub struct PeerSpace {
     last_report: Cell<Option<Headroom>>,
     /// Blocks allocated here for mirrored volumes: since the last report, and between the two last reports.
     allocated: [Cell<u64>; 2],
@@ -47,7 +47,7 @@ pub(super) struct PeerSpace {
 
 impl PeerSpace {
     /// Records the peer's report of its free space; `None` while it sends no reports.
-    pub(super) fn note_report(&self, report: Option<Headroom>) {
+    pub fn note_report(&self, report: Option<Headroom>) {
         self.last_report.set(report);
         self.reports_due.update(|due| due.saturating_sub(1));
         self.allocated[1].set(self.allocated[0].take());
@@ -55,13 +55,13 @@ impl PeerSpace {
     }
 
     /// Sets what the peer's pool can hold of mirrored volumes, and whether the resync reserve is enforced.
-    pub(super) fn set_capacity(&self, capacity_bytes: Option<u64>, is_enforced: bool) {
+    pub fn set_capacity(&self, capacity_bytes: Option<u64>, is_enforced: bool) {
         self.capacity_bytes.set(capacity_bytes);
         self.has_resync_reserve.set(is_enforced);
     }
 
     /// Marks a volume as mirrored, and sets whether the peer's replica is in sync.
-    pub(super) fn set_mirrored(&self, volume: VolumeId, is_in_sync: bool) {
+    pub fn set_mirrored(&self, volume: VolumeId, is_in_sync: bool) {
         if is_in_sync && self.out_of_sync.borrow().contains(&volume) {
             self.reports_due.set(2);
         }
@@ -71,7 +71,7 @@ impl PeerSpace {
 
     /// Whether to request a full compaction before reporting `headroom`. The peer refuses host writes based on that
     /// figure, which may still include overwritten blocks.
-    pub(super) fn poll_full_merge(&self, headroom: Headroom, now: Instant) -> bool {
+    pub fn poll_full_merge(&self, headroom: Headroom, now: Instant) -> bool {
         let is_due = headroom.is_nearly_full()
             && self.merged_at.get().is_none_or(|at| now.since(at) >= MERGE_INTERVAL);
         if is_due {

@@ -16,7 +16,7 @@ use gemel_store_api::outlook::SpaceOutlook;
 
 /// The deleted volumes, and the writes that wait for their space.
 #[derive(Default)]
-pub(super) struct Reclaim {
+pub struct Reclaim {
     deleted: RefCell<BTreeSet<VolumeId>>,
     /// The space of deleted volumes in the peer's pool.
     peer_bytes: Cell<u64>,
@@ -28,7 +28,7 @@ pub(super) struct Reclaim {
 
 impl<P: PoolState> Space<P> {
     /// What the pool could free, and what it needs.
-    pub(super) fn outlook(&self) -> SpaceOutlook {
+    pub fn outlook(&self) -> SpaceOutlook {
         let deleted = self.reclaim.deleted.borrow();
         let sizes = deleted.iter().map(|volume| (*volume, bytes(self.pool.volume_blocks(*volume))));
         let mut outlook = SpaceOutlook {
@@ -59,7 +59,7 @@ impl<P: PoolState> Space<P> {
     }
 
     /// The space of the deleted volumes.
-    pub(super) fn deleted_bytes(&self) -> u64 {
+    pub fn deleted_bytes(&self) -> u64 {
         bytes(self.deleted_blocks(|_| true))
     }
 
@@ -76,7 +76,7 @@ impl<P: PoolState> Space<P> {
 
 impl Reclaim {
     /// Sets the cluster's deleted volumes.
-    pub(super) fn set_deleted(&self, volumes: BTreeSet<VolumeId>) {
+    pub fn set_deleted(&self, volumes: BTreeSet<VolumeId>) {
         if *self.deleted.borrow() != volumes {
             self.deleted.replace(volumes);
             self.outdated_reports.set(OUTDATED_REPORTS);
@@ -84,7 +84,7 @@ impl Reclaim {
     }
 
     /// Sets the space of deleted volumes in the peer's pool.
-    pub(super) fn set_peer_bytes(&self, bytes: u64) {
+    pub fn set_peer_bytes(&self, bytes: u64) {
         self.peer_bytes.set(bytes);
     }
 
@@ -99,7 +99,7 @@ impl Reclaim {
     }
 
     /// Counts a report of the peer.
-    pub(super) fn note_report(&self) {
+    pub fn note_report(&self) {
         self.outdated_reports.set(self.outdated_reports.get().saturating_sub(1));
     }
 

@@ -1,0 +1,65 @@
+//! Which volumes are compressed, and whether new ones are.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Command, ControlState, Outcome, Rejection};
+use crate::name::VolumeName;
+use gemel_base::units::VolumeId;
+
+/// The compression settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Compression {
+    pub(super) is_default: bool,
+    /// A volume stays listed when it is turned off, because it may still have compressed blocks.
+    pub(super) volumes: BTreeMap<VolumeId, bool>,
+}
+
+#[doc(hidden)]
+impl ControlState {
+    /// Whether new volumes are compressed.
+    #[must_use]
+    pub fn compresses_new_volumes(&self) -> bool {
+        self.compression.is_default
+    }
+
+    /// The volumes that have ever been compressed, and whether each still is.
+    #[must_use]
+    pub fn compressed_volumes(&self) -> &BTreeMap<VolumeId, bool> {
+        &self.compression.volumes
+    }
+
+    /// Whether a volume's new data is compressed.
+    #[must_use]
+    pub fn is_compressed(&self, volume: VolumeId) -> bool {
+        self.compression.volumes.get(&volume) == Some(&true)
+    }
+
+    /// The commands that restore these settings, once the volumes exist.
+    pub fn compression_commands(&self) -> impl Iterator<Item = Command> {
+        let set =
+            |volume: Option<&VolumeName>, is_on| Command::SetCompression { volume: volume.cloned(), is_on };
+        let each = self
+            .live_volumes()
+            .filter_map(|record| Some((&record.name, *self.compression.volumes.get(&record.id)?)));
+        let each = each.flat_map(move |(name, is_on)| {
+            [Some(set(Some(name), true)), (!is_on).then(|| set(Some(name), false))]
+        });
+        each.flatten().chain(self.compression.is_default.then(|| set(None, true)))
+    }
+
+    pub(super) fn set_compression(
+        &mut self,
+        volume: Option<&VolumeName>,
+        is_on: bool,
+    ) -> Result<Outcome, Rejection> {
+        let Some(name) = volume else {
+            return Ok(Outcome::of(std::mem::replace(&mut self.compression.is_default, is_on) != is_on));
+        };
+        let id = self.volume(name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?.id;
+        let is_changed = self.is_compressed(id) != is_on;
+        self.compression.volumes.extend(is_changed.then_some((id, is_on)));
+        Ok(Outcome::of(is_changed))
+    }
+}

@@ -1,0 +1,196 @@
+//! Replaces unreadable rows of the map with what the other node has for their blocks.
+//!
+//! The store finds the blocks that such rows may be for, and discards the rows when a resync is about to compare those blocks.
+//! Until the resync has ended, reading them fails, also after a restart. Rows of a deleted volume are discarded at once.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::select;
+
+use gemel_base::event::{Event, Severity};
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_message::message;
+use gemel_store_api::StoreError;
+
+use super::batch::{Content, Entry};
+use super::checkpoint;
+use super::log::Item;
+use super::map::MapValue;
+use super::map::lsm::{LostRows, TableId};
+use super::pool::Store;
+use super::shared::Shared;
+
+/// The unreadable rows, and their replacement.
+#[derive(Default)]
+pub(super) struct MapRepair {
+    lost: RefCell<Vec<LostRows>>,
+    is_locating: Cell<bool>,
+    /// The volumes that are being prepared for a resync, and whether that is done.
+    prepared: RefCell<BTreeMap<VolumeId, bool>>,
+}
+
+impl MapRepair {
+    /// Whether merges are about to be able to continue.
+    pub(super) fn is_discarding(&self) -> bool {
+        self.is_locating.get() || self.prepared.borrow().values().any(|is_done| !is_done)
+    }
+}
+
+impl Store {
+    /// The volumes whose map a resync would repair.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn volumes_with_damaged_map(&self) -> Vec<VolumeId> {
+        let mut all =
+            self.shared().contents.borrow().tree().map_or(Vec::new(), |map| map.tree().suspect_volumes());
+        all.extend(self.shared().map_repair.lost.borrow().iter().map(|rows| rows.volume));
+        all.sort_unstable();
+        all.dedup();
+        all
+    }
+}
+
+/// Looks for the unreadable rows of `table`, and of the tables at which merges have failed.
+pub(super) fn note_damaged(shared: &Rc<Shared>, table: Option<TableId>) {
+    let contents = shared.contents.borrow();
+    table.zip(contents.tree()).into_iter().for_each(|(table, map)| map.tree().note_damaged(table));
+    let is_needed = |rows: &LostRows| contents.volumes.contains_key(&rows.volume);
+    if table.is_some() || !shared.map_repair.lost.borrow().iter().any(is_needed) {
+        look_again(shared);
+    }
+}
+
+/// Starts to update the list of unreadable rows.
+pub(super) fn look_again(shared: &Rc<Shared>) {
+    // Earlier releases cannot read a map with discarded rows.
+    if shared.log.allows_dense_format() && !shared.map_repair.is_locating.replace(true) {
+        let own = shared.clone();
+        shared.runtime.spawn(Box::pin(async move {
+            let _ = locate(&own).await;
+            own.map_repair.is_locating.set(false);
+        }));
+    }
+}
+
+/// Updates the list of unreadable rows.
+async fn locate(shared: &Shared) -> Result<(), StoreError> {
+    let Some(locating) = shared.contents.borrow().tree().map(|map| map.tree().locate_damage()) else {
+        return Ok(());
+    };
+    let lost = locating.await?;
+    // Disks that answer no read at all may come back.
+    if !lost.is_empty() && shared.array.is_silent().await {
+        return Err(StoreError::Offline);
+    }
+    shared.map_repair.lost.replace(lost);
+    discard_if(shared, |rows| !shared.contents.borrow().volumes.contains_key(&rows.volume));
+    Ok(())
+}
+
+fn discard_if(shared: &Shared, is_meant: impl Fn(&LostRows) -> bool) {
+    let (meant, others): (Vec<_>, Vec<_>) = shared.map_repair.lost.take().into_iter().partition(is_meant);
+    if let Some(map) = shared.contents.borrow().tree() {
+        meant.iter().for_each(|rows| map.tree().discard(rows));
+    }
+    if others.is_empty() && !meant.is_empty() {
+        shared.compaction.note_repaired();
+        shared.progress.notify();
+    }
+    shared.map_repair.lost.replace(others);
+}
+
+/// Implements [`SnapshotStore::suspect_blocks`](gemel_store_api::SnapshotStore::suspect_blocks).
+pub(super) fn suspect_blocks(shared: &Shared, volume: VolumeId) -> Vec<Range<u64>> {
+    let mut all = shared.contents.borrow().tree().map_or(Vec::new(), |map| map.tree().suspect_blocks(volume));
+    all.extend(
+        shared
+            .map_repair
+            .lost
+            .borrow()
+            .iter()
+            .filter(|rows| rows.volume == volume)
+            .map(|rows| rows.blocks.clone()),
+    );
+    all
+}
+
+/// Implements [`SnapshotStore::discard_damaged_map`](gemel_store_api::SnapshotStore::discard_damaged_map).
+pub(super) async fn discard(store: &Store, volume: VolumeId, blocks: Vec<Range<u64>>) -> bool {
+    let (shared, prepared) = (store.shared(), &store.shared().map_repair.prepared);
+    let state = || prepared.borrow().get(&volume).copied();
+    let has_lost_rows = shared.map_repair.lost.borrow().iter().any(|rows| rows.volume == volume);
+    if state().is_none_or(|is_done| is_done && has_lost_rows) {
+        prepared.borrow_mut().insert(volume, false);
+        let store = store.clone();
+        shared.runtime.spawn(Box::pin(async move {
+            let is_done = prepare(&store, volume, &blocks).await.is_ok();
+            let mut prepared = store.shared().map_repair.prepared.borrow_mut();
+            let _ = if is_done { prepared.insert(volume, true) } else { prepared.remove(&volume) };
+            store.shared().progress.notify();
+        }));
+    }
+    select(Box::pin(shared.progress.until(|| state() != Some(false))), shared.runtime.sleep(MAX_WAIT)).await;
+    state() == Some(true)
+}
+
+/// Discards the rows for `blocks` that are still unreadable. They may have been moves, so the entries that remain may point to
+/// data that is gone. Those become holes, for the resync to find them different.
+async fn prepare(store: &Store, volume: VolumeId, blocks: &[Range<u64>]) -> Result<(), StoreError> {
+    let shared = store.shared();
+    locate(shared).await?;
+    discard_if(shared, |rows| rows.volume == volume && blocks.contains(&rows.blocks));
+    for suspect in blocks {
+        let mut next = Some(suspect.start);
+        while let Some(from) = next.filter(|from| suspect.contains(from)) {
+            let Some(lookup) = shared.contents.borrow().tree().map(|map| map.data_entries((volume, from)))
+            else {
+                break;
+            };
+            let (mut entries, rest) = lookup.await?;
+            entries.retain(|(_, address, entry)| {
+                let place = shared.contents.borrow().tree().and_then(|map| map.location_of(entry));
+                let is_gone = place.is_none_or(|place| shared.segments.get(place.segment()).is_emptied);
+                suspect.contains(&address.0) && entry.value != MapValue::Lost && is_gone
+            });
+            let holes = entries.into_iter().map(|(volume, address, entry)| {
+                let entry =
+                    Entry { volume, address, version: entry.version, content: Content::Hole { count: 1 } };
+                Item { entry, payload: None, new_blocks: 0 }
+            });
+            let holes = Vec::from_iter(holes);
+            if !holes.is_empty() {
+                // The suspicion must be durable before any hole is.
+                checkpoint::write_changes(shared).await?;
+                store.submit(holes).await?;
+            }
+            next = rest.filter(|rest| rest.0 == volume).map(|rest| rest.1);
+        }
+    }
+    checkpoint::write_changes(shared).await
+}
+
+/// Implements [`SnapshotStore::trust_map`](gemel_store_api::SnapshotStore::trust_map).
+pub(super) async fn trust(shared: &Rc<Shared>, volume: VolumeId) -> Result<(), StoreError> {
+    let Some(blocks) = shared.contents.borrow().tree().map(|map| {
+        let blocks = map.tree().suspect_blocks(volume);
+        map.tree().trust(volume);
+        blocks
+    }) else {
+        return Ok(());
+    };
+    shared.map_repair.prepared.borrow_mut().remove(&volume);
+    checkpoint::write_changes(shared).await?;
+    if let Some(first) = blocks.iter().map(|blocks| blocks.start).min() {
+        let message =
+            message!("store-map-repaired", volume = volume.0, offset = first * BLOCK_SIZE as u64).into();
+        (shared.events)(Event { severity: Severity::Info, kind: "map-repaired", message });
+    }
+    Ok(())
+}
+
+/// The primary waits only a second for a replica.
+const MAX_WAIT: Duration = Duration::from_millis(500);

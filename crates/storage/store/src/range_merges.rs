@@ -1,0 +1,165 @@
+//! Merges ranges of a large pool's map, where a smaller pool would merge all of it: to release unmapped space, to count savings,
+//! and to prepare for a late snapshot.
+//!
+//! Its steps alternate with those of ordinary merges. `map::lsm` chooses the ranges.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use gemel_base::runtime::Instant;
+use gemel_base::units::{BlockAddress, VolumeId};
+use gemel_store_api::StoreError;
+
+use super::map::lsm::Effort;
+use super::shared::Shared;
+use super::{checkpoint, compaction};
+
+/// The requests for range merges.
+#[derive(Default)]
+pub(super) struct RangeMerges {
+    wanted: Cell<Option<Effort>>,
+    /// The greatest effort for which nothing was left, and the number of checkpoints then. Only a later one adds rows.
+    exhausted: Cell<Option<(Effort, u64)>>,
+    /// Volumes that are merged completely, each with the next block.
+    volumes: RefCell<BTreeMap<VolumeId, u64>>,
+    flushed_at: Cell<Option<Instant>>,
+    had_last_turn: Cell<bool>,
+}
+
+impl RangeMerges {
+    /// Requests the merges that are worth `effort`. Returns whether there may be any.
+    pub(super) fn request(&self, shared: &Shared, effort: Effort) -> bool {
+        let is_known =
+            |(tried, checkpoints)| tried >= effort && checkpoints == shared.statistics.checkpoints.get();
+        let is_new = !self.exhausted.get().is_some_and(is_known)
+            || has_replaced_compressed(shared)
+            || has_deleted(shared, 0) && self.flush_delay(shared, MIN_INTERVAL).is_zero();
+        if is_new && self.wanted.get() < Some(effort) {
+            self.wanted.set(Some(effort));
+            shared.progress.notify();
+        }
+        self.wanted.get().is_some()
+    }
+
+    /// Whether something waits for the merges.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.wanted.get() > Some(Effort::Cheap) || !self.volumes.borrow().is_empty()
+    }
+
+    /// When merges will be due although nothing asks for them: something was deleted.
+    pub(super) fn next_look(&self, shared: &Shared) -> Option<Duration> {
+        let threshold = shared
+            .is_large()
+            .then(|| MAX_UNRELEASED_BLOCKS.min(shared.space.shape().usable_blocks() / 64))?;
+        has_deleted(shared, threshold).then(|| self.flush_delay(shared, IDLE_INTERVAL).max(MIN_LOOK))
+    }
+
+    fn flush_delay(&self, shared: &Shared, interval: Duration) -> Duration {
+        self.flushed_at
+            .get()
+            .map_or(Duration::ZERO, |then| interval.saturating_sub(shared.runtime.now().since(then)))
+    }
+}
+
+fn has_deleted(shared: &Shared, max_unmapped: u64) -> bool {
+    shared.contents.borrow().tree().is_some_and(|map| map.tree().has_given_up(max_unmapped))
+}
+
+fn has_replaced_compressed(shared: &Shared) -> bool {
+    shared.contents.borrow().tree().is_some_and(|map| map.tree().may_have_replaced_compressed())
+}
+
+/// Runs one step, if one is wanted and it is not the turn of an ordinary merge. Returns whether it did.
+pub(super) async fn step(shared: &Rc<Shared>) -> Result<bool, StoreError> {
+    let ranges = &shared.ranges;
+    let has_merges = || shared.contents.borrow().tree().is_some_and(|map| map.tree().has_merges());
+    let is_others_turn = ranges.had_last_turn.take() || shared.contents.borrow().is_map_behind();
+    if is_others_turn && has_merges() || !shared.space.has_room_to_merge_range() {
+        return Ok(false);
+    }
+    if ranges.next_look(shared) == Some(MIN_LOOK) {
+        ranges.wanted.set(ranges.wanted.get().max(Some(Effort::Cheap)));
+        flush(shared).await;
+    } else if ranges.is_urgent()
+        && (has_deleted(shared, 0) || has_replaced_compressed(shared))
+        && ranges.flush_delay(shared, MIN_INTERVAL).is_zero()
+    {
+        flush(shared).await;
+    }
+    let whole =
+        ranges.volumes.borrow().first_key_value().map(|(volume, next)| (*volume, *next)..(*volume, u64::MAX));
+    let merging = {
+        let contents = shared.contents.borrow();
+        let Some(map) = contents.tree() else { return Ok(false) };
+        let Some(keys) = whole.clone().or_else(|| map.tree().reclaimable(ranges.wanted.get()?)) else {
+            if let Some(effort) = ranges.wanted.take() {
+                ranges.exhausted.set(Some((effort, shared.statistics.checkpoints.get())));
+                shared.progress.notify();
+            }
+            return Ok(false);
+        };
+        map.tree().merge_range(keys)
+    };
+    // The cleaner asks again while it is stuck.
+    ranges.wanted.set(ranges.wanted.get().min(Some(Effort::Thorough)));
+    let (step, reached) = merging.await?;
+    shared.contents.borrow_mut().apply_merge_step(&step, &mut shared.segments.references());
+    if let Some(keys) = whole {
+        let mut volumes = ranges.volumes.borrow_mut();
+        let _ = if reached < keys.end {
+            volumes.insert(reached.0, reached.1)
+        } else {
+            volumes.remove(&keys.end.0)
+        };
+    }
+    ranges.had_last_turn.set(true);
+    Ok(true)
+}
+
+/// Brings the deletions so far into tables, where merges see them.
+async fn flush(shared: &Rc<Shared>) {
+    let deletions = shared.contents.borrow().tree().map(|map| map.tree().expect_full_merge());
+    let is_written = compaction::flush(shared).await;
+    shared.ranges.flushed_at.set(Some(shared.runtime.now()));
+    if let Some((map, deletions)) = shared.contents.borrow().tree().zip(deletions).filter(|_| !is_written) {
+        map.tree().expect_no_full_merge(&deletions);
+    }
+}
+
+/// Merges all rows of a volume, and writes a checkpoint. Calls must not overlap.
+pub(super) async fn merge_volume(shared: &Rc<Shared>, volume: VolumeId) -> Result<(), StoreError> {
+    checkpoint::write_changes(shared).await?;
+    shared.ranges.volumes.borrow_mut().insert(volume, 0);
+    let merged = until(shared, || !shared.ranges.volumes.borrow().contains_key(&volume)).await;
+    shared.ranges.volumes.borrow_mut().remove(&volume);
+    merged?;
+    checkpoint::write_changes(shared).await
+}
+
+/// Merges the ranges in which much was deleted or compressed, and all others that have any of that if space is short.
+pub(super) async fn merge_promising(shared: &Rc<Shared>) -> Result<(), StoreError> {
+    checkpoint::write_changes(shared).await?;
+    shared
+        .ranges
+        .request(shared, if shared.space.is_nearly_full() { Effort::Thorough } else { Effort::Cheap });
+    until(shared, || shared.ranges.wanted.get().is_none()).await
+}
+
+async fn until(shared: &Shared, is_done: impl Fn() -> bool) -> Result<(), StoreError> {
+    shared.progress.notify();
+    shared.progress.until(|| is_done() || shared.is_stopped() || shared.compaction.has_failed()).await;
+    match is_done() {
+        true => Ok(()),
+        false if shared.is_stopped() => Err(StoreError::Offline),
+        false => Err(StoreError::Medium { volume: VolumeId(0), address: BlockAddress(0) }),
+    }
+}
+
+/// The least time between two checkpoints for deletions: while writes are refused, and otherwise.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(20);
+const MIN_LOOK: Duration = Duration::from_millis(100);
+/// So much may stay unreleased until a write is refused: 64 MiB.
+const MAX_UNRELEASED_BLOCKS: u64 = 1 << 14;

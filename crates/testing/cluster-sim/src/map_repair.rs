@@ -1,0 +1,88 @@
+//! A node loses tables of its map beyond parity, and gets their rows from the other node while hosts work and it crashes.
+
+use std::rc::Rc;
+
+use super::hosts::Hosts;
+use super::runs::{CoverageCounts, finish, run_seeds, run_with};
+use super::{Cluster, NAMES, VOLUMES, micros, planned, snapshots};
+use gemel_base::runtime::Runtime;
+use gemel_base::units::BLOCK_SIZE;
+use gemel_store::segments::SegmentState;
+use gemel_store_api::SnapshotStore;
+use gemel_store_sim::{LARGE_SEEDS, TREE_SEEDS};
+
+#[test]
+fn random_runs_of_map_repairs_lose_nothing() {
+    run_seeds("map-repair", CI_SEEDS, &["resyncs for a damaged map", "crashes during a map repair"], run);
+}
+
+fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
+    run_with(seed | TREE_SEEDS | (seed % 2 * LARGE_SEEDS), false, async |cluster| {
+        cluster.bootstrap().await?;
+        let (hosts, node) = (Hosts::start(&cluster), cluster.random.index(2));
+        hosts.spawn_alongside(|is_ending, working| snapshots::run_workload(&cluster, is_ending, working));
+        cluster.clock.sleep(micros(50_000 + cluster.random.below(200_000))).await;
+        // The daemon hands the volumes over too.
+        planned::set_maintenance(&cluster, node, true);
+        let is_replica = |volume| cluster.server(volume) == Some(1 - node) && cluster.in_sync(volume) == 2;
+        cluster.until("the node serves nothing", 2000, || VOLUMES.into_iter().all(is_replica)).await?;
+        damage(&cluster, node).await;
+        repair(&cluster, node).await?;
+        finish(cluster, hosts).await
+    })
+}
+
+/// Destroys some rows of one table on all disks.
+async fn damage(cluster: &Cluster, node: usize) {
+    let Some(data) = cluster.incarnation(node).and_then(|incarnation| incarnation.data()) else { return };
+    data.store.renew_checkpoint().await.unwrap();
+    let tables =
+        Vec::from_iter(data.store.segments().into_iter().filter(|(_, own)| own.state == SegmentState::Table));
+    let start = data.store.array().offset(tables[cluster.random.index(tables.len())].0, 0);
+    cluster.trace(|| format!("{} loses a table", NAMES[node]));
+    let end = start + (1 + cluster.random.below(3)) * BLOCK_SIZE as u64;
+    cluster.rooms[node].media.iter().for_each(|medium| medium.rot(start..end));
+}
+
+/// Scrubs the tables and starts resyncs, as the daemon does, until no damage is left.
+async fn repair(cluster: &Rc<Cluster>, node: usize) -> Result<(), String> {
+    let (mut crashes, mut clean_rounds) = (cluster.random.below(3), 0);
+    for _ in 0..400 {
+        cluster.start(node)?;
+        cluster.clock.sleep(micros(5000 + cluster.random.below(15_000))).await;
+        cluster.check()?;
+        let Some(data) = cluster.incarnation(node).and_then(|incarnation| incarnation.data()) else {
+            continue;
+        };
+        for (index, _) in
+            data.store.segments().into_iter().filter(|(_, own)| own.state == SegmentState::Table)
+        {
+            let _ = data.store.scrub_segment(index).await;
+        }
+        cluster.clock.sleep(micros(5000)).await;
+        let damaged = data.store.volumes_with_damaged_map();
+        for volume in &damaged {
+            let (blocks, aside) = (data.store.suspect_blocks(*volume), data.store.set_aside(*volume).len());
+            let state = data.node.report(*volume).map(|report| report.state);
+            cluster.trace(|| {
+                format!("the map of {volume:?} ({state:?}, {aside} set aside) is damaged for {blocks:?}")
+            });
+        }
+        for _ in damaged.iter().filter(|volume| data.node.resync_damaged_map(**volume)) {
+            cluster.count_event("resyncs for a damaged map");
+        }
+        clean_rounds = if damaged.is_empty() { clean_rounds + 1 } else { 0 };
+        if clean_rounds == 3 {
+            return Ok(());
+        }
+        if crashes > 0 && cluster.random.below(3) == 0 {
+            cluster.clock.sleep(micros(cluster.random.below(30_000))).await;
+            cluster.count_event("crashes during a map repair");
+            cluster.crash(node);
+            (crashes, clean_rounds) = (crashes - 1, 0);
+        }
+    }
+    Err("the map stays damaged".to_owned())
+}
+
+const CI_SEEDS: u64 = 12;
