@@ -24,13 +24,25 @@ pub(crate) fn divide(dividend: u8, divisor: u8) -> u8 {
 /// `target = target + source`
 #[multiversion(targets("x86_64+avx2"))]
 pub(crate) fn add(target: &mut [u8], source: &[u8]) {
-    update(target, source, |target, source| target ^ source);
+    update(target, [source], |target, source| target ^ source);
+}
+
+/// [`add`] for three sources. Reading them side by side hides the latency of memory.
+#[multiversion(targets("x86_64+avx2"))]
+pub(crate) fn add_three(target: &mut [u8], sources: [&[u8]; 3]) {
+    update(target, sources, |target, source| target ^ source);
+}
+
+/// The same for [`double_and_add`].
+#[multiversion(targets("x86_64+avx2"))]
+pub(crate) fn double_and_add_three(target: &mut [u8], sources: [&[u8]; 3]) {
+    update(target, sources, |target, source| double(target) ^ source);
 }
 
 /// `target = 2 · target + source`: one step of Horner's rule.
 #[multiversion(targets("x86_64+avx2"))]
 pub(crate) fn double_and_add(target: &mut [u8], source: &[u8]) {
-    update(target, source, |target, source| double(target) ^ source);
+    update(target, [source], |target, source| double(target) ^ source);
 }
 
 /// `target = own · target + other · source`
@@ -38,19 +50,22 @@ pub(crate) fn double_and_add(target: &mut [u8], source: &[u8]) {
 pub(crate) fn combine(target: &mut [u8], own: u8, source: &[u8], other: u8) {
     let masks = |factor: u8| [7, 6, 5, 4, 3, 2, 1, 0].map(|bit| u64::from(factor >> bit & 1).wrapping_neg());
     let (own, other) = (masks(own), masks(other));
-    update(target, source, |target, source| {
+    update(target, [source], |target, source| {
         let step = |sum, bit: usize| double(sum) ^ (target & own[bit]) ^ (source & other[bit]);
         step(step(step(step(step(step(step(step(0, 0), 1), 2), 3), 4), 5), 6), 7)
     });
 }
 
+/// Applies `word` to the target and each source in turn.
 #[inline(always)]
-fn update(target: &mut [u8], source: &[u8], word: impl Fn(u64, u64) -> u64) {
-    assert_eq!(target.len(), source.len());
+fn update<const N: usize>(target: &mut [u8], sources: [&[u8]; N], word: impl Fn(u64, u64) -> u64) {
+    assert!(sources.iter().all(|source| source.len() == target.len()));
     let (target, rest) = target.as_chunks_mut::<8>();
     assert!(rest.is_empty(), "parity works on whole words");
-    for (target, source) in target.iter_mut().zip(source.as_chunks::<8>().0) {
-        *target = word(u64::from_ne_bytes(*target), u64::from_ne_bytes(*source)).to_ne_bytes();
+    let sources = sources.map(|source| &source.as_chunks::<8>().0[..target.len()]);
+    for (index, target) in target.iter_mut().enumerate() {
+        let step = |sum, source: &&[[u8; 8]]| word(sum, u64::from_ne_bytes(source[index]));
+        *target = sources.iter().fold(u64::from_ne_bytes(*target), step).to_ne_bytes();
     }
 }
 

@@ -18,17 +18,18 @@ pub fn xor_into(target: &mut [u8], source: &[u8]) {
 /// Writes the parity P of `columns` into `parity`, row by row. A column is a list of pieces of whole blocks, and
 /// all columns have as many blocks as `parity`.
 pub fn of_columns(parity: &mut [u8], columns: &[Vec<Bytes>]) {
-    sum_rows(parity, columns, galois::add);
+    sum_rows(parity, columns, false);
 }
 
 /// Like [`of_columns`], for the parity that `slot` holds in a stripe: P or Q.
 pub fn for_slot(layout: StripeLayout, slot: Slot, parity: &mut [u8], columns: &[Vec<Bytes>]) {
-    let step = if layout.q_slot() == Some(slot) { galois::double_and_add } else { galois::add };
-    sum_rows(parity, columns, step);
+    sum_rows(parity, columns, layout.q_slot() == Some(slot));
 }
 
-/// Applies `step` to the blocks of each row, from the last column to the first.
-fn sum_rows(parity: &mut [u8], columns: &[Vec<Bytes>], step: fn(&mut [u8], &[u8])) {
+/// Sums the blocks of each row, from the last column to the first.
+fn sum_rows(parity: &mut [u8], columns: &[Vec<Bytes>], is_q: bool) {
+    let one = if is_q { galois::double_and_add } else { galois::add };
+    let three = if is_q { galois::double_and_add_three } else { galois::add_three };
     let height = parity.len() / BLOCK_SIZE;
     debug_assert!(
         columns.iter().all(|column| column.iter().map(|piece| piece.len()).sum::<usize>() == parity.len())
@@ -37,10 +38,16 @@ fn sum_rows(parity: &mut [u8], columns: &[Vec<Bytes>], step: fn(&mut [u8], &[u8]
     let mut columns =
         Vec::from_iter(columns.iter().map(|column| column.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE))));
     for target in parity.chunks_mut(BLOCK_SIZE).take(height) {
-        let mut row =
-            columns.iter_mut().rev().map(|column| column.next().expect("a column has a block in each row"));
-        target.copy_from_slice(row.next().expect("a stripe has a column"));
-        row.for_each(|block| step(target, block));
+        let mut row = [&ZEROS[..]; MAX_SLOTS];
+        for (block, column) in row.iter_mut().zip(columns.iter_mut().rev()) {
+            *block = column.next().expect("a column has a block in each row");
+        }
+        // Starting from zeros saves a step if the columns are a multiple of three.
+        let (first, others) = row[..columns.len()].split_at(usize::from(!columns.len().is_multiple_of(3)));
+        target.copy_from_slice(first.first().unwrap_or(&&ZEROS[..]));
+        let (triples, rest) = others.as_chunks();
+        triples.iter().for_each(|blocks| three(target, *blocks));
+        rest.iter().for_each(|block| one(target, block));
     }
 }
 

@@ -1,4 +1,5 @@
-//! One block in compressed form: the length of a Zstandard frame (2 bytes), that frame, and zeros to the end of a sector.
+//! One block in compressed form: a length (2 bytes), an LZ4 block or a Zstandard frame, and zeros to the end of a sector. The
+//! length's highest bit means LZ4.
 
 use std::cell::RefCell;
 
@@ -8,23 +9,39 @@ use zstd::zstd_safe::{CCtx, CParameter, DCtx};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 
-/// The frame of a block; `None` unless it saves a sector. The compressor gives up early on data without repetitions.
+/// The frame of a block; `None` unless it saves a sector. The compressors give up early on data without repetitions.
+///
+/// LZ4 decompresses four times as fast, so Zstandard is used only where it saves much more.
 pub(crate) fn compress(block: &[u8]) -> Option<Bytes> {
-    let mut frame = [0; BLOCK_SIZE - SECTOR_BYTES];
-    let length =
-        COMPRESSOR.with_borrow_mut(|context| context.compress2(&mut frame[LENGTH_BYTES..], block)).ok()?;
-    frame[..LENGTH_BYTES].copy_from_slice(&(length as u16).to_le_bytes());
-    // The compressor leaves bytes behind its output.
-    frame[LENGTH_BYTES + length..].fill(0);
-    Some(Bytes::copy_from_slice(&frame[..(LENGTH_BYTES + length).next_multiple_of(SECTOR_BYTES)]))
+    let mut output = [0; lz4_flex::block::get_maximum_output_size(BLOCK_SIZE)];
+    let length = lz4_flex::block::compress_into(block, &mut output).ok()?;
+    let fast = framed(&output[..length], LZ4);
+    let room = fast.len().min(BLOCK_SIZE).saturating_sub(MIN_ZSTANDARD_GAIN * SECTOR_BYTES + LENGTH_BYTES);
+    match COMPRESSOR.with_borrow_mut(|context| context.compress2(&mut output[..], block)) {
+        Ok(length) if length <= room => Some(framed(&output[..length], 0)),
+        _ => (fast.len() < BLOCK_SIZE).then_some(fast),
+    }
+}
+
+fn framed(compressed: &[u8], flag: u16) -> Bytes {
+    let length = (LENGTH_BYTES + compressed.len()).next_multiple_of(SECTOR_BYTES);
+    let mut frame = Vec::with_capacity(length);
+    frame.extend_from_slice(&(compressed.len() as u16 | flag).to_le_bytes());
+    frame.extend_from_slice(compressed);
+    frame.resize(length, 0);
+    frame.into()
 }
 
 /// Fills `block` from a frame, which may be anything. Returns whether the result has `checksum`.
 pub(crate) fn decompress(frame: &[u8], block: &mut [u8], checksum: Crc32) -> bool {
     let Some((length, rest)) = frame.split_first_chunk() else { return false };
-    let Some(frame) = rest.get(..usize::from(u16::from_le_bytes(*length))) else { return false };
-    DECOMPRESSOR.with_borrow_mut(|context| context.decompress(block, frame)) == Ok(BLOCK_SIZE)
-        && Crc32::of(block) == checksum
+    let length = u16::from_le_bytes(*length);
+    let Some(frame) = rest.get(..usize::from(length & !LZ4)) else { return false };
+    let filled = match length & LZ4 {
+        0 => DECOMPRESSOR.with_borrow_mut(|context| context.decompress(block, frame)).ok(),
+        _ => lz4_flex::block::decompress_into(frame, block).ok(),
+    };
+    filled == Some(BLOCK_SIZE) && Crc32::of(block) == checksum
 }
 
 /// Whether a frame gives a block with `checksum`.
@@ -47,9 +64,12 @@ thread_local! {
 
 pub(crate) const SECTOR_BYTES: usize = 512;
 /// Decompressing a block takes as long as copying this many.
-pub(crate) const DECOMPRESSION_COST: usize = 32;
+pub(crate) const DECOMPRESSION_COST: usize = 16;
 const LENGTH_BYTES: usize = 2;
 const LEVEL: i32 = 3;
+const LZ4: u16 = 1 << 15;
+/// In sectors.
+const MIN_ZSTANDARD_GAIN: usize = 2;
 
 #[cfg(test)]
 mod tests {
@@ -73,12 +93,17 @@ mod tests {
 
     #[test]
     fn a_damaged_frame_never_gives_other_data() {
-        let block = Vec::from_iter((0..BLOCK_SIZE).map(|index| (index * index / 97) as u8 % 23));
-        let (frame, mut found) = (compress(&block).unwrap(), [0; BLOCK_SIZE]);
-        for bit in 0..frame.len() * 8 {
-            let mut damaged = frame.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(!decompress(&damaged, &mut found, Crc32::of(&block)) || found[..] == block);
+        let random = Random::new(1);
+        let repeating = Vec::from_iter((0..BLOCK_SIZE).map(|index| (index % 251) as u8));
+        let few_values = Vec::from_iter((0..BLOCK_SIZE).map(|_| random.below(16) as u8));
+        for (block, is_lz4) in [(repeating, true), (few_values, false)] {
+            let (frame, mut found) = (compress(&block).unwrap(), [0; BLOCK_SIZE]);
+            assert!(is_intact(&frame, Crc32::of(&block)) && (frame[1] >= 0x80) == is_lz4);
+            for bit in 0..frame.len() * 8 {
+                let mut damaged = frame.to_vec();
+                damaged[bit / 8] ^= 1 << (bit % 8);
+                assert!(!decompress(&damaged, &mut found, Crc32::of(&block)) || found[..] == block);
+            }
         }
         let larger = zstd::bulk::compress(&[0; 1 << 20], 1).unwrap();
         assert!(!is_intact(
