@@ -8,9 +8,7 @@
 mod cluster;
 #[path = "../tests/support/demo/mod.rs"]
 mod demo;
-#[cfg(target_arch = "x86_64")]
-#[path = "../tests/support/linux_host/mod.rs"]
-mod linux_host;
+
 #[path = "../tests/support/node/mod.rs"]
 mod node;
 #[path = "../tests/support/pair/mod.rs"]
@@ -24,6 +22,8 @@ use std::process::Command;
 use std::time::Instant;
 
 use futures::future::join_all;
+#[cfg(target_arch = "x86_64")]
+use gemel_counterparts::linux_host;
 use gemel_counterparts::ports;
 use gemel_counterparts::web;
 use gemel_csi::proto::controller_client::ControllerClient;

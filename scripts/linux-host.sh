@@ -1,8 +1,8 @@
 #!/bin/sh
 # A small Linux host in a virtual machine, for tests with a real initiator: Debian's kernel, open-iscsi, udev,
-# multipath-tools and nbd-client, entirely in memory. It does not use this machine's kernel, and installs nothing.
+# multipath-tools, nvme-cli and nbd-client, entirely in memory. It does not use this machine's kernel, and installs nothing.
 #
-# Usage: linux-host.sh prepare    builds it under target/tools/linux-host, once; downloads about 90 MB
+# Usage: linux-host.sh prepare    builds it under target/tools/linux-host, once; downloads about 130 MB
 #        linux-host.sh [run [PROGRAM...]]
 #                                 starts it with a shell on standard input and output, with these programs, and with the
 #                                 files under the folder FILES; kernel messages go to the file that CONSOLE names; port
@@ -62,17 +62,20 @@ cd "$tools"
 # QEMU finds its modules and firmware beside its program, so none of them may come from an installed QEMU.
 unpack_with_dependencies qemu 'qemu-.*|seabios' qemu-system-x86
 quietly env LD_LIBRARY_PATH="$(echo "$PWD"/qemu/usr/lib/*-linux-gnu)" qemu/usr/bin/qemu-system-x86_64 -version
-# The cloud kernel is smaller, but lacks ALUA.
-resolve linux-image-amd64
-kernel=$(printf '%s\n' "$resolved" | grep '^linux-image-[0-9]') || fail "linux-image-amd64 depends on no kernel"
-unpack host "$kernel" open-iscsi libisns0 libopeniscsiusr busybox-static nbd-client libnl-3-200 libnl-genl-3-200
+# The cloud kernel is smaller, but lacks ALUA. The default kernel of Debian 12 lacks NVMe authentication.
+if apt-cache show linux-image-6.12-amd64 >/dev/null 2>&1; then resolve linux-image-6.12-amd64; else resolve linux-image-amd64; fi
+kernel=$(printf '%s\n' "$resolved" | grep '^linux-image-[0-9][0-9]*\.[0-9]*\.') || fail "no kernel was found"
+resolve nvme-cli
+nvme=$(printf '%s\n' "$resolved" | grep -e '^nvme-cli=' -e '^libnvme' -e '^libjson-c' -e '^libdbus-1' -e '^libkeyutils')
+# shellcheck disable=SC2086 # a list of packages
+unpack host "$kernel" $nvme open-iscsi libisns0 libopeniscsiusr busybox-static nbd-client libnl-3-200 libnl-genl-3-200
 cp host/boot/vmlinuz-* vmlinuz
 
-mkdir -p root/dev root/proc root/sys root/run root/tmp root/mnt root/var/lib root/etc/iscsi root/etc/multipath/conf.d \
+mkdir -p root/dev root/proc root/sys root/run root/tmp root/mnt root/var/lib root/etc/iscsi root/etc/nvme root/etc/multipath/conf.d \
     root/usr/bin root/usr/sbin root/usr/lib/modules root/usr/lib64
 ln -s usr/bin usr/sbin usr/lib usr/lib64 root/
 find host -type f -path '*/bin/busybox' -exec cp {} root/usr/bin/ \;
-find host -type f \( -name iscsid -o -name iscsiadm -o -name nbd-client \) -path '*sbin*' -exec cp {} root/usr/sbin/ \;
+find host -type f \( -name iscsid -o -name iscsiadm -o -name nbd-client -o -name nvme \) -path '*sbin*' -exec cp {} root/usr/sbin/ \;
 cp host/etc/iscsi/iscsid.conf root/etc/iscsi/
 cp /etc/group /etc/passwd root/etc/
 
@@ -92,7 +95,8 @@ cp /lib/udev/rules.d/*-dm*.rules /lib/udev/rules.d/*scsi*.rules /lib/udev/rules.
     /lib/udev/rules.d/60-persistent-storage.rules /lib/udev/rules.d/50-udev-default.rules root/usr/lib/udev/rules.d/
 
 modules="virtio_pci virtio_net iscsi_tcp sd_mod sg dm_multipath dm_service_time scsi_dh_alua ext4 crc32c_generic nbd
-    xfs loop overlay"
+    xfs loop overlay nvme_tcp sha512_generic dh_generic"
+[ -d host/lib/modules ] || { mkdir -p host/lib && mv host/usr/lib/modules host/lib; }
 version=$(ls host/lib/modules)
 depmod -b host "$version"
 for module in $modules; do

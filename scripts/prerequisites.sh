@@ -162,7 +162,7 @@ is_host_current() {
     [ -e target/tools/linux-host/initrd ] && cmp -s scripts/linux-host.sh target/tools/linux-host/built-by
 }
 if [ "$1" = test ] && [ "$(uname -m)" = x86_64 ] && ! is_host_current; then
-    echo "prerequisites: building a Linux host from Debian's kernel and open-iscsi in target/tools/linux-host (90 MB to download)"
+    echo "prerequisites: building a Linux host from Debian's kernel and open-iscsi in target/tools/linux-host (130 MB to download)"
     update_once
     scripts/linux-host.sh prepare
     cp scripts/linux-host.sh target/tools/linux-host/built-by

@@ -107,6 +107,27 @@ impl Site {
         Ok(())
     }
 
+    /// Restarts the node with an NVMe/TCP portal, and moves a volume there.
+    pub fn change_to_nvme(&mut self, volume: &str, portal: Portal) -> Result<Portal> {
+        const HOST: &str = "nqn.2026-11.io.gemel:bench";
+        self.node.stop();
+        let path = self.node.disk_path(0).with_file_name("gemeld.toml");
+        let address = std::net::SocketAddr::new(portal.endpoint.address.ip(), crate::ports::free_port());
+        std::fs::write(
+            &path,
+            std::fs::read_to_string(&path)? + &format!("\n[nvme]\nportals = [\"{address}\"]\n"),
+        )?;
+        self.node.restart();
+        self.node.administer(&["volume", "set", volume, "--protocol", "nvme"]);
+        self.node.administer(&["host", "add", "bench", HOST]);
+        let allowed =
+            self.node.administer(&["--json", "access", "allow", volume, "host:bench", "--lun", "0"]);
+        let allowed: serde_json::Value = serde_json::from_str(&allowed)?;
+        let subsystem = allowed["target"].as_str().ok_or("no subsystem")?;
+        let endpoint = Endpoint { initiator_name: HOST.to_owned(), ..Endpoint::new(address, subsystem) };
+        Ok(Portal { endpoint, processes: vec![self.node.process_id()], ..portal })
+    }
+
     /// The pool's capacity and settings, as text.
     pub fn describe(&self) -> String {
         let settings = self.pool_settings.replace('\n', ", ");

@@ -62,6 +62,7 @@ const DEFAULT_GROUPS: &[Group] = &[
 const OTHER_GROUPS: &[Group] = &[
     fresh::GROUP,
     variants::PARITY,
+    variants::NVME,
     scale::LARGE,
     scale::COMPRESSION,
     cleaning::GROUP,

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::case::{Case, MIXED_8K, RANDOM_WRITE_1, RANDOM_WRITE_32};
-use crate::cluster::rooms::Rooms;
-use crate::cluster::slow_link::{Line, SlowLink};
 use crate::gemeld::{Shape, Site};
 use crate::suite::{Group, Suite};
 use crate::target::Portal;
 use crate::{GIB, LOAD_CPU, Result, process, report};
+use gemel_counterparts::rooms::Rooms;
+use gemel_counterparts::slow_link::{Line, SlowLink};
 
 pub const GROUP: Group = Group { name: NAME, cases: &[], space_gib: || Ok(SITE_GIB), run };
 const NAME: &str = "replication";

@@ -1,5 +1,5 @@
 //! The groups that compare a small node with a variant of itself: with a disk gone, with double parity, with idle volumes, with a bulk
-//! writer, and with more threads.
+//! writer, with more threads, and over NVMe/TCP.
 
 use std::path::Path;
 
@@ -23,6 +23,8 @@ pub const THREADS: Group = Group {
     space_gib: || Ok(20),
     run: threads,
 };
+
+pub const NVME: Group = Group { name: "nvme", cases: THREADS.cases, space_gib: || Ok(12), run: nvme };
 
 /// The names of the targets.
 pub const HEALTHY: &str = "healthy";
@@ -113,6 +115,18 @@ fn threads(suite: &mut Suite, folder: &Path) -> Result<()> {
         suite.compare(large, &mut all)?;
     }
     suite.compare(small, &mut plain)
+}
+
+fn nvme(suite: &mut Suite, folder: &Path) -> Result<()> {
+    let (_first, mut iscsi) = start(suite, folder, "iscsi", &Shape::default())?;
+    let (mut site, mut nvme) = start(suite, folder, "nvme", &Shape::default())?;
+    nvme.portal = site.change_to_nvme("bench", nvme.portal)?;
+    let start_before =
+        |program| start(suite, folder, "iscsi-before", &Shape { program: Some(program), ..Shape::default() });
+    let mut before = gemeld::before().map(start_before).transpose()?;
+    let mut all: Vec<&mut dyn Target> = vec![&mut iscsi, &mut nvme];
+    all.extend(before.as_mut().map(|(_, volume)| volume as &mut dyn Target));
+    suite.compare(NVME.cases, &mut all)
 }
 
 /// A node with a sequentially written volume.

@@ -2,7 +2,9 @@
 api: []
 # The SHA-256 fingerprint of the cluster's CA. Required.
 fingerprint: ""
-# The iSCSI addresses to use, with one of each storage node. Default: those in the networks of each Kubernetes node.
+# The protocol for disks: iscsi, the default, or nvme. Change it only while no volume is attached.
+protocol: ""
+# The addresses to use for disks, with one of each storage node. Default: those in the networks of each Kubernetes node.
 portals: []
 
 # The secret with the API tokens, which must have the same scope. Its key `controller` has one with the role

@@ -56,7 +56,7 @@ name-edge-invalid =
         [initiator] initiator
        *[other] { $kind }
     } names must begin and end with a letter or a digit
-name-not-iscsi = "{ $name }" is not an iSCSI name: use iqn.YYYY-MM.REVERSED-DOMAIN[:STRING], eui. with 16 hexadecimal digits, or naa. with 16 or 32
+name-not-iscsi = "{ $name }" is not an iSCSI name: use iqn.YYYY-MM.REVERSED-DOMAIN[:STRING], eui. with 16 hexadecimal digits, or naa. with 16 or 32. An NVMe host's name begins with nqn. instead of iqn.
 
 ## Quorum and the Raft log
 
@@ -221,6 +221,7 @@ group-member-invalid = { $member } cannot be a member of a group: name an initia
 group-chap-conflict = initiator { $initiator } would be in { $one } and in { $other }, which both have CHAP credentials. An initiator can be in only one such group
 lun-needs-host = { $initiator } is neither host:NAME nor group:NAME, so it has no target with LUNs. `gemel host add` gives an initiator a host
 lun-invalid = { $lun } is not a LUN: use auto, none, or a number from 0 to { $max }
+lun-beyond-namespaces = volume { $volume } cannot be LUN { $lun } of { $owner } with NVMe: choose a LUN up to { $max }
 lun-already-assigned = volume { $volume } is LUN { $lun } of { $owner }. Its number cannot change while it is mapped: remove the disk on the hosts, then revoke the access
 lun-in-use = LUN { $lun } of { $owner } is volume { $volume }: choose another number, or auto
 lun-retired = LUN { $lun } of { $owner } was another volume. A host that still has the old disk would write to the new volume. Choose auto, or remove the old disk on every host and repeat with --force

@@ -492,6 +492,7 @@ console-commands-each = On each host, for this volume
 console-commands-one = On one host only. This erases the volume
 console-own-target = Use the volume's own target instead of a LUN
 console-own-target-name = Own target
+console-protocol = Protocol
 console-lun-field = LUN (default: the lowest free one)
 console-done-host = Saved host { $name }.
 console-done-remove-host = Removed host { $name }.

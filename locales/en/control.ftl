@@ -12,6 +12,12 @@ no-action-needed = no action needed
 
 access-allowed = { $initiator } was granted access to volume { $volume }
 access-allowed-to-all = volume { $volume } is now open to every initiator that can reach the portals
+access-needs-namespace = { $initiator } can use volume { $volume } over NVMe only as a namespace of a host or group. Run `gemel host add`, and allow host:NAME with a LUN
+access-other-protocol = { $initiator } has no initiator for the protocol of volume { $volume } ({ $protocol }). Add one with `gemel host add`, or change the protocol with `gemel volume set { $volume } --protocol`
+protocol-has-reservations = volume { $volume } has reservations, which hosts of the other protocol could not remove: see `gemel reservation list`
+protocol-invalid = the protocol must be iscsi or nvme
+volume-protocol-set = hosts now use volume { $volume } over { $protocol }
+chap-key-invalid = { $initiator } uses NVMe, so its secrets must be keys of the form DHHC-1:00:…: create them with `nvme gen-dhchap-key`
 access-removed = { $initiator } no longer has access to volume { $volume }
 access-entry-not-found = { $initiator } is not on the access list of volume { $volume }: see `gemel access list { $volume }`
 host-group-changed = host group { $group } was changed

@@ -173,6 +173,7 @@ host-action-allow = To grant access: gemel access allow { $volume } { $initiator
 host-reason-no-target = this node has no such target for it
 host-action-rediscover = `gemel volume list --json` lists the targets; repeat the discovery on the host to find them
 host-reason-no-secrets = CHAP is required, but no secrets are set for the host
+host-reason-no-key = it uses NVMe, but its secret is not a key from `nvme gen-dhchap-key`
 host-action-set-secrets = Set the secrets that the host uses: gemel access chap set { $initiator }
 host-reason-secrets-unreadable = this node cannot decrypt the host's CHAP secrets
 host-action-see-event = The event chap-unreadable says what to do

@@ -56,7 +56,7 @@ name-edge-invalid =
         [initiator] d’initiateur
        *[other] { $kind }
     } doit commencer et finir par une lettre ou un chiffre
-name-not-iscsi = « { $name } » n’est pas un nom iSCSI : utiliser iqn.AAAA-MM.DOMAINE-INVERSÉ[:TEXTE], eui. avec 16 chiffres hexadécimaux, ou naa. avec 16 ou 32
+name-not-iscsi = « { $name } » n’est pas un nom iSCSI : utiliser iqn.AAAA-MM.DOMAINE-INVERSÉ[:TEXTE], eui. avec 16 chiffres hexadécimaux, ou naa. avec 16 ou 32. Le nom d’un hôte NVMe commence par nqn. au lieu de iqn.
 
 ## Quorum and the Raft log
 
@@ -220,6 +220,7 @@ group-member-invalid = { $member } ne peut pas être membre d’un groupe : indi
 group-chap-conflict = l’initiateur { $initiator } serait dans { $one } et dans { $other }, qui ont tous deux des identifiants CHAP. Un initiateur ne peut appartenir qu’à un seul groupe de ce type
 lun-needs-host = { $initiator } n’est ni host:NOM ni group:NOM et n’a donc pas de cible avec des LUN. `gemel host add` rattache un initiateur à un hôte
 lun-invalid = { $lun } n’est pas un LUN : indiquer auto, none ou un nombre de 0 à { $max }
+lun-beyond-namespaces = le volume { $volume } ne peut pas être le LUN { $lun } de { $owner } en NVMe : choisir un LUN jusqu’à { $max }
 lun-already-assigned = le volume { $volume } est le LUN { $lun } de { $owner }. Son numéro ne peut pas changer tant qu’il est présenté : retirer le disque des hôtes, puis révoquer l’accès
 lun-in-use = le LUN { $lun } de { $owner } est le volume { $volume } : choisir un autre numéro, ou auto
 lun-retired = le LUN { $lun } de { $owner } était un autre volume. Un hôte qui a encore l’ancien disque écrirait sur le nouveau volume. Choisir auto, ou retirer l’ancien disque de chaque hôte et recommencer avec --force

@@ -492,6 +492,7 @@ console-commands-each = Sur chaque hôte, pour ce volume
 console-commands-one = Sur un seul hôte. Ceci efface le volume
 console-own-target = Utiliser la cible propre du volume au lieu d’un LUN
 console-own-target-name = Cible propre
+console-protocol = Protocole
 console-lun-field = LUN (par défaut : le plus petit libre)
 console-done-host = Hôte { $name } enregistré.
 console-done-remove-host = Hôte { $name } supprimé.

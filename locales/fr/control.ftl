@@ -11,6 +11,12 @@ no-action-needed = aucune action nécessaire
 
 access-allowed = l’accès au volume { $volume } a été accordé à { $initiator }
 access-allowed-to-all = le volume { $volume } est désormais ouvert à tout initiateur qui peut joindre les portails
+access-needs-namespace = { $initiator } ne peut utiliser le volume { $volume } en NVMe que comme espace de noms d’un hôte ou d’un groupe. Exécuter `gemel host add`, puis autoriser host:NOM avec un LUN
+access-other-protocol = { $initiator } n’a pas d’initiateur pour le protocole du volume { $volume } ({ $protocol }). En ajouter un avec `gemel host add`, ou changer de protocole avec `gemel volume set { $volume } --protocol`
+protocol-has-reservations = le volume { $volume } a des réservations, que les hôtes de l’autre protocole ne pourraient pas retirer : voir `gemel reservation list`
+protocol-invalid = le protocole doit être iscsi ou nvme
+volume-protocol-set = les hôtes utilisent désormais le volume { $volume } en { $protocol }
+chap-key-invalid = { $initiator } utilise NVMe : ses secrets doivent être des clés de la forme DHHC-1:00:…, créées avec `nvme gen-dhchap-key`
 access-removed = { $initiator } n’a plus accès au volume { $volume }
 access-entry-not-found = { $initiator } n’est pas dans la liste d’accès du volume { $volume } : voir `gemel access list { $volume }`
 host-group-changed = le groupe d’hôtes { $group } a été modifié

@@ -173,6 +173,7 @@ host-action-allow = Pour accorder l’accès : gemel access allow { $volume } { 
 host-reason-no-target = ce nœud n’a pas cette cible pour lui
 host-action-rediscover = `gemel volume list --json` liste les cibles ; relancer la découverte sur l’hôte pour les trouver
 host-reason-no-secrets = CHAP est requis, mais aucun secret n’est défini pour l’hôte
+host-reason-no-key = il utilise NVMe, mais son secret n’est pas une clé de `nvme gen-dhchap-key`
 host-action-set-secrets = Définir les secrets qu’utilise l’hôte : gemel access chap set { $initiator }
 host-reason-secrets-unreadable = ce nœud ne peut pas déchiffrer les secrets CHAP de l’hôte
 host-action-see-event = L’événement chap-unreadable indique quoi faire

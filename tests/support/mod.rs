@@ -4,8 +4,7 @@ pub mod cluster;
 pub mod demo;
 pub mod guest;
 pub mod host;
-#[cfg(target_arch = "x86_64")] // as the virtual machine is
-pub mod linux_host;
+
 pub mod node;
 pub mod pair;
 pub mod platform;

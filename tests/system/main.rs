@@ -45,6 +45,7 @@ mod luns;
 mod mixed_versions;
 mod negative_login;
 mod negative_session;
+mod nvme;
 mod operation;
 mod pair_crashes;
 mod pair_disks;
@@ -57,6 +58,8 @@ mod pair_linux_initiator;
 mod pair_linux_kubelet;
 #[cfg(target_arch = "x86_64")]
 mod pair_linux_luns;
+#[cfg(target_arch = "x86_64")]
+mod pair_linux_nvme;
 mod pair_management;
 mod pair_many_volumes;
 mod pair_paths;

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use gemel::iscsi::initiator::{Command, LoginSettings};
 
-use crate::support::cluster::rooms::{LAN, Rooms};
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, Network, holds_within, other};
 use crate::support::host::{Host, Load};
 use crate::support::initiator::{Session, SessionError};
+use crate::support::rooms::{LAN, Rooms};
 
 const VOLUME: &str = "data";
 /// XenServer's high availability gives up after 30 s; we never come near.

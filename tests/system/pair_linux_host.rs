@@ -4,47 +4,44 @@
 
 use std::path::Path;
 
-use crate::support::cluster::rooms::Rooms;
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, Network, other};
 use crate::support::linux_host::LinuxHost;
+use crate::support::rooms::Rooms;
 
 const VOLUME: &str = "vm";
 
-impl LinuxHost {
-    /// Logs in with the commands and files of docs/manual/install.md.
-    fn log_in(&mut self, cluster: &Cluster) {
-        let deploy = |file| std::fs::read_to_string(Path::new("deploy/hosts").join(file)).unwrap();
-        self.put("/etc/multipath/conf.d/gemel.conf", &deploy("multipath-gemel.conf"));
-        self.put("/etc/multipath/conf.d/clusters.conf", "defaults {\nreservation_key file\n}");
-        self.put("/etc/iscsi/iscsid.conf", &deploy("iscsid-gemel.conf"));
-        self.put("/etc/iscsi/initiatorname.iscsi", "InitiatorName=iqn.1993-08.org.debian:01:host1");
-        let guide = include_str!("../../docs/manual/install.md");
-        let (_, commands) =
-            guide.split_once("```sh\nsystemctl enable --now open-iscsi multipathd\n").unwrap();
-        // What systemd would start.
-        self.run("iscsid\nmultipathd");
-        let [asked, named] = NODES.map(|node| cluster.portal(node).to_string());
-        for command in commands.lines().take_while(|line| *line != "```") {
-            match command.replace("192.0.2.1", &asked) {
-                // Discovery returns the other node's portal once that node has published it.
-                asking if asking != command => {
-                    self.run(&format!("until {asking} | grep {named}; do sleep 1; done"))
-                }
-                command => self.run(&command),
-            };
-        }
-        self.run("until multipath -ll | grep -c 'active ready running' | grep -q 2; do sleep 1; done");
+/// Logs in with the commands and files of docs/manual/install.md.
+fn log_in(host: &mut LinuxHost, cluster: &Cluster) {
+    let deploy = |file| std::fs::read_to_string(Path::new("deploy/hosts").join(file)).unwrap();
+    host.put("/etc/multipath/conf.d/gemel.conf", &deploy("multipath-gemel.conf"));
+    host.put("/etc/multipath/conf.d/clusters.conf", "defaults {\nreservation_key file\n}");
+    host.put("/etc/iscsi/iscsid.conf", &deploy("iscsid-gemel.conf"));
+    host.put("/etc/iscsi/initiatorname.iscsi", "InitiatorName=iqn.1993-08.org.debian:01:host1");
+    let guide = include_str!("../../docs/manual/install.md");
+    let (_, commands) = guide.split_once("```sh\nsystemctl enable --now open-iscsi multipathd\n").unwrap();
+    // What systemd would start.
+    host.run("iscsid\nmultipathd");
+    let [asked, named] = NODES.map(|node| cluster.portal(node).to_string());
+    for command in commands.lines().take_while(|line| *line != "```") {
+        match command.replace("192.0.2.1", &asked) {
+            // Discovery returns the other node's portal once that node has published it.
+            asking if asking != command => {
+                host.run(&format!("until {asking} | grep {named}; do sleep 1; done"))
+            }
+            command => host.run(&command),
+        };
     }
+    host.run("until multipath -ll | grep -c 'active ready running' | grep -q 2; do sleep 1; done");
+}
 
-    /// The number of files that have been written and synced.
-    fn written(&mut self) -> usize {
-        self.run("wc -l </tmp/written").trim().parse().unwrap()
-    }
+/// The number of files that have been written and synced.
+fn written(host: &mut LinuxHost) -> usize {
+    host.run("wc -l </tmp/written").trim().parse().unwrap()
+}
 
-    fn write_more(&mut self) {
-        let enough = self.written() + 10;
-        self.run(&format!("until [ $(wc -l </tmp/written) -ge {enough} ]; do sleep 1; done"));
-    }
+fn write_more(host: &mut LinuxHost) {
+    let enough = written(host) + 10;
+    host.run(&format!("until [ $(wc -l </tmp/written) -ge {enough} ]; do sleep 1; done"));
 }
 
 fn used_bytes(cluster: &Cluster) -> u64 {
@@ -62,7 +59,7 @@ fn a_linux_host_uses_both_paths_and_loses_nothing() {
     cluster.wait_in_sync("a", VOLUME);
     host.read_until("ready");
     host.run("ip route add 10.77.0.0/16 via 10.0.2.2");
-    host.log_in(&cluster);
+    log_in(&mut host, &cluster);
 
     let paths = host.run("multipath -ll");
     for part in ["GEMEL,VOLUME", "hwhandler='1 alua'", "prio=50", "prio=10"] {
@@ -103,11 +100,11 @@ fn a_linux_host_uses_both_paths_and_loses_nothing() {
          done; touch /tmp/ended) >/dev/null 2>&1 &",
     );
     // The host still reaches the node that is cut off.
-    host.write_more();
+    write_more(&mut host);
     host.run(": >/tmp/times");
-    host.write_more();
+    write_more(&mut host);
     ["b", "w"].iter().for_each(|member| cluster.rooms().cut("a", member));
-    host.write_more();
+    write_more(&mut host);
     let times: Vec<f64> =
         host.run("cut -d ' ' -f 1 /tmp/times").lines().map(|line| line.parse().unwrap()).collect();
     let stall = times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max);
@@ -118,9 +115,9 @@ fn a_linux_host_uses_both_paths_and_loses_nothing() {
     cluster.move_volume(VOLUME, "a");
     host.run("until multipath -ll | grep -c 'active ready running' | grep -q 2; do sleep 1; done");
     for victim in ["a", "b"] {
-        host.write_more();
+        write_more(&mut host);
         cluster.kill(victim);
-        host.write_more();
+        write_more(&mut host);
         cluster.spawn(victim);
         cluster.wait_in_sync(other(victim), VOLUME);
         host.run("until multipath -ll | grep -c 'active ready running' | grep -q 2; do sleep 1; done");
@@ -135,5 +132,5 @@ fn a_linux_host_uses_both_paths_and_loses_nothing() {
          for n in $(cat /tmp/written); do yes $n | head -c 8192 | cmp - /mnt/$n; done
          ! dmesg | grep -e 'dev dm-' -e 'EXT4-fs error'",
     );
-    println!("{} files were written and are there", host.written());
+    println!("{} files were written and are there", written(&mut host));
 }

@@ -5,6 +5,7 @@ use gemel_csi::proto::node_client::NodeClient;
 use gemel_csi::proto::{self, Empty, Mode};
 use tonic::transport::Endpoint;
 
+use crate::support::linux_host::LinuxHost;
 use crate::support::platform::*;
 
 /// Runs a command that must fail, and prints its error.
@@ -13,8 +14,25 @@ const FAILS: &str = "fails() { if \"$@\" 2>&1; then false; fi; }\n";
 #[test]
 #[ignore = "emulates a machine for minutes; make test-full runs it"]
 fn a_host_attaches_grows_and_detaches_through_the_loss_of_a_node() {
+    attach_grow_and_detach(false);
+}
+
+#[test]
+#[ignore = "emulates a machine for minutes; make test-full runs it"]
+fn a_host_attaches_grows_and_detaches_over_nvme() {
+    attach_grow_and_detach(true);
+}
+
+fn start(is_nvme: bool) -> (Platform, LinuxHost, u16) {
     let platform = Platform::start(&[]);
-    let (pair, (mut host, _)) = (&platform.pair, platform.host("host", |_| {}));
+    is_nvme.then(|| platform.pair.listen_for_nvme());
+    let (host, port) = platform.host("host", if is_nvme { with_nvme } else { |_: &_| {} });
+    (platform, host, port)
+}
+
+fn attach_grow_and_detach(is_nvme: bool) {
+    let (platform, mut host, _) = start(is_nvme);
+    let pair = &platform.pair;
     for name in ["data", "guest", "gone"] {
         pair.list("a", &["volume", "create", name, "--size", "16M", "--label", "platform=test"]);
     }
@@ -26,9 +44,12 @@ fn a_host_attaches_grows_and_detaches_through_the_loss_of_a_node() {
         "gemel initiator attach data & one=$!; gemel initiator attach data & two=$!; gemel initiator attach gone; wait $one; wait $two",
     );
     assert_eq!(run("gemel initiator list").matches("a, b").count(), 2);
-    run(
-        "grep -q password /tmp/arguments; cat /sys/class/iscsi_session/*/password* | fails grep -F -f - /tmp/arguments",
-    );
+    run(match is_nvme {
+        true => "[ ! -e /tmp/arguments ]; [ $(grep -l DHHC /sys/class/nvme/*/dhchap_*secret | wc -l) = 4 ]",
+        false => {
+            "grep -q password /tmp/arguments; cat /sys/class/iscsi_session/*/password* | fails grep -F -f - /tmp/arguments"
+        }
+    });
     let hosts = pair.list("a", &["host", "list"]);
     assert!(
         hosts.len() == 1 && hosts[0]["chap"] == true && hosts[0]["paths"].as_array().unwrap().len() == 2,
@@ -63,25 +84,36 @@ fn a_host_attaches_grows_and_detaches_through_the_loss_of_a_node() {
     pair.kill("b");
     run("umount /mnt; gemel initiator detach data; gemel initiator attach data; mount /dev/gemel/data /mnt; grep one /mnt/file; umount /mnt
          for volume in data guest gone data; do gemel initiator detach $volume; done");
-    run(IS_CLEAN);
+    run(&format!("udevadm settle; {IS_CLEAN}"));
     assert!(pair.list("a", &["access", "list"]).iter().all(|entry| entry["volume"] == "demo"));
 }
 
 #[test]
 #[ignore = "emulates a machine for minutes; make test-full runs it"]
 fn the_proxmox_plugin_uses_real_disks() {
-    let platform = Platform::start(&[]);
-    let ((mut host, _), Platform { api, fingerprint, token, .. }) =
-        (platform.host("host", |_| {}), &platform);
-    host.run(&format!("perl -T /usr/share/perl5/disks.t {api} {fingerprint} {token} 2>&1"));
-    host.run(IS_CLEAN);
+    let (Platform { pair, api, fingerprint, token }, host, _) = &mut start(false);
+    pair.listen_for_nvme();
+    for protocol in ["iscsi", "nvme"] {
+        host.run(&format!("perl -T /usr/share/perl5/disks.t {api} {fingerprint} {token} {protocol} 2>&1"));
+        host.run(&format!("udevadm settle; {IS_CLEAN}"));
+    }
 }
 
 #[tokio::test]
 #[ignore = "emulates a machine for minutes; make test-full runs it"]
 async fn the_node_service_formats_only_blank_volumes_and_recovers_from_fencing() {
-    let platform = Platform::start(&[]);
-    let ((mut host, port), (_driver, channel)) = (platform.host("host", |_| {}), platform.driver(None));
+    use_the_node_service(false).await;
+}
+
+#[tokio::test]
+#[ignore = "emulates a machine for minutes; make test-full runs it"]
+async fn the_node_service_works_over_nvme() {
+    use_the_node_service(true).await;
+}
+
+async fn use_the_node_service(is_nvme: bool) {
+    let (platform, mut host, port) = start(is_nvme);
+    let (_driver, channel) = platform.driver(None);
     host.run(
         "gemel-csi --node k1 --endpoint /tmp/csi.sock >/dev/kmsg 2>&1 &
          socat TCP-LISTEN:3260,fork,reuseaddr UNIX-CONNECT:/tmp/csi.sock >/dev/null 2>&1 &
@@ -206,7 +238,7 @@ async fn the_node_service_formats_only_blank_volumes_and_recovers_from_fencing()
         assert!(controller.controller_publish_volume(publish(&id, &k1, writer)).await.is_err());
         node.node_unpublish_volume(at(&id, format!("/tmp/{kind}"))).await.unwrap();
         assert!(node.node_publish_volume(use_as(&id, kind, Some(kind))).await.is_err());
-        host.run(&format!("while [ -e /dev/disk/by-id/dm-uuid-mpath-{id} ]; do sleep 1; done"));
+        host.run(&format!("while [ -e /dev/disk/by-id/dm-uuid-*-{id} ]; do sleep 1; done"));
         controller.controller_publish_volume(publish(&id, &k1, writer)).await.unwrap();
         node.node_publish_volume(use_as(&id, kind, Some(kind))).await.unwrap();
         host.run(&format!("grep {kind} /tmp/{kind}/file"));

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use gemel::iscsi::initiator::{Event, LoginSettings};
 
-use crate::support::cluster::rooms::Rooms;
-use crate::support::cluster::slow_link::{Line, SlowLink};
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, Network, holds_within};
 use crate::support::host::Host;
 use crate::support::initiator::{Session, write_command};
+use crate::support::rooms::Rooms;
+use crate::support::slow_link::{Line, SlowLink};
 
 const VOLUME: &str = "data";
 

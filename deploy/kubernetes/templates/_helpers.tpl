@@ -3,6 +3,9 @@
 - {{ printf "--api=%s" (required "set api to both storage nodes" (join "," .Values.api)) | quote }}
 - {{ printf "--fingerprint=%s" (required "set fingerprint to that of the cluster's CA" .Values.fingerprint) | quote }}
 - --token-file=/token/token
+{{- with .Values.protocol }}
+- {{ printf "--protocol=%s" . | quote }}
+{{- end }}
 {{- with .Values.portals }}
 - {{ printf "--portals=%s" (join "," .) | quote }}
 {{- end }}

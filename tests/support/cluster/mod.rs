@@ -4,9 +4,6 @@
 
 #![allow(dead_code)] // each user of this module takes a part of it
 
-pub mod rooms;
-pub mod slow_link;
-
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -26,7 +23,7 @@ use gemel::peer::quorum;
 use serde_json::Value;
 
 use super::node::setup::{LoopDevice, Setup};
-use rooms::Rooms;
+use gemel_counterparts::rooms::Rooms;
 
 /// The data nodes.
 pub const NODES: [&str; 2] = ["a", "b"];

@@ -139,6 +139,17 @@ impl Pair {
         self.restart(node);
     }
 
+    /// Restarts both nodes with an NVMe/TCP portal, and returns its port.
+    pub fn listen_for_nvme(&self) -> u16 {
+        let port = super::ports::free_port();
+        for node in ["a", "b"] {
+            let portal = SocketAddr::new(self.portal_of(node).ip(), port);
+            self.reconfigure(node, "\n[iscsi]", &format!("\n[nvme]\nportals = [\"{portal}\"]\n[iscsi]"));
+            wait_until("all are in sync", || self.ask(node, &["status"])["health"] == "ok");
+        }
+        port
+    }
+
     /// The portal of a node.
     pub fn portal_of(&self, node: &str) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, if node == "a" { 1 } else { 2 }], self.portal.port()))

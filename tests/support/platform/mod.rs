@@ -111,6 +111,12 @@ impl Platform {
     }
 }
 
+/// Makes a Linux host use NVMe/TCP. For [`Platform::host`].
+pub fn with_nvme(files: &Path) {
+    let file = files.join("etc/gemel/api.toml");
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + "protocol = \"nvme\"\n").unwrap();
+}
+
 /// Killed when the test ends.
 pub struct Process(Child);
 
@@ -128,7 +134,7 @@ impl Drop for Process {
 }
 
 /// Succeeds if a Linux host has no session, disk or file of a volume.
-pub const IS_CLEAN: &str = "left=$(find /sys/class/iscsi_session/ /sys/block/ /dev/gemel* /run/gemel-initiator/guests -mindepth 1 -maxdepth 1 2>/dev/null |
+pub const IS_CLEAN: &str = "left=$(find /sys/class/iscsi_session/ /sys/class/nvme/ /sys/block/ /dev/gemel* /run/gemel-initiator/guests -mindepth 1 -maxdepth 1 2>/dev/null |
      grep -v 'nbd\\|loop' || true; grep '^/' /etc/multipath/wwids || true); echo $left; [ -z \"$left\" ]";
 
 pub fn sources() -> &'static Path {

@@ -1,4 +1,4 @@
-# The plugin on a Linux host, with real disks. Arguments: the nodes, the fingerprint and the token.
+# The plugin on a Linux host, with real disks. Arguments: the nodes, the fingerprint, the token and the protocol.
 
 use 5.036;
 use Test::More;
@@ -8,7 +8,7 @@ use PVE::Storage::Custom::GemelPlugin;
 %ENV = (PATH => '/usr/sbin:/usr/bin');
 $PVE::Storage::Custom::Gemel::Array::SECRETS = '/tmp/secrets';
 my $plugin = 'PVE::Storage::Custom::GemelPlugin';
-my @storage = (san => { 'gemel-api' => $ARGV[0], fingerprint => $ARGV[1] });
+my @storage = (san => { 'gemel-api' => $ARGV[0], fingerprint => $ARGV[1], 'gemel-protocol' => $ARGV[3] });
 my @reversed = reverse @storage;
 $plugin->on_add_hook(@storage, password => $ARGV[2]);
 $plugin->activate_storage(@storage);

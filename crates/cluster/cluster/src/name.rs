@@ -7,6 +7,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use gemel_base::nqn;
 use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
@@ -170,7 +171,7 @@ checked_name!(
     check_room
 );
 checked_name!(
-    /// Name of an initiator, in lower case: `iqn.`, `eui.` or `naa.` form.
+    /// Name of an initiator, in lower case: `iqn.`, `eui.` or `naa.` form, or the `nqn.` of an NVMe host.
     InitiatorName,
     check_initiator
 );
@@ -278,6 +279,10 @@ fn check_initiator(text: &str) -> Result<String, NameError> {
     let is_hexadecimal = |digits: &str| digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     let is_legal = match name.split_at_checked(4) {
         Some(("iqn.", rest)) => is_qualified(rest),
+        Some(("nqn.", _)) if length_bytes > nqn::MAX_BYTES => {
+            return Err(NameError::Length { kind, longest_bytes: nqn::MAX_BYTES, length_bytes });
+        }
+        Some(("nqn.", rest)) => is_qualified(rest),
         Some(("eui.", digits)) => digits.len() == 16 && is_hexadecimal(digits),
         Some(("naa.", digits)) => matches!(digits.len(), 16 | 32) && is_hexadecimal(digits),
         _ => false,

@@ -223,6 +223,7 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
     }
     commands.extend(state.scope_commands());
     commands.extend(state.compression_commands());
+    commands.extend(state.protocol_commands());
     commands.extend(state.is_rebalancing().then_some(Command::SetRebalance { is_on: true }));
     commands.extend(replication_commands(state).map(Command::Replicate));
     commands.push(Command::ChangeSettings { settings: state.settings().clone() });

@@ -107,7 +107,10 @@ pub async fn run(
                 secret: read_secret(secret_file.as_deref())?,
             };
             let outgoing = match (mutual_user, mutual_secret_file) {
-                (Some(user), Some(file)) => Some(ChapCredential { user, secret: read_secret(Some(&file))? }),
+                (user, Some(file)) => Some(ChapCredential {
+                    user: user.unwrap_or_else(|| "gemel".to_owned()),
+                    secret: read_secret(Some(&file))?,
+                }),
                 _ => None,
             };
             let request = SetChapRequest { initiator: initiator.clone(), incoming: Some(incoming), outgoing };

@@ -27,7 +27,7 @@ pub enum HostVerb {
     Add {
         /// Host name.
         name: String,
-        /// iSCSI names of its initiators. On Linux, see /etc/iscsi/initiatorname.iscsi.
+        /// Its iSCSI or NVMe names. On Linux, see /etc/iscsi/initiatorname.iscsi or /etc/nvme/hostnqn.
         #[arg(value_name = "INITIATOR", required = true)]
         initiators: Vec<String>,
     },
@@ -36,13 +36,13 @@ pub enum HostVerb {
     Set {
         /// Host name.
         name: String,
-        /// iSCSI names that replace the current ones.
+        /// iSCSI or NVMe names that replace the current ones.
         #[arg(value_name = "INITIATOR", group = "change")]
         initiators: Vec<String>,
-        /// iSCSI names to add.
+        /// iSCSI or NVMe names to add.
         #[arg(long, value_name = "INITIATOR", num_args = 1.., group = "change")]
         add: Vec<String>,
-        /// iSCSI names to remove.
+        /// iSCSI or NVMe names to remove.
         #[arg(long, value_name = "INITIATOR", num_args = 1.., group = "change")]
         remove: Vec<String>,
     },

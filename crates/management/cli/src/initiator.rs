@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::commands::Output;
 use super::error::CliError;
 use super::show::table;
-use gemel_client::{ApiError, ApiOptions, Client, Method};
+use gemel_client::{ApiError, ApiOptions, Client, Method, Protocol};
 use gemel_initiator::{Disk, Host, HostError, Machine, Owner, Unattached};
 use gemel_rpc::size::show as size;
 use gemel_service::terminal;
@@ -25,7 +25,7 @@ pub struct InitiatorArguments {
 
 #[derive(Debug, Subcommand)]
 enum InitiatorVerb {
-    /// Register this host, and set up iSCSI and multipath for gemel's disks. The first attach also does this.
+    /// Register this host, and set up iSCSI and multipath, or NVMe/TCP, for gemel's disks. The first attach also does this.
     Setup {
         /// Also keep this host's LVM away from the disks of guests.
         #[arg(long)]
@@ -86,17 +86,19 @@ pub async fn run(arguments: &InitiatorArguments, output: Output) -> Result<(), C
     }
     let name = arguments.name.clone().unwrap_or_else(Machine::name);
     let host = Host::open(&settings, machine.clone(), &name).await.map_err(host_error)?;
+    // LVM would find a volume group both in a namespace and in the device on top.
+    let has_namespaces = settings.protocol == Protocol::Nvme;
     match &arguments.verb {
         InitiatorVerb::Setup { guest } => {
-            machine.prepare().await.map_err(host_error)?;
-            hide_from_lvm(&machine, *guest).await;
+            host.prepare().await.map_err(host_error)?;
+            hide_from_lvm(&machine, *guest || has_namespaces).await;
             host.register().await.map_err(host_error)?;
             output.one(host.identity(), |own| {
                 format!("host       {}\ninitiator  {}\n", own.host, own.initiator)
             })
         }
         InitiatorVerb::Attach { volume, read_only, guest } => {
-            hide_from_lvm(&machine, *guest).await;
+            hide_from_lvm(&machine, *guest || has_namespaces).await;
             let owner = if *guest { Owner::Guest } else { Owner::Host };
             let disk = host.attach(volume.trim(), *read_only, owner).await.map_err(host_error)?;
             warn(&disk);

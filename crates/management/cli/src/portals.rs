@@ -9,6 +9,7 @@ use std::path::Path;
 
 use crate::client;
 use crate::error::CliError;
+use crate::test_host::Protocol;
 use gemel_peer::settings::with_port;
 use gemel_rpc::MANAGEMENT_PORT;
 use gemel_rpc::management::{GetClusterRequest, Node};
@@ -19,13 +20,18 @@ use gemel_rpc::management::{GetClusterRequest, Node};
 /// If no portal address is known for a node.
 pub(super) async fn find(
     nodes: &[Node],
+    protocol: Protocol,
     endpoints: &[String],
     identity: Option<&Path>,
 ) -> Result<Vec<SocketAddr>, CliError> {
     let addresses = addresses(endpoints, identity).await;
     let portals = nodes.iter().map(|node| {
         let known = addresses.get(&node.name).or(addresses.get(SINGLE_NODE)).map_or(&[][..], Vec::as_slice);
-        choose(&node.portals, known).ok_or_else(|| {
+        let portals = if protocol == Protocol::Nvme { &node.nvme_portals } else { &node.portals };
+        if portals.is_empty() && protocol == Protocol::Nvme {
+            return Err(CliError::Refused(format!("node {} does not listen for NVMe/TCP: set nvme.portals in its configuration", node.name)));
+        }
+        choose(portals, known).ok_or_else(|| {
             CliError::Usage(format!(
                 "node {} listens on all its addresses, and none of them is known here: specify both nodes with \
                  --cluster A,B, or a portal for each with --portal",

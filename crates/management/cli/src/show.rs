@@ -459,7 +459,11 @@ pub fn volume(volume: &Volume) -> String {
         ("tier", tier_of(volume)),
         ("compress", compression_of(volume)),
         ("sector", sector(volume)),
-        ("target", format!("{} LUN 0", volume.target)),
+        if volume.protocol == "nvme" {
+            ("protocol", "NVMe/TCP".to_owned())
+        } else {
+            ("target", format!("{} LUN 0", volume.target))
+        },
         (
             "WWID",
             if volume.wwid.is_empty() {

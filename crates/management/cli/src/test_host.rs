@@ -8,40 +8,93 @@ use tonic::transport::Channel;
 
 use crate::client;
 use crate::error::CliError;
+use gemel_base::dhchap_key::DhchapKey;
 use gemel_iscsi::initiator::ChapSecret;
 use gemel_rpc::management::management_client::ManagementClient;
-use gemel_rpc::management::{AllowAccessRequest, ChapCredential, SetChapRequest};
+use gemel_rpc::management::{
+    AllowAccessRequest, ChangeHostRequest, ChapCredential, ClearChapRequest, RemoveHostRequest,
+    SetChapRequest,
+};
 
-/// Generates a unique name for a test volume, and the test host's iSCSI name and secret.
-pub fn names(prefix: &str) -> Result<(String, ChapSecret), CliError> {
-    let mut random = [0; 20];
+/// The protocol of a test host.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Protocol {
+    #[default]
+    Iscsi,
+    Nvme,
+}
+
+/// Generates a unique name for a test volume, and the test host's name and secret.
+pub fn names(prefix: &str, protocol: Protocol) -> Result<(String, ChapSecret), CliError> {
+    let mut random = [0; 36];
     getrandom::fill(&mut random)
         .map_err(|error| CliError::Local(format!("cannot get random bytes: {error}")))?;
     let volume = format!("{prefix}-{}", hex::encode(&random[..4]));
-    let name = format!("iqn.2026-11.io.gemel:{volume}");
-    Ok((volume, ChapSecret { name, secret: hex::encode(&random[4..]).into_bytes() }))
+    let (kind, secret) = match protocol {
+        Protocol::Iscsi => ("iqn", hex::encode(&random[20..])),
+        Protocol::Nvme => ("nqn", DhchapKey { hash: 1, bytes: random[4..].to_vec() }.to_text()),
+    };
+    let name = format!("{kind}.2026-11.io.gemel:{volume}");
+    Ok((volume, ChapSecret { name, secret: secret.into_bytes() }))
 }
 
-/// Sets the host's CHAP secret, which the cluster may require (`iscsi.require_chap`), and gives it access to `volume`.
+/// The host's entry in an access list.
+pub fn entry(host: &ChapSecret) -> String {
+    host_name(host).map_or_else(|| host.name.clone(), |name| format!("host:{name}"))
+}
+
+/// An NVMe host needs a name, because only then it has a subsystem.
+fn host_name(host: &ChapSecret) -> Option<String> {
+    host.name.strip_prefix("nqn.2026-11.io.gemel:").map(str::to_owned)
+}
+
+/// Sets the host's secret, which the cluster may require (`iscsi.require_chap`), and gives it access to `volume`. Returns the
+/// target or subsystem that has the volume as LUN 0.
 pub async fn allow(
     client: &mut ManagementClient<Channel>,
     host: &ChapSecret,
     volume: &str,
-) -> Result<(), CliError> {
+) -> Result<String, CliError> {
     let (initiator, secret) = (host.name.clone(), String::from_utf8_lossy(&host.secret).into_owned());
     let incoming = Some(ChapCredential { user: initiator.clone(), secret });
-    client
-        .set_chap(SetChapRequest { initiator: initiator.clone(), incoming, ..SetChapRequest::default() })
-        .await?;
-    client
-        .allow_access(AllowAccessRequest {
-            volume: volume.to_owned(),
-            initiator,
-            read_only: false,
-            ..Default::default()
-        })
-        .await?;
-    Ok(())
+    client.set_chap(SetChapRequest { initiator, incoming, ..SetChapRequest::default() }).await?;
+    let mut request =
+        AllowAccessRequest { volume: volume.to_owned(), initiator: entry(host), ..Default::default() };
+    if let Some(name) = host_name(host) {
+        client
+            .change_host(ChangeHostRequest {
+                name,
+                initiators: vec![host.name.clone()],
+                ..Default::default()
+            })
+            .await?;
+        request.lun = "0".to_owned();
+    }
+    Ok(client.allow_access(request).await?.into_inner().target)
+}
+
+/// Removes a host that has no access any more, with its secret.
+pub async fn remove(
+    endpoints: &[String],
+    identity: Option<&Path>,
+    timeout: Duration,
+    host: &ChapSecret,
+) -> Result<(), CliError> {
+    retry_request(endpoints, identity, timeout, async |mut client| {
+        client.clear_chap(ClearChapRequest { initiator: host.name.clone() }).await.map(drop)
+    })
+    .await?;
+    let Some(name) = host_name(host) else { return Ok(()) };
+    retry_request(endpoints, identity, timeout, async |mut client| {
+        client.remove_host(RemoveHostRequest { name: name.clone() }).await.map(drop)
+    })
+    .await
+}
+
+/// The commands that do the same.
+pub fn removal(host: &ChapSecret) -> String {
+    let named = host_name(host).map(|name| format!("; gemel host remove {name}"));
+    format!("gemel access chap clear {}{}", host.name, named.unwrap_or_default())
 }
 
 /// Completes on Ctrl-C or SIGTERM.

@@ -64,11 +64,15 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
             reserve,
             tier,
             compress,
+            protocol,
             description,
             label,
             remove_label,
         } => {
+            require_format(client, protocol.as_ref().map(|_| gemel_cluster::state::format::SITE_FORMAT))
+                .await?;
             let request = SetVolumeRequest {
+                protocol: protocol.unwrap_or_default(),
                 iops,
                 bandwidth_bytes_per_second: bandwidth,
                 quota_bytes: quota,

@@ -11,6 +11,7 @@ use super::layout::Page;
 use super::volume_page::{portals, serving_nodes};
 use super::widgets::tabs;
 use gemel_control::control::{host_and_port, usable_portals};
+use gemel_node::own_addresses::expand_portals;
 use gemel_rpc::management::{AccessEntry, Host, Volume};
 
 /// The kinds of host, by their name in a query.
@@ -43,7 +44,16 @@ pub fn dialog(page: &Page, volume: &Volume, access: &[AccessEntry], hosts: &[Hos
         let from: Vec<IpAddr> =
             own.flat_map(|host| &host.addresses).filter_map(|address| address.parse().ok()).collect();
         let nodes = serving_nodes(page, volume);
-        Vec::from_iter(nodes.flat_map(|node| usable_portals(state, &node.name, portals(node), &from)))
+        let is_nvme = volume.protocol == "nvme";
+        Vec::from_iter(nodes.flat_map(|node| {
+            let listening =
+                node.nvme_portals.iter().filter_map(|portal| portal.parse().ok()).collect::<Vec<_>>();
+            let all = match is_nvme {
+                true => expand_portals(&listening).iter().map(|(address, _)| address.to_string()).collect(),
+                false => portals(node).to_vec(),
+            };
+            usable_portals(state, (&node.name, is_nvme), &all, &from)
+        }))
     });
     let Some(steps) = steps(wanted, volume, target, &portals) else { return html! {} };
     let link = |kind, host| page.link(&[("connect", kind), ("host", host)]);
@@ -71,6 +81,12 @@ pub fn dialog(page: &Page, volume: &Volume, access: &[AccessEntry], hosts: &[Hos
 
 /// The steps that connect a host of this kind to a volume in `target`.
 fn steps(kind: &str, volume: &Volume, target: &str, portals: &[String]) -> Option<Vec<Step>> {
+    if volume.protocol == "nvme" {
+        return KINDS
+            .iter()
+            .any(|(known, _)| *known == kind)
+            .then(|| nvme_steps(kind, volume, target, portals));
+    }
     let Volume { name, wwid, naa, .. } = volume;
     let each =
         |line: &dyn Fn(&str) -> String| portals.iter().map(|portal| line(portal) + "\n").collect::<String>();
@@ -154,6 +170,63 @@ fn steps(kind: &str, volume: &Volume, target: &str, portals: &[String]) -> Optio
     })
 }
 
+/// The same for a volume in an NVMe subsystem.
+fn nvme_steps(
+    kind: &str,
+    Volume { name, naa, .. }: &Volume,
+    subsystem: &str,
+    portals: &[String],
+) -> Vec<Step> {
+    let each = |line: &dyn Fn((&str, &str)) -> String| -> String {
+        portals.iter().map(|portal| line(host_and_port(portal)) + "\n").collect()
+    };
+    let id = naa.replace("naa.", "eui.");
+    let note = |text: &str| vec![(ONCE, format!("# {text}\n"))];
+    match kind {
+        _ if portals.is_empty() => {
+            note("The nodes do not listen for NVMe/TCP. Set nvme.portals in gemeld.toml on both.")
+        }
+        "linux" | "proxmox" => {
+            let add = each(&|(host, port)| {
+                format!(
+                    "LINE='--transport=tcp --traddr={host} --trsvcid={port} {NVME_SETTINGS}'\n\
+                     grep -qsxF -- \"$LINE\" /etc/nvme/discovery.conf || echo \"$LINE\" >> /etc/nvme/discovery.conf"
+                )
+            });
+            let prepare = format!(
+                "# Needs nvme-cli.\necho nvme-tcp > /etc/modules-load.d/nvme-tcp.conf\nmodprobe nvme-tcp\n\
+                 {add}systemctl enable nvmf-autoconnect\n"
+            );
+            let device = format!("/dev/disk/by-id/nvme-{id}");
+            let find = format!(
+                "nvme connect-all\nudevadm settle\n\n# Must show a path to each node.\nnvme list-subsys $(readlink -f {device})\n"
+            );
+            let format = format!(
+                "vgcreate {name} {device}\npvesm add lvm {name} --vgname {name} --shared 1 --content images\n"
+            );
+            [(ONCE, prepare), (EACH_HOST, find)]
+                .into_iter()
+                .chain((kind == "proxmox").then_some((ONE_HOST, format)))
+                .collect()
+        }
+        "esxi" => {
+            let connect = each(&|(host, port)| {
+                format!("esxcli nvme fabrics connect -a $ADAPTER -i {host} -p {port} -s {subsystem}")
+            });
+            let find = format!(
+                "# Not tested with ESXi. Needs a software NVMe over TCP adapter.\n\
+                 ADAPTER=$(esxcli nvme adapter list | awk '/nvmetcp/ {{ print $1; exit }}')\n{connect}\
+                 # Must show a path to each node.\nesxcli storage hpp path list --device={id}\n"
+            );
+            vec![(EACH_HOST, find)]
+        }
+        _ => note(&format!("This kind of host needs iSCSI: gemel volume set {name} --protocol iscsi")),
+    }
+}
+
+/// As in docs/manual/hosts.md.
+const NVME_SETTINGS: &str = "--keep-alive-tmo=2 --reconnect-delay=2 --ctrl-loss-tmo=-1 --persistent";
+
 /// Logs open-iscsi in at the portals where it has no session yet, and scans for new LUNs.
 fn log_in(target: &str, portals: &[String]) -> String {
     let settings = without_comments(include_str!("../../../../deploy/hosts/iscsid-gemel.conf"));
@@ -201,6 +274,17 @@ mod tests {
                 assert!(kind == "windows" || syntax.status.success(), "{commands}");
             }
         }
+        let nvme = Volume { protocol: "nvme".into(), ..volume.clone() };
+        for kind in ["linux", "proxmox", "esxi"] {
+            let text: String =
+                steps(kind, &nvme, "nqn.x", &portals).unwrap().into_iter().map(|step| step.1).collect();
+            assert!(
+                ["192.0.2.1 ", "2001:db8::2 ", "eui.6abc"].iter().all(|part| text.contains(part)),
+                "{text}"
+            );
+            assert!(std::process::Command::new("sh").args(["-n", "-c", &text]).status().unwrap().success());
+        }
+        assert!(include_str!("../../../../docs/manual/hosts.md").contains(NVME_SETTINGS));
         assert_eq!(steps("", &volume, "", &[]), None);
     }
 }

@@ -166,7 +166,10 @@ fn connection(page: &Page, volume: &Volume) -> Markup {
         }
     };
     facts([
-        (page.label("console-own-target-name"), code(&format!("{} LUN 0", volume.target))),
+        match volume.protocol.as_str() {
+            "nvme" => (page.label("console-protocol"), html! { "NVMe/TCP" }),
+            _ => (page.label("console-own-target-name"), code(&format!("{} LUN 0", volume.target))),
+        },
         (page.label("console-portals"), portals),
         ("WWID (multipath)", code(&volume.wwid)),
         ("NAA (ESXi)", code(&volume.naa)),

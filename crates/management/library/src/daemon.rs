@@ -261,7 +261,7 @@ pub mod history {
 }
 
 pub mod iscsi_server {
-    pub use gemel_data_plane::iscsi_server::{IscsiServer, OtherNode};
+    pub use gemel_data_plane::server::{OtherNode, Server as IscsiServer};
 }
 
 pub mod listen {

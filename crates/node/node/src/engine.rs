@@ -341,6 +341,9 @@ pub struct EngineReport {
     pub engine: &'static str,
     /// Where initiators can connect.
     pub portals: Vec<SocketAddr>,
+    /// Where NVMe hosts can connect.
+    #[doc(hidden)]
+    pub nvme_portals: Vec<SocketAddr>,
     /// Number of normal (non-discovery) sessions.
     pub sessions: u64,
     /// iSCSI names of the hosts that have a session or were recently refused.

@@ -1,5 +1,6 @@
 //! Derives from the control state what hosts may do with a volume.
 
+use gemel_base::nqn::is_nqn;
 use gemel_base::units::Version;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
@@ -8,7 +9,7 @@ use gemel_scsi::write_access::WriteAccess;
 /// What hosts may do with a volume. The default allows nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeAccess {
-    /// The initiators that may use it. `*` matches all.
+    /// The initiators that may use it, by its protocol. `*` matches all iSCSI initiators.
     pub allowed: Vec<String>,
     /// Who may write, unless all of them may.
     pub write_access: Option<WriteAccess>,
@@ -25,7 +26,11 @@ pub fn volume_access(state: &ControlState, record: &VolumeRecord) -> VolumeAcces
         false => (!record.read_only.is_empty()).then(|| state.write_access(record)),
     };
     VolumeAccess {
-        allowed: state.let_in(record).into_iter().filter(|_| !is_closed).collect(),
+        allowed: state
+            .let_in(record)
+            .into_iter()
+            .filter(|name| !is_closed && is_nqn(name) == state.is_nvme(record.id))
+            .collect(),
         write_access,
         pinned,
     }

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use self::endpoint::{ConnectError, Connection, Endpoint};
-pub use self::options::{ApiOptions, Settings};
+pub use self::options::{ApiOptions, Protocol, Settings};
 use gemel_service::small_file;
 
 /// The API of one cluster.

@@ -27,9 +27,22 @@ pub struct ApiOptions {
     /// Seconds for which a request is repeated while no node can answer it (default: 30).
     #[arg(long, global = true, value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(1..))]
     pub timeout: Option<u16>,
-    /// The iSCSI addresses to use, with one of each node (default: those in this host's networks).
+    /// The protocol for disks (default: iscsi). Detach all volumes before you change it.
+    #[arg(long, global = true, value_enum, ignore_case = true, env = "GEMEL_PROTOCOL")]
+    pub protocol: Option<Protocol>,
+    /// The addresses to use for disks, with one of each node (default: those in this host's networks).
     #[arg(long, global = true, value_name = "ADDRESS,…", value_delimiter = ',', env = "GEMEL_PORTALS")]
     pub portals: Vec<String>,
+}
+
+/// How a host reaches its disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[allow(missing_docs)] // the names say it
+pub enum Protocol {
+    #[default]
+    Iscsi,
+    Nvme,
 }
 
 /// The complete settings.
@@ -41,7 +54,9 @@ pub struct Settings {
     pub(crate) ca_file: Option<PathBuf>,
     /// How long to repeat a request, or to wait for a disk.
     pub timeout_seconds: u64,
-    /// The iSCSI addresses to use; empty to choose them.
+    /// The protocol for disks.
+    pub protocol: Protocol,
+    /// The addresses to use for disks; empty to choose them.
     pub portals: Vec<String>,
 }
 
@@ -68,6 +83,7 @@ impl ApiOptions {
         let trust = if self.fingerprint.is_some() || self.ca_file.is_some() { self } else { &saved };
         Ok(Settings {
             api: list(&self.api, &saved.api),
+            protocol: self.protocol.or(saved.protocol).unwrap_or_default(),
             portals: list(&self.portals, &saved.portals),
             fingerprint: trust.fingerprint.clone(),
             ca_file: trust.ca_file.clone(),

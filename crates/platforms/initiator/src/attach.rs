@@ -10,9 +10,9 @@ use tokio::time::{Duration, Instant, sleep};
 
 use crate::machine::file_error;
 use crate::sysfs::{Device, Session};
-use crate::{Disk, Host, HostError, Owner, device_of, poll_interval, portals, setup};
+use crate::{Disk, Host, HostError, Owner, device_by, poll_interval, portals, setup};
 use gemel_client::models::{Allowed, HostLuns, Lun, Portal, Volume};
-use gemel_client::{Method, escaped};
+use gemel_client::{Method, Protocol, escaped};
 
 impl Host {
     /// Maps a volume or `VOLUME@SNAPSHOT` to this host, and attaches it. Returns the disk with a link that has its name.
@@ -20,7 +20,7 @@ impl Host {
     /// # Errors
     /// A volume that was not attached before is then unmapped again.
     pub async fn attach(&self, volume: &str, is_read_only: bool, owner: Owner) -> Result<Disk, HostError> {
-        self.machine.prepare().await?;
+        self.prepare().await?;
         // Without a session, an earlier registration may have ended before it set the CHAP secrets.
         if self.sessions().is_empty() || self.luns_if_registered().await?.is_none() {
             self.register().await?;
@@ -76,7 +76,7 @@ impl Host {
     /// [`HostError::NotMapped`] and others.
     pub async fn attach_mapped(&self, wwid: &str, owner: Owner) -> Result<Disk, HostError> {
         self.find(&self.luns().await?, wwid)?;
-        self.machine.prepare().await?;
+        self.prepare().await?;
         let _locks = (self.use_sessions().await?, self.lock(wwid).await?);
         self.connect(wwid, owner).await
     }
@@ -113,7 +113,7 @@ impl Host {
     async fn connect(&self, wwid: &str, owner: Owner) -> Result<Disk, HostError> {
         let deadline = Instant::now() + self.timeout;
         if owner == Owner::Guest {
-            self.machine.install(&setup::guest_marker(wwid), "")?;
+            self.machine.install(&setup::guest_marker(self.protocol, wwid), "")?;
         }
         loop {
             let luns = self.luns().await?;
@@ -160,14 +160,21 @@ impl Host {
         luns: &HostLuns,
         nodes: impl IntoIterator<Item = &'a String>,
     ) -> Result<Vec<SocketAddr>, HostError> {
-        let portals = nodes.into_iter().map(|node| portals::of_node(&luns.portals, node, &self.portals));
+        let portals = nodes.into_iter().map(|node| {
+            if self.protocol == Protocol::Nvme && luns.portals.iter().all(|portal| portal.node != *node) {
+                return Err(HostError::Local(format!(
+                    "node {node} does not listen for NVMe/TCP: set nvme.portals in its configuration"
+                )));
+            }
+            portals::of_node(&luns.portals, node, &self.portals)
+        });
         Ok(portals.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
     /// Does what is missing, with the sessions that there are. Goes on after a step has failed for one path, and returns the first error.
     pub(crate) async fn connect_once(&self, luns: &HostLuns, lun: &Lun) -> Result<(), HostError> {
         self.remove_outdated(luns, lun).await?;
-        if self.machine.sysfs().map(&lun.wwid).is_none() {
+        if self.protocol == Protocol::Iscsi && self.machine.sysfs().map(&lun.wwid).is_none() {
             self.machine.claim(&lun.wwid).await?;
         }
         let mut outcome = Ok(());
@@ -179,6 +186,15 @@ impl Host {
 
     /// Removes the devices that an earlier mapping has left at this LUN or of this volume. They lead nowhere, or elsewhere.
     async fn remove_outdated(&self, luns: &HostLuns, lun: &Lun) -> Result<(), HostError> {
+        // A namespace that has gone and come back is another device.
+        if self
+            .machine
+            .sysfs()
+            .map(&lun.wwid)
+            .is_some_and(|map| map.protocol == Protocol::Nvme && map.paths.is_empty())
+        {
+            return self.remove_devices(&lun.wwid, None).await;
+        }
         for (session, device) in self.paths() {
             let (is_here, is_ours) = (
                 session.target == luns.target && device.lun == lun.lun,
@@ -187,10 +203,15 @@ impl Host {
             let has_other_mode = device.size_bytes() > 0 && device.is_read_only() != lun.read_only;
             if is_ours && (!is_here || has_other_mode) {
                 // Whoever has it open would go on with an outdated cache.
-                return self.remove_devices(&lun.wwid, None).await;
+                self.remove_devices(&lun.wwid, None).await?;
+                return match self.protocol {
+                    Protocol::Iscsi => Ok(()),
+                    Protocol::Nvme if is_here => device.rescan().await,
+                    Protocol::Nvme => self.forget_namespace(&session, &device).await,
+                };
             }
             if is_here && !is_ours {
-                device.delete().await?;
+                self.delete_path(&session, &device).await?;
             }
         }
         Ok(())
@@ -207,10 +228,11 @@ impl Host {
         }
         if find().is_none() {
             session.scan(lun.lun).await?;
+            wait_for(|| self.protocol == Protocol::Iscsi || find().is_some()).await;
         }
         let device = find().ok_or_else(|| failed("was not found"))?;
         if device.wwid.as_ref() != Some(&lun.wwid) {
-            device.delete().await?;
+            self.delete_path(session, &device).await?;
             return Err(failed(&format!("is another disk, {}", device.wwid.unwrap_or_default())));
         }
         // The disk driver takes up a new device in the background.
@@ -228,6 +250,11 @@ impl Host {
             own.partition(|(_, device)| device.size_bytes() == lun.size_bytes);
         if current.is_empty() {
             return Err(HostError::Local("no path shows the volume with its size".to_owned()));
+        }
+        if self.protocol == Protocol::Nvme {
+            self.assemble_linear(lun, &current[0].1).await?;
+            wait_for(|| self.has_device_file(&lun.wwid)).await;
+            return Ok(());
         }
         let map = || self.machine.sysfs().map(&lun.wwid);
         // Multipath needs one size on all paths, and a path to a node that is down keeps the old one. It is restored later.
@@ -269,7 +296,7 @@ impl Host {
     }
 
     fn has_device_file(&self, wwid: &str) -> bool {
-        let target = std::fs::read_link(self.machine.path(device_of(wwid)));
+        let target = std::fs::read_link(self.machine.path(device_by(self.protocol, wwid)));
         self.machine
             .sysfs()
             .map(wwid)
@@ -300,7 +327,7 @@ impl Host {
         Some(Disk {
             volume: lun.volume.clone(),
             wwid: lun.wwid.clone(),
-            device: device_of(&lun.wwid),
+            device: device_by(self.protocol, &lun.wwid),
             size_bytes: map.size_bytes,
             read_only: map.is_read_only,
             nodes: lun.nodes.iter().filter(has_path).cloned().collect(),
@@ -343,12 +370,12 @@ impl Host {
     fn link(&self, volume: &str, wwid: &str, owner: Owner) -> Result<PathBuf, HostError> {
         let link = Path::new(setup::link_directory(owner)).join(volume);
         let file = self.machine.path(&link);
-        if std::fs::read_link(&file).is_ok_and(|target| target == device_of(wwid)) {
+        if std::fs::read_link(&file).is_ok_and(|target| target == device_by(self.protocol, wwid)) {
             return Ok(link);
         }
         self.machine.remove(&link)?;
         let made = std::fs::create_dir_all(self.machine.path(setup::link_directory(owner)));
-        made.and_then(|()| std::os::unix::fs::symlink(device_of(wwid), &file))
+        made.and_then(|()| std::os::unix::fs::symlink(device_by(self.protocol, wwid), &file))
             .map_err(|error| file_error(&file, &error))?;
         Ok(link)
     }
@@ -364,7 +391,7 @@ pub(crate) fn is_path_of(session: &Session, device: &Device, luns: &HostLuns, lu
 }
 
 /// Waits for a few seconds at most. The caller looks at the result.
-async fn wait_for(is_done: impl Fn() -> bool) {
+pub(crate) async fn wait_for(is_done: impl Fn() -> bool) {
     let start = Instant::now();
     while !is_done() && start.elapsed() < SETTLE_TIME {
         sleep(poll_interval(start)).await;

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{Host, HostError, Owner, device_of, setup};
-use gemel_client::{Method, optional};
+use crate::sysfs::{Device, Session};
+use crate::{Host, HostError, Owner, PROTOCOLS, device_by, setup};
+use gemel_client::{Method, Protocol, optional};
 
 impl Host {
     /// Detaches a volume or `VOLUME@SNAPSHOT`, and unmaps it from this host. It need not be attached, or exist.
@@ -20,7 +21,8 @@ impl Host {
         let paths = self.paths();
         let is_own = |wwid: &String| {
             paths.iter().any(|(_, device)| device.wwid.as_ref() == Some(wwid))
-                || self.machine.sysfs().map(wwid).is_none()
+                // The first is a namespace that has gone. The second is refused with the reason.
+                || self.machine.sysfs().map(wwid).is_none_or(|map| map.protocol == Protocol::Nvme && map.paths.is_empty() || map.protocol != self.protocol)
         };
         let given = gemel_client::is_wwid(volume).then(|| volume.to_owned());
         for wwid in BTreeSet::from_iter(linked.chain(given).filter(is_own).chain(mapped)) {
@@ -48,7 +50,7 @@ impl Host {
     pub(crate) async fn remove_disk(&self, wwid: &str, timeout: Option<Duration>) -> Result<(), HostError> {
         self.remove_devices(wwid, timeout).await?;
         self.links().filter(|(_, own)| own == wwid).try_for_each(|(link, _)| self.machine.remove(link))?;
-        self.machine.remove(setup::guest_marker(wwid))
+        self.machine.remove(setup::guest_marker(self.protocol, wwid))
     }
 
     /// Removes a volume's multipath device and its paths. `timeout` is for a device that is open.
@@ -63,6 +65,11 @@ impl Host {
         );
         let map = self.machine.sysfs().map(wwid);
         let is_own = |name: &String| paths.iter().any(|(_, device)| device.name.as_ref() == Some(name));
+        if map.as_ref().is_some_and(|map| map.protocol != self.protocol) {
+            return Err(HostError::Local(format!(
+                "this host has the disk {wwid} by the other protocol: detach it with that --protocol"
+            )));
+        }
         if map.as_ref().is_some_and(|map| !map.paths.iter().all(is_own)) {
             return Err(HostError::Local(format!(
                 "this host also has the disk {wwid} through a login of its own: remove that disk first"
@@ -72,12 +79,23 @@ impl Host {
             return Ok(());
         }
         self.machine.remove_map(wwid, timeout).await?;
+        if self.protocol == Protocol::Nvme {
+            return Ok(());
+        }
         self.machine.unclaim(wwid).await?;
         for (_, device) in &paths {
             device.delete().await?;
         }
         // An event for one of the paths may have brought it back.
         self.machine.remove_map(wwid, timeout).await
+    }
+
+    /// Removes a path that leads nowhere, or to another volume than it did.
+    pub(crate) async fn delete_path(&self, session: &Session, device: &Device) -> Result<(), HostError> {
+        match self.protocol {
+            Protocol::Iscsi => device.delete().await,
+            Protocol::Nvme => self.forget_namespace(session, device).await,
+        }
     }
 
     /// Revokes this host's access, and frees the LUN. The host must not have the disk.
@@ -92,7 +110,10 @@ impl Host {
             std::fs::read_dir(self.machine.path(directory)).into_iter().flatten().flatten().filter_map(
                 move |entry| {
                     let target = std::fs::read_link(entry.path()).ok()?;
-                    let wwid = target.to_str()?.strip_prefix(device_of("").to_str()?)?.to_owned();
+                    let wwid = |protocol| {
+                        Some(target.to_str()?.strip_prefix(device_by(protocol, "").to_str()?)?.to_owned())
+                    };
+                    let wwid = PROTOCOLS.into_iter().find_map(wwid)?;
                     Some((PathBuf::from(directory).join(entry.file_name()), wwid))
                 },
             )

@@ -3,6 +3,7 @@
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
+use gemel_client::Protocol;
 use gemel_client::models::Caller;
 
 /// A machine's names in a cluster.
@@ -15,11 +16,22 @@ pub struct Identity {
 }
 
 impl Identity {
-    pub(crate) fn new(machine: &str, caller: &Caller) -> Self {
+    pub(crate) fn new(machine: &str, caller: &Caller, protocol: Protocol) -> Self {
         let scope = caller.scope.split_once('=').map_or("linux", |(_, value)| value);
-        let host = format!("{}.{}", short_name(machine, 42), short_name(scope, 20));
-        let initiator = format!("{INITIATOR_PREFIX}{host}:{}", digest(&caller.cluster_uuid));
+        // A host has one pair of secrets, so each protocol has its own. udev knows the subsystem by this name.
+        let (machine, prefix) = match protocol {
+            Protocol::Iscsi => (short_name(machine, 42), INITIATOR_PREFIX),
+            Protocol::Nvme => (short_name(machine, 37) + ".nvme", NVME_PREFIX),
+        };
+        let host = format!("{machine}.{}", short_name(scope, 20));
+        let initiator = format!("{prefix}{host}:{}", digest(&caller.cluster_uuid));
         Self { host, initiator }
+    }
+
+    /// The NVMe host identifier, as a UUID.
+    pub(crate) fn host_id(&self) -> String {
+        let digits = hex::encode(Sha256::digest(&self.initiator));
+        [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &digits[part]).join("-")
     }
 
     /// The name of the open-iscsi interface that has the initiator name.
@@ -47,6 +59,7 @@ fn digest(text: &str) -> String {
 }
 
 pub(crate) const INITIATOR_PREFIX: &str = "iqn.2026-11.io.gemel.host:";
+pub(crate) const NVME_PREFIX: &str = "nqn.2026-11.io.gemel.host:";
 
 #[cfg(test)]
 mod tests {
@@ -69,8 +82,11 @@ mod tests {
     #[test]
     fn the_names_never_change() {
         let (name, role, cluster_uuid) = Default::default();
-        let identity =
-            Identity::new("pve1", &Caller { name, role, scope: "platform=pve".to_owned(), cluster_uuid });
+        let identity = Identity::new(
+            "pve1",
+            &Caller { name, role, scope: "platform=pve".to_owned(), cluster_uuid },
+            Protocol::Iscsi,
+        );
         assert_eq!(identity.initiator, "iqn.2026-11.io.gemel.host:pve1.pve:e3b0c44298fc");
     }
 }

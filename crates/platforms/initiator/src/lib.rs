@@ -1,4 +1,5 @@
 //! The host's side of a volume on Linux: logging in with open-iscsi, scanning one LUN, multipath, growing and detaching.
+//! With NVMe/TCP, a session is a controller, and a linear device takes the place of the multipath device (`nvme`).
 //!
 //! It keeps no state of its own. The array says which LUNs the host has, and sysfs says which disks exist, so every
 //! operation can be repeated after a crash at any step. It logs in under an initiator name of its own, and so leaves the
@@ -16,8 +17,10 @@ mod iscsi;
 mod lock;
 mod machine;
 mod multipath;
+mod nvme;
 mod portals;
 mod repair;
+mod sessions;
 mod setup;
 mod sysfs;
 
@@ -32,7 +35,7 @@ pub use self::machine::{Machine, run};
 pub use self::repair::Unattached;
 pub use self::sysfs::{Mount, mounts};
 use gemel_client::models::{Caller, HostLuns};
-use gemel_client::{ApiError, Client, Method, Settings};
+use gemel_client::{ApiError, Client, Method, Protocol, Settings};
 
 /// This machine as a host of one cluster.
 pub struct Host {
@@ -40,6 +43,7 @@ pub struct Host {
     machine: Machine,
     caller: Caller,
     identity: Identity,
+    protocol: Protocol,
     portals: Vec<String>,
     timeout: Duration,
 }
@@ -107,9 +111,9 @@ impl Host {
         };
         let caller: Caller =
             client.request(Method::GET, "caller").may_be_stale().send().await.map_err(explain)?;
-        let identity = Identity::new(name, &caller);
+        let identity = Identity::new(name, &caller, settings.protocol);
         let (portals, timeout) = (settings.portals.clone(), Duration::from_secs(settings.timeout_seconds));
-        Ok(Self { client, machine, caller, identity, portals, timeout })
+        Ok(Self { client, machine, caller, identity, protocol: settings.protocol, portals, timeout })
     }
 
     /// The client of the cluster's API.
@@ -130,6 +134,17 @@ impl Host {
         &self.identity
     }
 
+    /// Installs the settings and starts the services. After the first time since booting, this only compares files.
+    ///
+    /// # Errors
+    /// If something that the protocol needs is missing or does not start.
+    pub async fn prepare(&self) -> Result<(), HostError> {
+        match self.protocol {
+            Protocol::Iscsi => self.machine.prepare_iscsi().await,
+            Protocol::Nvme => self.machine.prepare_nvme().await,
+        }
+    }
+
     /// Creates the host in the cluster, unless it exists. It gets CHAP secrets at once, because a host without them would
     /// admit anyone who knows its initiator name.
     ///
@@ -141,7 +156,7 @@ impl Host {
         let created = self.client.request(Method::POST, "named-hosts").repeatable();
         created.body(json!({ "name": host, "initiators": [initiator] })).run().await?;
         if self.sessions().is_empty() && self.luns().await?.sessions == 0 {
-            self.set_chap(&iscsi::Chap::random()?).await?;
+            self.set_chap(&sessions::Chap::random(self.protocol)?).await?;
         }
         Ok(())
     }
@@ -176,11 +191,24 @@ impl Host {
     }
 }
 
-/// The multipath device of the volume with this WWID.
+/// The device of the volume with this WWID, by whichever protocol it is attached.
 #[must_use]
 pub fn device_of(wwid: &str) -> PathBuf {
-    format!("/dev/disk/by-id/dm-uuid-mpath-{wwid}").into()
+    Some(device_by(Protocol::Nvme, wwid))
+        .filter(|own| own.exists())
+        .unwrap_or_else(|| device_by(Protocol::Iscsi, wwid))
 }
+
+fn device_by(protocol: Protocol, wwid: &str) -> PathBuf {
+    format!("/dev/disk/by-id/dm-uuid-{}", map_uuid(protocol, wwid)).into()
+}
+
+/// The UUID of a volume's device in the device mapper.
+fn map_uuid(protocol: Protocol, wwid: &str) -> String {
+    format!("{}-{wwid}", if protocol == Protocol::Nvme { "gemel" } else { "mpath" })
+}
+
+const PROTOCOLS: [Protocol; 2] = [Protocol::Iscsi, Protocol::Nvme];
 
 /// Grows with the time waited since `start`, so that many waiting operations leave the processors to the others.
 fn poll_interval(start: tokio::time::Instant) -> Duration {

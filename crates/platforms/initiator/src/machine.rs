@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use crate::HostError;
+use crate::identity::{INITIATOR_PREFIX, NVME_PREFIX};
 use crate::sysfs::Sysfs;
 
 /// A Linux machine.
@@ -33,7 +34,9 @@ impl Machine {
     /// Whether it has a session that this crate has made, with any cluster.
     #[must_use]
     pub fn has_sessions(&self) -> bool {
-        self.sysfs().initiators().any(|name| name.starts_with(crate::identity::INITIATOR_PREFIX))
+        self.sysfs()
+            .initiators()
+            .any(|name| [INITIATOR_PREFIX, NVME_PREFIX].iter().any(|prefix| name.starts_with(prefix)))
     }
 
     pub(crate) fn sysfs(&self) -> Sysfs {
@@ -114,6 +117,7 @@ fn package_of(program: &str) -> &'static str {
     match program {
         "iscsiadm" => "; install open-iscsi (RHEL: iscsi-initiator-utils) on the host",
         "multipath" | "multipathd" => "; install multipath-tools (RHEL: device-mapper-multipath) on the host",
+        "dmsetup" => "; install dmsetup (RHEL: device-mapper) on the host",
         _ => "",
     }
 }

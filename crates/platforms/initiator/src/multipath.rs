@@ -6,6 +6,7 @@ use tokio::time::{Duration, Instant, sleep};
 
 use crate::sysfs::{Map, mounts};
 use crate::{HostError, Machine, POLL};
+use gemel_client::Protocol;
 
 impl Machine {
     /// Makes multipath claim a volume's paths from their first event on, so that nothing else does.
@@ -38,7 +39,10 @@ impl Machine {
             if is_mounted(&map)? {
                 return Err(HostError::InUse(wwid.to_owned()));
             }
-            let removed = self.run(&["multipath", "-f", &map.name]).await;
+            let removed = match map.protocol {
+                Protocol::Iscsi => self.run(&["multipath", "-f", &map.name]).await,
+                Protocol::Nvme => self.run(&["dmsetup", "remove", &map.name]).await,
+            };
             if self.sysfs().map(wwid).is_none() {
                 break;
             }

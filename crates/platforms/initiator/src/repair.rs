@@ -8,8 +8,8 @@ use serde_json::json;
 use crate::attach::{is_complete, is_path_of};
 use crate::sysfs::Session;
 use crate::{Host, HostError};
-use gemel_client::Method;
 use gemel_client::models::{HostLuns, Portal};
+use gemel_client::{Method, Protocol};
 
 /// What to do about a volume that is mapped to the host, but not attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,8 +100,14 @@ impl Host {
                 if unattached == Unattached::Unmap { self.unmap(wwid).await } else { Ok(()) }
             }
             (Err(_), map) => {
-                if let Some(map) = map {
-                    // Fail what is queued, so that its user can end, and so that it is never written later.
+                // Fail what is queued, so that its user can end, and so that it is never written later.
+                if self.protocol == Protocol::Nvme {
+                    for (session, device) in
+                        self.paths().iter().filter(|(_, own)| own.wwid.as_deref() == Some(wwid))
+                    {
+                        self.forget_namespace(session, device).await?;
+                    }
+                } else if let Some(map) = map {
                     let _ = self.machine.multipathd(&["disablequeueing", "map", &map.name]).await;
                 }
                 self.remove_disk(wwid, Some(Duration::ZERO)).await.map_err(|error| match error {
@@ -119,10 +125,10 @@ impl Host {
         let HostLuns { target, retired, .. } = self.luns().await?;
         let gone = retired.iter().filter(|own| self.machine.sysfs().map(&own.wwid).is_none());
         let mut free = Vec::from_iter(gone.map(|own| own.lun));
-        for (_, device) in self.paths().iter().filter(|(session, _)| session.target == target) {
+        for (session, device) in self.paths().iter().filter(|(session, _)| session.target == target) {
             if device.wwid.is_none() && free.contains(&device.lun) {
                 // The scan came after the LUN had gone.
-                device.delete().await?;
+                self.delete_path(session, device).await?;
             } else {
                 free.retain(|lun| *lun != device.lun);
             }

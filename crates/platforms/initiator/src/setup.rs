@@ -1,17 +1,16 @@
-//! Sets up iSCSI, multipath, udev and LVM on a host, for gemel's disks only. Nothing is restarted.
+//! Sets up iSCSI, multipath, NVMe, udev and LVM on a host, for gemel's disks only. Nothing is restarted.
 
+use std::io::Read;
 use std::path::Path;
 
 use rustix::fs::FlockOperation;
 
-use crate::{HostError, Machine, Owner};
+use crate::nvme::FABRICS;
+use crate::{HostError, Machine, Owner, map_uuid};
+use gemel_client::Protocol;
 
 impl Machine {
-    /// Installs the settings and starts the services. After the first time since booting, this only compares files.
-    ///
-    /// # Errors
-    /// If open-iscsi or multipath is missing or does not start.
-    pub async fn prepare(&self) -> Result<(), HostError> {
+    pub(crate) async fn prepare_iscsi(&self) -> Result<(), HostError> {
         let multipath = multipath_settings();
         let applied = [multipath.as_str(), UDEV_RULES].concat();
         let files = [(MULTIPATH_FILE, multipath.as_str()), (UDEV_FILE, UDEV_RULES), (APPLIED_FILE, &applied)];
@@ -41,6 +40,38 @@ impl Machine {
         self.multipathd(&["reconfigure"]).await?;
         self.run(&["udevadm", "control", "--reload"]).await?;
         self.install(APPLIED_FILE, &applied).map(drop)
+    }
+
+    pub(crate) async fn prepare_nvme(&self) -> Result<(), HostError> {
+        let read = |path| std::fs::read_to_string(self.path(path)).unwrap_or_default();
+        let is_current =
+            || read(NVME_APPLIED_FILE) == NVME_UDEV_RULES && read(NVME_UDEV_FILE) == NVME_UDEV_RULES;
+        if is_current() {
+            return Ok(());
+        }
+        let _lock = self.lock("setup", FlockOperation::NonBlockingLockExclusive).await?;
+        if !self.path("/sys/module/nvme_tcp").exists() {
+            self.run(&["modprobe", "nvme-tcp"]).await?;
+        }
+        self.run(&["dmsetup", "version"]).await?;
+        // Reading the file lists the options that the kernel knows. Each read returns them again.
+        let mut options = [0; 4096];
+        let listed = std::fs::File::open(self.path(FABRICS)).and_then(|mut file| file.read(&mut options));
+        if !listed
+            .is_ok_and(|count| String::from_utf8_lossy(&options[..count]).contains("dhchap_ctrl_secret"))
+        {
+            let reason =
+                "this kernel has no NVMe authentication (CONFIG_NVME_HOST_AUTH): use a newer one, or iSCSI";
+            return Err(HostError::Local(reason.to_owned()));
+        }
+        if read("/sys/module/nvme_core/parameters/multipath").trim() != "Y" {
+            let reason =
+                "this kernel's NVMe multipath is off: boot it with nvme_core.multipath=Y, or use iSCSI";
+            return Err(HostError::Local(reason.to_owned()));
+        }
+        self.install(NVME_UDEV_FILE, NVME_UDEV_RULES)?;
+        self.run(&["udevadm", "control", "--reload"]).await?;
+        self.install(NVME_APPLIED_FILE, NVME_UDEV_RULES).map(drop)
     }
 
     /// Keeps the host's LVM from seeing the volume groups of guests. Does nothing on a host without LVM.
@@ -74,8 +105,8 @@ pub(crate) fn link_directory(owner: Owner) -> &'static str {
 }
 
 /// The file by which udev knows a guest's disk.
-pub(crate) fn guest_marker(wwid: &str) -> String {
-    Path::new("/run/gemel-initiator/guests").join(format!("mpath-{wwid}")).display().to_string()
+pub(crate) fn guest_marker(protocol: Protocol, wwid: &str) -> String {
+    Path::new("/run/gemel-initiator/guests").join(map_uuid(protocol, wwid)).display().to_string()
 }
 
 /// The section for gemel's disks, without the defaults that would apply to others.
@@ -125,6 +156,17 @@ SUBSYSTEM==\"block\", ENV{DM_UUID}==\"mpath-3602676d*\", TEST==\"/run/gemel-init
   ENV{DM_NOSCAN}=\"1\", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}=\"1\", ENV{DM_SUBSYSTEM_UDEV_FLAG1}=\"1\", \\
   ENV{ID_FS_TYPE}=\"\", OPTIONS:=\"nowatch\"
 ";
+const NVME_UDEV_FILE: &str = "/etc/udev/rules.d/59-gemel-nvme.rules";
+/// The link of a namespace is for LVM's filter.
+const NVME_UDEV_RULES: &str = "\
+# Written by gemel: the host does not look for RAID members or volume groups on its namespaces, or on the disks of guests.
+SUBSYSTEM==\"block\", KERNEL==\"nvme*\", ATTRS{subsysnqn}==\"nqn.2026-11.io.gemel:*:host:*.nvme.*\", \\
+  ENV{UDEV_DISABLE_PERSISTENT_STORAGE_RULES_FLAG}=\"1\", SYMLINK+=\"gemel-guest/.namespaces/%k\", OPTIONS:=\"nowatch\"
+SUBSYSTEM==\"block\", ENV{DM_UUID}==\"gemel-3602676d*\", TEST==\"/run/gemel-initiator/guests/$env{DM_UUID}\", \\
+  ENV{DM_NOSCAN}=\"1\", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}=\"1\", ENV{DM_SUBSYSTEM_UDEV_FLAG1}=\"1\", \\
+  ENV{ID_FS_TYPE}=\"\", OPTIONS:=\"nowatch\"
+";
+const NVME_APPLIED_FILE: &str = "/run/gemel-initiator/applied-nvme";
 /// What the services have loaded since the machine booted.
 const APPLIED_FILE: &str = "/run/gemel-initiator/applied";
 const LVM_FILE: &str = "/etc/lvm/lvm.conf";

@@ -1,4 +1,4 @@
-//! What the kernel knows of iSCSI sessions, SCSI disks, multipath devices and mounts.
+//! What the kernel knows of sessions, their disks, the device mapper's devices and mounts.
 //!
 //! Reading never waits for a disk. Writing can, so it runs on a thread of its own, with a timeout.
 
@@ -6,34 +6,39 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::HostError;
-use crate::iscsi::Chap;
 use crate::machine::file_error;
+use crate::sessions::Chap;
+use crate::{HostError, PROTOCOLS, map_uuid};
+use gemel_client::Protocol;
 
 pub(crate) struct Sysfs(PathBuf);
 
-/// An iSCSI session.
+/// An iSCSI session, or an NVMe controller.
 #[derive(Clone, Debug)]
 pub(crate) struct Session {
     pub(crate) id: u32,
     pub(crate) target: String,
     pub(crate) portal: Option<SocketAddr>,
     pub(crate) is_logged_in: bool,
+    protocol: Protocol,
     directory: PathBuf,
 }
 
-/// A SCSI device: one path to a LUN.
+/// One path to a LUN.
 #[derive(Clone, Debug)]
 pub(crate) struct Device {
     pub(crate) lun: u16,
-    /// Such as `sdb`; `None` until the disk driver has it, or if it is no disk.
+    /// Such as `sdb`; `None` until the disk driver has it, or if it is no disk. All paths to a namespace have the same.
     pub(crate) name: Option<String>,
     /// As it was when the device was scanned.
     pub(crate) wwid: Option<String>,
+    protocol: Protocol,
     directory: PathBuf,
+    /// The directory of its block device.
+    block: Option<PathBuf>,
 }
 
-/// A multipath device.
+/// A multipath device, or the linear device on a namespace.
 #[derive(Clone, Debug)]
 pub(crate) struct Map {
     /// Such as `dm-3`.
@@ -42,7 +47,8 @@ pub(crate) struct Map {
     pub(crate) name: String,
     pub(crate) size_bytes: u64,
     pub(crate) is_read_only: bool,
-    /// The names of its SCSI devices.
+    pub(crate) protocol: Protocol,
+    /// The names of the devices below it.
     pub(crate) paths: Vec<String>,
     /// `MAJOR:MINOR`.
     pub(crate) number: String,
@@ -72,6 +78,7 @@ impl Sysfs {
     pub(crate) fn initiators(&self) -> impl Iterator<Item = String> + use<> {
         entries(&self.0.join("class/iscsi_session"))
             .filter_map(|(_, session)| read(&session, "initiatorname"))
+            .chain(entries(&self.0.join("class/nvme")).filter_map(|(_, own)| read(&own, "hostnqn")))
     }
 
     pub(crate) fn sessions(&self, initiator: &str) -> Vec<Session> {
@@ -86,21 +93,39 @@ impl Sysfs {
                 target: read(&directory, "targetname")?,
                 portal: ip.zip(port).map(SocketAddr::from),
                 is_logged_in: read(&directory, "state")? == "LOGGED_IN",
+                protocol: Protocol::Iscsi,
                 directory,
             })
         };
-        entries(&self.0.join("class/iscsi_session")).filter_map(session).collect()
+        let controller = |(name, directory): (String, PathBuf)| {
+            read(&directory, "hostnqn").filter(|own| own == initiator)?;
+            let (address, state) = (read(&directory, "address")?, read(&directory, "state")?);
+            let field = |key| address.split(',').find_map(|part| part.strip_prefix(key));
+            let ip = field("traddr=").and_then(|text| text.parse::<IpAddr>().ok());
+            let port = field("trsvcid=").and_then(|text| text.parse().ok());
+            Some(Session {
+                id: name.strip_prefix("nvme")?.parse().ok()?,
+                target: read(&directory, "subsysnqn")?,
+                portal: ip.zip(port).map(SocketAddr::from),
+                is_logged_in: state == "live",
+                protocol: Protocol::Nvme,
+                directory,
+            })
+        };
+        let sessions = entries(&self.0.join("class/iscsi_session")).filter_map(session);
+        sessions.chain(entries(&self.0.join("class/nvme")).filter_map(controller)).collect()
     }
 
     /// The multipath device of a volume.
     pub(crate) fn map(&self, wwid: &str) -> Option<Map> {
-        let uuid = format!("mpath-{wwid}");
-        let is_it = |(name, directory): &(String, PathBuf)| {
-            name.starts_with("dm-") && read(directory, "dm/uuid").is_some_and(|own| own == uuid)
+        let own = |(node, directory): (String, PathBuf)| {
+            let uuid = node.starts_with("dm-").then(|| read(&directory, "dm/uuid"))??;
+            Some((PROTOCOLS.into_iter().find(|protocol| map_uuid(*protocol, wwid) == uuid)?, node, directory))
         };
-        let (node, directory) = entries(&self.0.join("block")).find(is_it)?;
+        let (protocol, node, directory) = entries(&self.0.join("block")).find_map(own)?;
         Some(Map {
             node,
+            protocol,
             name: read(&directory, "dm/name")?,
             size_bytes: size_bytes(&directory),
             is_read_only: read(&directory, "ro")? == "1",
@@ -115,14 +140,20 @@ impl Sysfs {
 
 impl Session {
     pub(crate) fn devices(&self) -> Vec<Device> {
+        if self.protocol == Protocol::Nvme {
+            return entries(&self.directory).filter_map(namespace).collect();
+        }
         let targets = entries(&self.directory.join("device")).filter(|(name, _)| name.starts_with("target"));
         let device = |(address, directory): (String, PathBuf)| {
             let number: u64 = address.split(':').nth(3)?.parse().ok()?;
             let wwid =
                 read(&directory, "wwid").and_then(|text| Some(format!("3{}", text.strip_prefix("naa.")?)));
+            let (name, block) = entries(&directory.join("block")).next().unzip();
             Some(Device {
                 lun: u16::try_from(number & !FLAT_SPACE).ok()?,
-                name: entries(&directory.join("block")).next().map(|(name, _)| name),
+                name,
+                block,
+                protocol: Protocol::Iscsi,
                 wwid: wwid.filter(|wwid| gemel_client::is_wwid(wwid)),
                 directory,
             })
@@ -134,11 +165,23 @@ impl Session {
     pub(crate) fn chap(&self) -> Option<Chap> {
         let secret =
             |name| read(&self.directory, name).filter(|secret| secret != "(null)" && !secret.is_empty());
-        Some(Chap { incoming: secret("password")?, outgoing: secret("password_in")? })
+        let [incoming, outgoing] = match self.protocol {
+            Protocol::Iscsi => ["password", "password_in"],
+            Protocol::Nvme => ["dhchap_secret", "dhchap_ctrl_secret"],
+        };
+        Some(Chap { incoming: secret(incoming)?, outgoing: secret(outgoing)? })
     }
 
-    /// Looks for one LUN, and for no other.
+    pub(crate) async fn delete_controller(&self) -> Result<(), HostError> {
+        let deleted = write(self.directory.join("delete_controller"), "1".to_owned()).await;
+        if self.directory.exists() { deleted } else { Ok(()) }
+    }
+
+    /// Looks for one LUN, and for no other. A controller looks for all its namespaces, in the background.
     pub(crate) async fn scan(&self, lun: u16) -> Result<(), HostError> {
+        if self.protocol == Protocol::Nvme {
+            return write(self.directory.join("rescan_controller"), "1".to_owned()).await;
+        }
         let gone = |error| file_error(&self.directory, &error);
         let session = self.directory.join("device").canonicalize().map_err(gone)?;
         let host = session.parent().unwrap_or(&session);
@@ -150,7 +193,19 @@ impl Session {
 
 impl Device {
     pub(crate) fn is_running(&self) -> bool {
-        read(&self.directory, "state").is_some_and(|state| state == "running")
+        self.protocol == Protocol::Nvme
+            || read(&self.directory, "state").is_some_and(|state| state == "running")
+    }
+
+    /// A namespace exists as soon as it is mapped, and is used only once it has a device on top.
+    pub(crate) fn is_used(&self) -> bool {
+        self.protocol == Protocol::Iscsi
+            || self.block.iter().any(|block| entries(&block.join("holders")).next().is_some())
+    }
+
+    /// `MAJOR:MINOR`.
+    pub(crate) fn number(&self) -> Option<String> {
+        read(self.block.as_ref()?, "dev")
     }
 
     pub(crate) fn is_offline(&self) -> bool {
@@ -158,24 +213,40 @@ impl Device {
     }
 
     pub(crate) fn size_bytes(&self) -> u64 {
-        self.name.as_ref().map_or(0, |name| size_bytes(&self.directory.join("block").join(name)))
+        self.block.as_deref().map_or(0, size_bytes)
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
-        self.name
-            .as_ref()
-            .is_some_and(|name| read(&self.directory, &format!("block/{name}/ro")).as_deref() == Some("1"))
+        self.block.as_ref().is_some_and(|block| read(block, "ro").as_deref() == Some("1"))
     }
 
     /// Reads the size again.
     pub(crate) async fn rescan(&self) -> Result<(), HostError> {
-        write(self.directory.join("rescan"), "1".to_owned()).await
+        let file = if self.protocol == Protocol::Nvme { "../rescan_controller" } else { "rescan" };
+        write(self.directory.join(file), "1".to_owned()).await
     }
 
+    /// Removes a SCSI device.
     pub(crate) async fn delete(&self) -> Result<(), HostError> {
         let deleted = write(self.directory.join("delete"), "1".to_owned()).await;
         if self.directory.exists() { deleted } else { Ok(()) }
     }
+}
+
+/// The path `nvmeScCnN`, which leads to the block device `nvmeSnN`. Its NGUID is the volume's NAA identifier.
+fn namespace((name, directory): (String, PathBuf)) -> Option<Device> {
+    let (subsystem, rest) = name.strip_prefix("nvme")?.split_once('c')?;
+    let name = format!("nvme{subsystem}n{}", rest.split_once('n')?.1);
+    let wwid = read(&directory, "wwid").and_then(|text| Some(format!("3{}", text.strip_prefix("eui.")?)));
+    let block = Some(directory.ancestors().nth(4)?.join("block").join(&name)).filter(|own| own.exists());
+    Some(Device {
+        lun: read(&directory, "nsid")?.parse::<u16>().ok()?.checked_sub(1)?,
+        name: block.as_ref().map(|_| name),
+        wwid: wwid.filter(|wwid| gemel_client::is_wwid(wwid)),
+        protocol: Protocol::Nvme,
+        directory,
+        block,
+    })
 }
 
 /// The mounts that this process sees, oldest first.
@@ -217,7 +288,7 @@ fn size_bytes(block: &Path) -> u64 {
     read(block, "size").and_then(|text| text.parse::<u64>().ok()).unwrap_or(0) * 512
 }
 
-async fn write(file: PathBuf, text: String) -> Result<(), HostError> {
+pub(crate) async fn write(file: PathBuf, text: String) -> Result<(), HostError> {
     let (sender, written) = tokio::sync::oneshot::channel();
     let own = file.clone();
     // Not a task of the runtime, which would wait for it when the program ends.

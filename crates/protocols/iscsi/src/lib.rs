@@ -5,7 +5,6 @@
 //! [`DataBudget`] for all of them. CDBs, status and sense data are opaque here: `scsi` interprets them, and the daemon
 //! connects the two crates.
 
-pub mod budget;
 pub mod connection;
 pub mod fuzzing;
 pub mod initiator;
@@ -18,6 +17,7 @@ pub mod text;
 
 pub use budget::DataBudget;
 pub use connection::{Connection, ConnectionContext, Event};
+pub use gemel_base::budget;
 pub use gemel_base::iscsi_name as names;
 pub use names::IscsiName;
 pub use policy::LoginPolicy;

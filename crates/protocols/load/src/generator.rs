@@ -2,20 +2,20 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use gemel_iscsi::initiator::{Command, Event, InitiatorError};
-
-use crate::session::{MAX_RETRIES, Session, failure, is_unit_attention};
+use crate::iscsi::IscsiSession;
+use crate::session::{Ended, MAX_RETRIES, Session, exchange};
 use crate::{Access, Accesses, Contents, Endpoint, LoadError, Measurement, TIMEOUT, Workload};
+use crate::{Controller, InitiatorError};
 
 /// A workload on a logical unit. Its sessions share one sequence of accesses.
 pub struct Load {
     workload: Workload,
-    lun: u8,
+
     range_bytes: u64,
     sector_bytes: u32,
     accesses: Accesses,
     contents: Contents,
-    sessions: Vec<Session>,
+    sessions: Vec<Box<dyn Session>>,
     /// One for each session.
     queues: Vec<Queue>,
 }
@@ -48,8 +48,14 @@ impl Load {
         }
         let (mut sessions, mut range_bytes, mut sector_bytes) = (Vec::new(), limit_bytes, 1);
         for _ in 0..workload.sessions {
-            let mut session = Session::open(endpoint)?;
-            let capacity = session.capacity(endpoint.lun)?;
+            let mut session: Box<dyn Session> = match gemel_base::nqn::is_nqn(&endpoint.target_name) {
+                true if workload.queue_depth > gemel_nvme::limits::QUEUE_ENTRIES.into() => {
+                    return Err(LoadError::Workload("the queue depth is more than an NVMe queue holds"));
+                }
+                true => Box::new(Controller::open(endpoint, TIMEOUT)?),
+                false => Box::new(IscsiSession::open(endpoint)?),
+            };
+            let capacity = session.capacity()?;
             sector_bytes = capacity.sector_bytes;
             range_bytes = capacity.bytes.min(limit_bytes - limit_bytes % u64::from(sector_bytes));
             sessions.push(session);
@@ -63,7 +69,7 @@ impl Load {
         let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_nanos() as u64);
         Ok(Self {
             workload,
-            lun: endpoint.lun,
+
             range_bytes,
             sector_bytes,
             accesses: Accesses::new(workload, range_bytes, seed),
@@ -122,7 +128,7 @@ impl Load {
     /// [`LoadError`].
     pub fn close(mut self) -> Result<(), LoadError> {
         self.drain()?;
-        self.sessions.into_iter().try_for_each(Session::close)
+        self.sessions.iter_mut().try_for_each(|session| session.close())
     }
 
     /// Starts up to `commands`. Returns when none is in flight, or after `duration`.
@@ -141,7 +147,7 @@ impl Load {
             if self.queues.iter().all(|queue| queue.depth == 0) {
                 break;
             }
-            Session::exchange(&mut self.sessions)?;
+            exchange(&mut Vec::from_iter(self.sessions.iter_mut().map(|own| own.socket())), TIMEOUT)?;
             now = Instant::now();
             let before = measurement.operations;
             for index in 0..self.sessions.len() {
@@ -158,44 +164,35 @@ impl Load {
         Ok(measurement)
     }
 
-    /// Counts the completed commands of a session. Repeats those that met a unit attention, as a host does.
+    /// Counts the completed commands of a session. Repeats those that a host would repeat.
     fn complete(
         &mut self,
         index: usize,
         now: Instant,
         measurement: &mut Measurement,
     ) -> Result<(), LoadError> {
-        while let Some(event) = self.sessions[index].connection.poll_event() {
-            let Event::Completed { tag, outcome } = event else { continue };
+        while let Some(Ended { tag, failure, is_transient }) = self.sessions[index].poll_ended() {
             let queue = &mut self.queues[index];
-            let pending = queue.by_tag.get_mut(tag.0 as usize).and_then(Option::take);
+            let pending = queue.by_tag.get_mut(tag).and_then(Option::take);
             let pending = pending.ok_or(InitiatorError::Protocol("a status for an unknown task"))?;
             queue.depth -= 1;
-            if outcome.is_good() {
-                measurement.record(pending.access.bytes, now - pending.started);
-            } else if is_unit_attention(&outcome) && pending.retries < MAX_RETRIES {
-                measurement.retries += 1;
-                self.submit(index, Pending { retries: pending.retries + 1, ..pending });
-            } else {
-                return Err(failure(&outcome));
+            match failure {
+                None => measurement.record(pending.access.bytes, now - pending.started),
+                Some(_) if is_transient && pending.retries < MAX_RETRIES => {
+                    measurement.retries += 1;
+                    self.submit(index, Pending { retries: pending.retries + 1, ..pending });
+                }
+                Some(failure) => return Err(failure),
             }
         }
         Ok(())
     }
 
-    /// Queues a READ(16) or WRITE(16).
     fn submit(&mut self, index: usize, pending: Pending) {
         let Access { offset, bytes, writes } = pending.access;
-        let mut cdb = [0; 16];
-        cdb[0] = if writes { 0x8a } else { 0x88 };
-        cdb[2..10].copy_from_slice(&(offset / u64::from(self.sector_bytes)).to_be_bytes());
-        cdb[10..14].copy_from_slice(&(bytes / self.sector_bytes).to_be_bytes());
-        let command = Command { keeps_data: false, ..Command::new(&cdb).to_lun(self.lun) };
-        let command = match writes {
-            true => command.with_data_out(self.contents.next_block().split_to(bytes as usize)),
-            false => command.with_data_in(bytes),
-        };
-        let tag = self.sessions[index].connection.submit(command).0 as usize;
+        let sectors = (offset / u64::from(self.sector_bytes), bytes / self.sector_bytes);
+        let data = writes.then(|| self.contents.next_block().split_to(bytes as usize));
+        let tag = self.sessions[index].submit(sectors, bytes, data);
         let queue = &mut self.queues[index];
         if queue.by_tag.len() <= tag {
             queue.by_tag.resize(tag + 1, None);

@@ -1,10 +1,12 @@
-//! A load generator for iSCSI targets, shared by `gemel bench` and the benchmark suite.
+//! A load generator for iSCSI and NVMe/TCP, shared by `gemel bench` and the benchmark suite.
 //!
 //! A [`Load`] keeps the queues of its sessions full from the calling thread, which it blocks. It batches sends and
 //! receives, so that it is rarely the bottleneck. It accesses only the range that it was given, and never writes if
 //! [`Workload::write_percent`] is zero. It does not verify the data that it reads.
 
 mod generator;
+mod iscsi;
+mod nvme;
 mod session;
 mod workload;
 
@@ -14,7 +16,9 @@ use std::time::Duration;
 
 pub use gemel_base::histogram::Histogram;
 pub use gemel_iscsi::initiator::{ChapSecret, InitiatorError};
+pub use gemel_nvme::status::Status;
 pub use generator::Load;
+pub use nvme::Controller;
 pub use workload::{Access, Accesses, Contents, Workload};
 
 /// Where a logical unit is, and how to log in to it.
@@ -22,13 +26,13 @@ pub use workload::{Access, Accesses, Contents, Workload};
 pub struct Endpoint {
     /// The portal.
     pub address: SocketAddr,
-    /// TargetName.
+    /// TargetName, or the name of an NVMe subsystem, which chooses that protocol.
     pub target_name: String,
-    /// The logical unit.
+    /// The logical unit. Its namespace has the next number.
     pub lun: u8,
     /// InitiatorName.
     pub initiator_name: String,
-    /// The initiator's secret, if the target requires CHAP.
+    /// The initiator's secret or key, if the target requires one.
     pub chap: Option<ChapSecret>,
 }
 
@@ -115,6 +119,9 @@ pub enum LoadError {
         /// The sense key, the additional sense code and its qualifier.
         sense: Option<(u8, u8, u8)>,
     },
+    /// An NVMe command failed.
+    #[error("a command failed with NVMe status {:#05x}", .0.0 & 0x7ff)]
+    Status(Status),
     /// The workload is empty, or does not fit the logical unit.
     #[error("invalid workload: {0}")]
     Workload(&'static str),

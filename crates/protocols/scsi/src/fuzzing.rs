@@ -21,7 +21,7 @@ use super::reservation::{PersistedReservations, Volatile};
 use super::space::{PoolSpace, Space};
 use super::target;
 use super::task_set::TaskAttribute;
-use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
+use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime, RuntimeHandle};
 use gemel_store_api::space::{Headroom, SpaceLimits};
 use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 
@@ -85,32 +85,39 @@ struct World {
     nexus: NexusId,
 }
 
+/// A logical unit that is served through portal group 1.
+#[doc(hidden)]
+pub fn unit_on<D: BlockDevice + 'static>(device: D, runtime: RuntimeHandle) -> Rc<LogicalUnit<D>> {
+    let identity = Identity {
+        volume: "fuzz".into(),
+        uuid: [1; 16],
+        target_name: "iqn.2026-11.io.gemel:fuzz:fuzz".into(),
+        target_ports: vec![PORT],
+        revision: *b"0000",
+        physical_block_bytes: 4096,
+        non_rotating: true,
+    };
+    // One node of a pair, so that SET TARGET PORT GROUPS is supported.
+    let services = Services {
+        runtime,
+        reservations: Rc::new(Volatile),
+        copies: Rc::new(NoOtherUnits),
+        space: Rc::new(EmptyPool),
+        access: Rc::new(AlwaysServing),
+        chunks: ChunkSemaphore::default(),
+    };
+    LogicalUnit::new(identity, device, services, &PersistedReservations::default())
+        .expect("the default is valid")
+}
+
+const PORT: TargetPort = TargetPort { relative_id: 1, portal_group: 1 };
+
 impl World {
     fn new() -> Self {
         let runtime = Rc::new(Background::default());
-        let port = TargetPort { relative_id: 1, portal_group: 1 };
-        let identity = Identity {
-            volume: "fuzz".into(),
-            uuid: [1; 16],
-            target_name: "iqn.2026-11.io.gemel:fuzz:fuzz".into(),
-            target_ports: vec![port],
-            revision: *b"0000",
-            physical_block_bytes: 4096,
-            non_rotating: true,
-        };
-        // One node of a pair, so that SET TARGET PORT GROUPS is supported.
-        let services = Services {
-            runtime: runtime.clone(),
-            reservations: Rc::new(Volatile),
-            copies: Rc::new(NoOtherUnits),
-            space: Rc::new(EmptyPool),
-            access: Rc::new(AlwaysServing),
-            chunks: ChunkSemaphore::default(),
-        };
-        let unit = LogicalUnit::new(identity, NullDevice, services, &PersistedReservations::default())
-            .expect("the default is valid");
+        let unit = unit_on(NullDevice, runtime.clone());
         let initiator = InitiatorPort { name: "iqn.2026-11.io.gemel:fuzz".into(), isid: [0; 6] };
-        let nexus = unit.attach(Nexus { initiator, target_port: port });
+        let nexus = unit.attach(Nexus { initiator, target_port: PORT });
         let world = Self { unit, runtime, nexus };
         world.execute(&[0; 6], &[]); // takes the unit attention
         world
@@ -131,19 +138,25 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        // A background task holds its unit, which holds the runtime.
-        drop(self.runtime.tasks.take());
+        self.runtime.clear();
     }
 }
 
 /// Runs background tasks alongside the command that waits for them. Time does not advance.
 #[derive(Default)]
-struct Background {
+#[doc(hidden)]
+pub struct Background {
     tasks: RefCell<Vec<LocalBoxFuture<'static, ()>>>,
 }
 
 impl Background {
-    fn poll(&self) {
+    /// Drops the tasks. Each holds its unit, which holds this runtime.
+    pub fn clear(&self) {
+        drop(self.tasks.take());
+    }
+
+    /// Polls each task once.
+    pub fn poll(&self) {
         let mut tasks = self.tasks.take();
         tasks.retain_mut(|task| task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         self.tasks.borrow_mut().extend(tasks);
@@ -194,7 +207,8 @@ impl AccessAuthority for AlwaysServing {
 }
 
 /// A small device that discards writes and reads as zeros.
-struct NullDevice;
+#[doc(hidden)]
+pub struct NullDevice;
 
 impl BlockDevice for NullDevice {
     fn geometry(&self) -> DeviceGeometry {

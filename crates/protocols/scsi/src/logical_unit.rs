@@ -300,7 +300,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// The size of the unit: the device's, or the latest known.
-    pub(super) fn geometry(&self) -> DeviceGeometry {
+    #[doc(hidden)]
+    pub fn geometry(&self) -> DeviceGeometry {
         self.device.borrow().as_ref().map_or(self.geometry.get(), |device| device.geometry())
     }
 

@@ -96,6 +96,11 @@ impl<D: BlockDevice + 'static> Session<D> {
         session
     }
 
+    /// Its LUNs.
+    pub fn inventory(&self) -> &dyn Inventory<D> {
+        &*self.inventory
+    }
+
     /// Admits a command when it arrives. `tag` identifies it within the session.
     ///
     /// # Errors
@@ -247,6 +252,12 @@ impl<D: BlockDevice + 'static> Admitted<D> {
     #[must_use]
     pub fn volume(&self) -> VolumeId {
         self.path.volume
+    }
+
+    /// The size of its logical blocks.
+    #[must_use]
+    pub fn block_bytes(&self) -> u32 {
+        self.path.unit.block_bytes()
     }
 
     /// See [`LogicalUnit::execute`]. A command whose LUN is removed meanwhile fails, so that the host need not wait for its

@@ -78,6 +78,12 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
+    /// The space that its volume uses.
+    #[doc(hidden)]
+    pub fn used_bytes(&self) -> u64 {
+        self.services().space.space().volume_used_bytes
+    }
+
     /// The threshold count for the mode page.
     pub(super) fn threshold_count(&self) -> u32 {
         let space = self.services().space.space();

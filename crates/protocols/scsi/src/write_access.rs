@@ -31,8 +31,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
-    /// Whether the initiator with this name may only read.
-    pub(super) fn is_read_only_for(&self, initiator: &str) -> bool {
+    /// Whether the initiator with this name may only read. An NVMe host's identifier may follow the name, after a space.
+    #[doc(hidden)]
+    pub fn is_read_only_for(&self, initiator: &str) -> bool {
+        let initiator = initiator.split_once(' ').map_or(initiator, |(name, _)| name);
         let rules = self.write_access.borrow();
         rules.get(initiator).or_else(|| rules.get("*")).is_some_and(|may_write| !may_write)
     }

@@ -73,7 +73,7 @@ fn update<const N: usize>(target: &mut [u8], sources: [&[u8]; N], word: impl Fn(
 #[inline(always)]
 const fn double(word: u64) -> u64 {
     let carries = word & u64::from_ne_bytes([0x80; 8]);
-    ((word ^ carries) << 1) ^ ((carries << 1).wrapping_sub(carries >> 7) & u64::from_ne_bytes([0x1d; 8]))
+    ((word ^ carries) << 1) ^ ((carries - (carries >> 7)) & u64::from_ne_bytes([0x1d; 8]))
 }
 
 fn logarithm(element: u8) -> usize {

@@ -1,6 +1,7 @@
 //! Simulated hosts: initiators with a session on each node. They read and write through the active path, abort commands
 //! that hang, log in again, and use persistent reservations. The first has a session for each volume. The others
-//! have their volumes as LUNs of one target, from which a LUN is sometimes removed for a moment.
+//! have their volumes as LUNs of one target, from which a LUN is sometimes removed for a moment. In some runs, the last
+//! uses NVMe.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,12 +15,13 @@ use super::command::{self, compare_and_write, read, unmap, write};
 use super::oracle::{Kind, Operation, Outcome};
 use super::reservations::{Action, Answer, Entry};
 use super::room::Incarnation;
-use super::transport;
-use super::unit::{Device, target_port};
+use super::unit::{Device, portal_group, target_port};
 use super::{Cluster, VOLUMES, micros};
+use super::{nvme, transport};
 use gemel_base::runtime::Runtime;
 use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
+use gemel_nvme::queue::Controllers;
 use gemel_scsi::command::{Command, Response};
 use gemel_scsi::forward::Management;
 use gemel_scsi::identity::{InitiatorPort, Nexus};
@@ -61,7 +63,8 @@ pub(super) struct Host {
 /// A session of a host with a node.
 struct Session {
     incarnation: Rc<Incarnation>,
-    units: session::Session<Device>,
+    units: Rc<session::Session<Device>>,
+    controller: Option<nvme::Controller>,
     collecting: transport::Collecting,
     luns: Luns,
     /// The commands that the removal of their LUN has ended.
@@ -70,6 +73,8 @@ struct Session {
     is_left: Cell<bool>,
     /// With their LUNs.
     open: RefCell<BTreeMap<u64, (u16, Rc<Operation>)>>,
+    /// The node has noticed that.
+    is_noticed: Cell<bool>,
     /// The node has acknowledged the end of the session.
     is_over: Cell<bool>,
     over: Signal,
@@ -416,18 +421,36 @@ impl Host {
         let (sender, logged_in) = oneshot::channel();
         let (name, index, volume) =
             (format!("iqn.2007-10.test:host-{}", self.index), self.index as u8, self.luns[0]);
-        let at = incarnation.clone();
+        let (at, is_nvme) = (
+            incarnation.clone(),
+            self.cluster.setting.has_nvme && target.is_some() && self.index == HOSTS - 1,
+        );
         incarnation.world.spawn(Box::pin(async move {
-            // Session reinstatement waits until the commands of the old session have ended.
-            if let Some(before) = before {
+            // Session reinstatement waits until the commands of the old session have ended. A controller does that by itself.
+            if let Some(before) = &before {
                 before.leave();
-                before.over.until(|| before.is_over.get()).await;
+                before.over.until(|| before.is_over.get() || is_nvme && before.is_noticed.get()).await;
+            }
+            let mut controller = None;
+            if is_nvme {
+                let known = before.as_ref().and_then(|before| Some(before.controller.as_ref()?.all.clone()));
+                let all = known.unwrap_or_else(|| Controllers::new(at.world.clone(), portal_group(node), 64));
+                let Some(ready) = nvme::Controller::connect(all, Box::new(luns.clone())).await else {
+                    return;
+                };
+                controller = Some(ready);
+                before.iter().for_each(|before| before.acknowledge_end());
             }
             let initiator = InitiatorPort { name, isid: [0x80, 0, 0, volume.0 as u8, 0, index] };
             let nexus = Nexus { initiator, target_port: target_port(node) };
             let _ = sender.send(Rc::new(Session {
                 incarnation: at,
-                units: session::Session::new(nexus, target, Box::new(luns.clone())),
+                units: controller.as_ref().map_or_else(
+                    || Rc::new(session::Session::new(nexus, target, Box::new(luns.clone()))),
+                    nvme::Controller::session,
+                ),
+                controller,
+                is_noticed: Cell::default(),
                 luns,
                 collecting: RefCell::default(),
                 removed: RefCell::default(),
@@ -547,6 +570,11 @@ impl Session {
     async fn execute(&self, lun: u16, operation: &Rc<Operation>, command: Command) -> Option<Response> {
         let oracle = &self.incarnation.cluster.oracle;
         let random = &self.incarnation.cluster.random;
+        if let Some(controller) = &self.controller {
+            let execution =
+                controller.execute((lun, operation.number), command, (&self.incarnation, &self.collecting));
+            return oracle.execute(vec![operation.clone()], execution).await;
+        }
         let attribute = match random.below(60) {
             0 => TaskAttribute::Ordered,
             1 => TaskAttribute::HeadOfQueue,
@@ -574,11 +602,14 @@ impl Session {
             while !operation.has_arrived.get() {
                 self.incarnation.world.sleep(micros(20)).await;
             }
-            let Some(aborted) = self.units.manage(lun_field(lun), Management::AbortTask(operation.number))
-            else {
-                return;
+            let is_aborted = match &self.controller {
+                Some(controller) => controller.abort(operation.number).await,
+                None => match self.units.manage(lun_field(lun), Management::AbortTask(operation.number)) {
+                    Some(aborted) => aborted.await,
+                    None => false,
+                },
             };
-            if !aborted.await {
+            if !is_aborted {
                 return;
             }
             self.incarnation.cluster.acknowledge_end(&operation);
@@ -608,6 +639,13 @@ impl Session {
         }));
     }
 
+    fn acknowledge_end(&self) {
+        self.open
+            .borrow()
+            .values()
+            .for_each(|(_, operation)| self.incarnation.cluster.acknowledge_end(operation));
+    }
+
     /// Abandons the session. The node notices after a delay and ends the session's commands.
     fn leave(self: &Rc<Self>) {
         if self.is_left.replace(true) {
@@ -616,9 +654,15 @@ impl Session {
         let session = self.clone();
         self.incarnation.world.spawn(Box::pin(async move {
             session.incarnation.world.sleep(session.delay()).await;
-            session.units.close().await;
-            let open: Vec<_> = session.open.borrow().values().cloned().collect();
-            open.iter().for_each(|(_, operation)| session.incarnation.cluster.acknowledge_end(operation));
+            match session.controller.as_ref().map(nvme::Controller::close) {
+                Some(closed) => {
+                    session.is_noticed.set(true);
+                    session.over.notify();
+                    closed.await;
+                }
+                None => session.units.close().await,
+            }
+            session.acknowledge_end();
             session.is_over.set(true);
             session.over.notify();
         }));

@@ -30,6 +30,7 @@ mod member;
 mod mutants;
 
 mod network;
+mod nvme;
 mod oracle;
 mod planned;
 mod replication;
@@ -99,6 +100,8 @@ struct RunSettings {
     has_schedules: bool,
     /// All members start on an older release and are upgraded at random times.
     is_upgraded: bool,
+    /// The last host uses NVMe.
+    has_nvme: bool,
     /// The pools compress all volumes.
     compresses: bool,
     /// Pools with a map on disk behave as large ones.
@@ -152,6 +155,7 @@ impl Cluster {
             has_window: !is_orderly && seed.is_multiple_of(3),
             has_schedules: !is_orderly && seed % 16 == 15,
             is_upgraded: !is_orderly && seed % 5 == 3,
+            has_nvme: seed % 7 >= 5,
             compresses: seed & gemel_store_sim::COMPRESSED_SEEDS != 0,
             is_large: seed & gemel_store_sim::LARGE_SEEDS != 0,
             latency: if is_orderly { 60 } else { [30, 100, 100, 500][random.index(4)] },

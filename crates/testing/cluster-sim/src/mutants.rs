@@ -21,6 +21,7 @@ enum Mutant {
     Cluster(cluster::Mutant),
     Volume(volume::Mutant),
     Plan(plan::Mutant),
+    Nvme(gemel_nvme::Mutant),
 }
 
 impl Mutant {
@@ -37,6 +38,7 @@ impl Mutant {
             .chain(cluster)
             .chain(volume)
             .chain(plan::Mutant::ALL.map(Self::Plan))
+            .chain(NVME.map(Self::Nvme))
             .collect()
     }
 
@@ -48,6 +50,7 @@ impl Mutant {
             Self::Cluster(mutant) => format!("cluster {mutant:?}"),
             Self::Volume(mutant) => format!("volume {mutant:?}"),
             Self::Plan(mutant) => format!("planned read {mutant:?}"),
+            Self::Nvme(mutant) => format!("nvme {mutant:?}"),
         }
     }
 
@@ -59,6 +62,7 @@ impl Mutant {
             Self::Cluster(mutant) => cluster::with(mutant, work),
             Self::Volume(mutant) => volume::with(mutant, work),
             Self::Plan(mutant) => plan::with(mutant, work),
+            Self::Nvme(mutant) => gemel_nvme::with(mutant, work),
         }
     }
 
@@ -158,6 +162,10 @@ const MIRROR: [mirror::Mutant; 9] = [
     mirror::Mutant::JoinNotRecorded,
 ];
 
+/// The simulated hosts have no keep-alive timer.
+const NVME: [gemel_nvme::Mutant; 2] =
+    [gemel_nvme::Mutant::SuccessorDoesNotWait, gemel_nvme::Mutant::LostQueueAbortsNothing];
+
 const CLUSTER: [cluster::Mutant; 6] = [
     cluster::Mutant::DeposeAtOnce,
     cluster::Mutant::CertificateKept,
@@ -178,5 +186,16 @@ fn every_mutant_is_found() {
 fn the_mutants_of_planned_reads_are_found_by_scenarios() {
     for mutant in plan::Mutant::ALL.map(Mutant::Plan) {
         assert!(mutant.find(0).is_some(), "{mutant:?}");
+    }
+}
+
+#[test]
+fn the_mutants_of_nvme_controllers_are_found() {
+    for mutant in NVME {
+        let mut seeds = (5..400).step_by(7);
+        assert!(
+            seeds.any(|seed| gemel_nvme::with(mutant, || run(seed)).is_err() && run(seed).is_ok()),
+            "{mutant:?}"
+        );
     }
 }

@@ -5,8 +5,12 @@
 pub mod browser;
 pub mod conformance;
 pub mod initiator;
+#[cfg(target_arch = "x86_64")] // as the virtual machine is
+pub mod linux_host;
 pub mod ports;
 pub mod process;
+pub mod rooms;
+pub mod slow_link;
 pub mod volatile_disks;
 pub mod web;
 pub mod webhook;

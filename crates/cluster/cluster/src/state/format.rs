@@ -39,7 +39,7 @@ pub const REPLICATION_FORMAT: u32 = 19;
 #[doc(hidden)]
 pub const RESERVE_FORMAT: u32 = 20;
 
-/// The first format with named hosts, shared targets, policies, scoped tokens, second factors, deferred deletions and
+/// The first format with named hosts, shared targets, NVMe, policies, scoped tokens, second factors, deferred deletions and
 /// batches. It also proves that every member can open a pool with more than eight levels of clones.
 pub const SITE_FORMAT: u32 = 21;
 
@@ -100,6 +100,7 @@ impl Command {
     pub fn format(&self) -> u32 {
         match self {
             Self::RaiseFormat { format } => *format,
+            _ if self.names_nvme_host() => SITE_FORMAT,
             Self::Hosts(_)
             | Self::Defer(_)
             | Self::Policies(_)

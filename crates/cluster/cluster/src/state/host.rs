@@ -11,9 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{AllowedInitiator, InitiatorChap};
 use super::lun::{LunChoice, SharedTarget};
+use super::nvme::Nvme;
+use super::portals::NodePortal;
 use super::rejection::Category;
 use super::{Command, ControlState, Outcome, Rejection, is_zero};
-use crate::name::{HostGroupName, HostName, InitiatorName, VolumeName};
+use crate::name::{HostGroupName, HostName, InitiatorName, NodeName, VolumeName};
 
 /// The part of the state that describes hosts. Since format 21.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +32,8 @@ pub(super) struct Hosts {
     /// By host or group.
     #[serde(skip_serializing_if = "is_zero", with = "super::shared_records")]
     pub(super) targets: BTreeMap<AllowedInitiator, Arc<SharedTarget>>,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) nvme: Nvme,
 }
 
 /// A change of hosts or LUNs. All are idempotent.
@@ -116,6 +120,20 @@ pub enum HostCommand {
         volume: VolumeName,
         /// The host, which must be the only one that may write. `None` ends the formatting.
         owner: Option<AllowedInitiator>,
+    },
+    /// Chooses the protocol by which hosts use a volume.
+    SetProtocol {
+        /// The volume.
+        volume: VolumeName,
+        /// NVMe/TCP, or else iSCSI.
+        is_nvme: bool,
+    },
+    /// Publishes a node's NVMe/TCP portals.
+    SetNvmePortals {
+        /// The node.
+        node: NodeName,
+        /// All of them.
+        portals: Vec<NodePortal>,
     },
     /// Sets a whole target, from a backup.
     RestoreTarget {
@@ -216,12 +234,19 @@ impl ControlState {
         })
     }
 
-    /// Whether both states have the same hosts, groups and CHAP credentials.
+    /// Whether both states have the same hosts, groups, CHAP credentials and protocols of volumes.
     #[must_use]
     pub fn has_same_hosts(&self, other: &Self) -> bool {
         let (own, theirs) = (&self.hosts, &other.hosts);
-        (&self.host_groups, &self.chap, &own.initiators, &own.groups, &own.chap)
-            == (&other.host_groups, &other.chap, &theirs.initiators, &theirs.groups, &theirs.chap)
+        (&self.host_groups, &self.chap, &own.initiators, &own.groups, &own.chap, &own.nvme.volumes)
+            == (
+                &other.host_groups,
+                &other.chap,
+                &theirs.initiators,
+                &theirs.groups,
+                &theirs.chap,
+                &theirs.nvme.volumes,
+            )
     }
 }
 
@@ -236,13 +261,16 @@ impl ControlState {
                 let kept = keeps_formatting.then(|| next.formatting.clone());
                 next.allow_initiator(&volume, owner.clone(), is_read_only)?;
                 next.formatting.extend(kept.into_iter().flatten());
-                next.map_lun(&volume, owner, lun, force)
+                next.map_lun(&volume, owner, lun, force)?;
+                next.check_namespaces(&volume)
             }
             HostCommand::Release { volume, owner } => next.release_lun(&volume, &owner),
             HostCommand::ReleaseRetired { owner, luns } => next.release_retired(&owner, &luns),
             HostCommand::CheckExclusive { volume, owner } => next.check_exclusive(&volume, &owner),
             HostCommand::CheckReleased { volume, owner } => next.check_released(&volume, &owner),
             HostCommand::SetFormatting { volume, owner } => next.set_formatting(&volume, owner.as_ref()),
+            HostCommand::SetProtocol { volume, is_nvme } => next.set_protocol(&volume, is_nvme),
+            HostCommand::SetNvmePortals { node, portals } => next.set_nvme_portals(node, portals),
             HostCommand::RestoreTarget { owner, target } => next.restore_target(owner, target),
         })
     }
@@ -266,7 +294,7 @@ impl ControlState {
 
     /// The keyword of the invariant that the hosts violate, if any.
     pub(super) fn violated_host_invariant(&self) -> Option<&'static str> {
-        let Hosts { initiators, groups, chap, targets } = &self.hosts;
+        let Hosts { initiators, groups, chap, targets, .. } = &self.hosts;
         let mut seen = BTreeSet::new();
         let is_sound = initiators.values().flatten().all(|initiator| seen.insert(initiator))
             && groups.keys().all(|group| self.host_group(group).is_some())

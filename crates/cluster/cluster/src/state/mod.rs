@@ -27,6 +27,7 @@ pub mod limits;
 pub mod lun;
 mod naming;
 pub mod node;
+pub mod nvme;
 pub mod policy;
 pub mod portals;
 mod reason;

@@ -78,7 +78,8 @@ pub enum GroupVerb {
 pub enum ChapVerb {
     /// Set a CHAP secret, read from a file or standard input.
     ///
-    /// An initiator uses its own secret, else its host's, else its group's.
+    /// An initiator uses its own secret, else its host's, else its group's. For an NVMe host, the secret is a key from
+    /// `nvme gen-dhchap-key`.
     Set {
         /// iSCSI name of the initiator, 'host:NAME' or 'group:NAME'.
         #[arg(value_name = "IQN")]
@@ -89,11 +90,11 @@ pub enum ChapVerb {
         /// File whose first line is the secret, 12 to 255 bytes (default: standard input).
         #[arg(long, value_name = "FILE")]
         secret_file: Option<PathBuf>,
-        /// User name with which the target authenticates to the initiator (mutual CHAP).
+        /// User name with which the target authenticates to the initiator (mutual CHAP; default: gemel).
         #[arg(long, requires = "mutual_secret_file")]
         mutual_user: Option<String>,
         /// File whose first line is the target's secret for mutual CHAP; it must differ from the initiator's.
-        #[arg(long, value_name = "FILE", requires = "mutual_user")]
+        #[arg(long, value_name = "FILE")]
         mutual_secret_file: Option<PathBuf>,
     },
     /// Remove CHAP secrets.

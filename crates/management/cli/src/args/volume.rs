@@ -120,7 +120,7 @@ pub enum VolumeVerb {
         #[arg(long)]
         shrink: bool,
     },
-    /// Set a volume's description, labels, limits, quota, tier policy and compression.
+    /// Set a volume's description, labels, limits, quota, tier policy, compression and protocol.
     #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
     Set {
         #[arg(value_name = "NAME", required = true, help = HELP)]
@@ -143,6 +143,9 @@ pub enum VolumeVerb {
         /// Whether cold data is compressed. Overwriting compressed data needs new space in the pool.
         #[arg(long, group = "what", ignore_case = true, value_parser = ["on", "off"])]
         compress: Option<String>,
+        /// How hosts use it. Those of the other protocol lose the volume at once.
+        #[arg(long, group = "what", ignore_case = true, value_parser = ["iscsi", "nvme"])]
+        protocol: Option<String>,
         /// A description, on one line; '' removes it.
         #[arg(long, group = "what", value_name = "TEXT")]
         description: Option<String>,

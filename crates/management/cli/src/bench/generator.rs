@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use crate::error::CliError;
 use crate::image::progress::Progress;
 use crate::test_host::POLL_INTERVAL;
-use gemel_load::{Endpoint, Load, LoadError, Measurement, WHOLE_VOLUME, Workload};
+use gemel_load::{Endpoint, Load, LoadError, Measurement, Status, WHOLE_VOLUME, Workload};
 
 /// The result of one load.
 pub struct Run {
@@ -80,7 +80,8 @@ async fn with_load<T: Send + 'static>(
         LoadError::Connection(_) => CliError::Unreachable(format!(
             "{error}; this machine must be able to reach {portal}, or use --portal to choose another portal"
         )),
-        LoadError::Command { status: RESERVATION_CONFLICT, .. } => CliError::Refused(
+        LoadError::Command { status: RESERVATION_CONFLICT, .. }
+        | LoadError::Status(Status::RESERVATION_CONFLICT) => CliError::Refused(
             "a host has reserved the volume for exclusive access; measure a clone or a temporary volume"
                 .to_owned(),
         ),

@@ -1,4 +1,4 @@
-//! `gemel bench`: runs a set of loads on a volume over iSCSI, and reports what limits each.
+//! `gemel bench`: runs a set of loads on a volume, and reports what limits each.
 //!
 //! It writes only to a volume that it has created. It logs in under a name of its own, and removes that name's access
 //! and secret, and its volume, at the end, even after a failure or an interruption.
@@ -24,11 +24,13 @@ use self::report::CaseResult;
 pub use self::report::Report;
 use super::args::size;
 use super::error::CliError;
-use super::{client, portals, test_host};
+use super::test_host::{self, Protocol};
+use super::{client, portals};
 use gemel_load::{ChapSecret, Endpoint};
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
-    GetPerformanceRequest, GetStatusRequest, Health, Performance, Status, Volume, VolumeState,
+    GetPerformanceRequest, GetStatusRequest, GetVolumeRequest, Health, Performance, Status, Volume,
+    VolumeState,
 };
 use gemel_service::terminal;
 
@@ -36,7 +38,7 @@ use gemel_service::terminal;
 #[derive(Debug, Args)]
 pub struct BenchArguments {
     /// Existing volume to read (default: a temporary volume, which is also written).
-    #[arg(conflicts_with_all = ["size", "local", "primary"])]
+    #[arg(conflicts_with_all = ["size", "local", "primary", "protocol"])]
     volume: Option<String>,
     /// Size of the temporary volume; at most half of the pool's free space.
     #[arg(long, default_value = "1G", value_parser = size)]
@@ -50,7 +52,10 @@ pub struct BenchArguments {
     /// Duration of each case, in seconds.
     #[arg(long, default_value = "10", value_parser = seconds)]
     seconds: Duration,
-    /// iSCSI portal, as ADDRESS:PORT (default: a portal of the node that serves the volume).
+    /// Protocol of the temporary volume.
+    #[arg(long, value_enum, ignore_case = true, default_value_t)]
+    protocol: Protocol,
+    /// Portal, as ADDRESS:PORT (default: a portal of the node that serves the volume).
     #[arg(long, value_name = "PORTAL")]
     portal: Option<SocketAddr>,
 }
@@ -62,7 +67,8 @@ struct Bench<'a> {
     identity: Option<&'a Path>,
     client: ManagementClient<Channel>,
     volume: String,
-    /// The load generator's name and CHAP secret.
+    protocol: Protocol,
+    /// The load generator's name and secret.
     initiator: ChapSecret,
 }
 
@@ -72,10 +78,19 @@ pub async fn run(
     endpoints: &[String],
     identity: Option<&Path>,
 ) -> Result<Report, CliError> {
-    let (temporary, initiator) = test_host::names("bench")?;
+    let mut client = client::connect(endpoints, identity).await?;
+    let protocol = match arguments.volume.clone() {
+        Some(name)
+            if client.get_volume(GetVolumeRequest { name: name.clone() }).await?.get_ref().protocol
+                == "nvme" =>
+        {
+            Protocol::Nvme
+        }
+        _ => arguments.protocol,
+    };
+    let (temporary, initiator) = test_host::names("bench", protocol)?;
     let volume = arguments.volume.clone().unwrap_or(temporary);
-    let client = client::connect(endpoints, identity).await?;
-    let mut bench = Bench { arguments, endpoints, identity, client, volume, initiator };
+    let mut bench = Bench { arguments, endpoints, identity, client, volume, protocol, initiator };
     let status = bench.client.get_status(GetStatusRequest {}).await?.into_inner();
     bench.check(&status).await?;
     let measured = tokio::select! {
@@ -96,11 +111,11 @@ impl Bench<'_> {
     }
 
     async fn measure(&mut self, status: &Status) -> Result<Report, CliError> {
-        let volume = self.prepare(status).await?;
+        let (volume, target) = self.prepare(status).await?;
         let endpoint = Endpoint {
             initiator_name: self.initiator.name.clone(),
             chap: Some(self.initiator.clone()),
-            ..Endpoint::new(self.portal(status, &volume).await?, &volume.target)
+            ..Endpoint::new(self.portal(status, &volume).await?, &target)
         };
         generator::wait_for_access(&endpoint).await?;
         if self.is_temporary() {
@@ -145,7 +160,7 @@ impl Bench<'_> {
         }
         let primary: Vec<_> =
             status.nodes.iter().filter(|node| node.name == volume.primary).cloned().collect();
-        let found = portals::find(&primary, self.endpoints, self.identity).await?.pop();
+        let found = portals::find(&primary, self.protocol, self.endpoints, self.identity).await?.pop();
         found.ok_or_else(|| {
             CliError::Usage(format!("no portal of node {} is known: use --portal", volume.primary))
         })

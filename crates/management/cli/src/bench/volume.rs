@@ -6,8 +6,8 @@ use super::Bench;
 use crate::error::CliError;
 use crate::test_host::{self, POLL_INTERVAL, interruption, retry_request};
 use gemel_rpc::management::{
-    ClearChapRequest, CreateVolumeRequest, DeleteVolumeRequest, DenyAccessRequest, GetVolumeRequest,
-    NodeState, Pool, ReadVolumeRequest, Status, Volume, VolumeState,
+    CreateVolumeRequest, DeleteVolumeRequest, DenyAccessRequest, GetVolumeRequest, NodeState, Pool,
+    ReadVolumeRequest, Status, Volume, VolumeState,
 };
 use gemel_rpc::size::show as size;
 
@@ -27,8 +27,8 @@ impl Bench<'_> {
         reason.map_or(Ok(()), |reason| Err(CliError::Refused(reason)))
     }
 
-    /// Creates the volume if it is temporary, and gives the load generator access to it.
-    pub(super) async fn prepare(&mut self, status: &Status) -> Result<Volume, CliError> {
+    /// Creates the volume if it is temporary, and gives the load generator access to it. Returns it with its target.
+    pub(super) async fn prepare(&mut self, status: &Status) -> Result<(Volume, String), CliError> {
         if self.is_temporary() {
             let (size_bytes, local) = (self.arguments.size, self.arguments.local);
             let (name, primary) = (self.volume.clone(), self.arguments.primary.clone().unwrap_or_default());
@@ -40,8 +40,8 @@ impl Bench<'_> {
             pools.try_for_each(|pool| check_space(pool, size_bytes))?;
             self.wait_until_ready().await?;
         }
-        test_host::allow(&mut self.client, &self.initiator, &self.volume).await?;
-        self.volume().await
+        let target = test_host::allow(&mut self.client, &self.initiator, &self.volume).await?;
+        Ok((self.volume().await?, target))
     }
 
     pub(super) async fn volume(&mut self) -> Result<Volume, CliError> {
@@ -87,14 +87,15 @@ impl Bench<'_> {
             () = interruption() => Err(CliError::Refused("interrupted".to_owned())),
         };
         removed.map_err(|error| {
-            let (volume, initiator) = (&self.volume, &self.initiator.name);
+            let (volume, initiator) = (&self.volume, test_host::entry(&self.initiator));
             let first = if self.is_temporary() {
                 format!("run: gemel volume delete {volume} --force")
             } else {
                 format!("run: gemel access deny {volume} {initiator}")
             };
             CliError::Refused(format!(
-                "the benchmark could not clean up ({error}); {first}; gemel access chap clear {initiator}"
+                "the benchmark could not clean up ({error}); {first}; {}",
+                test_host::removal(&self.initiator)
             ))
         })
     }
@@ -115,17 +116,14 @@ impl Bench<'_> {
             } else {
                 let request = DenyAccessRequest {
                     volume: volume.clone(),
-                    initiator: initiator.name.clone(),
+                    initiator: test_host::entry(initiator),
                     ..Default::default()
                 };
                 client.deny_access(request).await.map(drop)
             }
         })
         .await?;
-        retry_request(endpoints, *identity, TIMEOUT, async |mut client| {
-            client.clear_chap(ClearChapRequest { initiator: initiator.name.clone() }).await.map(drop)
-        })
-        .await
+        test_host::remove(endpoints, *identity, TIMEOUT, initiator).await
     }
 }
 

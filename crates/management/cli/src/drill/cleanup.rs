@@ -7,9 +7,7 @@ use super::{Drill, RECOVERY_TIMEOUT, shell};
 use crate::error::CliError;
 use crate::test_host::{self, interruption};
 use gemel_rpc::management::management_client::ManagementClient;
-use gemel_rpc::management::{
-    ClearChapRequest, CreateVolumeRequest, DeleteVolumeRequest, SetMaintenanceRequest,
-};
+use gemel_rpc::management::{CreateVolumeRequest, DeleteVolumeRequest, SetMaintenanceRequest};
 use gemel_service::terminal;
 
 /// A node that the drill has taken out of service.
@@ -27,9 +25,8 @@ impl Drill<'_> {
         let name = self.volume.clone();
         let request =
             CreateVolumeRequest { name, size_bytes: VOLUME_BYTES, ..CreateVolumeRequest::default() };
-        let made = client.create_volume(request).await?.into_inner();
-        test_host::allow(&mut client, &self.initiator, &self.volume).await?;
-        Ok(made.target)
+        client.create_volume(request).await?;
+        test_host::allow(&mut client, &self.initiator, &self.volume).await
     }
 
     /// Undoes the drill's changes. If this fails or is interrupted, the error says what is left to clean up.
@@ -40,10 +37,10 @@ impl Drill<'_> {
             () = interruption() => Err(CliError::Refused("interrupted".to_owned())),
         };
         removed.map_err(|error| {
-            let (volume, initiator) = (&self.volume, &self.initiator.name);
+            let (volume, removal) = (&self.volume, test_host::removal(&self.initiator));
             CliError::Refused(format!(
                 "the drill could not clean up completely ({error}). Check with `gemel status` that both nodes are in \
-                 service, then run: gemel volume delete {volume} --force; gemel access chap clear {initiator}"
+                 service, then run: gemel volume delete {volume} --force; {removal}"
             ))
         })
     }
@@ -70,8 +67,7 @@ impl Drill<'_> {
             ..Default::default()
         };
         self.retry_request(async |mut client| client.delete_volume(request()).await.map(drop)).await?;
-        let request = || ClearChapRequest { initiator: self.initiator.name.clone() };
-        self.retry_request(async |mut client| client.clear_chap(request()).await.map(drop)).await
+        test_host::remove(self.endpoints, self.identity, RECOVERY_TIMEOUT, &self.initiator).await
     }
 
     /// Retries a request until a node carries it out. `NotFound` counts as success.

@@ -16,6 +16,7 @@ use gemel_iscsi::initiator::{
     ChapSecret, Command, Connection, Event, Login, LoginProgress, LoginSettings, Outcome,
 };
 use gemel_iscsi::pdu::Isid;
+use gemel_load::{Controller, Endpoint, LoadError};
 
 /// The test host's statistics.
 #[derive(Clone, Debug, Default)]
@@ -74,7 +75,13 @@ impl Drop for Host {
     }
 }
 
-struct Path {
+enum Path {
+    Iscsi(Box<Session>),
+    /// It blocks, which is harmless on the host's own thread.
+    Nvme(Box<Controller>),
+}
+
+struct Session {
     stream: TcpStream,
     connection: Connection,
 }
@@ -107,9 +114,7 @@ impl Workload {
             // Visits every block, in a scattered order.
             let block = turn.wrapping_mul(0x9e37_79b9_7f4a_7c15) % BLOCKS;
             let began = Instant::now();
-            let data = contents(turn, block);
-            let write = || Command::new(&cdb(WRITE_16, block)).with_data_out(data.clone());
-            if self.execute(write, ends).await.is_none() {
+            if self.execute(block, Some(contents(turn, block)), ends).await.is_none() {
                 return;
             }
             self.stamps.insert(block, turn);
@@ -120,10 +125,9 @@ impl Workload {
             ) else {
                 continue;
             };
-            let read = || Command::new(&cdb(READ_16, block)).with_data_in(BLOCK_BYTES);
-            let Some(outcome) = self.execute(read, ends).await else { return };
+            let Some(data) = self.execute(block, None, ends).await else { return };
             self.note(began);
-            if outcome.data != contents(stamp, block) {
+            if data != contents(stamp, block) {
                 self.lock().wrong += 1;
             }
         }
@@ -139,14 +143,12 @@ impl Workload {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Executes a command, alternating between the paths until it succeeds or the drill ends.
-    async fn execute(&mut self, command: impl Fn() -> Command, ends: &AtomicBool) -> Option<Outcome> {
+    /// Writes `data` to a block, or else reads it. Alternates between the paths until that succeeds or the drill ends.
+    async fn execute(&mut self, block: u64, data: Option<Bytes>, ends: &AtomicBool) -> Option<Bytes> {
         while !ends.load(Ordering::Relaxed) {
-            let tried = tokio::time::timeout(COMMAND_LIMIT, self.attempt(command())).await;
-            match tried {
-                Ok(Ok(outcome)) if outcome.is_good() => return Some(outcome),
-                // A unit attention or NOT READY: the path is up, but cannot serve the command now.
-                Ok(Ok(_)) => {}
+            match tokio::time::timeout(COMMAND_LIMIT, self.attempt(block, data.clone())).await {
+                Ok(Ok(Some(read))) => return Some(read),
+                Ok(Ok(None)) => {}
                 Ok(Err(error)) => self.lose_path(&error.to_string()),
                 Err(_) => self.lose_path("timed out"),
             }
@@ -161,23 +163,50 @@ impl Workload {
         self.lock().trouble = format!("{}: {reason}", self.portals[self.active]);
     }
 
-    async fn attempt(&mut self, command: Command) -> Result<Outcome, io::Error> {
-        if self.paths[self.active].is_none() {
-            let mut settings = LoginSettings::normal(&self.initiator.name, &self.target);
-            settings.chap = Some(self.initiator.clone());
-            settings.isid = Isid([0x80, 0, 0, 0, 1, self.active as u8]);
-            let opened =
-                tokio::time::timeout(LOGIN_LIMIT, Path::open(self.portals[self.active], settings)).await;
-            self.paths[self.active] = Some(opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??);
+    /// `None` means that the path is up, but cannot serve the command now.
+    async fn attempt(&mut self, block: u64, data: Option<Bytes>) -> Result<Option<Bytes>, io::Error> {
+        let path = match self.paths[self.active].take() {
+            Some(path) => path,
+            None => self.open().await?,
+        };
+        match self.paths[self.active].insert(path) {
+            Path::Iscsi(session) => {
+                let command = match data {
+                    Some(data) => Command::new(&cdb(WRITE_16, block)).with_data_out(data),
+                    None => Command::new(&cdb(READ_16, block)).with_data_in(BLOCK_BYTES),
+                };
+                Ok(Some(session.execute(command).await?)
+                    .filter(Outcome::is_good)
+                    .map(|outcome| outcome.data.into()))
+            }
+            Path::Nvme(controller) => {
+                match controller.transfer((block * SECTORS, SECTORS as u32), BLOCK_BYTES, data) {
+                    Err(LoadError::Status(_)) => Ok(None),
+                    other => other.map(Some).map_err(io::Error::other),
+                }
+            }
         }
-        match &mut self.paths[self.active] {
-            Some(path) => path.execute(command).await,
-            None => Err(io::ErrorKind::NotConnected.into()),
+    }
+
+    async fn open(&self) -> Result<Path, io::Error> {
+        let (portal, name, chap) =
+            (self.portals[self.active], &self.initiator.name, Some(self.initiator.clone()));
+        if gemel_base::nqn::is_nqn(name) {
+            let endpoint =
+                Endpoint { initiator_name: name.clone(), chap, ..Endpoint::new(portal, &self.target) };
+            return Controller::open(&endpoint, NVME_LIMIT)
+                .map(Box::new)
+                .map(Path::Nvme)
+                .map_err(io::Error::other);
         }
+        let isid = Isid([0x80, 0, 0, 0, 1, self.active as u8]);
+        let settings = LoginSettings { chap, isid, ..LoginSettings::normal(name, &self.target) };
+        let opened = tokio::time::timeout(LOGIN_LIMIT, Session::open(portal, settings)).await;
+        opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?.map(Box::new).map(Path::Iscsi)
     }
 }
 
-impl Path {
+impl Session {
     async fn open(portal: SocketAddr, settings: LoginSettings) -> Result<Self, io::Error> {
         let mut stream = TcpStream::connect(portal).await?;
         stream.set_nodelay(true)?;
@@ -244,5 +273,7 @@ const SECTORS: u64 = 8;
 const BLOCKS: u64 = 2048;
 /// The command timeout before the other path is tried, as in the open-iscsi settings that the guide recommends.
 const COMMAND_LIMIT: Duration = Duration::from_secs(5);
+/// The longest that a host with the recommended keep-alive timeout waits for a node that is silent.
+const NVME_LIMIT: Duration = Duration::from_secs(3);
 const LOGIN_LIMIT: Duration = Duration::from_secs(2);
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(20);

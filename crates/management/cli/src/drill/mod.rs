@@ -20,7 +20,7 @@ use self::cleanup::OutOfService;
 use self::host::Host;
 use self::report::{Report, Step};
 use super::error::CliError;
-use super::test_host::{self, POLL_INTERVAL};
+use super::test_host::{self, POLL_INTERVAL, Protocol};
 use super::{client, portals};
 use gemel_iscsi::initiator::ChapSecret;
 use gemel_rpc::management::management_client::ManagementClient;
@@ -33,7 +33,10 @@ use gemel_service::terminal;
 /// `gemel drill`
 #[derive(Debug, Args)]
 pub struct DrillArguments {
-    /// iSCSI portal of a node, as ADDRESS:PORT; repeat for each node (default: the portals that the nodes report, or
+    /// Protocol of the test host.
+    #[arg(long, value_enum, ignore_case = true, default_value_t)]
+    protocol: Protocol,
+    /// Portal of a node, as ADDRESS:PORT; repeat for each node (default: the portals that the nodes report, or
     /// the addresses in --cluster).
     #[arg(long, value_name = "PORTAL")]
     portal: Vec<SocketAddr>,
@@ -81,7 +84,7 @@ pub async fn run(
     endpoints: &[String],
     identity: Option<&std::path::Path>,
 ) -> Result<(Report, bool), CliError> {
-    let (volume, initiator) = test_host::names("drill")?;
+    let (volume, initiator) = test_host::names("drill", arguments.protocol)?;
     let (nodes, acts, out_of_service) = (Vec::new(), Vec::new(), None);
     let mut drill = Drill { arguments, endpoints, identity, volume, initiator, nodes, acts, out_of_service };
     let status = drill.client().await?.get_status(GetStatusRequest {}).await?.into_inner();
@@ -95,7 +98,7 @@ pub async fn run(
         )?;
     }
     let portals = match &arguments.portal[..] {
-        [] => portals::find(&status.nodes, endpoints, identity).await?,
+        [] => portals::find(&status.nodes, arguments.protocol, endpoints, identity).await?,
         named => named.to_vec(),
     };
     let drilled = tokio::select! {
@@ -287,7 +290,7 @@ async fn progress(host: &Host) -> Result<(), CliError> {
         if began.elapsed() > limit {
             return Err(CliError::Refused(format!(
                 "the test host cannot access its volume ({}). It runs on this machine, which must be able to reach the \
-                 iSCSI port of both nodes; use --portal to choose other portals",
+                 portals of both nodes; use --portal to choose other portals",
                 seen.trouble
             )));
         }

@@ -438,7 +438,7 @@ fn check_supported(
     has_other_new_fields: bool,
 ) -> Result<(), Status> {
     service.control.volumes.requested_tier(&settings.tier).map_err(status)?;
-    if settings.compress.is_some() {
+    if settings.compress.is_some() || !settings.protocol.is_empty() {
         service.control.core.check_format(gemel_cluster::state::format::SITE_FORMAT).map_err(status)?;
     }
     let numbers = [
@@ -463,6 +463,7 @@ pub(super) fn settings(m: &messages::SetVolumeRequest) -> String {
         ("reserve", m.reserved_bytes.map(size)),
         ("tier", Some(m.tier.clone()).filter(|tier| !tier.is_empty())),
         ("compress", m.compress.map(|is_on| if is_on { "on" } else { "off" }.to_owned())),
+        ("protocol", Some(m.protocol.clone()).filter(|protocol| !protocol.is_empty())),
         ("size", m.size_bytes.map(size)),
         ("home", m.home.clone()),
         ("window", m.retention_seconds.map(|seconds| format!("{seconds}s"))),

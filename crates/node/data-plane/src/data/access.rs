@@ -4,12 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
 
+use gemel_base::nqn::is_nqn;
 use gemel_base::units::{Version, VolumeId};
 use gemel_node::engine::{AccessRules, ChapRule};
 use gemel_node::volume_access::VolumeAccess;
 use gemel_scsi::write_access::WriteAccess;
 
-/// Matches every initiator in an access list.
+/// Matches every iSCSI initiator in an access list.
 pub const EVERYONE: &str = "*";
 
 /// The current rules, indexed for logins.
@@ -24,7 +25,7 @@ pub struct Access {
     targets: RefCell<BTreeMap<String, Rc<SharedTarget>>>,
 }
 
-/// The target of a host or group, as this node presents it.
+/// The target or the subsystem of a host or group, as this node presents it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SharedTarget {
     /// The initiators that may log in.
@@ -102,7 +103,7 @@ impl Access {
     pub fn may_use(&self, initiator: &str, volume: VolumeId) -> bool {
         let allowed = self.allowed.borrow();
         let names = allowed.get(&volume);
-        names.is_some_and(|names| names.contains(initiator) || names.contains(EVERYONE))
+        names.is_some_and(|names| names.contains(initiator) || names.contains(EVERYONE) && !is_nqn(initiator))
     }
 
     /// Who may write to a volume; empty if all of its initiators may.

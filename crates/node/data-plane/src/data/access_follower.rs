@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::access::{Access, SharedTarget};
+use gemel_base::nqn::is_nqn;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -83,8 +84,11 @@ impl AccessFollower {
     fn follow_targets(&self, before: Option<&ControlState>, state: &ControlState, change: &mut AccessChange) {
         let mut former = self.access.targets().take();
         let mut targets = BTreeMap::new();
-        for (owner, stored) in state.shared_targets() {
-            let Some(name) = state.shared_target_name(owner) else { continue };
+        for ((owner, stored), is_nvme) in
+            state.shared_targets().flat_map(|shared| [(shared, false), (shared, true)])
+        {
+            let name = if is_nvme { state.subsystem_name(owner) } else { state.shared_target_name(owner) };
+            let Some(name) = name else { continue };
             let is_same = before
                 .and_then(|before| before.shared_target(owner))
                 .is_some_and(|own| std::ptr::eq(own, &**stored));
@@ -94,7 +98,7 @@ impl AccessFollower {
             let target = match former.remove(&name) {
                 Some(known) if is_same && !change.volumes.iter().any(has_owner) => known,
                 known => {
-                    let target = self.target(state, owner);
+                    let target = self.target(state, owner, is_nvme);
                     change.note(&name, known.as_deref(), &target);
                     Rc::new(target)
                 }
@@ -105,11 +109,17 @@ impl AccessFollower {
         self.access.targets().replace(targets);
     }
 
-    fn target(&self, state: &ControlState, owner: &AllowedInitiator) -> SharedTarget {
-        let members = state.members(owner).into_iter().map(ToString::to_string).collect();
+    fn target(&self, state: &ControlState, owner: &AllowedInitiator, is_nvme: bool) -> SharedTarget {
+        let members = state
+            .members(owner)
+            .into_iter()
+            .map(ToString::to_string)
+            .filter(|name| is_nqn(name) == is_nvme)
+            .collect();
         let mut target = SharedTarget { members, ..SharedTarget::default() };
         for (lun, id) in state.shared_target(owner).into_iter().flat_map(|stored| stored.luns()) {
-            match state.volume_by_id(id).filter(|record| !record.is_deleted()) {
+            match state.volume_by_id(id).filter(|record| !record.is_deleted() && state.is_nvme(id) == is_nvme)
+            {
                 Some(record) if record.redundancy == Redundancy::Local && record.primary != self.node => {
                     target.elsewhere.push(id);
                 }

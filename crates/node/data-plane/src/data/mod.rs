@@ -47,8 +47,8 @@ use futures::future::try_join_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 
-use super::iscsi_server::{IscsiServer, OtherNode};
 use super::memory::KEPT_BUFFER_BYTES;
+use super::server::{OtherNode, Server};
 use access::Access;
 use access_follower::AccessChange;
 use disk_pool::{DiskPool, PoolOpenError};
@@ -250,7 +250,7 @@ struct DataThread<P: Pool> {
     volumes: Rc<Volumes<P>>,
     follower: Rc<follower::Follower<P>>,
     access: Rc<Access>,
-    server: Rc<IscsiServer<P>>,
+    server: Rc<Server<P>>,
     mirrored: Option<Rc<Mirrored<P>>>,
     /// The connections between the data planes of the two nodes.
     connections: Option<MirrorConnections>,
@@ -327,7 +327,7 @@ impl<P: Pool> DataThread<P> {
             _ => None,
         };
         let (volumes_of_server, runtime_of_server) = (volumes.clone(), runtime.clone());
-        let server = IscsiServer::new(
+        let server = Server::new(
             &config,
             portal_group_tag,
             volumes_of_server,

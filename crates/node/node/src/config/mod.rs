@@ -57,6 +57,10 @@ pub struct Config {
     /// The iSCSI target.
     #[serde(default)]
     pub iscsi: IscsiConfig,
+    /// The NVMe/TCP target.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub nvme: NvmeConfig,
     /// The management service.
     #[serde(default)]
     pub management: ManagementConfig,
@@ -215,6 +219,14 @@ pub struct IscsiConfig {
     pub discover_both_nodes: bool,
     /// TCP congestion control of the connections; the system's default when absent.
     pub congestion_control: Option<String>,
+}
+
+/// `[nvme]`. The limits and `require_chap` of `[iscsi]` apply too.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct NvmeConfig {
+    /// Addresses and ports to listen on. Without any, NVMe/TCP is off.
+    pub portals: Vec<SocketAddr>,
 }
 
 /// How CRC-32C digests (RFC 7143 section 13.1) are negotiated.
@@ -520,7 +532,7 @@ impl ConfigFile for Config {
         if let Some(reason) = conflict {
             return Some(format!("pair: {reason}"));
         }
-        let portals = self.iscsi.portals.iter();
+        let portals = self.iscsi.portals.iter().chain(&self.nvme.portals);
         let mirror = self.pair.as_ref().map_or_else(Vec::new, PeerSettings::mirror_listen);
         let members = self.pair.iter().flat_map(|pair| &pair.listen);
         let others = self.console.listen.iter().chain(members).chain(&mirror);

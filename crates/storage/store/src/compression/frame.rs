@@ -4,23 +4,24 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
+use lz4::block::CompressionMode;
 use zstd::zstd_safe::{CCtx, CParameter, DCtx};
 
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 
-/// The frame of a block; `None` unless it saves a sector. The compressors give up early on data without repetitions.
+/// The frame of a block; `None` unless it saves a sector. The first compressor gives up early on data without repetitions.
 ///
 /// LZ4 decompresses four times as fast, so Zstandard is used only where it saves much more.
 pub(crate) fn compress(block: &[u8]) -> Option<Bytes> {
-    let mut output = [0; lz4_flex::block::get_maximum_output_size(BLOCK_SIZE)];
-    let length = lz4_flex::block::compress_into(block, &mut output).ok()?;
-    let fast = framed(&output[..length], LZ4);
-    let room = fast.len().min(BLOCK_SIZE).saturating_sub(MIN_ZSTANDARD_GAIN * SECTOR_BYTES + LENGTH_BYTES);
-    match COMPRESSOR.with_borrow_mut(|context| context.compress2(&mut output[..], block)) {
-        Ok(length) if length <= room => Some(framed(&output[..length], 0)),
-        _ => (fast.len() < BLOCK_SIZE).then_some(fast),
-    }
+    let (mut dense, mut fast) = ([0; MAX_COMPRESSED_BYTES], [0; MAX_COMPRESSED_BYTES]);
+    let length = COMPRESSOR.with_borrow_mut(|context| context.compress2(&mut dense[..], block)).ok()?;
+    let dense = framed(&dense[..length], 0);
+    let length = lz4::block::compress_to_buffer(block, Some(LZ4_MODE), false, &mut fast).ok();
+    let fast = length.map(|length| framed(&fast[..length], LZ4));
+    let is_far_better =
+        dense.len() + MIN_ZSTANDARD_GAIN * SECTOR_BYTES <= fast.as_ref().map_or(BLOCK_SIZE, Bytes::len);
+    if is_far_better { Some(dense) } else { fast }
 }
 
 fn framed(compressed: &[u8], flag: u16) -> Bytes {
@@ -39,7 +40,7 @@ pub(crate) fn decompress(frame: &[u8], block: &mut [u8], checksum: Crc32) -> boo
     let Some(frame) = rest.get(..usize::from(length & !LZ4)) else { return false };
     let filled = match length & LZ4 {
         0 => DECOMPRESSOR.with_borrow_mut(|context| context.decompress(block, frame)).ok(),
-        _ => lz4_flex::block::decompress_into(frame, block).ok(),
+        _ => lz4::block::decompress_to_buffer(frame, Some(BLOCK_SIZE as i32), block).ok(),
     };
     filled == Some(BLOCK_SIZE) && Crc32::of(block) == checksum
 }
@@ -67,6 +68,8 @@ pub(crate) const SECTOR_BYTES: usize = 512;
 pub(crate) const DECOMPRESSION_COST: usize = 16;
 const LENGTH_BYTES: usize = 2;
 const LEVEL: i32 = 3;
+const MAX_COMPRESSED_BYTES: usize = BLOCK_SIZE - SECTOR_BYTES - LENGTH_BYTES;
+const LZ4_MODE: CompressionMode = CompressionMode::HIGHCOMPRESSION(3);
 const LZ4: u16 = 1 << 15;
 /// In sectors.
 const MIN_ZSTANDARD_GAIN: usize = 2;

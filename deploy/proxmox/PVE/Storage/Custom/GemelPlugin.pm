@@ -50,8 +50,13 @@ sub properties (@) {
             description => 'Both storage nodes, as HOST or HOST:PORT, separated by commas.',
             type => 'string',
         },
+        'gemel-protocol' => {
+            description => 'The protocol for disks. Change it only while no disk is active. Default: iscsi.',
+            type => 'string',
+            enum => [qw(iscsi nvme)],
+        },
         'gemel-portals' => {
-            description => 'The iSCSI addresses to use. Default: those in the networks of the host.',
+            description => 'The addresses to use for disks. Default: those in the networks of the host.',
             type => 'string',
         },
         'gemel-prefix' => {
@@ -68,7 +73,7 @@ sub properties (@) {
 }
 
 sub options (@) {
-    my @optional = qw(gemel-portals gemel-tier fingerprint password nodes disable content shared bwlimit);
+    my @optional = qw(gemel-portals gemel-protocol gemel-tier fingerprint password nodes disable content shared bwlimit);
     return {
         'gemel-api' => {},
         'gemel-prefix' => { optional => 1, fixed => 1 },

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Hosts;
 use crate::control::Refusal;
 use crate::control::core::changed;
+use gemel_base::nqn::is_nqn;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::access::{AllowedInitiator, InitiatorChap};
@@ -14,12 +15,15 @@ use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::message;
 use gemel_rpc::management as messages;
+use gemel_scsi::reservation::PersistedReservations;
 
 impl Hosts {
     /// Allows an initiator to access a volume.
     pub(crate) async fn allow_access(&self, request: messages::AllowAccessRequest) -> Result<(), Refusal> {
         let (volume, initiator) = entry(&request.volume, &request.initiator)?;
         let _change_lock = self.core.change_lock().await;
+        let protocol =
+            self.core.look(|state| protocol_for(state, &volume, &initiator, lun_choice(&request.lun)?))?;
         let command = {
             let (volume, initiator) = (volume.clone(), initiator.clone());
             match (lun_choice(&request.lun)?, request.read_only) {
@@ -40,6 +44,7 @@ impl Hosts {
             }
         };
         let conditions = [
+            protocol,
             request
                 .exclusive
                 .then(|| HostCommand::CheckExclusive { volume: volume.clone(), owner: initiator.clone() }),
@@ -136,6 +141,41 @@ impl Hosts {
     }
 }
 
+/// The change of protocol that lets a new entry use a volume. The first entry chooses it, and later ones must be able to use it.
+fn protocol_for(
+    state: &ControlState,
+    volume: &VolumeName,
+    entry: &AllowedInitiator,
+    lun: Option<LunChoice>,
+) -> Result<Option<HostCommand>, Refusal> {
+    let Some(record) = state.volume(volume).filter(|record| !record.access.contains(entry)) else {
+        return Ok(None);
+    };
+    let (members, is_nvme) = (state.members(entry), state.is_nvme(record.id));
+    let is_usable = members.iter().any(|name| is_nqn(name.as_str()) == is_nvme)
+        || members.is_empty() && (!is_nvme || *entry != AllowedInitiator::Everyone);
+    let protocol = if is_nvme { "nvme" } else { "iscsi" };
+    if is_nvme == is_usable && lun.is_none_or(|lun| lun == LunChoice::None) {
+        Err(Refusal::Invalid(message!("access-needs-namespace", volume, initiator = entry).into()))
+    } else if !is_usable && !record.access.is_empty() {
+        Err(Refusal::Invalid(message!("access-other-protocol", volume, initiator = entry, protocol).into()))
+    } else if is_usable {
+        Ok(None)
+    } else {
+        set_protocol(record, !is_nvme).map(Some)
+    }
+}
+
+/// The command that changes a volume's protocol. Hosts of the new one could not remove the registrations of the old.
+pub(crate) fn set_protocol(record: &VolumeRecord, is_nvme: bool) -> Result<HostCommand, Refusal> {
+    let (saved, volume) =
+        (serde_json::from_slice::<PersistedReservations>(&record.reservations.encoded), record.name.clone());
+    match saved.is_ok_and(|saved| !saved.registrations.is_empty()) {
+        true => Err(Refusal::Invalid(message!("protocol-has-reservations", volume).into())),
+        false => Ok(HostCommand::SetProtocol { volume, is_nvme }),
+    }
+}
+
 /// The access lists of these volumes, which must be in ascending order.
 fn entries(state: &ControlState, records: &[&VolumeRecord]) -> Vec<messages::AccessEntry> {
     let is_listed = |id: &VolumeId| records.binary_search_by_key(id, |record| record.id).is_ok();
@@ -163,7 +203,7 @@ fn entries(state: &ControlState, records: &[&VolumeRecord]) -> Vec<messages::Acc
                 mutual_chap: is_mutual,
                 read_only: record.read_only.contains(initiator),
                 target: lun
-                    .and_then(|_| state.shared_target_name(initiator))
+                    .and_then(|_| state.shared_name_for(initiator, record.id))
                     .unwrap_or_else(|| state.target_of(record)),
                 lun: lun.copied().unwrap_or(0).into(),
                 shared_target: lun.is_some(),

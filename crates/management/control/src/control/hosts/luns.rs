@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Hosts;
 use super::names::{host_name, no_such_host};
-use super::portals::usable_portals;
+use super::portals::{own_portals, usable_portals};
 use crate::control::core::clamp;
 use crate::control::{Refusal, identity};
 use gemel_cluster::state::access::AllowedInitiator;
@@ -20,9 +20,12 @@ impl Hosts {
         let (host, state) = (host_name(name)?, self.core.state());
         state.host(&host).ok_or_else(|| no_such_host(&host))?;
         let owner = AllowedInitiator::Host(host);
-        let (shared, target) = (state.shared_target(&owner), state.shared_target_name(&owner));
+        let (shared, target, is_nvme) =
+            (state.shared_target(&owner), state.shared_name(&owner), state.has_only_nvme(&owner));
         let luns = shared.into_iter().flat_map(|shared| shared.luns()).filter_map(|(lun, id)| {
-            let record = state.volume_by_id(id).filter(|record| !record.is_deleted())?;
+            let record = state
+                .volume_by_id(id)
+                .filter(|record| !record.is_deleted() && state.is_nvme(id) == is_nvme)?;
             let read_only = record.read_only.contains(&owner) || state.is_replica(id);
             Some(messages::Lun { lun: lun.into(), read_only, ..self.lun(&state, record) })
         });
@@ -38,7 +41,7 @@ impl Hosts {
             luns: Vec::from_iter(luns),
             retired: retired.collect(),
             sessions: clamp(sessions as u64),
-            portals: self.portals(&state).await?,
+            portals: self.portals(&state, is_nvme).await?,
         })
     }
 
@@ -69,27 +72,26 @@ impl Hosts {
         }
     }
 
-    async fn portals(&self, state: &ControlState) -> Result<Vec<messages::Portal>, Refusal> {
+    async fn portals(&self, state: &ControlState, is_nvme: bool) -> Result<Vec<messages::Portal>, Refusal> {
         let mut portals = Vec::new();
-        for (name, node) in state.nodes() {
+        for (name, _) in state.nodes() {
+            let own = own_portals(state, name.as_str(), is_nvme);
             let portal = |address: String, prefix: Option<u8>, preferred| messages::Portal {
                 node: name.to_string(),
                 address,
                 prefix: prefix.map(u32::from),
                 preferred,
             };
-            if node.portals.is_empty() && *name == self.core.node {
+            if own.is_none() && *name == self.core.node {
                 // A single node publishes none.
-                let own = expand_portals(&self.data_plane.report_in_time().await?.portals);
+                let report = self.data_plane.report_in_time().await?;
+                let own = expand_portals(if is_nvme { &report.nvme_portals } else { &report.portals });
                 portals.extend(
                     own.into_iter().map(|(address, prefix)| portal(address.to_string(), prefix, true)),
                 );
             }
-            let preferred = usable_portals(state, name.as_str(), &[], &[]);
-            // An address that both machines have belongs to a container bridge.
-            let is_own =
-                |own: &&_| state.nodes().filter(|(_, other)| other.portals.contains(own)).count() == 1;
-            let own = node.portals.iter().filter(is_own);
+            let (preferred, own) =
+                (usable_portals(state, (name.as_str(), is_nvme), &[], &[]), own.into_iter().flatten());
             portals.extend(
                 own.map(|own| portal(own.address.clone(), own.prefix, preferred.contains(&own.address))),
             );

@@ -25,7 +25,7 @@ impl Hosts {
                 messages::NamedHost {
                     name: name.to_string(),
                     initiators: texts(initiators),
-                    target: state.shared_target_name(&entry).unwrap_or_default(),
+                    target: state.shared_name(&entry).unwrap_or_default(),
                     volumes: volumes.remove(&entry).unwrap_or_default(),
                     groups: texts(state.groups_of_host(name)),
                 }
@@ -94,7 +94,7 @@ impl Hosts {
                     initiators: texts(initiators),
                     volumes: volumes.remove(&entry).unwrap_or_default(),
                     hosts: texts(state.hosts_of_group(name)),
-                    target: state.shared_target_name(&entry).unwrap_or_default(),
+                    target: state.shared_name(&entry).unwrap_or_default(),
                 }
             };
             state.host_groups().map(message).collect()
@@ -148,6 +148,13 @@ impl Hosts {
         let initiator = chap_owner(&request.initiator)?;
         let incoming =
             request.incoming.ok_or_else(|| Refusal::Invalid(message!("chap-secret-required").into()))?;
+        let has_only_nvme = self.core.look(|state| state.has_only_nvme(&initiator));
+        let is_key = |given: &messages::ChapCredential| {
+            gemel_base::dhchap_key::DhchapKey::parse(given.secret.as_bytes()).is_some()
+        };
+        if has_only_nvme && !(is_key(&incoming) && request.outgoing.iter().all(is_key)) {
+            return Err(Refusal::Invalid(message!("chap-key-invalid", initiator).into()));
+        }
         let credentials = |given: messages::ChapCredential| ChapCredentials {
             user: given.user,
             secret: Secret::new(given.secret),

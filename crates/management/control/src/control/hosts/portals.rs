@@ -8,13 +8,31 @@ use gemel_node::config::floating::Address;
 
 /// The portals of a node that a host at the addresses `from` can use. `all` is for a node that has published none.
 #[must_use]
-pub fn usable_portals(state: &ControlState, name: &str, all: &[String], from: &[IpAddr]) -> Vec<String> {
-    let nodes = || state.nodes().filter(|(_, node)| !node.portals.is_empty());
-    let Some((_, node)) = nodes().find(|(own, _)| own.as_str() == name) else { return all.to_vec() };
-    // An address that both machines have belongs to a container bridge.
-    let is_own =
-        |portal: &&NodePortal| nodes().filter(|(_, other)| other.portals.contains(portal)).count() == 1;
-    choose(node.portals.iter().filter(is_own).collect(), &node.description.addresses, from)
+pub fn usable_portals(
+    state: &ControlState,
+    (name, is_nvme): (&str, bool),
+    all: &[String],
+    from: &[IpAddr],
+) -> Vec<String> {
+    match state.nodes().find(|(own, _)| own.as_str() == name).zip(own_portals(state, name, is_nvme)) {
+        Some(((_, node), own)) => choose(own, &node.description.addresses, from),
+        None => all.to_vec(),
+    }
+}
+
+/// The portals of a node, if it has published any. An address that both machines have belongs to a container bridge.
+pub(super) fn own_portals<'a>(
+    state: &'a ControlState,
+    name: &str,
+    is_nvme: bool,
+) -> Option<Vec<&'a NodePortal>> {
+    let all = || {
+        state
+            .nodes()
+            .map(|(own, node)| (own, if is_nvme { state.nvme_portals(own) } else { &node.portals[..] }))
+    };
+    let (_, own) = all().find(|(own, portals)| own.as_str() == name && !portals.is_empty())?;
+    Some(own.iter().filter(|portal| all().filter(|(_, other)| other.contains(portal)).count() == 1).collect())
 }
 
 /// Prefers the portals in the host's networks, then those that are no cluster `links`, then those that are not the mirror

@@ -19,10 +19,17 @@ impl<'a> Reach<'a> {
         let names: BTreeSet<&str> = paths.into_iter().map(|path| name(path).as_str()).collect();
         let own = state.live_volumes().filter(|record| names.contains(record.name.as_str()));
         let own = own.map(|record| (record.name.to_string(), vec![record]));
-        let shared = state.shared_targets().filter_map(|(owner, target)| {
-            let name = state.shared_target_name(owner).filter(|name| names.contains(name.as_str()))?;
+        let protocols = state.shared_targets().flat_map(|shared| [(shared, false), (shared, true)]);
+        let shared = protocols.filter_map(|((owner, target), is_nvme)| {
+            let name = if is_nvme { state.subsystem_name(owner) } else { state.shared_target_name(owner) };
+            let name = name.filter(|name| names.contains(name.as_str()))?;
             let records = target.luns().filter_map(|(_, id)| state.volume_by_id(id));
-            Some((name, records.filter(|record| !record.is_deleted()).collect()))
+            Some((
+                name,
+                records
+                    .filter(|record| !record.is_deleted() && state.is_nvme(record.id) == is_nvme)
+                    .collect(),
+            ))
         });
         Self { state, volumes: own.chain(shared).collect() }
     }

@@ -68,7 +68,8 @@ fn persistent(state: &ControlState, record: &VolumeRecord) -> Option<Reservation
     let registration = |saved: &PersistedRegistration| {
         let node = state.nodes().find(|(_, node)| node.portal_group_tag == saved.relative_target_port);
         Registration {
-            initiator: saved.initiator_name.clone(),
+            // An NVMe host's identifier follows its name.
+            initiator: saved.initiator_name.split(' ').next().unwrap_or_default().to_owned(),
             node: node.map(|(name, _)| name.to_string()).unwrap_or_default(),
             isid: hex::encode(saved.isid),
             key: format!("{:#x}", saved.key),

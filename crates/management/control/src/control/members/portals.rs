@@ -1,15 +1,17 @@
-//! Publishes this node's iSCSI portals in the control state, so that discovery on the other node lists them too.
+//! Publishes this node's iSCSI and NVMe/TCP portals in the control state, so that discovery on the other node lists them too.
 //!
 //! Guarantees: nothing is published that a member on an older release cannot read, and addresses meant for hosts
 //! without multipath (`[floating]`, `iscsi.redirecting_portals`) are never published.
 //!
-//! Left to others: which portals are advertised to which host (the other node's iSCSI server).
+//! Left to others: which portals are advertised to which host (the other node's server).
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use super::Members;
 use gemel_cluster::state::Command;
+use gemel_cluster::state::format::SITE_FORMAT;
+use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::portals::{MAX_PORTALS, NodePortal, PORTALS_FORMAT};
 use gemel_node::config::{Config, IscsiConfig};
 use gemel_node::own_addresses::{self, NamedPortal};
@@ -17,6 +19,7 @@ use gemel_node::own_addresses::{self, NamedPortal};
 /// This node's portals, derived from its configuration and the machine's addresses.
 pub struct OwnPortals {
     config: IscsiConfig,
+    nvme: Vec<SocketAddr>,
     floating: Vec<IpAddr>,
     /// When the published portals were last known to be current.
     known_at: Option<Instant>,
@@ -26,7 +29,12 @@ impl OwnPortals {
     /// The portals of this configuration.
     #[must_use]
     pub fn new(config: &Config) -> Self {
-        Self { config: config.iscsi.clone(), floating: config.floating_addresses(), known_at: None }
+        Self {
+            config: config.iscsi.clone(),
+            nvme: config.nvme.portals.clone(),
+            floating: config.floating_addresses(),
+            known_at: None,
+        }
     }
 
     fn is_due(&self) -> bool {
@@ -69,14 +77,22 @@ impl Members {
         if !own.is_due() {
             return;
         }
-        let known = self.core.look(|state| {
-            let node = state.nodes().find(|(name, _)| **name == self.core.node);
-            node.filter(|_| state.format() >= PORTALS_FORMAT).map(|(_, node)| node.portals.clone())
-        });
-        let Some(known) = known else { return };
-        let portals = own.to_publish(&own_addresses::expand_portals(&own.config.portals), &known);
-        if portals != known {
-            let command = Command::SetPortals { node: self.core.node.clone(), portals };
+        let (state, node) = (self.core.state(), &self.core.node);
+        let Some((_, known)) =
+            state.nodes().find(|(name, _)| *name == node && state.format() >= PORTALS_FORMAT)
+        else {
+            return;
+        };
+        let changed = |configured, known| {
+            Some(own.to_publish(&own_addresses::expand_portals(configured), known))
+                .filter(|portals| portals != known)
+        };
+        let iscsi = changed(&own.config.portals, &known.portals)
+            .map(|portals| Command::SetPortals { node: node.clone(), portals });
+        let nvme = changed(&own.nvme, state.nvme_portals(node)).filter(|_| state.format() >= SITE_FORMAT);
+        let nvme =
+            nvme.map(|portals| Command::Hosts(HostCommand::SetNvmePortals { node: node.clone(), portals }));
+        for command in iscsi.into_iter().chain(nvme) {
             if let Err(refusal) = self.core.apply(vec![command]).await {
                 // Retried on the next pass.
                 tracing::debug!(%refusal, "this node's portals are not published yet");

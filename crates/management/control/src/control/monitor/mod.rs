@@ -231,6 +231,7 @@ impl Monitor {
             },
             version: env!("CARGO_PKG_VERSION").to_owned(),
             portals: report.portals.iter().map(ToString::to_string).collect(),
+            nvme_portals: report.nvme_portals.iter().map(ToString::to_string).collect(),
             portal_group_tag: node.map_or(0, |node| node.portal_group_tag.into()),
             uptime_seconds: self.started.elapsed().as_secs(),
             sessions: clamp(report.sessions),

@@ -1,4 +1,4 @@
-//! A volume's settings: limits, space, tier, compression, home, retention window, description and labels. All settings of a request
+//! A volume's settings: limits, space, tier, compression, protocol, home, retention window, description and labels. All settings of a request
 //! are checked before the first is applied.
 
 use std::collections::BTreeMap;
@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 use super::Volumes;
 use crate::control::Refusal;
 use crate::control::core::changed;
+use crate::control::hosts::access::set_protocol;
 use crate::control::retention::describe_window;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::format::TIERING_FORMAT;
+use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::tier::Tier;
@@ -89,7 +91,18 @@ impl Volumes {
             .map(|seconds| RetentionSeconds::new(u32::try_from(seconds).unwrap_or(u32::MAX)));
         let description = request.description.as_deref().map(|text| text.trim().to_owned());
         let is_described = description.is_some() || !request.labels.is_empty();
+        let is_nvme = match request.protocol.to_ascii_lowercase().as_str() {
+            "" => None,
+            known @ ("nvme" | "iscsi") => Some(known == "nvme"),
+            _ => return Err(Refusal::Invalid(message!("protocol-invalid").into())),
+        };
+        let protocol = record
+            .zip(is_nvme)
+            .filter(|(record, is_nvme)| self.core.look(|state| state.is_nvme(record.id)) != *is_nvme);
         let commands = [
+            protocol
+                .map(|(record, is_nvme)| set_protocol(record, is_nvme).map(Command::Hosts))
+                .transpose()?,
             (limits != before).then(|| Command::SetVolumeLimits { volume: volume(), limits }),
             tier.map(|tier| Command::SetVolumeTier { volume: volume(), tier }),
             request.compress.map(|is_on| Command::SetCompression { volume: Some(volume()), is_on }),
@@ -224,6 +237,10 @@ fn describe(volume: &VolumeName, command: &Command) -> Option<(&'static str, Mes
         Command::SetVolumeTier { tier, .. } => {
             ("volume-tier", message!("volume-tier-set", volume, tier = tier.name()))
         }
+        Command::Hosts(HostCommand::SetProtocol { is_nvme, .. }) => (
+            "volume-protocol",
+            message!("volume-protocol-set", volume, protocol = if *is_nvme { "NVMe/TCP" } else { "iSCSI" }),
+        ),
         Command::SetCompression { is_on: true, .. } => {
             ("volume-compression", message!("volume-compression-on", volume))
         }

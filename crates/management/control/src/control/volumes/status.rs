@@ -100,6 +100,7 @@ impl Volumes {
             replication: replication_message(&self.replication_activities, state, record),
             policies: state.policies_of(record).map(|(name, _)| name.to_string()).collect(),
             protected: Some(state.is_protected(record)),
+            protocol: if state.is_nvme(record.id) { "nvme" } else { "iscsi" }.to_owned(),
             compress: Some(state.is_compressed(record.id)),
             saved_bytes,
             compression_ratio_percent: served

@@ -1,7 +1,7 @@
 package PVE::Storage::Custom::Gemel::Array;
 
 # The array of one storage, through the `gemel` command. That verifies the certificate, goes on through either node, and
-# does the host's side of iSCSI. The token is in a file that only root can read, and never in a command line.
+# connects the host's disks. The token is in a file that only root can read, and never in a command line.
 
 use 5.036;
 
@@ -20,11 +20,11 @@ our $MARKERS = '/run/gemel-initiator';
 my $TIMEOUT_SECONDS = 25;
 my $STATUS_TIMEOUT_SECONDS = 3;
 my $NOT_FOUND = 404;
-my $OWN_INITIATOR = 'iqn.2026-11.io.gemel.host:';
+my $OWN_INITIATOR = qr/\A [in]qn[.]2026-11[.]io[.]gemel[.]host:/x;
 
 sub new ($class, $storeid, $scfg) {
     my ($id) = $storeid =~ /\A ([[:alpha:]][\w.-]*) \z/xa or die "'$storeid' is not a storage ID\n";
-    my %options = (api => 'gemel-api', portals => 'gemel-portals', fingerprint => 'fingerprint');
+    my %options = (api => 'gemel-api', portals => 'gemel-portals', protocol => 'gemel-protocol', fingerprint => 'fingerprint');
     my @options;
     for my $option (sort keys %options) {
         my $value = $scfg->{ $options{$option} } // next;
@@ -92,7 +92,7 @@ sub end_exports ($self, $source) {
     return if !@exports;
     my %wwids = map { $_->{name} => $_->{wwid} } @exports;
     for my $host ($self->get('named-hosts')->{hosts}->@*) {
-        next if !grep { index($_, $OWN_INITIATOR) == 0 } $host->{initiators}->@*;
+        next if !grep { $_ =~ $OWN_INITIATOR } $host->{initiators}->@*;
         for my $wwid (grep { defined } @wwids{ $host->{volumes}->@* }) {
             $self->remove("volumes/$wwid/access/host:$host->{name}" =~ m{\A ([\w/:.-]+) \z}xa);
         }

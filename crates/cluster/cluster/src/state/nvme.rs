@@ -1,0 +1,131 @@
+//! Which volumes hosts use over NVMe/TCP, and the nodes' portals for it.
+//!
+//! A host or group has a subsystem beside its iSCSI target. Each of its LUNs is in one of the two, by the volume's protocol.
+//!
+//! Invariant: the LUNs of an NVMe volume are below [`NAMESPACES`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gemel_message::message;
+use serde::{Deserialize, Serialize};
+
+use super::access::AllowedInitiator;
+use super::host::HostCommand;
+use super::portals::{self, MAX_PORTALS, NodePortal};
+use super::rejection::Category;
+use super::{Command, ControlState, Rejection};
+use crate::name::{NodeName, VolumeName};
+use gemel_base::nqn;
+use gemel_base::units::VolumeId;
+
+/// The namespaces of a subsystem.
+pub const NAMESPACES: u16 = 4096;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Nvme {
+    pub(super) volumes: BTreeSet<VolumeId>,
+    portals: BTreeMap<NodeName, Vec<NodePortal>>,
+}
+
+#[doc(hidden)]
+impl ControlState {
+    /// Whether hosts use a volume over NVMe/TCP, and not over iSCSI.
+    #[must_use]
+    pub fn is_nvme(&self, volume: VolumeId) -> bool {
+        self.hosts.nvme.volumes.contains(&volume)
+    }
+
+    /// The name of the subsystem of a host or group.
+    #[must_use]
+    pub fn subsystem_name(&self, owner: &AllowedInitiator) -> Option<String> {
+        self.shared_target_name(owner).as_deref().map(nqn::of_target)
+    }
+
+    /// Whether an entry stands for NVMe hosts, and for no others.
+    #[must_use]
+    pub fn has_only_nvme(&self, entry: &AllowedInitiator) -> bool {
+        let members = self.members(entry);
+        !members.is_empty() && members.iter().all(|name| nqn::is_nqn(name.as_str()))
+    }
+
+    /// The name of the shared target of a host or group, or of its subsystem if it can use only that.
+    #[must_use]
+    pub fn shared_name(&self, owner: &AllowedInitiator) -> Option<String> {
+        if self.has_only_nvme(owner) { self.subsystem_name(owner) } else { self.shared_target_name(owner) }
+    }
+
+    /// The name of the subsystem or the shared target through which a host or group reaches a volume.
+    #[must_use]
+    pub fn shared_name_for(&self, owner: &AllowedInitiator, volume: VolumeId) -> Option<String> {
+        if self.is_nvme(volume) { self.subsystem_name(owner) } else { self.shared_target_name(owner) }
+    }
+
+    /// The portals that a node has published.
+    #[must_use]
+    pub fn nvme_portals(&self, node: &NodeName) -> &[NodePortal] {
+        self.hosts.nvme.portals.get(node).map_or(&[], Vec::as_slice)
+    }
+
+    /// The commands that restore the volumes' protocols, once the volumes exist.
+    pub fn protocol_commands(&self) -> impl Iterator<Item = Command> {
+        let volumes = self.live_volumes().filter(|record| self.is_nvme(record.id));
+        volumes.map(|record| {
+            Command::Hosts(HostCommand::SetProtocol { volume: record.name.clone(), is_nvme: true })
+        })
+    }
+}
+
+impl ControlState {
+    pub(super) fn set_protocol(&mut self, volume: &VolumeName, is_nvme: bool) -> Result<(), Rejection> {
+        let id = self.volume(volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?.id;
+        let _ =
+            if is_nvme { self.hosts.nvme.volumes.insert(id) } else { self.hosts.nvme.volumes.remove(&id) };
+        self.check_namespaces(volume)
+    }
+
+    /// Checks that each LUN of a volume can be a namespace, if it has to.
+    pub(super) fn check_namespaces(&self, volume: &VolumeName) -> Result<(), Rejection> {
+        let Some(record) = self.volume(volume).filter(|record| self.is_nvme(record.id)) else {
+            return Ok(());
+        };
+        let mut luns =
+            self.shared_targets().filter_map(|(owner, target)| Some((owner, target.lun_of(record.id)?)));
+        match luns.find(|(_, lun)| *lun >= NAMESPACES) {
+            Some((owner, lun)) => Err(Category::Conflict.because(message!(
+                "lun-beyond-namespaces",
+                volume,
+                owner,
+                lun,
+                max = NAMESPACES - 1
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn set_nvme_portals(&mut self, node: NodeName, own: Vec<NodePortal>) -> Result<(), Rejection> {
+        portals::are_valid(&own).then_some(()).ok_or(Rejection::BadPortals { limit: MAX_PORTALS })?;
+        self.nodes.get(&node).ok_or_else(|| Rejection::NoSuchNode(node.clone()))?;
+        self.hosts.nvme.portals.insert(node, own);
+        self.hosts.nvme.portals.retain(|node, own| !own.is_empty() && self.nodes.contains_key(node));
+        Ok(())
+    }
+}
+
+impl Command {
+    /// Whether it names an NVMe host, which older releases cannot read. Host commands are not checked.
+    pub(super) fn names_nvme_host(&self) -> bool {
+        match self {
+            Self::AllowInitiator { initiator: AllowedInitiator::Named(name), .. }
+            | Self::AllowReading { initiator: AllowedInitiator::Named(name), .. }
+            | Self::DenyInitiator { initiator: AllowedInitiator::Named(name), .. }
+            | Self::AcceptSinglePath { host: AllowedInitiator::Named(name), .. }
+            | Self::SetChap { initiator: name, .. }
+            | Self::ClearChap { initiator: name } => nqn::is_nqn(name.as_str()),
+            Self::ChangeHostGroup { added, removed, .. } => {
+                added.iter().chain(removed).any(|name| nqn::is_nqn(name.as_str()))
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! NVMe Qualified Names (NVMe 1.4 section 7.9) of hosts and subsystems.
+
+/// Whether a name is meant as an NQN. The others are iSCSI names.
+#[must_use]
+pub fn is_nqn(name: &str) -> bool {
+    name.starts_with("nqn.")
+}
+
+/// Whether a name can be a host's: an NQN with the characters of an iSCSI name, in any case.
+#[must_use]
+pub fn is_valid(name: &str) -> bool {
+    is_nqn(name)
+        && name.len() <= MAX_BYTES
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.:_".contains(&byte))
+}
+
+/// The subsystem that stands beside a shared iSCSI target.
+#[must_use]
+pub fn of_target(target: &str) -> String {
+    target.replacen("iqn.", "nqn.", 1)
+}
+
+/// The longest name of a host. With its host identifier, it must fit where an iSCSI name does.
+pub const MAX_BYTES: usize = 190;

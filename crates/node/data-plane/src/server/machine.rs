@@ -1,0 +1,118 @@
+//! The iSCSI state machine as a transport half.
+
+use std::io::IoSlice;
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::commands::{Done, result_of_read};
+use super::transport::Machine;
+use gemel_base::runtime::Instant;
+use gemel_iscsi::connection::{CloseReason, Connection, Event, ManagementId, PortableConnection, TaskId};
+use gemel_iscsi::pdu::TaskManagementResult;
+use gemel_iscsi::pdu::login::LoginStatus;
+use gemel_iscsi::policy::LoginPolicy;
+use gemel_iscsi::sessions::Tsih;
+
+/// What the session half tells the transport half.
+pub enum Instruction {
+    /// Start the requested session.
+    Admit(Tsih),
+    /// The same, for a target with several LUNs.
+    AdmitWithLuns(Tsih),
+    /// Refuse the requested session.
+    Refuse(LoginStatus),
+    /// A command has ended.
+    Complete(Done),
+    /// A task management function has ended.
+    CompleteManagement(ManagementId, TaskManagementResult),
+    /// Ask the initiator to log out.
+    AskForLogout,
+    /// Close immediately.
+    Drop(CloseReason),
+}
+
+impl Machine for Connection {
+    type Task = TaskId;
+    type Event = Event;
+    type Instruction = Instruction;
+    type Portable = PortableConnection;
+    type Policy = Rc<dyn LoginPolicy>;
+
+    fn read_done(task: TaskId, data: Vec<Bytes>) -> Instruction {
+        Instruction::Complete((task, Some(result_of_read(data))))
+    }
+
+    fn apply(&mut self, instruction: Instruction, now: Instant) {
+        match instruction {
+            Instruction::Admit(tsih) => self.admit_session(tsih, now),
+            Instruction::AdmitWithLuns(tsih) => self.admit_session_with_luns(tsih, now),
+            Instruction::Refuse(status) => self.refuse_session(status, now),
+            Instruction::Complete((task, Some(result))) => self.complete_command(task, result, now),
+            Instruction::Complete((task, None)) => self.abandon_command(task, now),
+            Instruction::CompleteManagement(id, result) => self.complete_task_management(id, result, now),
+            Instruction::AskForLogout => self.begin_async_logout(now),
+            Instruction::Drop(reason) => self.drop_connection(reason, now),
+        }
+    }
+
+    fn poll_event(&mut self) -> Option<Event> {
+        Self::poll_event(self)
+    }
+
+    fn receive_buffer(&mut self) -> &mut [u8] {
+        Self::receive_buffer(self)
+    }
+
+    fn handle_received(&mut self, count: usize, now: Instant) {
+        Self::handle_received(self, count, now);
+    }
+
+    fn transmit_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        Self::transmit_slices(self, slices)
+    }
+
+    fn handle_transmitted(&mut self, count: usize, now: Instant) {
+        Self::handle_transmitted(self, count, now);
+    }
+
+    fn is_flushed(&self) -> bool {
+        Self::is_flushed(self)
+    }
+
+    fn handle_wake(&mut self, now: Instant) {
+        Self::handle_wake(self, now);
+    }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        Self::next_timeout(self)
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        Self::handle_timeout(self, now);
+    }
+
+    fn handle_disconnected(&mut self, now: Instant) {
+        Self::handle_disconnected(self, now);
+    }
+
+    fn needs_policy(&self) -> bool {
+        Self::needs_policy(self)
+    }
+
+    fn into_portable(self) -> PortableConnection {
+        Self::into_portable(self)
+    }
+
+    fn is_closing(&self) -> bool {
+        self.closing().is_some()
+    }
+
+    fn is_disconnected(&self) -> bool {
+        self.closing() == Some(CloseReason::Disconnected)
+    }
+
+    fn resume(portable: PortableConnection, policy: Option<Self::Policy>, now: Instant) -> Self {
+        portable.resume(policy, now)
+    }
+}

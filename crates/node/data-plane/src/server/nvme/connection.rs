@@ -1,0 +1,222 @@
+//! The task of one queue, on the ordering thread. It has the same turns as an iSCSI connection's, and shares its plain reads and
+//! writes. It ends once its commands have, and its controller's too if the queue belonged to it (I16).
+
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use futures::FutureExt;
+use futures::future::LocalBoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+
+use super::View;
+use super::machine::Instruction;
+use crate::data::pool::Pool;
+use crate::server::mailbox::Mailbox;
+use crate::server::placement::Placement;
+use crate::server::reads::Reads;
+use crate::server::targets::{Attachment, Device};
+use crate::server::ticket::{Responder, Ticket};
+use crate::server::transport::MAX_ITERATIONS;
+use crate::server::writes::Writes;
+use gemel_nvme::command::Request;
+use gemel_nvme::connection::{CloseReason, Connection, Event};
+use gemel_nvme::limits;
+use gemel_nvme::queue::{Purpose, Queue};
+use gemel_nvme::status::Status;
+use gemel_scsi::command::Response;
+
+pub(super) async fn run<P: Pool>(view: Rc<View<P>>, transport: Placement<Connection>, mailbox: Mailbox) {
+    let queue = Queue::new(view.server.controllers.clone(), view.clone());
+    let mut task = QueueTask {
+        stalls: view.server.stalls(),
+        ended: Some(queue.clone().ended().boxed_local()),
+        view,
+        transport,
+        mailbox,
+        queue,
+        is_admitted: false,
+        attachment: None,
+        reads: Reads::new(),
+        writes: Writes::new(),
+        executions: FuturesUnordered::new(),
+        drain: None,
+    };
+    std::future::poll_fn(|context| {
+        task.transport.begin_turn(context);
+        let progress = task.poll(context);
+        task.transport.end_turn();
+        progress
+    })
+    .await;
+    let QueueTask { view, transport, is_admitted, .. } = task;
+    view.server.finish(view.id, is_admitted, transport.into_open_stream()).await;
+}
+
+struct QueueTask<P: Pool> {
+    view: Rc<View<P>>,
+    transport: Placement<Connection>,
+    mailbox: Mailbox,
+    queue: Rc<Queue<Device<P>>>,
+    /// Completes when the connection is to be closed. `None` once it is closing.
+    ended: Option<LocalBoxFuture<'static, ()>>,
+    is_admitted: bool,
+    /// The session of an I/O queue's controller.
+    attachment: Option<Rc<Attachment<P>>>,
+    reads: Reads<Device<P>, Pending<P>>,
+    writes: Writes<Device<P>, Pending<P>>,
+    executions: FuturesUnordered<LocalBoxFuture<'static, Instruction>>,
+    drain: Option<LocalBoxFuture<'static, ()>>,
+    /// The node's stall count when the connection began.
+    stalls: u64,
+}
+
+/// A read or a write, by its identifier.
+struct Pending<P: Pool>(u16, Rc<Queue<Device<P>>>);
+
+impl<P: Pool> Responder for Pending<P> {
+    type Machine = Connection;
+
+    fn task(&self) -> u16 {
+        self.0
+    }
+
+    fn respond(self, response: Option<Response>, _: bool) -> Instruction {
+        Instruction::Complete(self.0, self.1.reply(response))
+    }
+}
+
+impl<P: Pool> QueueTask<P> {
+    /// Makes as much progress as possible. Ready when the connection has ended.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        for _ in 0..MAX_ITERATIONS {
+            let mut is_busy = self.drop_if_due(context) | self.transport.poll_input(context);
+            loop {
+                let has_read = self.reads.poll(context, &mut self.transport);
+                let has_events = self.handle_events();
+                let has_written = self.writes.poll(context, &mut self.transport);
+                if !(has_read | has_events | has_written | self.poll_executions(context)) {
+                    break;
+                }
+                is_busy = true;
+            }
+            // The I/O thread wakes this task, also when it returns a recalled transport.
+            let Some(transport) = self.transport.local() else { return Poll::Pending };
+            is_busy |= transport.poll_transmit(context);
+            if self.ended.is_none()
+                && self.executions.is_empty()
+                && self.reads.is_empty()
+                && self.writes.is_empty()
+            {
+                if let Some(drain) = &mut self.drain {
+                    ready!(drain.as_mut().poll(context));
+                    self.drain = None;
+                }
+                return transport.poll_flushed(context);
+            }
+            if transport.ends_turn(context, is_busy) {
+                return Poll::Pending;
+            }
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    /// Closes after a stall, on any message of the server, and when the controller has ended. Returns whether it has.
+    fn drop_if_due(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(ended) = &mut self.ended else { return false };
+        let is_due = self.view.server.has_stalled(self.stalls, self.transport.confirmed_ms(), self.view.peer)
+            || !self.mailbox.take(context.waker()).is_empty()
+            || ended.as_mut().poll(context).is_ready();
+        if is_due {
+            self.transport.apply(Instruction::Drop);
+            self.close(CloseReason::Dropped);
+        }
+        is_due
+    }
+
+    fn handle_events(&mut self) -> bool {
+        let mut any = false;
+        while let Some(event) = self.transport.poll_event() {
+            any = true;
+            match event {
+                Event::Request(request) if self.ended.is_some() => self.start(request),
+                Event::Request(_) => {}
+                Event::Close(reason) => self.close(reason),
+            }
+        }
+        any
+    }
+
+    fn start(&mut self, request: Request) {
+        let (id, bytes, queue) = (request.entry.id(), request.entry.data_bytes(), self.queue.clone());
+        let mut ticket = None;
+        if let Some(attachment) = &self.attachment
+            && let Some((admitted, command)) = queue.admit_plain(&request)
+        {
+            let (kind, load) = (
+                (request.entry.sends_data(), command.cdb.opcode()),
+                self.transport.begin_command(bytes as usize),
+            );
+            let own = Ticket::new(
+                Pending(id, queue.clone()),
+                kind,
+                Some(admitted.volume()),
+                &attachment.meter,
+                load,
+            );
+            let other = self.reads.start((own, Ok(admitted), command), &mut self.transport);
+            let Some((own, ..)) = other.and_then(|other| self.writes.start(other)) else { return };
+            ticket = Some(own);
+        }
+        self.executions.push(Box::pin(async move {
+            let reply = queue.execute(request).await;
+            if let Some(ticket) =
+                ticket.filter(|_| reply.as_ref().is_some_and(|reply| reply.status == Status::SUCCESS))
+            {
+                ticket.count(bytes.into(), ticket.elapsed());
+            }
+            Instruction::Complete(id, reply)
+        }));
+    }
+
+    fn poll_executions(&mut self, context: &mut Context<'_>) -> bool {
+        let mut any = false;
+        while let Poll::Ready(Some(done)) = self.executions.poll_next_unpin(context) {
+            any = true;
+            // Before the host learns of it, and sends more.
+            if let Some(purpose) = self.queue.purpose().filter(|_| !self.is_admitted) {
+                self.admit(purpose);
+            }
+            self.transport.apply(done);
+        }
+        any
+    }
+
+    fn admit(&mut self, purpose: Purpose) {
+        let View { server, id, peer, .. } = &*self.view;
+        self.is_admitted = true;
+        server.logged_in(*id);
+        if purpose == Purpose::Discovery {
+            server.add_to(&server.discovering, *id, *peer);
+            return self.transport.apply(Instruction::Admit(limits::GUEST_TRANSFER_BYTES));
+        }
+        self.attachment = self.session();
+        self.transport.apply(Instruction::Admit(limits::TRANSFER_BYTES));
+    }
+
+    fn session(&self) -> Option<Rc<Attachment<P>>> {
+        let session = self.queue.session()?;
+        self.view.server.attachments.borrow().values().find(|own| Rc::ptr_eq(&own.session, session)).cloned()
+    }
+
+    fn close(&mut self, reason: CloseReason) {
+        if self.ended.take().is_none() {
+            return;
+        }
+        self.transport.recall();
+        self.drain = Some(self.queue.close());
+        if let Some(attachment) = self.session().filter(|own| !own.is_closed.replace(true)) {
+            tracing::info!(target = %attachment.target, peer = %self.view.peer, %reason, "session ends");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! NVMe/TCP: one task for each queue. A controller is a session of the server, under the connection of its admin queue.
+
+mod connection;
+mod machine;
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use socket2::{SockRef, TcpKeepalive};
+
+use super::placement::Placement;
+use super::portals::OtherNode;
+use super::refusals::Cause;
+use super::targets::Device;
+use super::transport::Transport;
+use super::{Accepted, Server, fill_random};
+use crate::data::pool::Pool;
+use gemel_base::dhchap_key::DhchapKey;
+use gemel_iscsi::sessions::ConnectionId;
+use gemel_nvme::authentication::{Failure, Keys};
+use gemel_nvme::connection::Connection;
+use gemel_nvme::discovery::Record;
+use gemel_nvme::queue::{Node, Refusal};
+use gemel_scsi::identity::Nexus;
+use gemel_scsi::session::Session;
+
+/// The portals that discovery returns.
+pub struct Discovery {
+    pub listening: Vec<SocketAddr>,
+    pub other: Option<OtherNode>,
+}
+
+/// The node as one connection sees it.
+struct View<P: Pool> {
+    server: Rc<Server<P>>,
+    discovery: Rc<Discovery>,
+    id: ConnectionId,
+    peer: SocketAddr,
+    local: SocketAddr,
+}
+
+/// Starts the task of a connection.
+pub(super) fn begin<P: Pool>(server: &Rc<Server<P>>, accepted: Accepted, discovery: Rc<Discovery>) {
+    let Accepted { id, stream, peer, local, mailbox } = accepted;
+    // A host may turn its keep-alive off, and the controller sends nothing by itself.
+    if let Err(error) = SockRef::from(&stream)
+        .set_tcp_keepalive(&TcpKeepalive::new().with_time(server.settings.ping_interval))
+    {
+        tracing::warn!(%peer, %error, "cannot turn TCP keepalive on");
+    }
+    let transport =
+        Transport::new(stream, server.buffers.clone(), server.counters.traffic.clone(), |now, waker| {
+            Connection::new(
+                server.buffers.clone(),
+                (&server.budget, waker),
+                now.after(server.settings.login_timeout),
+            )
+        });
+    let view = Rc::new(View { server: server.clone(), discovery, id, peer, local });
+    tokio::task::spawn_local(connection::run(
+        view,
+        Placement::new(transport, server.workers.clone(), ()),
+        mailbox,
+    ));
+}
+
+impl<P: Pool> Node<Device<P>> for View<P> {
+    fn keys(&self, host: &str, subsystem: &str) -> Result<Option<Keys>, Refusal> {
+        let access = &self.server.targets.access;
+        access.target_for(host, subsystem).ok_or(Refusal::NoSubsystem)?;
+        let Some(rule) = access.chap(host) else {
+            return if access.requires_chap() { Err(Refusal::NoKey) } else { Ok(None) };
+        };
+        let secrets = rule.secrets.ok_or(Refusal::NoKey)?;
+        let parse = |(_, secret): (String, Vec<u8>)| DhchapKey::parse(&secret).ok_or(Refusal::NoKey);
+        Ok(Some(Keys {
+            host: parse(secrets.incoming)?,
+            controller: secrets.outgoing.map(parse).transpose()?,
+        }))
+    }
+
+    fn attach(&self, host: &str, subsystem: &str, nexus: Nexus) -> Option<Rc<Session<Device<P>>>> {
+        let attachment = Rc::new(self.server.targets.attach((host, subsystem), nexus, self.peer)?);
+        self.server.session_began(self.id, (self.peer, self.local), &attachment);
+        tracing::info!(initiator = host, target = subsystem, peer = %self.peer, "session begins");
+        Some(attachment.session.clone())
+    }
+
+    fn records(&self, host: &str) -> Vec<Record> {
+        let Discovery { listening, other } = &*self.discovery;
+        let named = |own: &SocketAddr| {
+            if own.ip().is_unspecified() { SocketAddr::new(self.local.ip(), own.port()) } else { *own }
+        };
+        let own = (Vec::from_iter(listening.iter().map(named)), self.server.group_tag);
+        let mut portals: Vec<(SocketAddr, u16)> = Vec::new();
+        for (addresses, group) in
+            [own].into_iter().chain(other.iter().map(|other| other.nvme_portals(self.local)))
+        {
+            for (address, index) in addresses.into_iter().zip(0..) {
+                // An address that both machines have would lead to this node.
+                portals.extend(
+                    portals
+                        .iter()
+                        .all(|(known, _)| *known != address)
+                        .then_some((address, group << 8 | index)),
+                );
+            }
+        }
+        let targets = self.server.targets.access.targets().borrow();
+        let subsystems = targets.iter().filter(|(_, target)| target.members.contains(host));
+        let records = subsystems.flat_map(|(name, _)| {
+            portals.iter().map(|(address, port_id)| Record {
+                subsystem: name.clone(),
+                address: address.ip().to_string(),
+                port: address.port(),
+                port_id: *port_id,
+            })
+        });
+        records.collect()
+    }
+
+    fn refused(&self, host: &str, subsystem: &str, refusal: Refusal) {
+        tracing::info!(peer = %self.peer, initiator = host, ?refusal, "login failed");
+        let cause = match refusal {
+            Refusal::NoSubsystem => Cause::NoTarget,
+            Refusal::NoKey => match self.server.targets.access.chap(host).map(|rule| rule.secrets) {
+                None => Cause::NoSecrets,
+                Some(None) => Cause::SealedSecrets,
+                Some(Some(_)) => Cause::NoKey,
+            },
+            Refusal::Limit => Cause::TooManySessions,
+            Refusal::Authentication(Failure::NoControllerKey) => Cause::NoMutualSecret,
+            Refusal::Authentication(_) => Cause::WrongSecret,
+        };
+        self.server.refusals.report_login((host, subsystem), self.peer, &cause);
+    }
+
+    fn fill_random(&self, bytes: &mut [u8]) {
+        fill_random(bytes);
+    }
+}
+
+const _: () = assert!(gemel_nvme::limits::NAMESPACES == gemel_cluster::state::nvme::NAMESPACES as u32);

@@ -1,0 +1,107 @@
+//! Applies changes of the access rules to the sessions.
+//!
+//! Guarantees: an initiator that has lost access starts no further command. The drains of different changes do not wait
+//! for each other.
+
+use std::rc::Rc;
+
+use futures::FutureExt;
+use futures::future::{LocalBoxFuture, join_all};
+
+use super::Server;
+use super::mailbox::Message;
+use super::targets::Attachment;
+use crate::data::access_follower::AccessChange;
+use crate::data::pool::Pool;
+use gemel_base::units::VolumeId;
+use gemel_iscsi::connection::CloseReason;
+use gemel_iscsi::sessions::ConnectionId;
+use gemel_node::volume_access::VolumeAccess;
+use gemel_scsi::task_set::Drain;
+
+impl<P: Pool> Server<P> {
+    /// Notifies the logical units and the hosts of a change, and starts to end what it forbids.
+    pub(crate) fn enforce(self: &Rc<Self>, change: &AccessChange) {
+        let volumes = &self.targets.volumes;
+        let changed = change.volumes.iter().filter_map(|id| volumes.get(*id));
+        changed.for_each(|volume| volumes.apply_access(volume.id, &volume.unit));
+        if change.narrowed.is_empty() && change.targets.is_empty() {
+            return;
+        }
+        for attachment in self.attachments.borrow().values() {
+            if change.targets.contains(attachment.target.as_str()) {
+                attachment.session.luns_changed();
+            }
+        }
+        let mut drains = self.drop_stale_paths(|volume| change.narrowed.contains(&volume));
+        // The initiator that asked for a copy may be among those that have lost access.
+        drains.extend(
+            change.narrowed.iter().filter_map(|id| volumes.get(*id)).map(|volume| volume.unit.end_copies()),
+        );
+        let may_be_writing =
+            |own: &Attachment<P>| own.is_closed.get() && own.volume.is_none() && !change.narrowed.is_empty();
+        let ended = self.drop_sessions(|own| !self.targets.allows(own) || may_be_writing(own));
+        let drained = futures::future::join(ended, join_all(drains.into_iter().map(Drain::wait)));
+        let drained = drained.map(drop).boxed_local().shared();
+        tokio::task::spawn_local(drained.clone());
+        let mut pending = self.revocations.borrow_mut();
+        pending.retain(|earlier| earlier.peek().is_none());
+        pending.push(drained);
+    }
+
+    /// Completes when the commands that the changes so far have forbidden can no longer take effect.
+    pub(crate) fn revocations_drained(&self) -> LocalBoxFuture<'static, ()> {
+        join_all(self.revocations.borrow().clone()).map(drop).boxed_local()
+    }
+
+    /// Ends the sessions of a volume that is to be deleted, and waits until they have drained.
+    pub async fn end_sessions_of(&self, volume: VolumeId) {
+        self.targets.access.set(volume, VolumeAccess::default());
+        let drains = self.drop_stale_paths(|own| own == volume);
+        self.drop_sessions(|own| own.volume == Some(volume)).await;
+        join_all(drains.into_iter().map(Drain::wait)).await;
+    }
+
+    /// Ends the sessions that the access rules do not allow any more, and waits until they have drained.
+    pub async fn end_sessions_without_access(&self) {
+        self.drop_sessions(|own| !self.targets.allows(own)).await;
+    }
+
+    /// Ends the sessions of hosts that can fail over only after losing them, when this node can no longer serve those
+    /// hosts.
+    pub(super) fn end_stranded(&self) {
+        let is_any =
+            self.targets.volumes.all().iter().any(|volume| !volume.unit.stranded_registrants().is_empty());
+        if is_any {
+            drop(self.drop_sessions(|own| {
+                let target = self.targets.find(&own.initiator, &own.target);
+                target.is_some_and(|target| self.targets.is_stranded(&own.initiator, &target))
+            }));
+        }
+    }
+
+    /// Drops the selected sessions at once. The future completes when they have drained.
+    pub(super) fn drop_sessions(
+        &self,
+        is_meant: impl Fn(&Attachment<P>) -> bool,
+    ) -> LocalBoxFuture<'static, ()> {
+        let attachments = self.attachments.borrow();
+        let meant: Vec<ConnectionId> =
+            attachments.iter().filter(|(_, own)| is_meant(own)).map(|(id, _)| *id).collect();
+        meant.iter().for_each(|id| self.send(*id, Message::Drop(CloseReason::Dropped)));
+        let (attachments, connection_ended) = (self.attachments.clone(), self.connection_ended.clone());
+        Box::pin(async move {
+            for id in meant {
+                while attachments.borrow().contains_key(&id) {
+                    connection_ended.notified().await;
+                }
+            }
+        })
+    }
+
+    fn drop_stale_paths(&self, is_affected: impl Fn(VolumeId) -> bool) -> Vec<Drain> {
+        let attachments = self.attachments.borrow();
+        let shared = attachments.values().filter(|own| own.volume.is_none());
+        shared.flat_map(|own| own.session.drop_stale_paths(&is_affected)).collect()
+    }
+}

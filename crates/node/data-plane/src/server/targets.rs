@@ -1,0 +1,173 @@
+//! Connects a session to the logical units of its target: one volume, or the LUNs of a host or group.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use super::hosts::Meter;
+use super::refusals::{Cause, Refusals};
+use crate::data::access::{Access, SharedTarget};
+use crate::data::pool::Pool;
+use crate::data::volumes::{ServedVolume, Volumes};
+use gemel_base::units::VolumeId;
+use gemel_pair::ServedStore;
+use gemel_scsi::identity::Nexus;
+use gemel_scsi::limits;
+use gemel_scsi::session::{Inventory, Presence, Session};
+use gemel_volume::Volume;
+
+pub type Device<P> = Volume<ServedStore<P>>;
+
+/// A session's attachment to its target.
+pub struct Attachment<P: Pool> {
+    pub initiator: String,
+    pub target: String,
+    /// The volume, if this is its own target.
+    pub volume: Option<VolumeId>,
+    pub session: Rc<Session<Device<P>>>,
+    /// Counts the session's reads and writes.
+    pub meter: Rc<Meter>,
+    /// The connection has ended, and its commands are draining.
+    pub is_closed: Cell<bool>,
+}
+
+/// The targets of a node.
+pub struct Targets<P: Pool> {
+    pub volumes: Rc<Volumes<P>>,
+    pub access: Rc<Access>,
+    refusals: Rc<Refusals>,
+    /// The paths of all sessions with shared targets.
+    path_count: Cell<usize>,
+}
+
+/// A target that an initiator may use.
+pub enum Target<P: Pool> {
+    Own(Rc<ServedVolume<P>>),
+    Shared(Rc<SharedTarget>),
+}
+
+impl<P: Pool> Targets<P> {
+    pub fn new(volumes: Rc<Volumes<P>>, access: Rc<Access>, refusals: Rc<Refusals>) -> Rc<Self> {
+        Rc::new(Self { volumes, access, refusals, path_count: Cell::new(0) })
+    }
+
+    /// The target with this name, if `initiator` may use it.
+    pub fn find(&self, initiator: &str, target: &str) -> Option<Target<P>> {
+        if let Some(shared) = self.access.target_for(initiator, target) {
+            return Some(Target::Shared(shared));
+        }
+        let volume = self.volumes.of_target(target)?;
+        self.access.may_use(initiator, volume.id).then_some(Target::Own(volume))
+    }
+
+    /// The volumes of a target that are open on this node.
+    pub fn volumes_of(&self, target: &Target<P>) -> Vec<Rc<ServedVolume<P>>> {
+        match target {
+            Target::Own(volume) => vec![volume.clone()],
+            Target::Shared(shared) => {
+                shared.luns.iter().filter_map(|(_, id)| self.volumes.get(*id)).collect()
+            }
+        }
+    }
+
+    /// Whether `initiator` can fail over only after losing its sessions with this target. A session stays as long as one of
+    /// its LUNs works.
+    pub fn is_stranded(&self, initiator: &str, target: &Target<P>) -> bool {
+        let volumes = self.volumes_of(target);
+        volumes.iter().all(|volume| !volume.unit.serves() && !volume.unit.is_forwarding())
+            && volumes.iter().any(|volume| volume.unit.stranded_registrants().contains(initiator))
+    }
+
+    /// Starts a session. Access is checked again, because the login may have waited.
+    pub fn attach(
+        self: &Rc<Self>,
+        (initiator, target): (&str, &str),
+        nexus: Nexus,
+        peer: SocketAddr,
+    ) -> Option<Attachment<P>> {
+        let (initiator, target) = (initiator.to_owned(), target.to_owned());
+        let (volume, session) = match self.find(&initiator, &target)? {
+            Target::Own(volume) => (Some(volume.id), Session::new(nexus, None, Box::new(OneVolume(volume)))),
+            Target::Shared(_) => {
+                let luns = Luns {
+                    targets: self.clone(),
+                    initiator: initiator.clone(),
+                    target: target.clone(),
+                    peer,
+                };
+                (None, Session::new(nexus, Some(target.as_str().into()), Box::new(luns)))
+            }
+        };
+        Some(Attachment {
+            initiator,
+            target,
+            volume,
+            session: Rc::new(session),
+            meter: Rc::default(),
+            is_closed: Cell::new(false),
+        })
+    }
+
+    /// Whether a session may go on.
+    pub fn allows(&self, attachment: &Attachment<P>) -> bool {
+        let (initiator, target) = (attachment.initiator.as_str(), attachment.target.as_str());
+        match attachment.volume {
+            Some(volume) => self.access.may_use(initiator, volume),
+            None => self.access.target_for(initiator, target).is_some(),
+        }
+    }
+}
+
+/// A volume's own target. Its sessions end with the access to the volume.
+struct OneVolume<P: Pool>(Rc<ServedVolume<P>>);
+
+impl<P: Pool> Inventory<Device<P>> for OneVolume<P> {
+    fn luns(&self) -> Vec<u16> {
+        vec![0]
+    }
+
+    fn find(&self, lun: u16) -> Presence<Device<P>> {
+        if lun == 0 { Presence::Online(self.0.id, self.0.unit.clone()) } else { Presence::Missing }
+    }
+}
+
+/// A shared target, as one initiator sees it.
+struct Luns<P: Pool> {
+    targets: Rc<Targets<P>>,
+    initiator: String,
+    target: String,
+    peer: SocketAddr,
+}
+
+impl<P: Pool> Luns<P> {
+    fn current(&self) -> Option<Rc<SharedTarget>> {
+        self.targets.access.target_for(self.initiator.as_str(), self.target.as_str())
+    }
+}
+
+impl<P: Pool> Inventory<Device<P>> for Luns<P> {
+    fn luns(&self) -> Vec<u16> {
+        self.current().iter().flat_map(|target| &target.luns).map(|(lun, _)| *lun).collect()
+    }
+
+    fn find(&self, lun: u16) -> Presence<Device<P>> {
+        let Some(id) = self.current().and_then(|target| target.volume(lun)) else { return Presence::Missing };
+        let volume =
+            self.targets.volumes.get(id).filter(|_| self.targets.access.may_use(self.initiator.as_str(), id));
+        volume.map_or(Presence::Offline, |volume| Presence::Online(id, volume.unit.clone()))
+    }
+
+    fn open_path(&self) -> bool {
+        let Targets { path_count, refusals, .. } = &*self.targets;
+        if path_count.get() >= limits::LUN_PATHS {
+            refusals.report_login((&self.initiator, &self.target), self.peer, &Cause::TooManyPaths);
+            return false;
+        }
+        path_count.update(|count| count + 1);
+        true
+    }
+
+    fn close_path(&self) {
+        self.targets.path_count.update(|count| count - 1);
+    }
+}

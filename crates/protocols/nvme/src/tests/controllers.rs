@@ -1,0 +1,184 @@
+//! Connecting, authentication, events, and the end of a controller.
+
+use super::*;
+use crate::authentication::{Failure, Keys};
+use crate::discovery::{DISCOVERY_NAME, Record};
+use crate::queue::Refusal;
+use crate::{Mutant, limits};
+use gemel_base::dhchap_key::DhchapKey;
+
+fn keep_alive() -> Request {
+    Request::new(0x18, 0, &[])
+}
+
+#[test]
+fn a_queue_joins_only_a_controller_of_its_own_host() {
+    let bench = Bench::new();
+    let (mut admin, _io) = bench.connect();
+    let controller = admin.data(Request::identify(0, 1)).u16_at(78);
+    for request in [
+        Association { host: "nqn.2026-11.io.gemel:other", ..ASSOCIATION }.connect_io(controller, 1),
+        Association { subsystem: "nqn.2026-11.io.gemel:other", ..ASSOCIATION }.connect_admin(0),
+        Association { host: "", ..ASSOCIATION }.connect_admin(0),
+        ASSOCIATION.connect_io(controller + 1, 1),
+        ASSOCIATION.connect_io(controller, 1),
+        ASSOCIATION.connect_io(controller, 2),
+    ] {
+        let mut wire = bench.wire();
+        assert_eq!(wire.status(request), Status::CONNECT_INVALID_PARAMETERS);
+        assert_eq!(wire.status(write(0, 1)), Status::COMMAND_SEQUENCE_ERROR);
+    }
+    assert!(!admin.has_ended.get());
+}
+
+#[test]
+fn each_queue_of_a_host_with_a_key_must_prove_it() {
+    let bench = Bench::new();
+    let key = |byte| DhchapKey { hash: 1, bytes: vec![byte; 32] };
+    bench.node.keys.replace(Some(Keys { host: key(1), controller: None }));
+    let authenticate = |wire: &mut Wire, byte| {
+        wire.good(Request::begin_authentication());
+        let challenge = wire.data(Request::authentication_receive());
+        wire.good(ASSOCIATION.answer(&challenge, &key(byte)).unwrap());
+        wire.data(Request::authentication_receive())[..2] == [1, 3]
+    };
+    let [mut admin, mut io, mut intruder] = [(); 3].map(|()| bench.wire());
+    let result = admin.good(ASSOCIATION.connect_admin(0)).result;
+    assert_eq!(result >> 16, 2);
+    assert_eq!(admin.status(Request::enable(true)), Status::AUTHENTICATION_REQUIRED);
+    assert!(authenticate(&mut admin, 1));
+    admin.good(Request::enable(true));
+
+    // Its failure neither takes the queue's identifier nor ends the controller.
+    intruder.good(ASSOCIATION.connect_io(result as u16, 1));
+    assert_eq!(intruder.status(write(0, 1)), Status::AUTHENTICATION_REQUIRED);
+    assert!(!authenticate(&mut intruder, 2) && intruder.has_ended.get());
+    drop(intruder.link.queue.close());
+    assert_eq!(bench.node.refusals.take(), [Refusal::Authentication(Failure::WrongKey)]);
+
+    io.good(ASSOCIATION.connect_io(result as u16, 1));
+    assert!(authenticate(&mut io, 1));
+    io.good(write(0, 1));
+}
+
+#[test]
+fn namespaces_that_come_and_go_are_announced_once_until_the_log_is_read() {
+    let bench = Bench::new();
+    let (mut admin, _io) = bench.connect();
+    admin.good(Request::new(0x09, 0, &[0x0b, 1 << 8]));
+    let event = admin.begin(Request::new(0x0c, 0, &[]));
+    bench.node.luns.0.borrow_mut().insert(4, unit_on(Disk::default(), bench.node.runtime.clone()));
+    bench.pass(300);
+    assert_eq!(admin.reply(event).unwrap().result, 0x04_0002);
+    assert_eq!(admin.data(Request::identify(0, 2))[..12], [1, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(admin.data(Request::identify(5, 0)).u64_at(0), BLOCKS);
+    let event = admin.begin(Request::new(0x0c, 0, &[]));
+    assert_eq!(admin.log(0x04, 8), [5, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(admin.reply(event), None);
+    bench.node.luns.0.borrow_mut().remove(&4);
+    bench.pass(300);
+    assert_eq!(admin.reply(event).unwrap().result, 0x04_0002);
+    assert_eq!(admin.data(Request::identify(5, 0)), [0; 4096]);
+}
+
+#[test]
+fn a_discovery_controller_announces_new_records_and_has_no_namespaces() {
+    let bench = Bench::new();
+    let (mut admin, discovery) = (bench.wire(), Association { subsystem: DISCOVERY_NAME, ..ASSOCIATION });
+    let controller = admin.good(discovery.connect_admin(0)).result as u16;
+    admin.good(Request::enable(true));
+    admin.good(Request::new(0x09, 0, &[0x0b, 1 << 31]));
+    assert_eq!(admin.log(0x70, 16).u64_at(8), 0);
+    let event = admin.begin(Request::new(0x0c, 0, &[]));
+    let record = Record {
+        subsystem: ASSOCIATION.subsystem.into(),
+        address: "2001:db8::1".into(),
+        port: 4420,
+        port_id: 1,
+    };
+    bench.node.records.replace(vec![record]);
+    bench.pass(1100);
+    assert_eq!(admin.reply(event).unwrap().result, 0x70_f002);
+    let page = admin.log(0x70, 2048);
+    assert_eq!((page.u64_at(8), page.name_at(1280), page[1025]), (1, Some(ASSOCIATION.subsystem), 2));
+    assert_eq!(bench.wire().status(discovery.connect_io(controller, 1)), Status::CONNECT_INVALID_PARAMETERS);
+    bench.pass(limits::DISCOVERY_TIMEOUT.as_millis() as u64);
+    assert!(admin.has_ended.get());
+}
+
+#[test]
+fn an_aborted_command_has_no_effect() {
+    let bench = Bench::new();
+    let (mut admin, mut io) = bench.connect();
+    bench.disk.hold(true);
+    let id = io.begin(write(0, 1));
+    let abort = admin.begin(Request::abort(1, id));
+    assert_eq!(admin.reply(abort), None, "the write is in the device");
+    bench.disk.hold(false);
+    assert_eq!(io.reply(id).unwrap().status, Status::ABORT_REQUESTED);
+    assert_eq!(admin.reply(abort).unwrap().result, 0);
+    assert_eq!(admin.good(Request::abort(1, id)).result, 1);
+}
+
+#[test]
+fn a_reset_completes_after_the_writes_of_its_controller() {
+    let bench = Bench::new();
+    let (mut admin, mut io) = bench.connect();
+    bench.disk.hold(true);
+    let (id, reset) = (io.begin(write(0, 1)), admin.begin(Request::enable(false)));
+    assert_eq!(admin.reply(reset), None);
+    bench.disk.hold(false);
+    assert_eq!(io.reply(id), None);
+    assert_eq!(admin.reply(reset).unwrap().status, Status::SUCCESS);
+    assert_eq!((io.send(write(1, 1)), io.has_ended.get()), (None, true));
+    assert_eq!(bench.disk.block(1), filled(0, 1));
+}
+
+/// Whether a write that arrives after the keep-alive timeout is ignored.
+fn ignores_a_late_write() -> bool {
+    let bench = Bench::new();
+    let (mut admin, mut io) = bench.connect_as(ASSOCIATION, 1000);
+    for _ in 0..3 {
+        bench.pass(800);
+        admin.good(keep_alive());
+        io.good(write(0, 1));
+    }
+    bench.pass(1000);
+    assert!(admin.has_ended.get() && admin.send(keep_alive()).is_none());
+    io.send(write(0, 2));
+    bench.disk.block(0) == filled(1, 1)
+}
+
+/// Whether a host's next controller becomes ready only after a write of the one that has lost its I/O queue.
+fn waits_for_a_lost_write() -> bool {
+    let bench = Bench::new();
+    let (_admin, mut io) = bench.connect();
+    bench.disk.hold(true);
+    io.begin(write(0, 1));
+    bench.node.runtime.spawn(io.link.queue.close());
+    let mut next = bench.wire();
+    next.good(ASSOCIATION.connect_admin(0));
+    let enable = next.begin(Request::enable(true));
+    let has_waited = next.reply(enable).is_none();
+    bench.disk.hold(false);
+    io.exchange();
+    has_waited && next.reply(enable).unwrap().status == Status::SUCCESS
+}
+
+#[test]
+fn a_lost_controller_has_no_late_write() {
+    assert!(ignores_a_late_write() && waits_for_a_lost_write());
+    for mutant in Mutant::ALL {
+        assert!(!crate::with(mutant, || ignores_a_late_write() && waits_for_a_lost_write()), "{mutant:?}");
+    }
+}
+
+#[test]
+fn a_host_has_a_limited_number_of_controllers() {
+    let bench = Bench::new();
+    let _all = [(); limits::CONTROLLERS_OF_HOST].map(|()| bench.connect());
+    let mut admin = bench.wire();
+    admin.good(ASSOCIATION.connect_admin(0));
+    assert_eq!(admin.status(Request::enable(true)), Status::CONNECT_CONTROLLER_BUSY);
+    assert_eq!(bench.node.refusals.take(), [Refusal::Limit]);
+}

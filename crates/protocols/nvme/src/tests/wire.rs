@@ -1,0 +1,78 @@
+//! Bytes that are damaged, missing or hostile.
+
+use super::*;
+use crate::connection::{CloseReason, Fault};
+use crate::fuzzing::{self, take_sent};
+use gemel_testkit::random::Random;
+
+#[test]
+fn damaged_data_is_not_written_and_a_damaged_header_ends_the_connection() {
+    let bench = Bench::new();
+    let (_admin, mut io) = bench.connect();
+    let damaged = |io: &mut Wire, offset: usize| {
+        let id = io.host.submit(write(0, 1));
+        let mut bytes = take_sent(&mut io.host);
+        bytes[offset] ^= 1;
+        io.link.receive(&bytes);
+        id
+    };
+    let id = damaged(&mut io, 200);
+    assert_eq!(io.reply(id).unwrap().status, Status::TRANSIENT_TRANSPORT_ERROR);
+    damaged(&mut io, 48);
+    io.link.run();
+    assert_eq!(io.link.connection.closing(), Some(CloseReason::Fault(Fault::HeaderDigest)));
+    assert!(bench.disk.0.blocks.borrow().is_empty());
+}
+
+#[test]
+fn before_admission_a_connection_has_a_deadline_and_two_small_commands() {
+    let bench = Bench::new();
+    let (mut idle, mut greedy) = (bench.wire(), bench.wire());
+    assert_eq!(idle.status(Request::write(1, (0, 64), filled(1, 64))), Status::INVALID_FIELD);
+    (0..3).for_each(|_| _ = greedy.host.submit(write(0, 1)));
+    greedy.link.receive_from(&mut greedy.host);
+    assert_eq!(greedy.link.connection.closing(), Some(CloseReason::Fault(Fault::Sequence)));
+    bench.pass(10_000);
+    idle.exchange();
+    assert_eq!(idle.link.connection.closing(), Some(CloseReason::Timeout));
+}
+
+#[test]
+fn transfers_wait_for_memory_and_a_host_that_withholds_data_loses_it() {
+    let bench = Bench::new();
+    let ((_admin, mut silent), (_other, mut io)) = (bench.connect(), bench.connect());
+    let large = || Request::write(1, (0, 2048), filled(1, 2048));
+    (0..32).for_each(|_| _ = silent.host.submit(large()));
+    silent.link.receive_from(&mut silent.host);
+    assert!((1 << 20..=4 << 20).contains(&bench.node.budget.used_bytes()));
+    io.good(large());
+    bench.pass(30_000);
+    silent.link.run();
+    assert_eq!(
+        (silent.link.connection.closing(), bench.node.budget.used_bytes()),
+        (Some(CloseReason::Timeout), 0)
+    );
+}
+
+/// Replays the corpus, as it is and with random changes.
+#[test]
+fn no_input_causes_a_panic_or_a_leak() {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../fuzz/corpus/nvme_connection");
+    let mut corpus = Vec::from_iter(
+        std::fs::read_dir(folder).unwrap().map(|file| std::fs::read(file.unwrap().path()).unwrap()),
+    );
+    corpus.sort();
+    corpus.iter().for_each(|input| fuzzing::connection(input));
+    let (random, rounds) =
+        (Random::new(1), std::env::var("FUZZ_ROUNDS").map_or(2000, |text| text.parse().unwrap()));
+    for _ in 0..rounds {
+        let mut input = corpus[random.index(corpus.len())].clone();
+        for _ in 0..=random.below(8) {
+            // Most bytes are data or reserved, so those near other values are preferred.
+            let used = (0..9).map(|_| random.index(input.len())).find(|at| input[*at] != 0).unwrap_or(0);
+            let at = (used + random.index(5)).saturating_sub(2).min(input.len() - 1);
+            input[at] = [0, 1, 0xff, random.next() as u8, input[at] ^ 1 << random.below(8)][random.index(5)];
+        }
+        fuzzing::connection(&input);
+    }
+}

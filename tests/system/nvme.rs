@@ -1,0 +1,87 @@
+//! NVMe/TCP on a pair of real processes, with the load generator as the host.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use gemel::iscsi::initiator::LoginSettings;
+use gemel_load::{ChapSecret, Controller, Endpoint, LoadError, Status};
+
+use crate::support::initiator::{Session, read_command};
+use crate::support::pair::Pair;
+use crate::support::service::wait_until;
+
+const NQN: &str = "nqn.2014-08.org.nvmexpress:uuid:11111111-2222-3333-4444-555555555555";
+const IQN: &str = "iqn.2026-01.org:host";
+const KEY: &str = "DHHC-1:01:AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQHMnzFi:";
+
+#[test]
+fn a_volume_is_used_by_one_protocol_at_a_time_through_both_nodes() {
+    let pair = Pair::start();
+    let port = pair.listen_for_nvme();
+    pair.list("a", &["volume", "create", "db", "--size", "16M", "--primary", "a"]);
+    pair.list("a", &["host", "add", "h", NQN]);
+    let subsystem = pair.ask("a", &["access", "allow", "db", "host:h", "--lun", "0"])["target"].clone();
+    assert_eq!(pair.ask("b", &["volume", "show", "db"])["protocol"], "nvme");
+    assert!(pair.refusal("a", &["access", "allow", "db", IQN]).contains("--protocol"));
+    let connect = |node, name: &str, key: Option<&str>| {
+        let endpoint = Endpoint {
+            initiator_name: name.to_owned(),
+            chap: key.map(|key| ChapSecret { name: String::new(), secret: key.into() }),
+            ..Endpoint::new(SocketAddr::new(pair.portal_of(node).ip(), port), subsystem.as_str().unwrap())
+        };
+        Controller::open(&endpoint, Duration::from_secs(60))
+    };
+    assert!(connect("a", "nqn.2026-01.org:stranger", None).is_err());
+    let file = pair.dir.join("key");
+    let set_key = ["access", "chap", "set", "host:h", "--secret-file", file.to_str().unwrap()];
+    std::fs::write(&file, "a secret for iSCSI").unwrap();
+    assert!(!pair.gemel("a", &set_key).status.success());
+    std::fs::write(&file, format!("{KEY}\n")).unwrap();
+    pair.list("a", &set_key);
+    assert!(connect("a", NQN, None).is_err());
+
+    // Node b forwards.
+    let [mut a, mut b] = ["a", "b"].map(|node| connect(node, NQN, Some(KEY)).unwrap());
+    let data = Bytes::from_iter((0..1u32 << 20).map(|index| (index % 251) as u8));
+    wait_until("b forwards", || b.transfer((8, 2048), 1 << 20, Some(data.clone())).is_ok());
+    assert!(a.transfer((8, 2048), 1 << 20, None).unwrap() == data);
+    wait_until("both paths are listed", || {
+        pair.list("b", &["host", "list"])[0]["paths"].as_array().is_some_and(|paths| paths.len() == 2)
+    });
+    pair.kill("a");
+    wait_until("b takes over", || b.transfer((8, 2048), 1 << 20, None).is_ok_and(|read| read == data));
+
+    pair.list("b", &["host", "set", "h", "--add", IQN]);
+    pair.list("b", &["volume", "set", "db", "--protocol", "iscsi"]);
+    let late = b.transfer((8, 1), 512, Some(vec![0xff; 512].into()));
+    assert!(
+        matches!(late, Err(LoadError::Status(Status::INVALID_NAMESPACE) | LoadError::Connection(_))),
+        "{late:?}"
+    );
+    let target = pair.ask("b", &["access", "list", "db"])["target"].clone();
+    let chap = Some(ChapSecret { name: "h".to_owned(), secret: KEY.into() });
+    let login = LoginSettings { chap, ..LoginSettings::normal(IQN, target.as_str().unwrap()) };
+    let mut session = Session::open(pair.portal_of("b"), login).unwrap();
+    wait_until("iSCSI has the data", || {
+        session.execute(read_command(0, 8, 8, 4096)).unwrap().data == data[..4096]
+    });
+    pair.demo.interrupt();
+}
+
+#[test]
+fn the_drill_and_the_benchmark_use_nvme_and_leave_nothing_behind() {
+    let pair = Pair::start();
+    assert!(pair.refusal("a", &["drill", "--protocol", "nvme"]).contains("nvme.portals"));
+    pair.listen_for_nvme();
+    let drill = pair.ask("a", &["drill", "--protocol", "nvme", "--moves", "2"]);
+    assert!(drill["operations"].as_u64() > Some(0) && drill["wrong"] == 0, "{drill}");
+    let bench = pair.ask("a", &["bench", "--protocol", "NVMe", "--size", "8M", "--seconds", "0.1"]);
+    assert!(
+        bench["cases"].as_array().unwrap().iter().all(|case| case["iops"].as_f64() > Some(0.0)),
+        "{bench}"
+    );
+    assert_eq!(pair.volumes("a"), 1);
+    assert!(pair.refusal("a", &["host", "remove", bench["volume"].as_str().unwrap()]).contains("no host"));
+    pair.demo.interrupt();
+}

@@ -1,0 +1,152 @@
+//! Linux hosts with NVMe/TCP, configured as in docs/manual/hosts.md. They are virtual machines with Debian's kernel.
+
+use crate::support::cluster::{Cluster, ClusterSettings, NODES, Network, other};
+use crate::support::linux_host::LinuxHost;
+use crate::support::rooms::Rooms;
+
+const VOLUME: &str = "vm";
+const BOTH_PATHS: &str = "until [ $(cat /sys/class/nvme/*/nvme*c*n1/ana_state | sort | xargs | tr ' ' _) = non-optimized_optimized ] &&
+     ! grep -v live /sys/class/nvme/*/state; do sleep 1; done";
+
+fn start() -> Option<Cluster> {
+    let rooms = Rooms::build_or_skip()?;
+    rooms.host_namespace_switch()();
+    let sections = "[nvme]\nportals = [\"0.0.0.0:4420\"]\n".to_owned();
+    let cluster =
+        Cluster::start_on(Network::Rooms(rooms), ClusterSettings { sections, ..Default::default() });
+    cluster.administer("a", &["volume", "create", VOLUME, "--size", "128M", "--primary", "a"]);
+    Some(cluster)
+}
+
+/// Starts a host that has the volume as /volume. `options` is a script that prints further options.
+fn connect(cluster: &Cluster, name: &str, options: impl FnOnce(&mut LinuxHost) -> String) -> LinuxHost {
+    let mut host = LinuxHost::start();
+    host.read_until("ready");
+    let nqn = host.run(
+        "ip route add 10.77.0.0/16 via 10.0.2.2; cat /proc/sys/kernel/random/uuid >/etc/nvme/hostid
+         echo nqn.2014-08.org.nvmexpress:uuid:$(cat /etc/nvme/hostid) | tee /etc/nvme/hostnqn",
+    );
+    cluster.administer("a", &["host", "add", name, nqn.trim()]);
+    cluster.administer("a", &["access", "allow", VOLUME, &format!("host:{name}"), "--lun", "auto"]);
+    let (guide, options) = (include_str!("../../docs/manual/hosts.md"), options(&mut host));
+    for (line, node) in guide.lines().filter(|line| line.starts_with("--transport=tcp")).zip(NODES) {
+        let line = line.replace("192.0.2.1", Rooms::portal(node)).replace("192.0.2.2", Rooms::portal(node));
+        host.put("/etc/nvme/discovery.conf", &format!("{line} {options}"));
+    }
+    host.run(&format!(
+        "nvme connect-all; {BOTH_PATHS}; udevadm settle; ln -s /dev/disk/by-id/nvme-eui.* /volume"
+    ));
+    host
+}
+
+/// Waits for ten more files, and returns the longest time between two since the last call.
+fn write_more(host: &mut LinuxHost) -> f64 {
+    let times = host.run(
+        "enough=$(($(wc -l </tmp/written) + 10)); until [ $(wc -l </tmp/written) -ge $enough ]; do sleep 1; done
+         tail -n +$(cat /tmp/seen) /tmp/times | cut -d ' ' -f 1; wc -l </tmp/times >/tmp/seen",
+    );
+    let times: Vec<f64> = times.lines().map(|line| line.parse().unwrap()).collect();
+    times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max)
+}
+
+#[test]
+#[ignore = "emulates a machine for minutes; make test-full runs it"]
+fn a_linux_host_loses_nothing_over_nvme() {
+    let Some(cluster) = start() else { return };
+    let host = &mut connect(&cluster, "host1", |host| {
+        let keys = ["1", "3"].map(|hash| host.run(&format!("nvme gen-dhchap-key -m {hash}")));
+        let files = ["own", "theirs"].map(|name| cluster.state_directory("a").with_file_name(name));
+        files.iter().zip(&keys).for_each(|(file, key)| std::fs::write(file, key).unwrap());
+        let [own, theirs] = files.each_ref().map(|file| file.to_str().unwrap());
+        let set =
+            ["access", "chap", "set", "host:host1", "--secret-file", own, "--mutual-secret-file", theirs];
+        cluster.administer("a", &set);
+        format!(
+            "--hdr-digest --data-digest --dhchap-secret={} --dhchap-ctrl-secret={}",
+            keys[0].trim(),
+            keys[1].trim()
+        )
+    });
+    let used_bytes =
+        || cluster.try_ask("a", &["volume", "show", VOLUME]).unwrap()["used_bytes"].as_u64().unwrap();
+    host.run("mkfs.ext4 -q /volume; mount /volume /mnt");
+    let empty = used_bytes();
+    host.run("yes | head -c 8m >/mnt/large; sync");
+    assert!(used_bytes() >= empty + (8 << 20));
+    host.run("rm /mnt/large; sync; fstrim /mnt");
+    cluster.wait_until("the space is freed", || used_bytes() < empty + (2 << 20));
+    cluster.administer("a", &["volume", "resize", VOLUME, "--size", "256M"]);
+    host.run(
+        "until [ $(blockdev --getsize64 /volume) = 268435456 ]; do sleep 1; done; resize2fs /volume 2>&1",
+    );
+
+    // A second namespace appears by itself. Each of its blocks is stamped with the number of a file.
+    cluster.administer("a", &["volume", "create", "stamps", "--size", "64M", "--primary", "a"]);
+    cluster.administer("a", &["access", "allow", "stamps", "host:host1", "--lun", "auto"]);
+    host.run(
+        "until [ -b /dev/nvme*n2 ]; do sleep 1; done; ln -s /dev/nvme*n2 /stamps; touch /tmp/written; echo 1 >/tmp/seen
+         (while [ ! -e /tmp/enough ]; do
+             n=$((n + 1)); yes $n | head -c 8192 >/tmp/data; dd if=/tmp/data of=/mnt/$n conv=fsync || break
+             dd if=/tmp/data of=/stamps bs=8k seek=$n oflag=direct || break; echo $n >>/tmp/written; cat /proc/uptime >>/tmp/times
+         done; touch /tmp/ended) >/dev/null 2>&1 &",
+    );
+    let mut survive = |what: &str, begin: &dyn Fn(), end: &dyn Fn()| {
+        write_more(host);
+        begin();
+        println!("{what}: the host waited {:.1} s", write_more(host));
+        end();
+        [VOLUME, "stamps"].iter().for_each(|volume| cluster.wait_in_sync("b", volume));
+        [VOLUME, "stamps"].iter().for_each(|volume| cluster.move_volume(volume, "a"));
+        host.run(BOTH_PATHS);
+    };
+    let rooms = cluster.rooms();
+    let cut = |members: &[&str]| members.iter().for_each(|member| rooms.cut("a", member));
+    let restore = |members: &[&str]| members.iter().for_each(|member| rooms.restore("a", member));
+    survive("a planned move", &|| cluster.move_volume(VOLUME, "b"), &|| {});
+    survive("an isolated primary", &|| cut(&["b", "w"]), &|| restore(&["b", "w"]));
+    for _ in 0..3 {
+        let lose_power = || (cut(&["h", "b", "w"]), cluster.kill("a")).1;
+        survive("a power loss", &lose_power, &|| (restore(&["h", "b", "w"]), cluster.spawn("a")).1);
+    }
+    for victim in NODES {
+        let restart = || (cluster.spawn(victim), cluster.wait_in_sync(other(victim), VOLUME)).1;
+        survive(&format!("node {victim} killed"), &|| cluster.kill(victim), &restart);
+    }
+    host.run(
+        "[ ! -e /tmp/ended ]; touch /tmp/enough; until [ -e /tmp/ended ]; do sleep 1; done
+         umount /mnt; e2fsck -fn /volume 2>&1; mount /volume /mnt; last=$(tail -n 1 /tmp/written)
+         for n in $(seq $last); do yes $n | head -c 8192; done >/tmp/all; cd /mnt; cat $(seq $last) | cmp - /tmp/all
+         dd if=/stamps bs=8k skip=1 count=$last iflag=direct 2>/dev/null | cmp - /tmp/all
+         ! dmesg | grep -e 'I/O error' -e 'EXT4-fs error'",
+    );
+    cluster.administer("a", &["access", "deny", "stamps", "host:host1"]);
+    host.run("while [ -b /stamps ]; do sleep 1; done; echo more >/mnt/more; sync");
+}
+
+#[test]
+#[ignore = "emulates two machines for minutes; make test-full runs it"]
+fn two_linux_hosts_fence_each_other_through_a_failover() {
+    let Some(cluster) = start() else { return };
+    let [one, two] = &mut ["host1", "host2"].map(|name| connect(&cluster, name, |_| String::new()));
+    let writes = |host: &mut LinuxHost| {
+        host.run("dd if=/dev/zero of=/volume bs=4k count=1 oflag=direct 2>/dev/null && echo yes || true")
+            == "yes\n"
+    };
+    one.run(
+        "nvme resv-register /volume --nrkey=17 --cptpl=3; nvme resv-acquire /volume --crkey=17 --rtype=1",
+    );
+    two.run("nvme resv-register /volume --nrkey=34 --cptpl=3");
+    assert_eq!((writes(one), writes(two)), (true, false));
+    cluster.kill("a");
+    assert_eq!((writes(one), writes(two)), (true, false));
+    two.run("nvme resv-acquire /volume --crkey=34 --prkey=17 --rtype=1 --racqa=2");
+    assert_eq!((writes(one), writes(two)), (false, true));
+    cluster.spawn("a");
+    cluster.wait_in_sync("b", VOLUME);
+    one.run(BOTH_PATHS);
+    two.run(BOTH_PATHS);
+    cluster.kill("b");
+    assert_eq!((writes(one), writes(two)), (false, true));
+    one.run("nvme resv-register /volume --nrkey=18; nvme resv-acquire /volume --crkey=18 --prkey=34 --rtype=1 --racqa=2");
+    assert_eq!((writes(one), writes(two)), (true, false));
+}
