@@ -5,8 +5,8 @@ use crate::support::linux_host::LinuxHost;
 use crate::support::rooms::Rooms;
 
 const VOLUME: &str = "vm";
-const BOTH_PATHS: &str = "until [ $(cat /sys/class/nvme/*/nvme*c*n1/ana_state | sort | xargs | tr ' ' _) = non-optimized_optimized ] &&
-     ! grep -v live /sys/class/nvme/*/state; do sleep 1; done";
+const BOTH_PATHS: &str = "until [ $(cat /sys/class/nvme/*/nvme*c*n1/ana_state 2>/dev/null | sort | xargs | tr ' ' _) = non-optimized_optimized ] &&
+     ! grep -q -v live /sys/class/nvme/*/state; do sleep 1; done";
 
 fn start() -> Option<Cluster> {
     let rooms = Rooms::build_or_skip()?;
@@ -18,7 +18,7 @@ fn start() -> Option<Cluster> {
     Some(cluster)
 }
 
-/// Starts a host that has the volume as /volume. `options` is a script that prints further options.
+/// Starts a host that has the volume as /volume. `options` prepares it, and returns further options for its connections.
 fn connect(cluster: &Cluster, name: &str, options: impl FnOnce(&mut LinuxHost) -> String) -> LinuxHost {
     let mut host = LinuxHost::start();
     host.read_until("ready");
@@ -54,18 +54,20 @@ fn write_more(host: &mut LinuxHost) -> f64 {
 fn a_linux_host_loses_nothing_over_nvme() {
     let Some(cluster) = start() else { return };
     let host = &mut connect(&cluster, "host1", |host| {
-        let keys = ["1", "3"].map(|hash| host.run(&format!("nvme gen-dhchap-key -m {hash}")));
-        let files = ["own", "theirs"].map(|name| cluster.state_directory("a").with_file_name(name));
-        files.iter().zip(&keys).for_each(|(file, key)| std::fs::write(file, key).unwrap());
-        let [own, theirs] = files.each_ref().map(|file| file.to_str().unwrap());
-        let set =
-            ["access", "chap", "set", "host:host1", "--secret-file", own, "--mutual-secret-file", theirs];
-        cluster.administer("a", &set);
-        format!(
-            "--hdr-digest --data-digest --dhchap-secret={} --dhchap-ctrl-secret={}",
-            keys[0].trim(),
-            keys[1].trim()
-        )
+        // An emulated machine has no random numbers until something waits for them.
+        host.run("head -c 1 /dev/random >/dev/null");
+        let key = host.run("nvme gen-dhchap-key -m 3");
+        let file = cluster.state_directory("a").with_file_name("key");
+        std::fs::write(&file, &key).unwrap();
+        cluster.administer(
+            "a",
+            &["access", "chap", "set", "host:host1", "--secret-file", file.to_str().unwrap()],
+        );
+        let [name, id] = ["hostnqn", "hostid"].map(|file| host.run(&format!("cat /etc/nvme/{file}")));
+        let settings =
+            serde_json::json!([{"hostnqn": name.trim(), "hostid": id.trim(), "dhchap_key": key.trim()}]);
+        host.put("/etc/nvme/config.json", &settings.to_string());
+        "--hdr-digest --data-digest".to_owned()
     });
     let used_bytes =
         || cluster.try_ask("a", &["volume", "show", VOLUME]).unwrap()["used_bytes"].as_u64().unwrap();

@@ -225,7 +225,7 @@ fn nvme_steps(
 }
 
 /// As in docs/manual/hosts.md.
-const NVME_SETTINGS: &str = "--keep-alive-tmo=2 --reconnect-delay=2 --ctrl-loss-tmo=-1 --persistent";
+const NVME_SETTINGS: &str = "--keep-alive-tmo=2 --reconnect-delay=2 --ctrl-loss-tmo=-1";
 
 /// Logs open-iscsi in at the portals where it has no session yet, and scans for new LUNs.
 fn log_in(target: &str, portals: &[String]) -> String {

@@ -19,7 +19,7 @@ use crate::fields::Fields;
 use crate::io::{self, Plain};
 use crate::status::Status;
 use crate::{Mutant, limits};
-use gemel_base::runtime::RuntimeHandle;
+use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_scsi::command::Response;
 use gemel_scsi::identity::Nexus;
@@ -35,6 +35,8 @@ pub struct Controllers<D> {
     /// Each stays until its admin queue has closed and its commands have drained.
     all: RefCell<BTreeMap<u16, Rc<Controller<D>>>>,
     created: Cell<u16>,
+    /// When the next authentication message may be handled.
+    next_turn: Cell<Instant>,
 }
 
 /// The node, as one connection sees it. Hosts' and subsystems' names are in lower case.
@@ -98,7 +100,17 @@ impl<D: BlockDevice + 'static> Controllers<D> {
     /// No controllers yet. The two nodes of a pair have different portal groups.
     #[must_use]
     pub fn new(runtime: RuntimeHandle, portal_group: u16, max_queues: usize) -> Rc<Self> {
-        Rc::new(Self { runtime, portal_group, max_queues, all: RefCell::default(), created: Cell::new(0) })
+        let (all, created, next_turn) = Default::default();
+        Rc::new(Self { runtime, portal_group, max_queues, all, created, next_turn })
+    }
+
+    /// Spaces authentication messages out. Each costs an exponentiation on the thread that serves all hosts.
+    async fn take_turn(&self) {
+        let (now, turn) = (self.runtime.now(), self.next_turn.get());
+        self.next_turn.set(turn.max(now).after(AUTHENTICATION_INTERVAL));
+        if turn > now {
+            self.runtime.sleep(turn.since(now)).await;
+        }
     }
 
     fn create(&self, association: Association, keep_alive: Duration) -> Option<Rc<Controller<D>>> {
@@ -171,6 +183,9 @@ impl<D: BlockDevice + 'static> Queue<D> {
     /// to completion.
     pub async fn execute(self: Rc<Self>, request: Request) -> Option<Reply> {
         let entry = request.entry;
+        if entry.fabrics_type() == Some(AUTHENTICATION_SEND) && self.authentication.borrow().is_some() {
+            self.controllers.take_turn().await;
+        }
         let reply = match (entry.fabrics_type(), self.admitted()) {
             _ if self.is_over.get() => return None,
             (None, Some((controller, id))) if id > 0 => return io::execute(controller, id, request).await,
@@ -354,6 +369,7 @@ impl<D: BlockDevice + 'static> Queue<D> {
 }
 
 const IDS_OF_NODE: u16 = 0x3ff0;
+const AUTHENTICATION_INTERVAL: Duration = Duration::from_millis(4);
 const CONNECT_BYTES: usize = 1024;
 /// In the result of Connect.
 const AUTHENTICATION_REQUIRED: u64 = 1 << 17;

@@ -21,7 +21,6 @@ enum Mutant {
     Cluster(cluster::Mutant),
     Volume(volume::Mutant),
     Plan(plan::Mutant),
-    Nvme(gemel_nvme::Mutant),
 }
 
 impl Mutant {
@@ -38,7 +37,6 @@ impl Mutant {
             .chain(cluster)
             .chain(volume)
             .chain(plan::Mutant::ALL.map(Self::Plan))
-            .chain(NVME.map(Self::Nvme))
             .collect()
     }
 
@@ -50,7 +48,6 @@ impl Mutant {
             Self::Cluster(mutant) => format!("cluster {mutant:?}"),
             Self::Volume(mutant) => format!("volume {mutant:?}"),
             Self::Plan(mutant) => format!("planned read {mutant:?}"),
-            Self::Nvme(mutant) => format!("nvme {mutant:?}"),
         }
     }
 
@@ -62,7 +59,6 @@ impl Mutant {
             Self::Cluster(mutant) => cluster::with(mutant, work),
             Self::Volume(mutant) => volume::with(mutant, work),
             Self::Plan(mutant) => plan::with(mutant, work),
-            Self::Nvme(mutant) => gemel_nvme::with(mutant, work),
         }
     }
 
@@ -162,10 +158,6 @@ const MIRROR: [mirror::Mutant; 9] = [
     mirror::Mutant::JoinNotRecorded,
 ];
 
-/// The simulated hosts have no keep-alive timer.
-const NVME: [gemel_nvme::Mutant; 2] =
-    [gemel_nvme::Mutant::SuccessorDoesNotWait, gemel_nvme::Mutant::LostQueueAbortsNothing];
-
 const CLUSTER: [cluster::Mutant; 6] = [
     cluster::Mutant::DeposeAtOnce,
     cluster::Mutant::CertificateKept,
@@ -189,13 +181,9 @@ fn the_mutants_of_planned_reads_are_found_by_scenarios() {
     }
 }
 
+/// The other mutants of NVMe need a keep-alive timer, or an admin queue that outlives its I/O queue. Their own crate finds them.
 #[test]
-fn the_mutants_of_nvme_controllers_are_found() {
-    for mutant in NVME {
-        let mut seeds = (5..400).step_by(7);
-        assert!(
-            seeds.any(|seed| gemel_nvme::with(mutant, || run(seed)).is_err() && run(seed).is_ok()),
-            "{mutant:?}"
-        );
-    }
+fn an_nvme_controller_that_does_not_wait_for_its_predecessor_is_found() {
+    let fails = |seed| gemel_nvme::with(gemel_nvme::Mutant::SuccessorDoesNotWait, || run(seed)).is_err();
+    assert!((5..400).step_by(7).any(|seed| fails(seed) && run(seed).is_ok()));
 }
