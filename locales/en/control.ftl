@@ -12,7 +12,7 @@ no-action-needed = no action needed
 
 access-allowed = { $initiator } was granted access to volume { $volume }
 access-allowed-to-all = volume { $volume } is now open to every initiator that can reach the portals
-access-needs-namespace = { $initiator } can use volume { $volume } over NVMe only as a namespace of a host or group. Run `gemel host add`, and allow host:NAME with a LUN
+access-needs-namespace = { $initiator } can use volume { $volume } over NVMe only as a namespace of a host or group. Allow host:NAME with `--lun auto`; `gemel host add` names a host
 access-other-protocol = { $initiator } has no initiator for the protocol of volume { $volume } ({ $protocol }). Add one with `gemel host add`, or change the protocol with `gemel volume set { $volume } --protocol`
 protocol-has-reservations = volume { $volume } has reservations, which hosts of the other protocol could not remove: see `gemel reservation list`
 protocol-invalid = the protocol must be iscsi or nvme

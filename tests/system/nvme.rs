@@ -24,6 +24,13 @@ fn a_volume_is_used_by_one_protocol_at_a_time_through_both_nodes() {
     let subsystem = pair.ask("a", &["access", "allow", "db", "host:h", "--lun", "0"])["target"].clone();
     assert_eq!(pair.ask("b", &["volume", "show", "db"])["protocol"], "nvme");
     assert!(pair.refusal("a", &["access", "allow", "db", IQN]).contains("--protocol"));
+    // A host may still have writes queued for a namespace that was removed, so no other volume gets its number.
+    for (volume, lun) in [("old", 1), ("new", 2)] {
+        pair.list("a", &["volume", "create", volume, "--size", "1M"]);
+        assert_eq!(pair.ask("a", &["access", "allow", volume, "host:h", "--lun", "auto"])["lun"], lun);
+        pair.list("a", &["access", "deny", volume, "host:h", "--release-lun"]);
+    }
+    assert!(pair.refusal("a", &["access", "allow", "new", "host:h", "--lun", "1"]).contains("--force"));
     let connect = |node, name: &str, key: Option<&str>| {
         let endpoint = Endpoint {
             initiator_name: name.to_owned(),

@@ -123,6 +123,13 @@ fn a_linux_host_loses_nothing_over_nvme() {
     );
     cluster.administer("a", &["access", "deny", "stamps", "host:host1"]);
     host.run("while [ -b /stamps ]; do sleep 1; done; echo more >/mnt/more; sync");
+    // Another volume takes the place of a namespace before the host has seen that go.
+    for (volume, size) in [("one", 1 << 20), ("two", 2 << 20)] {
+        cluster.administer("a", &["volume", "create", volume, "--size", &size.to_string()]);
+        cluster.gemel("a", &["access", "deny", "one", "host:host1"]);
+        cluster.administer("a", &["access", "allow", volume, "host:host1", "--lun", "7", "--force"]);
+        host.run(&format!("until [ $(cat /sys/class/nvme/*/nvme*c*/size 2>/dev/null | grep -c -x {}) = 2 ]; do sleep 1; done", size / 512));
+    }
 }
 
 #[test]

@@ -47,10 +47,17 @@ pub async fn run(
                     (false, true) => format!("allowed {shown}, read-only\n"),
                     (false, false) => format!("allowed {shown}\n"),
                 };
-                if is_snapshot || has_lun {
-                    text += &format!("  target {target}\n  LUN    {lun}\n  WWID   {wwid}\n");
+                if gemel_base::nqn::is_nqn(&target) {
+                    let (namespace, id) = (lun + 1, wwid.get(1..).unwrap_or_default());
+                    text += &format!(
+                        "  subsystem {target}\n  namespace {namespace} (LUN {lun})\n  disk      /dev/disk/by-id/nvme-eui.{id}\n"
+                    );
+                } else {
+                    if is_snapshot || has_lun {
+                        text += &format!("  target {target}\n  LUN    {lun}\n  WWID   {wwid}\n");
+                    }
+                    warn_of_high_lun(lun);
                 }
-                warn_of_high_lun(lun);
                 let result = json!({ "result": "allowed", "name": shown, "volume": volume, "target": target, "lun": lun, "wwid": wwid });
                 output.one(&result, |_| text.clone())
             };

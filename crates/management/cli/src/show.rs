@@ -383,7 +383,7 @@ pub fn volumes(volumes: &[Volume]) -> String {
             sector(volume),
             volume.primary.clone(),
             volume.sessions.to_string(),
-            volume.target.clone(),
+            if volume.protocol == "nvme" { "(NVMe/TCP)".to_owned() } else { volume.target.clone() },
         ]
     });
     let head = ["NAME", "STATE", "MIRRORED", "SIZE", "USED", "SECTOR", "PRIMARY", "SESSIONS", "TARGET"];

@@ -161,7 +161,7 @@ const NVME_UDEV_FILE: &str = "/etc/udev/rules.d/59-gemel-nvme.rules";
 const NVME_UDEV_RULES: &str = "\
 # Written by gemel: the host does not look for RAID members or volume groups on its namespaces, or on the disks of guests.
 SUBSYSTEM==\"block\", KERNEL==\"nvme*\", ATTRS{subsysnqn}==\"nqn.2026-11.io.gemel:*:host:*.nvme.*\", \\
-  ENV{UDEV_DISABLE_PERSISTENT_STORAGE_RULES_FLAG}=\"1\", SYMLINK+=\"gemel-guest/.namespaces/%k\", OPTIONS:=\"nowatch\"
+  ENV{UDEV_DISABLE_PERSISTENT_STORAGE_RULES_FLAG}=\"1\", SYMLINK+=\"gemel-guest/_namespaces/%k\", OPTIONS:=\"nowatch\"
 SUBSYSTEM==\"block\", ENV{DM_UUID}==\"gemel-3602676d*\", TEST==\"/run/gemel-initiator/guests/$env{DM_UUID}\", \\
   ENV{DM_NOSCAN}=\"1\", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}=\"1\", ENV{DM_SUBSYSTEM_UDEV_FLAG1}=\"1\", \\
   ENV{ID_FS_TYPE}=\"\", OPTIONS:=\"nowatch\"

@@ -31,7 +31,7 @@ pub enum AccessVerb {
         /// 'host:NAME', 'group:NAME', the iSCSI name of an initiator, or '*'.
         #[arg(value_name = "IQN")]
         initiator: String,
-        /// Every host has removed the disk, so its LUN may be given to another volume.
+        /// Every host has removed the disk, so its LUN may be given to another volume. Ignored for NVMe hosts.
         #[arg(long)]
         release_lun: bool,
     },

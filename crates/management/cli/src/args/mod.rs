@@ -119,7 +119,7 @@ pub enum Noun {
     Initiator(InitiatorArguments),
     /// Send a request to the REST API, through whichever node answers.
     Api(ApiArguments),
-    /// Show and clear SCSI reservations.
+    /// Show and clear reservations.
     #[command(subcommand)]
     Reservation(ReservationVerb),
     /// Show which volumes and hosts make the load.

@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use crate::discovery::Record;
 use crate::limits;
@@ -31,6 +32,9 @@ pub(super) struct State {
     is_over: bool,
     pub(super) namespaces: BTreeMap<u32, Namespace>,
     pub(super) changed_namespaces: BTreeSet<u32>,
+    /// New namespaces, with the time until they are announced again. If Linux finds another volume at a known identifier, it
+    /// removes the old one, and adds the new one only in its next scan.
+    repeats: BTreeMap<u32, Duration>,
     pub(super) records: Vec<Record>,
     /// Counts the changes of the ANA states, or of the records.
     pub(super) generation: u64,
@@ -83,6 +87,9 @@ impl Events {
                 ),
                 _ => (before.and_then(|own| own.attributes), INACCESSIBLE),
             };
+            if before.is_none_or(|own| own.attributes.map(|known| known.0) != attributes.map(|now| now.0)) {
+                state.repeats.insert(id, REPEAT_DELAY);
+            }
             if before.is_none_or(|own| own.attributes != attributes) {
                 state.changed_namespaces.insert(id);
                 state.pending.insert(CHANGED_NAMESPACES);
@@ -101,6 +108,20 @@ impl Events {
         if state.pending.len() > pending {
             self.changed.notify();
         }
+    }
+
+    /// Repeats the notices that are due after `elapsed` more.
+    pub(super) fn pass(&self, elapsed: Duration) {
+        let State { repeats, changed_namespaces, pending, .. } = &mut *self.state.borrow_mut();
+        repeats.retain(|id, left| {
+            *left = left.saturating_sub(elapsed);
+            if left.is_zero() {
+                changed_namespaces.insert(*id);
+                pending.insert(CHANGED_NAMESPACES);
+                self.changed.notify();
+            }
+            !left.is_zero()
+        });
     }
 
     pub(super) fn set_records(&self, records: Vec<Record>) {
@@ -191,6 +212,7 @@ fn ana_state(state: AccessState) -> u8 {
     }
 }
 
+const REPEAT_DELAY: Duration = Duration::from_secs(3);
 /// Log pages.
 pub(super) const CHANGED_NAMESPACES: u8 = 0x04;
 pub(super) const ANA: u8 = 0x0c;

@@ -157,6 +157,7 @@ impl<D: BlockDevice + 'static> Controller<D> {
             self.refresh(node);
             let interval = if self.is_discovery() { DISCOVERY_INTERVAL } else { limits::POLL_INTERVAL };
             self.runtime.sleep(left.min(interval)).await;
+            self.events.pass(left.min(interval));
         }
     }
 

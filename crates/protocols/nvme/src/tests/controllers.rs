@@ -62,7 +62,7 @@ fn each_queue_of_a_host_with_a_key_must_prove_it() {
 }
 
 #[test]
-fn namespaces_that_come_and_go_are_announced_once_until_the_log_is_read() {
+fn namespaces_that_come_and_go_are_announced() {
     let bench = Bench::new();
     let (mut admin, _io) = bench.connect();
     admin.good(Request::new(0x09, 0, &[0x0b, 1 << 8]));
@@ -74,6 +74,13 @@ fn namespaces_that_come_and_go_are_announced_once_until_the_log_is_read() {
     assert_eq!(admin.data(Request::identify(5, 0)).u64_at(0), BLOCKS);
     let event = admin.begin(Request::new(0x0c, 0, &[]));
     assert_eq!(admin.log(0x04, 8), [5, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(admin.reply(event), None);
+    // A second notice follows, for hosts that have only removed an older namespace.
+    bench.pass(3000);
+    assert_eq!(admin.reply(event).unwrap().result, 0x04_0002);
+    assert_eq!(admin.log(0x04, 8), [1, 0, 0, 0, 5, 0, 0, 0]);
+    let event = admin.begin(Request::new(0x0c, 0, &[]));
+    bench.pass(5000);
     assert_eq!(admin.reply(event), None);
     bench.node.luns.0.borrow_mut().remove(&4);
     bench.pass(300);

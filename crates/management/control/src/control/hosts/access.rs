@@ -83,7 +83,10 @@ impl Hosts {
     pub(crate) async fn deny_access(&self, request: messages::DenyAccessRequest) -> Result<(), Refusal> {
         let (volume, initiator) = entry(&request.volume, &request.initiator)?;
         let _change_lock = self.core.change_lock().await;
-        let command = match request.release_lun {
+        // Linux keeps a namespace, with its queued writes, while one of its paths is down. Only the host can tell that it is gone.
+        let has_nvme =
+            self.core.look(|state| state.members(&initiator).iter().any(|name| is_nqn(name.as_str())));
+        let command = match request.release_lun && !has_nvme {
             true => Command::Hosts(HostCommand::Release { volume: volume.clone(), owner: initiator.clone() }),
             false => Command::DenyInitiator { volume: volume.clone(), initiator: initiator.clone() },
         };
