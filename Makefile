@@ -78,7 +78,8 @@ ifneq ($(FULL),)
 endif
 
 # The map of a large pool, filled to 1/PART of 16 TiB: inserts, lookups, memory and open time (docs/internals/map.md).
-# Fills sequentially and at random, or in one ORDER. PART=1, the full size, has never been run: expect a day, and over
+# Fills sequentially and at random, or in one ORDER; `scaled` has the levels of 512 TiB.
+# PART=1, the full size, has never been run: expect a day, and over
 # 60 GB in TMPDIR.
 bench-map:
 	scripts/prerequisites.sh bench

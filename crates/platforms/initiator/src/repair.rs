@@ -58,6 +58,9 @@ impl Host {
     fn suspects(&self, luns: &HostLuns, unattached: Unattached) -> BTreeSet<String> {
         let paths = self.paths();
         let mut suspects = BTreeSet::new();
+        if self.protocol == Protocol::Nvme {
+            suspects.extend(self.machine.sysfs().orphans());
+        }
         for (session, device) in &paths {
             if !luns.luns.iter().any(|lun| is_path_of(session, device, luns, lun)) {
                 suspects.extend(device.wwid.clone());

@@ -116,6 +116,16 @@ impl Sysfs {
         sessions.chain(entries(&self.0.join("class/nvme")).filter_map(controller)).collect()
     }
 
+    /// The WWIDs of the linear devices whose namespace has gone.
+    pub(crate) fn orphans(&self) -> Vec<String> {
+        let prefix = map_uuid(Protocol::Nvme, "");
+        let orphan = |(_, directory): (String, PathBuf)| {
+            let wwid = read(&directory, "dm/uuid")?.strip_prefix(&prefix)?.to_owned();
+            (gemel_client::is_wwid(&wwid) && paths(&directory).is_empty()).then_some(wwid)
+        };
+        entries(&self.0.join("block")).filter_map(orphan).collect()
+    }
+
     /// The multipath device of a volume.
     pub(crate) fn map(&self, wwid: &str) -> Option<Map> {
         let own = |(node, directory): (String, PathBuf)| {
@@ -129,10 +139,7 @@ impl Sysfs {
             name: read(&directory, "dm/name")?,
             size_bytes: size_bytes(&directory),
             is_read_only: read(&directory, "ro")? == "1",
-            paths: entries(&directory.join("slaves"))
-                .filter(|(_, link)| link.exists())
-                .map(|(name, _)| name)
-                .collect(),
+            paths: paths(&directory),
             number: read(&directory, "dev")?,
         })
     }
@@ -282,6 +289,10 @@ fn entries(directory: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> 
 
 fn read(directory: &Path, name: &str) -> Option<String> {
     std::fs::read_to_string(directory.join(name)).ok().map(|text| text.trim().to_owned())
+}
+
+fn paths(map: &Path) -> Vec<String> {
+    entries(&map.join("slaves")).filter(|(_, link)| link.exists()).map(|(name, _)| name).collect()
 }
 
 fn size_bytes(block: &Path) -> u64 {
