@@ -65,7 +65,7 @@ fn a_linux_host_uses_both_paths_and_loses_nothing() {
     for part in ["GEMEL,VOLUME", "hwhandler='1 alua'", "prio=50", "prio=10"] {
         assert_eq!(paths.matches(part).count(), 1, "{part}: {paths}");
     }
-    host.run("ln -s /dev/mapper/3* /volume");
+    host.run("until [ -b /dev/mapper/3* ]; do sleep 1; done; ln -s /dev/mapper/3* /volume");
     let limits =
         host.run("cd /sys/block/dm-0/queue; cat logical_block_size physical_block_size discard_granularity");
     assert_eq!(limits, "512\n4096\n4096\n");
