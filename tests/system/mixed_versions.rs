@@ -226,11 +226,10 @@ fn upgrade_from(older: &Release) {
         let is_raised = NODES.map(|node| site.cluster.has_event(node, "format-raised", &newest));
         assert!(number + 1 == steps.len() || is_raised == [false; 2], "too early");
     }
-    for node in NODES {
-        site.cluster
-            .wait_until("all use the new format", || site.cluster.has_event(node, "format-raised", &newest));
-    }
+    // Node a may still be starting when the format is raised, and a node reports only what is decided after its start.
+    site.cluster.wait_until("the format is raised", || site.cluster.has_event("b", "format-raised", &newest));
     assert!(set("b").status.success());
+    site.cluster.wait_until("node a uses the new format", || set("a").status.success());
     // Only the witness is downgraded: it exits and says what to do.
     site.install("w", older.clone());
     assert!(site.cluster.wait_ended("w").contains("use the newer program"));
