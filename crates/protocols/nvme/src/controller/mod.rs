@@ -1,6 +1,6 @@
 //! A controller: one host's association with a subsystem, from Connect until its admin queue closes.
 //!
-//! It serves I/O while it is *live*. It is *fenced*, for good, when the host resets it or shuts it down, when a queue is lost,
+//! It serves I/O while it is *live*. It is permanently *fenced* when the host resets it or shuts it down, when a queue is lost,
 //! and when the keep-alive timer expires. The host's own timer starts with the next Keep Alive, so this one expires first.
 
 mod admin;
