@@ -146,6 +146,11 @@ impl Host {
         Rc::new(Self::with_own_target(cluster, index, volume))
     }
 
+    /// The host that has one target for all volumes, and that uses NVMe in some runs.
+    pub(super) fn last(cluster: &Rc<Cluster>, volume: VolumeId) -> Rc<Self> {
+        Rc::new(Self { luns: VOLUMES.to_vec(), ..Self::with_own_target(cluster, HOSTS - 1, volume) })
+    }
+
     fn with_own_target(cluster: &Rc<Cluster>, index: usize, volume: VolumeId) -> Self {
         Self {
             cluster: cluster.clone(),
@@ -157,6 +162,10 @@ impl Host {
             answered: Cell::new(0),
             timeout: Cell::default(),
         }
+    }
+
+    pub(super) fn uses_nvme(&self) -> bool {
+        self.cluster.setting.has_nvme && self.luns.len() > 1 && self.index == HOSTS - 1
     }
 
     fn lun(&self) -> u16 {
@@ -291,7 +300,7 @@ impl Host {
         match random.below(16) {
             0..3 => self.register(node).await,
             3..7 => drop(self.reserve(node, command::RESERVE, Action::Reserve(key), 0).await),
-            7 => drop(self.reserve(node, command::RELEASE, Action::Release(key), 0).await),
+            7 => drop(self.release(node).await),
             8 if random.below(3) == 0 => {
                 drop(self.reserve(node, command::CLEAR, Action::Clear(key), 0).await);
             }
@@ -317,6 +326,10 @@ impl Host {
         self.reserve(node, command::RESERVE, Action::Reserve(key), 0).await == Some(Answer::Good)
     }
 
+    pub(super) async fn release(self: &Rc<Self>, node: usize) -> bool {
+        self.reserve(node, command::RELEASE, Action::Release(self.key.get()), 0).await == Some(Answer::Good)
+    }
+
     pub(super) async fn preempt(self: &Rc<Self>, node: usize) {
         let keys = self.read_keys(node).await.unwrap_or_default();
         let others: Vec<u64> = keys.into_iter().filter(|key| key >> 32 != self.index as u64 + 1).collect();
@@ -337,7 +350,7 @@ impl Host {
     /// Sends PREEMPT AND ABORT. Returns its history entry if it completed with GOOD.
     pub(super) async fn begin_preempt(self: &Rc<Self>, node: usize, victim: u64) -> Option<Rc<Entry>> {
         let action = Action::Preempt(self.key.get(), victim);
-        let entry = self.cluster.begin_reservation(self.volume, self.index, node, action);
+        let entry = self.begin_reservation(node, action);
         let command = command::reserve_out(command::PREEMPT_AND_ABORT, self.key.get(), victim);
         let answer = self.reserve_with(node, command).await;
         let is_good = answer == Some(Answer::Good);
@@ -370,7 +383,7 @@ impl Host {
         command: Command,
         entry_bytes: usize,
     ) -> Option<Vec<u64>> {
-        let entry = self.cluster.begin_reservation(self.volume, self.index, node, action);
+        let entry = self.begin_reservation(node, action);
         let operation = self.begin(node, (0, 0), Kind::Other);
         let response = self.send(&operation, command).await;
         let keys = response
@@ -380,8 +393,13 @@ impl Host {
         keys
     }
 
+    fn begin_reservation(&self, node: usize, action: Action) -> Rc<Entry> {
+        let path = (!self.uses_nvme()).then_some(node as u8);
+        self.cluster.begin_reservation(self.volume, self.index, path, action)
+    }
+
     async fn reserve(self: &Rc<Self>, node: usize, code: u8, action: Action, new_key: u64) -> Option<Answer> {
-        let entry = self.cluster.begin_reservation(self.volume, self.index, node, action);
+        let entry = self.begin_reservation(node, action);
         let answer = self.reserve_with(node, command::reserve_out(code, self.key.get(), new_key)).await;
         self.cluster.end_reservation(self.volume, &entry, answer.clone());
         self.cluster.trace(|| format!("host {} {action:?}: {answer:?}", self.index));
@@ -421,10 +439,7 @@ impl Host {
         let (sender, logged_in) = oneshot::channel();
         let (name, index, volume) =
             (format!("iqn.2007-10.test:host-{}", self.index), self.index as u8, self.luns[0]);
-        let (at, is_nvme) = (
-            incarnation.clone(),
-            self.cluster.setting.has_nvme && target.is_some() && self.index == HOSTS - 1,
-        );
+        let (at, is_nvme) = (incarnation.clone(), self.uses_nvme());
         incarnation.world.spawn(Box::pin(async move {
             // Session reinstatement waits until the commands of the old session have ended. A controller does that by itself.
             if let Some(before) = &before {

@@ -2,6 +2,7 @@
 //!
 //! Each PERSISTENT RESERVE command is a step on the set of registrations and the reservation holder. A volume's history
 //! must be linearizable across every failover and move. A preempted host must not write until it registers again.
+//! In SCSI one path of a host holds the reservation. In NVMe the host holds it, on all its paths.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,11 +22,14 @@ pub(super) struct Reservations {
     next_key: Cell<u64>,
 }
 
+/// The node that a SCSI command was sent to. `None` for NVMe, which does not distinguish a host's paths.
+pub(super) type Path = Option<u8>;
+
 /// One reservation command in the history.
 #[derive(Debug)]
 pub(super) struct Entry {
     host: usize,
-    node: usize,
+    path: Path,
     action: Action,
     called: u64,
     /// The time and content of the response.
@@ -53,18 +57,18 @@ pub(super) enum Answer {
     Keys(Vec<u64>),
 }
 
-/// Each host's registered key (0 for none), and the reservation holder as host and node. The linearizability search
+/// Each host's registered key (0 for none), and the reservation holder as host and path. The linearizability search
 /// keeps very many of these.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct State {
     keys: [u64; HOSTS],
-    holder: Option<(usize, usize)>,
+    holder: Option<(usize, Path)>,
 }
 
 #[derive(Clone, Debug)]
 struct ReservationStep {
     host: usize,
-    node: usize,
+    path: Path,
     action: Action,
     answer: Answer,
 }
@@ -83,7 +87,7 @@ impl Step for ReservationStep {
                 let holder = state.holder.map(|(host, _)| state.keys[host]);
                 return (keys.first() == holder.as_ref()).then_some(*state);
             }
-            _ => state.after(self.host, self.node, self.action),
+            _ => state.after(self.host, self.path, self.action),
         };
         match (after, &self.answer) {
             (Some(after), Answer::Good) => Some(after),
@@ -95,7 +99,7 @@ impl Step for ReservationStep {
 
 impl State {
     /// The state after `action`, or `None` for a reservation conflict.
-    fn after(&self, host: usize, node: usize, action: Action) -> Option<Self> {
+    fn after(&self, host: usize, path: Path, action: Action) -> Option<Self> {
         let mut after = *self;
         let is_of = |host: usize, key: u64| key != 0 && self.keys[host] == key;
         let has = |key: u64| is_of(host, key);
@@ -107,12 +111,12 @@ impl State {
                 after.holder = after.holder.filter(|(holder, _)| *holder != host && is_any_left);
             }
             Action::Reserve(key) => {
-                let is_free = self.holder.is_none_or(|holder| holder == (host, node));
-                (has(key) && is_free).then(|| after.holder = Some((host, node)))?;
+                let is_free = self.holder.is_none_or(|holder| holder == (host, path));
+                (has(key) && is_free).then(|| after.holder = Some((host, path)))?;
             }
             Action::Release(key) => {
                 has(key).then_some(())?;
-                after.holder = after.holder.filter(|holder| *holder != (host, node));
+                after.holder = after.holder.filter(|holder| *holder != (host, path));
             }
             Action::Clear(key) => has(key).then(|| after = Self::default())?,
             Action::Preempt(key, victim) => {
@@ -120,7 +124,7 @@ impl State {
                 (has(key) && (0..HOSTS).any(is_victim)).then_some(())?;
                 (0..HOSTS).filter(|host| is_victim(*host)).for_each(|host| after.keys[host] = 0);
                 if self.holder.is_some_and(|(holder, _)| is_victim(holder)) {
-                    after.holder = Some((host, node));
+                    after.holder = Some((host, path));
                 }
             }
             Action::ReadKeys | Action::ReadReservation => {}
@@ -161,12 +165,12 @@ impl Cluster {
         &self,
         volume: VolumeId,
         host: usize,
-        node: usize,
+        path: Path,
         action: Action,
     ) -> Rc<Entry> {
         let entry = Rc::new(Entry {
             host,
-            node,
+            path,
             action,
             called: self.oracle.tick(),
             answer: RefCell::default(),
@@ -242,8 +246,8 @@ impl Cluster {
     pub(super) fn check_reservations(&self) -> Result<(), String> {
         for (volume, entries) in self.reservations.histories.borrow().iter() {
             let event = |entry: &Rc<Entry>| {
-                let Entry { host, node, action, called, .. } = **entry;
-                let taken = |answer| ReservationStep { host, node, action, answer };
+                let Entry { host, path, action, called, .. } = **entry;
+                let taken = |answer| ReservationStep { host, path, action, answer };
                 match (&*entry.answer.borrow(), action) {
                     (Some((ended, answer)), _) => Some(Event {
                         called,
@@ -264,8 +268,9 @@ impl Cluster {
                 let mut before: Vec<_> =
                     events.iter().filter(|event| event.called <= events[index].ended).collect();
                 before.sort_by_key(|event| event.called);
-                let near = &before[before.len().saturating_sub(24)..];
-                return Err(format!("reservations of volume {} are not linearizable: {near:#?}", volume.0));
+                let near = before[before.len().saturating_sub(24)..].iter();
+                let near = Vec::from_iter(near.map(|event| format!("  {event:?}"))).join("\n");
+                return Err(format!("reservations of volume {} are not linearizable:\n{near}", volume.0));
             }
         }
         Ok(())
