@@ -5,11 +5,13 @@
 
 mod fast_disks;
 pub mod floating;
+mod protocols;
 pub mod replication;
 mod shared;
 pub mod snapshots;
 pub mod timeouts;
 pub mod ups;
+mod values;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -28,6 +30,9 @@ use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::SeatKind;
 use gemel_peer::settings::PeerSettings;
 use gemel_service::config::{ConfigFile, LoadError};
+
+pub use protocols::{Digest, IscsiConfig, NvmeConfig};
+pub use values::{Bounded, ByteSize};
 
 /// Default path of the configuration file.
 pub const DEFAULT_PATH: &str = "/etc/gemel/gemeld.toml";
@@ -183,64 +188,6 @@ pub enum EngineChoice {
     Threads,
 }
 
-/// `[iscsi]`
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct IscsiConfig {
-    /// Addresses and ports to listen on.
-    pub portals: Vec<SocketAddr>,
-    /// Maximum number of outstanding commands per session.
-    pub queue_depth: Bounded<1, 1024>,
-    /// Header digests.
-    pub header_digest: Digest,
-    /// Data digests.
-    pub data_digest: Digest,
-    /// Refuses initiators for which no CHAP secret is set.
-    pub require_chap: bool,
-    /// Maximum number of sessions, excluding discovery sessions. Without the key, the limit follows the memory.
-    pub max_sessions: Bounded<1, 65536>,
-    /// Maximum number of connections that are still logging in.
-    pub max_logins_in_progress: Bounded<1, 65536>,
-    /// Login timeout.
-    pub login_timeout_s: Bounded<1, 600>,
-    /// Idle time after which an initiator is pinged.
-    pub keepalive_interval_s: Bounded<1, 3600>,
-    /// How long the initiator has to answer the ping.
-    pub keepalive_timeout_s: Bounded<1, 3600>,
-    /// Memory for commands and their data, shared by all sessions.
-    pub memory: ByteSize,
-    /// Whether a host may move a volume to the other node with SET TARGET PORT GROUPS.
-    pub explicit_alua: bool,
-    /// Portals that redirect a login to the other node if that node serves the volume. For hosts without multipath.
-    pub redirecting_portals: Vec<SocketAddr>,
-    /// The other node's portal, to which logins are redirected.
-    pub redirect_to: Option<SocketAddr>,
-    /// Whether discovery on this node also returns the other node's portals.
-    pub discover_both_nodes: bool,
-    /// TCP congestion control of the connections; the system's default when absent.
-    pub congestion_control: Option<String>,
-}
-
-/// `[nvme]`. The limits and `require_chap` of `[iscsi]` apply too.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct NvmeConfig {
-    /// Addresses and ports to listen on. Without any, NVMe/TCP is off.
-    pub portals: Vec<SocketAddr>,
-}
-
-/// How CRC-32C digests (RFC 7143 section 13.1) are negotiated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Digest {
-    /// Follow the initiator's preference.
-    Allow,
-    /// Use digests whenever the initiator supports them.
-    Prefer,
-    /// Never use digests.
-    Refuse,
-}
-
 /// `[management]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -295,41 +242,6 @@ pub struct ShutdownConfig {
     pub drain_timeout_ms: Bounded<0, 60_000>,
 }
 
-impl Default for IscsiConfig {
-    fn default() -> Self {
-        Self {
-            portals: vec![SocketAddr::from(([0u16; 8], 3260))],
-            queue_depth: Bounded(128),
-            header_digest: Digest::Allow,
-            data_digest: Digest::Allow,
-            require_chap: false,
-            max_sessions: Bounded(1024),
-            max_logins_in_progress: Bounded(64),
-            login_timeout_s: Bounded(15),
-            keepalive_interval_s: Bounded(15),
-            keepalive_timeout_s: Bounded(15),
-            memory: ByteSize(128 << 20),
-            explicit_alua: false,
-            redirecting_portals: Vec::new(),
-            redirect_to: None,
-            discover_both_nodes: true,
-            congestion_control: None,
-        }
-    }
-}
-
-impl IscsiConfig {
-    /// Where to redirect a login that arrived at `reached` if the other node serves the volume. `None` for portals that
-    /// do not redirect, as used by hosts with multipath.
-    #[must_use]
-    pub fn redirection_at(&self, reached: SocketAddr) -> Option<SocketAddr> {
-        let is_named = |named: &SocketAddr| {
-            named.port() == reached.port() && (named.ip().is_unspecified() || named.ip() == reached.ip())
-        };
-        self.redirect_to.filter(|_| self.redirecting_portals.iter().any(is_named))
-    }
-}
-
 impl Default for ManagementConfig {
     fn default() -> Self {
         Self { socket: PathBuf::from(gemel_rpc::MANAGEMENT_SOCKET) }
@@ -350,13 +262,13 @@ impl Default for ConsoleConfig {
 
 impl Default for EventsConfig {
     fn default() -> Self {
-        Self { keep: Bounded(10_000), syslog: Vec::new() }
+        Self { keep: Bounded::new(10_000), syslog: Vec::new() }
     }
 }
 
 impl Default for ShutdownConfig {
     fn default() -> Self {
-        Self { drain_timeout_ms: Bounded(700) }
+        Self { drain_timeout_ms: Bounded::new(700) }
     }
 }
 
@@ -365,15 +277,15 @@ fn default_state_dir() -> PathBuf {
 }
 
 fn default_scrub_interval_days() -> Bounded<0, 365> {
-    Bounded(7)
+    Bounded::new(7)
 }
 
 fn default_wait_for_disks_s() -> Bounded<0, 3600> {
-    Bounded(60)
+    Bounded::new(60)
 }
 
 fn default_disk_timeout_s() -> Bounded<5, 600> {
-    Bounded(20)
+    Bounded::new(20)
 }
 
 fn default_retire_failing_disks() -> bool {
@@ -387,7 +299,7 @@ fn default_defragment() -> bool {
 /// Leaves one core for the ordering thread, and from four cores on one for everything else.
 fn default_io_threads() -> Bounded<1, 64> {
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    Bounded(if cores <= 3 { cores.saturating_sub(1).max(1) } else { (cores - 2).min(16) })
+    Bounded::new(if cores <= 3 { cores.saturating_sub(1).max(1) } else { (cores - 2).min(16) })
 }
 
 fn default_map_memory() -> ByteSize {
@@ -395,11 +307,11 @@ fn default_map_memory() -> ByteSize {
 }
 
 fn default_soft_threshold_percent() -> Bounded<1, 99> {
-    Bounded(80)
+    Bounded::new(80)
 }
 
 fn default_spin_us() -> Bounded<0, 1000> {
-    Bounded(100)
+    Bounded::new(100)
 }
 
 /// Failure to load the configuration.
@@ -544,62 +456,6 @@ impl ConfigFile for Config {
 fn first_repeated<'a, T: Ord>(items: impl Iterator<Item = &'a T>) -> Option<&'a T> {
     let mut seen = std::collections::BTreeSet::new();
     items.into_iter().find(|item| !seen.insert(*item))
-}
-
-/// A number of bytes, written like `512M`, `10G` or `2T` (powers of two), or as a plain number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-#[serde(try_from = "SizeText")]
-pub struct ByteSize(pub u64);
-
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "a size like \"512M\" or a number of bytes")]
-enum SizeText {
-    Number(u64),
-    Text(String),
-}
-
-impl TryFrom<SizeText> for ByteSize {
-    type Error = String;
-
-    fn try_from(text: SizeText) -> Result<Self, String> {
-        match text {
-            SizeText::Number(bytes) => Ok(Self(bytes)),
-            SizeText::Text(text) => {
-                gemel_rpc::size::parse(&text).map(Self).map_err(|error| error.to_string())
-            }
-        }
-    }
-}
-
-/// An integer from `MIN` to `MAX`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "i64")]
-pub struct Bounded<const MIN: u64, const MAX: u64>(u64);
-
-impl<const MIN: u64, const MAX: u64> Bounded<MIN, MAX> {
-    /// A number that is known to be within the bounds, such as a default. Panics otherwise.
-    #[must_use]
-    pub const fn new(number: u64) -> Self {
-        assert!(MIN <= number && number <= MAX);
-        Self(number)
-    }
-
-    /// The number.
-    #[must_use]
-    pub fn get(self) -> u64 {
-        self.0
-    }
-}
-
-impl<const MIN: u64, const MAX: u64> TryFrom<i64> for Bounded<MIN, MAX> {
-    type Error = String;
-
-    fn try_from(number: i64) -> Result<Self, String> {
-        match u64::try_from(number) {
-            Ok(number) if (MIN..=MAX).contains(&number) => Ok(Self(number)),
-            _ => Err(format!("{number} is not between {MIN} and {MAX}")),
-        }
-    }
 }
 
 #[cfg(test)]
