@@ -158,6 +158,7 @@ console-clone-origin = Clone of
 console-home-node = Home node
 console-sessions = Sessions
 console-portals = Portals
+console-nvme-portals = NVMe/TCP portals
 console-manage-volume = Manage volume
 console-move-title = Move…
 console-move = Move

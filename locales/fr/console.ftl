@@ -158,6 +158,7 @@ console-clone-origin = Clone de
 console-home-node = Nœud d’attache
 console-sessions = Sessions
 console-portals = Portails
+console-nvme-portals = Portails NVMe/TCP
 console-manage-volume = Gérer le volume
 console-move-title = Déplacer…
 console-move = Déplacer

@@ -69,8 +69,9 @@ fn as_installed() -> Site {
         let text = std::fs::read_to_string(&path).unwrap();
         let named = format!("portals = [\"{}:3260\"]", site.address(node));
         assert!(text.contains(&named), "{text}");
-        let open = format!("portals = [\"[::]:{}\"]\nrequire_chap = true", ports::free_port());
-        std::fs::write(&path, text.replace(&named, &open)).unwrap();
+        let [iscsi, nvme] = [(); 2].map(|()| format!("portals = [\"[::]:{}\"]", ports::free_port()));
+        let text = text.replace(&named, &format!("{iscsi}\nrequire_chap = true"));
+        std::fs::write(&path, format!("{text}\n[nvme]\n{nvme}\n")).unwrap();
         site.start(node);
     };
     begin(&mut site, "a");
@@ -90,8 +91,9 @@ fn a_drill_finds_the_portals_uses_chap_and_leaves_nothing_behind() {
     let site = as_installed();
     wait_until("it is healthy", || site.gemel("a", &["status"]).status.success());
     // With both nodes' addresses, and with only one: that node knows the address of the other.
-    for nodes in ["a,b", "b"] {
-        let drilled = succeed(site.administer(nodes, &["--json", "drill", "--moves", "2", "--only-moves"]));
+    for (nodes, protocol) in [("a,b", "iscsi"), ("b", "iscsi"), ("b", "nvme")] {
+        let drill = ["--json", "drill", "--moves", "2", "--only-moves", "--protocol", protocol];
+        let drilled = succeed(site.administer(nodes, &drill));
         let made: serde_json::Value = serde_json::from_str(&drilled).unwrap();
         assert_eq!(made["acts"].as_array().unwrap().len(), 2, "{made}");
     }
@@ -114,5 +116,5 @@ fn a_drill_finds_the_portals_uses_chap_and_leaves_nothing_behind() {
     let volumes = succeed(site.gemel("a", &["volume", "list", "--json"]));
     assert!(!volumes.contains("drill-"), "{volumes}");
     let events = succeed(site.gemel("a", &["event", "list", "--all"]));
-    assert_eq!(["chap-set", "chap-cleared"].map(|kind| events.matches(kind).count()), [3, 3], "{events}");
+    assert_eq!(["chap-set", "chap-cleared"].map(|kind| events.matches(kind).count()), [4, 4], "{events}");
 }

@@ -1,6 +1,6 @@
 //! NVMe/TCP on a pair of real processes, with the load generator as the host.
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use gemel_load::{ChapSecret, Controller, Endpoint, LoadError, Status};
 
 use crate::support::initiator::{Session, read_command};
 use crate::support::pair::Pair;
+use crate::support::ports;
 use crate::support::service::wait_until;
 
 const NQN: &str = "nqn.2014-08.org.nvmexpress:uuid:11111111-2222-3333-4444-555555555555";
@@ -73,6 +74,38 @@ fn a_volume_is_used_by_one_protocol_at_a_time_through_both_nodes() {
     wait_until("iSCSI has the data", || {
         session.execute(read_command(0, 8, 8, 4096)).unwrap().data == data[..4096]
     });
+    pair.demo.interrupt();
+}
+
+#[test]
+fn a_portal_on_ipv6_refuses_a_host_without_a_key_if_keys_are_required() {
+    if TcpListener::bind("[::1]:0").is_err() {
+        return gemel_test_support::skip("this machine has no IPv6");
+    }
+    let pair = Pair::start();
+    let portal = SocketAddr::new(Ipv6Addr::LOCALHOST.into(), ports::free_port());
+    let status = || pair.text("b", &["status"]);
+    assert!(status().contains(" PORTALS\n") && !status().contains("NVME"), "{}", status());
+    let nvme = format!("\n[nvme]\nportals = [\"{portal}\"]\n[iscsi]\nrequire_chap = true");
+    pair.reconfigure("b", "\n[iscsi]", &nvme);
+    wait_until("the status lists the portal", || status().contains(&portal.to_string()));
+    wait_until("all are in sync", || pair.list("b", &["volume", "list"])[0]["state"] == "in-sync");
+    pair.list("b", &["volume", "create", "db", "--size", "16M", "--primary", "b"]);
+    pair.list("b", &["host", "add", "h", NQN]);
+    let subsystem = pair.ask("b", &["access", "allow", "db", "host:h", "--lun", "0"])["target"].clone();
+    let connect = |chap| {
+        let endpoint = Endpoint::new(portal, subsystem.as_str().unwrap());
+        Controller::open(
+            &Endpoint { initiator_name: NQN.to_owned(), chap, ..endpoint },
+            Duration::from_secs(60),
+        )
+    };
+    assert!(matches!(connect(None), Err(LoadError::Status(_))));
+    let file = pair.dir.join("key");
+    std::fs::write(&file, KEY).unwrap();
+    pair.list("b", &["access", "chap", "set", "host:h", "--secret-file", file.to_str().unwrap()]);
+    let mut controller = connect(Some(ChapSecret { name: String::new(), secret: KEY.into() })).unwrap();
+    wait_until("it reads", || controller.transfer((0, 1), 512, None).is_ok());
     pair.demo.interrupt();
 }
 

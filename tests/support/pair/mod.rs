@@ -48,11 +48,20 @@ impl Pair {
         pair
     }
 
-    pub fn gemel(&self, node: &str, arguments: &[&str]) -> Output {
+    fn command(&self, node: &str, arguments: &[&str]) -> Command {
         let host = if node == "a" { "127.0.0.1" } else { "127.0.0.2" };
         let mut command = Command::new(env!("CARGO_BIN_EXE_gemel"));
-        command.args(["--cluster", &format!("{host}:{}", self.management), "--json"]).args(arguments);
-        finish(command)
+        command.args(["--cluster", &format!("{host}:{}", self.management)]).args(arguments);
+        command
+    }
+
+    pub fn gemel(&self, node: &str, arguments: &[&str]) -> Output {
+        finish(self.command(node, &[&["--json"], arguments].concat()))
+    }
+
+    /// What a command prints without `--json`.
+    pub fn text(&self, node: &str, arguments: &[&str]) -> String {
+        String::from_utf8(finish(self.command(node, arguments)).stdout).unwrap()
     }
 
     pub fn ask(&self, node: &str, arguments: &[&str]) -> Value {

@@ -106,10 +106,12 @@ const STATUS_ROWS: usize = 10;
 /// The number of alerts of one kind that it explains.
 const STATUS_ALERTS: usize = 2;
 
-/// A table of nodes.
+/// A table of nodes. It has a column for NVMe/TCP only if a node listens for it.
 pub fn nodes(nodes: &[Node]) -> String {
+    let all = ["NAME", "STATE", "VERSION", "UP", "SESSIONS", "DISK I/O", "ROOM", "PORTALS", "NVME PORTALS"];
+    let columns = all.len() - usize::from(nodes.iter().all(|node| node.nvme_portals.is_empty()));
     let rows = nodes.iter().map(|node| {
-        vec![
+        let cells = [
             node.name.clone(),
             name::<NodeState>(node.state),
             node.version.clone(),
@@ -118,9 +120,11 @@ pub fn nodes(nodes: &[Node]) -> String {
             node.engine.clone(),
             node.room.clone(),
             node.portals.join(" "),
-        ]
+            node.nvme_portals.join(" "),
+        ];
+        cells.into_iter().take(columns).collect()
     });
-    table(&["NAME", "STATE", "VERSION", "UP", "SESSIONS", "DISK I/O", "ROOM", "PORTALS"], rows)
+    table(&all[..columns], rows)
 }
 
 /// A node that has entered or left maintenance, and whether it can be switched off.

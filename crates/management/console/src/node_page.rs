@@ -81,6 +81,8 @@ fn member_facts(page: &Page, cluster: &Cluster, name: &str, room: &str) -> Vec<(
 fn node_part(page: &Page, node: &Node, cluster: &Cluster) -> Markup {
     let (name, is_down) = (&node.name, node.state() == NodeState::Down);
     let served = page.status.volumes.iter().filter(|volume| volume.primary == *name).count();
+    let nvme = (!node.nvme_portals.is_empty())
+        .then(|| (page.label("console-nvme-portals"), cell(node.nvme_portals.join(", "))));
     let running = [
         (page.label("console-uptime"), cell(show_duration(node.uptime_seconds))),
         (page.label("console-portals"), cell(node.portals.join(", "))),
@@ -90,7 +92,7 @@ fn node_part(page: &Page, node: &Node, cluster: &Cluster) -> Markup {
     ];
     let all = member_facts(page, cluster, name, &node.room)
         .into_iter()
-        .chain(running.into_iter().filter(|_| !is_down));
+        .chain(running.into_iter().chain(nvme).filter(|_| !is_down));
     let warning = (!node.stop_warning.is_empty()).then(|| {
         page.text(&message!(
             "console-if-node-stops",
