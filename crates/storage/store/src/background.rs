@@ -1,7 +1,8 @@
 //! The steps that background work shares: reading without delaying hosts, and moving blocks that were found by address.
 //!
-//! A move keeps the block's version and checksum, and takes effect only if the block is unchanged. Only data that has
-//! passed its checksum is moved, so the segments need not be pinned while they are read.
+//! A move keeps the block's version and checksum, and takes effect only if the block is unchanged. The segments are not
+//! pinned, because a move may wait for the cleaner. A host can choose data with a given checksum, so a block also counts as read
+//! only if its segment has not been freed since the lookup.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use super::log::{CLEANING, Item, PROMOTION};
 use super::map::{Lineage, Map, MapEntry, MapValue};
 use super::read::read_verified;
 use super::runs::{Piece, pieces};
+use super::segments::SegmentState;
 use super::shared::Shared;
 use super::statistics::add;
 use gemel_base::runtime::compute;
@@ -61,6 +63,22 @@ impl Block {
     }
 }
 
+/// The instant before a lookup, as the generation of the next segment.
+#[derive(Clone, Copy)]
+pub(super) struct LookupTime(u64);
+
+impl LookupTime {
+    pub(super) fn now(shared: &Shared) -> Self {
+        Self(shared.segments.table().next_generation())
+    }
+
+    /// Whether a location that the lookup has found still holds the same block.
+    fn is_valid(self, shared: &Shared, place: Location) -> bool {
+        let segment = shared.segments.get(place.segment());
+        matches!(segment.state, SegmentState::Open | SegmentState::Sealed) && segment.generation < self.0
+    }
+}
+
 /// How to read a whole segment. Unless the work `is_urgent`, it yields to hosts on hard disks.
 pub(super) fn pace(shared: &Shared, segment: SegmentIndex, is_urgent: bool) -> Pace {
     match is_on_hard_disks(shared, shared.array.tier_of(segment)) {
@@ -92,7 +110,7 @@ pub(super) async fn find(
 
 /// Reads and verifies blocks, each disk's in the order of their locations. Returns their moves, in the order of `blocks`.
 /// Unreadable and corrupt blocks are left to the scrub and the rebuild.
-pub(super) async fn read(shared: &Shared, blocks: &[Block]) -> Vec<Item> {
+pub(super) async fn read(shared: &Shared, blocks: &[Block], found_at: LookupTime) -> Vec<Item> {
     let array = &shared.array;
     let of_disk = async |slot: Slot| {
         let is_slow = is_on_hard_disks(shared, array.tier_of_slot(slot));
@@ -113,7 +131,9 @@ pub(super) async fn read(shared: &Shared, blocks: &[Block]) -> Vec<Item> {
         let (first, data) = fetched.range(..=block.place.first_row()).next_back()?;
         let start = block.place.row().checked_sub(first.row())?;
         let data = data.as_ref().filter(|_| first.down(start) == block.place.first_row())?;
-        let data = data.get(bytes_of(block.place, first.row()))?;
+        let data = data
+            .get(bytes_of(block.place, first.row()))
+            .filter(|_| found_at.is_valid(shared, block.place))?;
         // Copied, so that the gaps that were read with it can be released.
         Some((
             *block,

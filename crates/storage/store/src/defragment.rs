@@ -218,6 +218,7 @@ async fn defragment_window(
     volume: VolumeId,
     from: BlockAddress,
 ) -> Result<Outcome, StoreError> {
+    let found_at = background::LookupTime::now(shared);
     let mut entries =
         background::find(&shared.contents, Lineage::newest(volume), from, WINDOW_BLOCKS).await?;
     if tiering::is_in_place(shared, &entries) {
@@ -238,7 +239,7 @@ async fn defragment_window(
     if breaks * SHORT_RUN_BLOCKS < entries.len() || breaks < MIN_IMPROVEMENT * at_best {
         return Ok(Outcome::Unchanged);
     }
-    let items = background::read(shared, &entries).await;
+    let items = background::read(shared, &entries, found_at).await;
     // A window with an unreadable block stays where it is.
     if items.len() < entries.len() {
         return Ok(Outcome::Unchanged);

@@ -32,7 +32,7 @@ use super::changes::HoleRetention;
 use super::checkpoint::Checkpoints;
 use super::cleaner::Scans;
 use super::compaction::Compaction;
-use super::compression::Compressor;
+use super::compression::{Compressor, RowLocks};
 use super::contents::Contents;
 use super::log::Log;
 use super::map_repair::MapRepair;
@@ -67,6 +67,7 @@ pub(super) struct Shared {
     pub(super) ranges: RangeMerges,
     pub(super) map_repair: MapRepair,
     pub(super) compressor: Compressor,
+    pub(super) row_locks: RowLocks,
     pub(super) scans: Scans,
     pub(super) holes: HoleRetention,
     pub(super) sharing: Sharing,
@@ -110,6 +111,7 @@ impl Shared {
             ranges: RangeMerges::default(),
             map_repair: MapRepair::default(),
             compressor: Compressor::default(),
+            row_locks: RowLocks::default(),
             scans: Scans::default(),
             sharing: Sharing::default(),
             repair: Repair::default(),

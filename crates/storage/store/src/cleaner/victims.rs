@@ -6,6 +6,7 @@
 use std::collections::BinaryHeap;
 
 use crate::batch::height;
+use crate::compression::pack;
 use crate::log::{FOREGROUND, MAX_BATCH_BLOCKS};
 use crate::mac::MAC_ENTRIES;
 use crate::segments::{Segment, SegmentState, SegmentTable};
@@ -84,8 +85,12 @@ impl Shortlist {
         let gain = (victims.len() as u64 * ranking.output).saturating_sub(live_sum);
         // If headers and padding use up the gain, the same blocks would be moved forever on an idle pool.
         let rows = victims.len() * shared.array.geometry().rows as usize;
-        let is_sure =
-            rows_to_move(live_sum as usize, shared.array.parity().data_columns(ranking.members)) < rows;
+        let columns = shared.array.parity().data_columns(ranking.members);
+        let has_frames =
+            |index: &SegmentIndex| segments.live_space(*index) < segments.get(*index).live_blocks;
+        let skipped = if victims.iter().any(has_frames) { pack::max_skipped_blocks(columns) } else { 0 };
+        let batches = (live_sum as usize).div_ceil(MAX_BATCH_BLOCKS - skipped);
+        let is_sure = rows_to_move(live_sum as usize + batches * skipped, columns) < rows;
         let is_worth_it =
             gain * 100 > ranking.output * min_gain && (is_sure || shared.log.is_stalled(FOREGROUND));
         // In this order, hard disks seek least.

@@ -5,13 +5,15 @@
 //! directory (`pack`).
 //!
 //! Invariants:
-//! - A block that is moved again keeps its frame, so cleaning never needs more space than is counted.
+//! - A block that is moved again keeps its frame. So cleaning needs only the space that is counted, and the sectors that a batch
+//!   skips at the end of each column.
 //! - Overwriting a compressed block needs new space, like overwriting one that a snapshot keeps.
 
 mod backlog;
 pub(crate) mod frame;
 pub(crate) mod pack;
 pub(crate) mod read;
+mod row_locks;
 mod sweep;
 
 use std::cell::{Cell, RefCell};
@@ -27,6 +29,7 @@ use super::pool::Store;
 use super::shared::Shared;
 
 pub(crate) use backlog::Backlog;
+pub(crate) use row_locks::RowLocks;
 
 /// The owner of the volumes' settings and of the requests for a sweep.
 #[derive(Default)]

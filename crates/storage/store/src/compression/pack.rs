@@ -100,6 +100,11 @@ impl Packing {
     }
 }
 
+/// The most blocks that one batch loses because frames do not continue in the next column.
+pub(crate) fn max_skipped_blocks(columns: usize) -> usize {
+    (columns * (SECTORS - 2)).div_ceil(SECTORS)
+}
+
 /// Whether a log record's payload is a directory.
 pub(crate) fn is_directory(entry: &Entry) -> bool {
     matches!(entry.content, Content::Page { .. })

@@ -133,6 +133,10 @@ pub(crate) async fn read(shared: &Rc<Shared>, frames: &Frames) -> Option<Bytes> 
 pub(crate) async fn repair(shared: &Shared, place: Location, checksum: Crc32) -> Option<Bytes> {
     let (array, segment) = (&shared.array, place.segment());
     let members = shared.segments.get(segment).members;
+    let mut locks = Vec::new();
+    for offset in 0..place.rows() {
+        locks.push(shared.row_locks.lock(place.first_row().down(offset)).await);
+    }
     let rows =
         (0..place.rows()).map(|offset| array.read_columns(members, (place.first_row().down(offset), 1)));
     let rows: Vec<_> = join_all(rows).await.into_iter().collect::<Result<_, _>>().ok()?;

@@ -18,7 +18,7 @@ use gemel_store_api::outlook::Compression;
 
 use super::backlog::{Backlog, Writes};
 use super::{Urgency, frame};
-use crate::background::{self, Block};
+use crate::background::{self, Block, LookupTime};
 use crate::compaction;
 use crate::log::Item;
 use crate::shared::Shared;
@@ -105,6 +105,7 @@ async fn sweep(shared: &Rc<Shared>, volume: VolumeId, timing: &mut Timing, urgen
 /// Examines the first of the blocks that `writes` may have written. Returns how many it has compressed, or may have
 /// replaced compressed ones.
 async fn step(shared: &Rc<Shared>, volume: VolumeId, writes: &Writes) -> Result<u64, StoreError> {
+    let found_at = LookupTime::now(shared);
     let lookup = shared.contents.borrow().map.versions_from(volume, writes.blocks.start);
     let (mut blocks, next) = lookup.await?;
     blocks.retain(|block| {
@@ -118,7 +119,7 @@ async fn step(shared: &Rc<Shared>, volume: VolumeId, writes: &Writes) -> Result<
     for (some, is_fast) in
         fast.chunks(window).map(|some| (some, true)).chain(others.chunks(window).map(|some| (some, false)))
     {
-        let moves = compress(shared, read(shared, some).await?).await;
+        let moves = compress(shared, read(shared, some, found_at).await?).await;
         compressed += moves.len() as u64;
         if !(moves.is_empty() || is_fast && background::move_up(shared, moves.clone()).await) {
             move_down(shared, moves).await?;
@@ -135,8 +136,8 @@ async fn step(shared: &Rc<Shared>, volume: VolumeId, writes: &Writes) -> Result<
 
 /// The moves of `blocks`. One that has moved since the lookup, or is on a failed disk, is read as for a host. Otherwise it would
 /// never be examined.
-async fn read(shared: &Rc<Shared>, blocks: &[Block]) -> Result<Vec<Item>, StoreError> {
-    let mut found = background::read(shared, blocks).await.into_iter().peekable();
+async fn read(shared: &Rc<Shared>, blocks: &[Block], found_at: LookupTime) -> Result<Vec<Item>, StoreError> {
+    let mut found = background::read(shared, blocks, found_at).await.into_iter().peekable();
     let mut all = Vec::with_capacity(blocks.len());
     for block in blocks {
         match found.next_if(|item| item.entry.identity() == block.identity) {

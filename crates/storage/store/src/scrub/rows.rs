@@ -106,6 +106,7 @@ pub(super) async fn repair(shared: &Shared, report: &mut ScrubReport, place: Loc
     report.found += 1;
     if shared.array.live().contains(place.slot()) {
         shared.array.note_corrupt_block(place.segment(), place.slot());
+        let _lock = shared.row_locks.lock(place).await;
         shared.array.repair_rows(place.segment(), place.slot(), place.row(), block).await;
         report.repaired += 1;
     }

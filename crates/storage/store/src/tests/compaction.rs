@@ -85,7 +85,8 @@ fn pool_with_unreadable_map(moves: u64, checkpoint: impl AsyncFn(&Rc<Shared>)) -
     let shared = pool.store.shared();
     let blocks =
         pool.block_on(background::find(&shared.contents, Lineage::newest(VOLUME), BlockAddress(0), moves));
-    let items = pool.block_on(background::read(shared, &blocks.unwrap()));
+    let items =
+        pool.block_on(background::read(shared, &blocks.unwrap(), background::LookupTime::now(shared)));
     let unreadable = Fault::always(Operation::Read, Effect::Fail(DiskErrorKind::Io(5)));
     pool.media.iter().for_each(|medium| medium.inject(unreadable.clone()));
     for item in items {

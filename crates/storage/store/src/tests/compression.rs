@@ -4,12 +4,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 
 use super::dense::{headers, scrub};
-use super::hostile::{open_read_only, overwrite};
+use super::hostile::{invisible_difference, open_read_only, overwrite, peek};
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
-use crate::compression::pack;
+use crate::background::LookupTime;
+use crate::compression::{pack, read};
 use crate::map::Lineage;
 use crate::{StoreOptions, background, cleaner};
 use gemel_array::Slot;
@@ -217,7 +218,7 @@ fn a_late_move_of_the_plain_block_does_not_undo_compression() {
         let blocks = pool
             .block_on(background::find(&shared.contents, Lineage::newest(VOLUME), BlockAddress(0), 100))
             .unwrap();
-        let moves = pool.block_on(background::read(shared, &blocks));
+        let moves = pool.block_on(background::read(shared, &blocks, LookupTime::now(shared)));
         compress(&pool);
         let used = pool.used_blocks();
         pool.block_on(background::move_down(shared, moves)).unwrap();
@@ -225,6 +226,50 @@ fn a_late_move_of_the_plain_block_does_not_undo_compression() {
         assert!(pool.used_blocks() == used && used < 20);
         check(&pool, 0..100, 1..2);
     }
+}
+
+#[test]
+fn a_block_with_the_same_checksum_in_a_reused_segment_is_not_moved() {
+    for options in both_maps() {
+        let pool = Pool::new(4, 32, 150, options);
+        write(&pool, VOLUME, 0..1000, MIXED).unwrap();
+        let shared = pool.store.shared();
+        let found_at = LookupTime::now(shared);
+        let found = background::find(&shared.contents, Lineage::newest(VOLUME), BlockAddress(0), 1);
+        let blocks = pool.block_on(found).unwrap();
+        assert_eq!(pool.block_on(background::read(shared, &blocks, found_at)).len(), 1);
+
+        let (place, mut other) = (blocks[0].place, peek(&pool, blocks[0].place));
+        let generation = || shared.segments.get(place.segment()).generation;
+        let before = generation();
+        assert!(pool.block_on(cleaner::clean(shared, vec![place.segment()])));
+        pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        while generation() == before || !pool.full_segments().contains(&place.segment()) {
+            pool.write(OTHER, 0..500).unwrap();
+        }
+        other.iter_mut().zip(invisible_difference(1)).for_each(|(byte, difference)| *byte ^= difference);
+        assert_eq!(Crc32::of(&other), blocks[0].plain_checksum());
+        overwrite(&pool, place.slot(), pool.store.array().offset(place.segment(), place.row()), &other);
+        assert!(pool.block_on(background::read(shared, &blocks, found_at)).is_empty());
+    }
+}
+
+#[test]
+fn repairs_of_one_row_do_not_undo_each_other() {
+    let pool = compressing(4, StoreOptions::default());
+    write(&pool, VOLUME, 0..500, 1..2).unwrap();
+    compress(&pool);
+    let shared = pool.store.shared();
+    let found = background::find(&shared.contents, Lineage::newest(VOLUME), BlockAddress(0), 500);
+    let blocks = pool.block_on(found).unwrap();
+    let mut rows = blocks.chunk_by(|one, other| one.place.first_row() == other.place.first_row());
+    let blocks = rows.find(|row| row.len() == pack::SECTORS).unwrap();
+    let row = blocks[0].place.first_row();
+    let good = peek(&pool, row);
+    overwrite(&pool, row.slot(), pool.store.array().offset(row.segment(), row.row()), &[7; BLOCK_SIZE]);
+    let repairs = blocks.iter().map(|block| read::repair(shared, block.place, block.plain_checksum()));
+    assert!(pool.block_on(join_all(repairs)).iter().all(Option::is_some));
+    assert!(peek(&pool, row) == good);
 }
 
 #[test]

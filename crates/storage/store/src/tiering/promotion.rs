@@ -12,7 +12,7 @@ use gemel_store_api::pool::TierPolicy;
 
 use super::heat::{REGION_BLOCKS, Region};
 use super::state;
-use crate::background::{self, Block};
+use crate::background::{self, LookupTime};
 use crate::compaction;
 use crate::map::{Lineage, Map};
 use crate::shared::Shared;
@@ -46,22 +46,23 @@ pub(super) async fn run(shared: Rc<Shared>) {
 async fn promote(shared: &Shared, region: Region) -> Result<(), StoreError> {
     let lineage = shared.contents.borrow().lineage(region.volume, None)?;
     if state(shared).has_room {
-        move_to(
-            shared,
-            Tier::Fast,
-            background::find(&shared.contents, lineage, region.first, REGION_BLOCKS).await?,
-        )
-        .await?;
+        move_to(shared, Tier::Fast, lineage, (region.first, REGION_BLOCKS)).await?;
     }
     Ok(())
 }
 
-/// Moves those of `blocks` to `tier` that are not there yet and may go there.
-async fn move_to(shared: &Shared, tier: Tier, mut blocks: Vec<Block>) -> Result<(), StoreError> {
-    let tiering = &shared.tiering;
+/// Moves those blocks of a range to `tier` that are not there yet and may go there.
+async fn move_to(
+    shared: &Shared,
+    tier: Tier,
+    lineage: Lineage,
+    (from, count): (BlockAddress, u64),
+) -> Result<(), StoreError> {
+    let (tiering, found_at) = (&shared.tiering, LookupTime::now(shared));
+    let mut blocks = background::find(&shared.contents, lineage, from, count).await?;
     blocks.retain(|block| shared.array.tier_of(block.place.segment()) != tier);
     blocks.retain(|block| tier == Tier::Capacity || !tiering.is_kept_off(block.identity.volume));
-    let items = background::read(shared, &blocks).await;
+    let items = background::read(shared, &blocks, found_at).await;
     let count = items.len() as u64;
     match tier {
         _ if items.is_empty() => {}
@@ -95,12 +96,7 @@ async fn place_next_window(shared: &Shared, volume: VolumeId, from: BlockAddress
         );
         let changes = changes.await?;
         let Some(run) = changes.runs.first().filter(|run| run.is_mapped) else { return Ok(changes.next) };
-        move_to(
-            shared,
-            tier,
-            background::find(&shared.contents, Lineage::newest(volume), run.address, WINDOW_BLOCKS).await?,
-        )
-        .await?;
+        move_to(shared, tier, Lineage::newest(volume), (run.address, WINDOW_BLOCKS)).await?;
         Ok(Some(run.address.offset(WINDOW_BLOCKS)))
     };
     let (next, pause) = match placing.await {
