@@ -14,7 +14,6 @@ use crate::command::{Reply, Request};
 use crate::connection::{Connection, Event};
 use crate::discovery::Record;
 use crate::host::{Association, Host};
-use crate::limits;
 use crate::queue::{Controllers, Node, Queue, Refusal};
 use gemel_base::budget::DataBudget;
 use gemel_base::buffer::BufferPool;
@@ -178,7 +177,7 @@ impl<D: BlockDevice + 'static> Link<D> {
         while let Poll::Ready(Some((id, reply))) =
             self.running.poll_next_unpin(&mut Context::from_waker(Waker::noop()))
         {
-            self.queue.purpose().into_iter().for_each(|_| self.connection.admit(limits::TRANSFER_BYTES));
+            self.queue.purpose().into_iter().for_each(|own| self.connection.admit(own.transfer_bytes()));
             reply.into_iter().for_each(|reply| self.connection.complete(id, reply));
         }
     }

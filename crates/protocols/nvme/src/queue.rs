@@ -4,11 +4,12 @@
 //! them (NVMe over Fabrics 1.1 section 7.1.4).
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::{LocalBoxFuture, join_all};
+use futures::future::{LocalBoxFuture, join_all, select};
 
 use crate::authentication::{Authentication, Failure, Keys, RANDOM_BYTES};
 use crate::command::{AUTHENTICATION_RECEIVE, AUTHENTICATION_SEND, CONNECT, PROPERTY_GET, PROPERTY_SET};
@@ -37,6 +38,9 @@ pub struct Controllers<D> {
     created: Cell<u16>,
     /// When the next authentication message may be handled.
     next_turn: Cell<Instant>,
+    /// The authentication messages that wait for their turn, in order.
+    tickets: RefCell<BTreeSet<u64>>,
+    turn_ended: Signal,
 }
 
 /// The node, as one connection sees it. Hosts' and subsystems' names are in lower case.
@@ -80,6 +84,8 @@ pub struct Queue<D> {
     /// Its controller and its identifier, from Connect on.
     place: OnceCell<(Rc<Controller<D>>, u16)>,
     authentication: RefCell<Option<Authentication>>,
+    /// Whether an authentication message waits for its turn.
+    is_waiting: Cell<bool>,
     is_admitted: Cell<bool>,
     is_over: Cell<bool>,
     changed: Signal,
@@ -96,21 +102,38 @@ pub enum Purpose {
     Io,
 }
 
+impl Purpose {
+    /// The largest transfer of such a queue.
+    #[must_use]
+    pub fn transfer_bytes(self) -> u32 {
+        if self == Self::Discovery { limits::GUEST_TRANSFER_BYTES } else { limits::TRANSFER_BYTES }
+    }
+}
+
 impl<D: BlockDevice + 'static> Controllers<D> {
     /// No controllers yet. The two nodes of a pair have different portal groups.
     #[must_use]
     pub fn new(runtime: RuntimeHandle, portal_group: u16, max_queues: usize) -> Rc<Self> {
-        let (all, created, next_turn) = Default::default();
-        Rc::new(Self { runtime, portal_group, max_queues, all, created, next_turn })
+        let (all, created, next_turn, tickets, turn_ended) = Default::default();
+        Rc::new(Self { runtime, portal_group, max_queues, all, created, next_turn, tickets, turn_ended })
     }
 
     /// Spaces authentication messages out. Each costs an exponentiation on the thread that serves all hosts.
-    async fn take_turn(&self) {
-        let (now, turn) = (self.runtime.now(), self.next_turn.get());
-        self.next_turn.set(turn.max(now).after(AUTHENTICATION_INTERVAL));
-        if turn > now {
-            self.runtime.sleep(turn.since(now)).await;
-        }
+    /// A message that is `cancelled` gives its turn up.
+    async fn take_turn(&self, cancelled: impl Future<Output = ()>) {
+        let ticket = self.tickets.borrow().last().map_or(0, |last| last + 1);
+        self.tickets.borrow_mut().insert(ticket);
+        let turn = async {
+            self.turn_ended.until(|| self.tickets.borrow().first() == Some(&ticket)).await;
+            let (now, turn) = (self.runtime.now(), self.next_turn.get());
+            if turn > now {
+                self.runtime.sleep(turn.since(now)).await;
+            }
+            self.next_turn.set(self.runtime.now().after(AUTHENTICATION_INTERVAL));
+        };
+        select(pin!(cancelled), pin!(turn)).await;
+        self.tickets.borrow_mut().remove(&ticket);
+        self.turn_ended.notify();
     }
 
     fn create(&self, association: Association, keep_alive: Duration) -> Option<Rc<Controller<D>>> {
@@ -148,16 +171,16 @@ impl<D: BlockDevice + 'static> Queue<D> {
     /// The queue of a new connection.
     #[must_use]
     pub fn new(controllers: Rc<Controllers<D>>, node: Rc<dyn Node<D>>) -> Rc<Self> {
-        let (place, authentication, is_admitted, is_over, changed) = Default::default();
-        Rc::new(Self { controllers, node, place, authentication, is_admitted, is_over, changed })
+        let (place, authentication, is_waiting, is_admitted, is_over, changed) = Default::default();
+        Rc::new(Self { controllers, node, place, authentication, is_waiting, is_admitted, is_over, changed })
     }
 
-    /// Its purpose, once its host is admitted.
+    /// Its purpose, once its host is admitted. An admin queue also needs its session, which is what the limits count.
     pub fn purpose(&self) -> Option<Purpose> {
         let (controller, id) = self.admitted()?;
         Some(match id {
             0 if controller.is_discovery() => Purpose::Discovery,
-            0 => Purpose::Admin,
+            0 => controller.session().map(|_| Purpose::Admin)?,
             _ => Purpose::Io,
         })
     }
@@ -184,7 +207,11 @@ impl<D: BlockDevice + 'static> Queue<D> {
     pub async fn execute(self: Rc<Self>, request: Request) -> Option<Reply> {
         let entry = request.entry;
         if entry.fabrics_type() == Some(AUTHENTICATION_SEND) && self.authentication.borrow().is_some() {
-            self.controllers.take_turn().await;
+            if self.is_waiting.replace(true) {
+                return Some(Status::COMMAND_SEQUENCE_ERROR.into());
+            }
+            Box::pin(self.controllers.take_turn(self.changed.until(|| self.is_over.get()))).await;
+            self.is_waiting.set(false);
         }
         let reply = match (entry.fabrics_type(), self.admitted()) {
             _ if self.is_over.get() => return None,
@@ -217,7 +244,7 @@ impl<D: BlockDevice + 'static> Queue<D> {
                 None => {}
             }
         });
-        futures::future::select(Box::pin(self.changed.until(|| self.is_over.get())), watch).await;
+        select(Box::pin(self.changed.until(|| self.is_over.get())), watch).await;
     }
 
     /// Ends the queue because its connection has. Once the future has completed, no command of the controller takes effect.

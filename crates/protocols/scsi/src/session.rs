@@ -195,6 +195,12 @@ impl<D: BlockDevice + 'static> Session<D> {
         self.with_dropped(None, async move { drop(join_all(drains.into_iter().map(Drain::wait)).await) })
     }
 
+    /// Whether [`Self::close`] was called. Its commands may still be running.
+    #[doc(hidden)]
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.get()
+    }
+
     /// Extends `ended` until the commands on dropped paths to `volume`, or to any volume, have ended too.
     fn with_dropped<T>(
         &self,

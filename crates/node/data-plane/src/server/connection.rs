@@ -288,7 +288,6 @@ impl<P: Pool> ConnectionTask<P> {
         }
         self.transport.recall();
         if let Some(attachment) = &self.attachment {
-            attachment.is_closed.set(true);
             self.drain = Some(attachment.session.close());
             tracing::info!(target = %attachment.target, peer = %self.peer, %reason, "session ends");
         } else if matches!(reason, CloseReason::LoginFailed(_) | CloseReason::LoginTimeout) {

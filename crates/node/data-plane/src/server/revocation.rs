@@ -38,8 +38,9 @@ impl<P: Pool> Server<P> {
         drains.extend(
             change.narrowed.iter().filter_map(|id| volumes.get(*id)).map(|volume| volume.unit.end_copies()),
         );
-        let may_be_writing =
-            |own: &Attachment<P>| own.is_closed.get() && own.volume.is_none() && !change.narrowed.is_empty();
+        let may_be_writing = |own: &Attachment<P>| {
+            own.session.is_closed() && own.volume.is_none() && !change.narrowed.is_empty()
+        };
         let ended = self.drop_sessions(|own| !self.targets.allows(own) || may_be_writing(own));
         let drained = futures::future::join(ended, join_all(drains.into_iter().map(Drain::wait)));
         let drained = drained.map(drop).boxed_local().shared();

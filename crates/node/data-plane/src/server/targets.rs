@@ -27,8 +27,6 @@ pub struct Attachment<P: Pool> {
     pub session: Rc<Session<Device<P>>>,
     /// Counts the session's reads and writes.
     pub meter: Rc<Meter>,
-    /// The connection has ended, and its commands are draining.
-    pub is_closed: Cell<bool>,
 }
 
 /// The targets of a node.
@@ -98,14 +96,7 @@ impl<P: Pool> Targets<P> {
                 (None, Session::new(nexus, Some(target.as_str().into()), Box::new(luns)))
             }
         };
-        Some(Attachment {
-            initiator,
-            target,
-            volume,
-            session: Rc::new(session),
-            meter: Rc::default(),
-            is_closed: Cell::new(false),
-        })
+        Some(Attachment { initiator, target, volume, session: Rc::new(session), meter: Rc::default() })
     }
 
     /// Whether a session may go on.

@@ -2,7 +2,7 @@
 //!
 //! Guarantees: a request is reported once all its data has arrived intact, and never after [`Event::Close`]. Until
 //! [`Connection::admit`], the connection has a deadline and holds a few kilobytes. Afterwards, transfers beyond a capsule wait
-//! for the node's memory budget, in order.
+//! for the node's memory budget, in order. A discovery controller needs no key, so it gets nothing of that budget.
 
 pub(crate) mod receive;
 pub(crate) mod transmit;
@@ -33,6 +33,7 @@ pub struct Connection {
     /// `None` until the host has initialized the connection.
     format: Option<Format>,
     budget: MemberBudget,
+    waker: Waker,
     tasks: HashMap<u16, Task>,
     /// The commands that wait for memory.
     waiting: VecDeque<u16>,
@@ -116,7 +117,8 @@ impl Connection {
             receiver: Receiver::new(pool, UNCONNECTED_RING_BYTES),
             transmitter: Transmitter::default(),
             format: None,
-            budget: budget.member(waker),
+            budget: budget.member(waker.clone()),
+            waker,
             tasks: HashMap::default(),
             waiting: VecDeque::new(),
             first_fused: None,
@@ -133,6 +135,9 @@ impl Connection {
     pub fn admit(&mut self, transfer_bytes: u32) {
         if self.closing.is_none() && self.admitted_bytes.replace(transfer_bytes).is_none() {
             self.deadline = self.deadline.filter(|_| self.solicited > 0);
+            if transfer_bytes <= limits::GUEST_TRANSFER_BYTES {
+                self.budget = DataBudget::new(0, transfer_bytes.into()).member(self.waker.clone());
+            }
             self.receiver.ring_bytes = if self.queue.0 == 0 { UNCONNECTED_RING_BYTES } else { RING_BYTES };
         }
     }
@@ -156,7 +161,11 @@ impl Connection {
                 Err(fault) => Err(fault),
             };
             if let Err(fault) = handled {
-                self.put((pdu::CONTROLLER_TERMINATION, 0), &[fault as u8]);
+                // A host repeats its writes on another path as soon as it learns of the fault. So a queue that may have writes
+                // is only closed, which waits until they have ended (I16).
+                if self.admitted_bytes.is_none() {
+                    self.put((pdu::CONTROLLER_TERMINATION, 0), &[fault as u8]);
+                }
                 self.close(CloseReason::Fault(fault), now);
             }
         }

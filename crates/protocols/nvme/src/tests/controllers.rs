@@ -62,6 +62,25 @@ fn each_queue_of_a_host_with_a_key_must_prove_it() {
 }
 
 #[test]
+fn authentications_that_were_abandoned_delay_no_other() {
+    let bench = Bench::new();
+    bench.node.keys.replace(Some(Keys { host: DhchapKey { hash: 1, bytes: vec![1; 32] }, controller: None }));
+    let mut wires = Vec::from_iter((0..100).map(|_| bench.wire()));
+    wires.iter_mut().for_each(|wire| _ = wire.good(ASSOCIATION.connect_admin(0)));
+    let mut host = wires.pop().unwrap();
+    for wire in &wires {
+        let mut sent = Box::pin(wire.link.queue.clone().execute(Request::begin_authentication()));
+        if sent.as_mut().now_or_never().is_none() {
+            let second = wire.link.queue.clone().execute(Request::begin_authentication());
+            assert_eq!(second.now_or_never().flatten().unwrap().status, Status::COMMAND_SEQUENCE_ERROR);
+            drop(wire.link.queue.close());
+            assert_eq!(sent.now_or_never(), Some(None));
+        }
+    }
+    host.good(Request::begin_authentication());
+}
+
+#[test]
 fn namespaces_that_come_and_go_are_announced() {
     let bench = Bench::new();
     let (mut admin, _io) = bench.connect();

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::connection::{CloseReason, Fault};
+use crate::discovery::DISCOVERY_NAME;
 use crate::fuzzing::{self, take_sent};
 use gemel_testkit::random::Random;
 
@@ -21,6 +22,7 @@ fn damaged_data_is_not_written_and_a_damaged_header_ends_the_connection() {
     damaged(&mut io, 48);
     io.link.run();
     assert_eq!(io.link.connection.closing(), Some(CloseReason::Fault(Fault::HeaderDigest)));
+    assert!(io.link.take_output().is_empty(), "the host must not learn of it before its writes have ended");
     assert!(bench.disk.0.blocks.borrow().is_empty());
 }
 
@@ -32,9 +34,13 @@ fn before_admission_a_connection_has_a_deadline_and_two_small_commands() {
     (0..3).for_each(|_| _ = greedy.host.submit(write(0, 1)));
     greedy.link.receive_from(&mut greedy.host);
     assert_eq!(greedy.link.connection.closing(), Some(CloseReason::Fault(Fault::Sequence)));
+    let mut never_enabled = bench.wire();
+    never_enabled.good(ASSOCIATION.connect_admin(0));
     bench.pass(10_000);
-    idle.exchange();
-    assert_eq!(idle.link.connection.closing(), Some(CloseReason::Timeout));
+    for wire in [&mut idle, &mut never_enabled] {
+        wire.exchange();
+        assert_eq!(wire.link.connection.closing(), Some(CloseReason::Timeout));
+    }
 }
 
 #[test]
@@ -52,6 +58,26 @@ fn transfers_wait_for_memory_and_a_host_that_withholds_data_loses_it() {
         (silent.link.connection.closing(), bench.node.budget.used_bytes()),
         (Some(CloseReason::Timeout), 0)
     );
+}
+
+#[test]
+fn a_discovery_controller_takes_none_of_the_shared_memory() {
+    let bench = Bench::new();
+    let connect = || {
+        let mut wire = bench.wire();
+        wire.good(Association { subsystem: DISCOVERY_NAME, ..ASSOCIATION }.connect_admin(0));
+        wire.good(Request::enable(true));
+        wire
+    };
+    let (mut silent, mut reading) = (connect(), connect());
+    (0..24).for_each(|_| _ = silent.host.submit(Request::new(0x09, 0, &[]).sending(filled(1, 64))));
+    silent.link.receive_from(&mut silent.host);
+    assert_eq!((silent.link.connection.closing(), bench.node.budget.used_bytes()), (None, 0));
+    // Its transfers wait for each other.
+    let log = || Request::new(0x02, 0, &[0x70 | 8191 << 16]).receiving(32 << 10);
+    for id in [(); 3].map(|()| reading.host.submit(log())) {
+        assert_eq!(reading.reply(id).unwrap().status, Status::SUCCESS);
+    }
 }
 
 /// Replays the corpus, as it is and with random changes.

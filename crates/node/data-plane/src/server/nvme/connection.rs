@@ -20,7 +20,7 @@ use crate::server::transport::MAX_ITERATIONS;
 use crate::server::writes::Writes;
 use gemel_nvme::command::Request;
 use gemel_nvme::connection::{CloseReason, Connection, Event};
-use gemel_nvme::limits;
+
 use gemel_nvme::queue::{Purpose, Queue};
 use gemel_nvme::status::Status;
 use gemel_scsi::command::Response;
@@ -198,10 +198,9 @@ impl<P: Pool> QueueTask<P> {
         server.logged_in(*id);
         if purpose == Purpose::Discovery {
             server.add_to(&server.discovering, *id, *peer);
-            return self.transport.apply(Instruction::Admit(limits::GUEST_TRANSFER_BYTES));
         }
         self.attachment = self.session();
-        self.transport.apply(Instruction::Admit(limits::TRANSFER_BYTES));
+        self.transport.apply(Instruction::Admit(purpose.transfer_bytes()));
     }
 
     fn session(&self) -> Option<Rc<Attachment<P>>> {
@@ -214,9 +213,12 @@ impl<P: Pool> QueueTask<P> {
             return;
         }
         self.transport.recall();
-        self.drain = Some(self.queue.close());
-        if let Some(attachment) = self.session().filter(|own| !own.is_closed.replace(true)) {
-            tracing::info!(target = %attachment.target, peer = %self.view.peer, %reason, "session ends");
+        // The first queue to end has the cause.
+        let is_admin = self.queue.purpose() == Some(Purpose::Admin);
+        if let Some(attachment) = self.session().filter(|own| is_admin || !own.session.is_closed()) {
+            let part = if is_admin { "session" } else { "queue" };
+            tracing::info!(target = %attachment.target, peer = %self.view.peer, %reason, "{part} ends");
         }
+        self.drain = Some(self.queue.close());
     }
 }
