@@ -49,8 +49,12 @@ pub(crate) fn admit_plain<D: BlockDevice + 'static>(
 
 pub(crate) fn reply<D: BlockDevice + 'static>(
     controller: &Controller<D>,
+    namespace: u32,
     response: Option<Response>,
 ) -> Option<Reply> {
+    if let Some((UNIT_ATTENTION, code)) = response.as_ref().and_then(sense_of) {
+        controller.events.note_attention(namespace, code);
+    }
     match outcome(controller, response) {
         Ok(data) => Some(Reply::with_pieces(data)),
         Err(status) => status.map(Reply::from),

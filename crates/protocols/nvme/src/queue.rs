@@ -198,8 +198,8 @@ impl<D: BlockDevice + 'static> Queue<D> {
     }
 
     /// The reply to a command of [`Self::admit_plain`].
-    pub fn reply(&self, response: Option<Response>) -> Option<Reply> {
-        io::reply(self.admitted()?.0, response)
+    pub fn reply(&self, namespace: u32, response: Option<Response>) -> Option<Reply> {
+        io::reply(self.admitted()?.0, namespace, response)
     }
 
     /// Executes a request. `None` means that the controller has ended, and the host must get no answer. The future must be polled

@@ -68,9 +68,10 @@ impl Controller {
         self.ids.borrow_mut().insert(operation, id);
         // The data plane executes a plain command itself, unless that needs more than the fast path.
         let reply = match is_plain.then(|| self.io.admit_plain(&request)).flatten() {
-            Some((admitted, command)) => {
-                self.io.reply(transport::execute(admitted, command, (node, collecting)).await)
-            }
+            Some((admitted, command)) => self.io.reply(
+                request.entry.namespace(),
+                transport::execute(admitted, command, (node, collecting)).await,
+            ),
             None => self.io.clone().execute(request).await,
         };
         self.ids.borrow_mut().remove(&operation);

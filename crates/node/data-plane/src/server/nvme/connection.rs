@@ -70,18 +70,22 @@ struct QueueTask<P: Pool> {
     stalls: u64,
 }
 
-/// A read or a write, by its identifier.
-struct Pending<P: Pool>(u16, Rc<Queue<Device<P>>>);
+/// A read or a write.
+struct Pending<P: Pool> {
+    id: u16,
+    namespace: u32,
+    queue: Rc<Queue<Device<P>>>,
+}
 
 impl<P: Pool> Responder for Pending<P> {
     type Machine = Connection;
 
     fn task(&self) -> u16 {
-        self.0
+        self.id
     }
 
     fn respond(self, response: Option<Response>, _: bool) -> Instruction {
-        Instruction::Complete(self.0, self.1.reply(response))
+        Instruction::Complete(self.id, self.queue.reply(self.namespace, response))
     }
 }
 
@@ -158,7 +162,7 @@ impl<P: Pool> QueueTask<P> {
                 self.transport.begin_command(bytes as usize),
             );
             let own = Ticket::new(
-                Pending(id, queue.clone()),
+                Pending { id, namespace: request.entry.namespace(), queue: queue.clone() },
                 kind,
                 Some(admitted.volume()),
                 &attachment.meter,
