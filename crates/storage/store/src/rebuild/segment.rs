@@ -96,7 +96,8 @@ async fn write_columns(
     disks: &[(Slot, Uuid)],
     was_unread: bool,
 ) -> Option<Outcome> {
-    let (array, info, scope) = (&shared.array, shared.segments.get(index), Scope::of(shared, index)?);
+    let scope = Scope::of(shared, index).await?;
+    let (array, info) = (&shared.array, shared.segments.get(index));
     let pace = background::pace(shared, index, shared.repair.priority.get() == RebuildPriority::High);
     let image = SegmentImage::read_paced(array, index, pace, &|_| ()).await.ok()?;
     // Unreadable rows would be rebuilt as zeros permanently.

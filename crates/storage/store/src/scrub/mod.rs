@@ -87,7 +87,7 @@ pub(super) async fn scrub_segment(
     // While this lock is held, no segment is freed and no checkpoint changes.
     let no_release = shared.checkpoints.lock().await;
     let mut report = ScrubReport::default();
-    let Some(scope) = Scope::of(shared, index) else { return Ok(report) };
+    let Some(scope) = Scope::of(shared, index).await else { return Ok(report) };
     let pace = background::pace(shared, index, false);
     let image = SegmentImage::read_paced(&shared.array, index, pace, &|_| ())
         .await
@@ -115,7 +115,11 @@ pub(super) struct Scope<'a> {
 
 impl<'a> Scope<'a> {
     /// `None` for a free segment.
-    pub(super) fn of(shared: &'a Rc<Shared>, index: SegmentIndex) -> Option<Self> {
+    pub(super) async fn of(shared: &'a Rc<Shared>, index: SegmentIndex) -> Option<Self> {
+        // A batch in flight may be replacing one that recovery has discarded, which would be "repaired" over it.
+        let Segment { state, last_batch, .. } = shared.segments.get(index);
+        let is_log = matches!(state, SegmentState::Open | SegmentState::Sealed);
+        shared.progress.until(|| !is_log || shared.log.durable() >= last_batch || shared.is_stopped()).await;
         let info = Some(shared.segments.get(index)).filter(|info| info.state != SegmentState::Free)?;
         let mut heads = shared.log.position().heads.into_iter();
         let head = heads.find(|head| head.current.is_some_and(|open| open.segment == index));
