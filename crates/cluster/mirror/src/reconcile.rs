@@ -167,9 +167,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         list: &[SnapshotEntry],
     ) -> Result<(), ReplicaFailure> {
         let volume = chain.volume;
-        if after.is_none() {
-            self.discard_damaged_map(chain).await?;
-        }
+
         let own = self.store.snapshots(volume)?;
         let is_meant = |version: Version| {
             after.is_none_or(|after| version > after) && through.is_none_or(|through| version <= through)
@@ -178,6 +176,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         let unlisted =
             own.iter().filter(|known| Some(known.version) > after && listed(known.version).is_none());
         let given_up = self.snapshots_to_set_aside(chain, unlisted).await.ok_or(ReplicaFailure::Records)?;
+        // This lowers the coverage, after which no snapshot would count as complete enough to be set aside.
+        if after.is_none() && given_up.is_empty() {
+            self.discard_damaged_map(chain).await?;
+        }
         let missing: Vec<&SnapshotEntry> =
             list.iter().filter(|entry| find(&own, entry.version).is_none()).collect();
         // Do this before the recorded coverage is lowered, because only complete snapshots are set aside. One that
@@ -229,6 +231,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
             }
         }
         try_join_all(statements).await?;
+        // A later part of the list may have returned the snapshots that were set aside.
+        if through.is_none() && chain.kept.suspects.borrow().is_empty() {
+            self.discard_damaged_map(chain).await?;
+        }
         if mutant::is(Mutant::KeptStateDroppedEarly) {
             self.delete_pre_resync_snapshots(chain).await?;
         }
@@ -256,14 +262,20 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         is_ready.then_some(()).ok_or(ReplicaFailure::Records)
     }
 
-    /// Ends the suspicion that [`Self::discard_damaged_map`] began, once this stream's resync is complete.
-    pub(super) async fn trust_map(&self, chain: &Chain) -> Result<(), StoreError> {
+    /// Ends the suspicion that [`Self::discard_damaged_map`] began, once this stream's resync is complete. Fails if more damage was
+    /// found meanwhile, so that the next resync compares those blocks before the replica counts as in sync.
+    pub(super) async fn trust_map(&self, chain: &Chain) -> Result<(), ReplicaFailure> {
         let (compared, suspect) =
             (chain.kept.suspects.borrow().clone(), self.store.suspect_blocks(chain.volume));
-        let is_corrected = !suspect.is_empty()
-            && suspect.iter().all(|blocks| compared.contains(blocks))
-            && self.store.set_aside(chain.volume).is_empty();
-        if is_corrected { self.store.trust_map(chain.volume).await } else { Ok(()) }
+        if suspect.is_empty() || !self.store.set_aside(chain.volume).is_empty() {
+            return Ok(());
+        }
+        suspect
+            .iter()
+            .all(|blocks| compared.contains(blocks))
+            .then_some(())
+            .ok_or(ReplicaFailure::Records)?;
+        Ok(self.store.trust_map(chain.volume).await?)
     }
 
     fn create(

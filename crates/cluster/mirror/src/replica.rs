@@ -657,8 +657,11 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         let (volume, stream) = (chain.volume, chain.stream);
         // Before the save: a complete replica has exactly the snapshots of its source.
         let deleted = self.delete_pre_resync_snapshots(chain).await;
-        if let Err(error) = if deleted.is_ok() { self.trust_map(chain).await } else { deleted } {
+        if let Err(error) = deleted {
             return chain.fail(error.into());
+        }
+        if let Err(reason) = self.trust_map(chain).await {
+            return chain.fail(reason);
         }
         if !self.save(volume, |_| Some(Coverage::Whole), Some(chain)).await {
             return chain.fail(ReplicaFailure::Records);

@@ -195,11 +195,12 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
         }
     }
 
-    /// Estimates the number of blocks to copy from this node's changes.
+    /// Estimates the number of blocks to copy from this node's changes. Fails if it has lost some of those.
     async fn begin_counting(&self, parts: &[(Range<u64>, Version)]) -> Result<(), ResyncError> {
         let mut to_copy_blocks = 0;
         for (blocks, common) in parts {
             let stages = Stages::new(&self.snapshots()?, *common);
+            self.check_suspects(blocks, &stages).await?;
             to_copy_blocks += self.count_changes(blocks, &stages).await?;
         }
         let ResyncProgress { copied_in_all_blocks, common, .. } = self.progress.get();
@@ -209,6 +210,28 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
             common,
             ..Default::default()
         });
+        Ok(())
+    }
+
+    /// Fails if changes among `blocks` were discarded with part of the local map, unless they were overwritten in every view. The
+    /// replica would keep old data or zeros for them.
+    async fn check_suspects(&self, blocks: &Range<u64>, stages: &Stages) -> Result<(), StoreError> {
+        let (local, volume) = (&self.local, self.volume.id());
+        let end = blocks.end.min(self.volume.size_bytes().div_ceil(BLOCK_SIZE as u64));
+        let suspects =
+            local.suspect_blocks(volume).into_iter().map(|own| own.start.max(blocks.start)..own.end.min(end));
+        for suspect in
+            suspects.filter(|own| local.check_changes(volume, stages.common(), own.clone()).is_err())
+        {
+            // What is overwritten in the oldest view is in the others too.
+            for address in suspect.map(BlockAddress) {
+                match stages.at(0) {
+                    None => local.allocation(volume, address, 1, 1).await?,
+                    Some(at) => local.allocation_at(volume, at, address, 1, 1).await?,
+                };
+                yield_now().await;
+            }
+        }
         Ok(())
     }
 

@@ -73,6 +73,15 @@ impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
         Ok(runs)
     }
 
+    fn check_changes(
+        &self,
+        volume: VolumeId,
+        since: Version,
+        blocks: std::ops::Range<u64>,
+    ) -> Result<(), StoreError> {
+        self.shared.local.check_changes(volume, since, blocks)
+    }
+
     async fn changed_between(
         &self,
         volume: VolumeId,
@@ -83,6 +92,11 @@ impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
     ) -> Result<Changes, StoreError> {
         self.shared.check_open()?;
         let changes = self.shared.local.changed_between(volume, since, at, from, limit).await?;
+        self.shared.local.check_changes(
+            volume,
+            since,
+            from.0..changes.next.map_or(u64::MAX, |next| next.0),
+        )?;
         match at {
             Version::GREATEST => self.shared.until_settled(BlockAddress(0), u64::MAX).await?,
             at => self.shared.until_settled_through(at).await?,

@@ -263,6 +263,18 @@ impl<S: SnapshotStore + 'static> SnapshotStore for ServedStore<S> {
         }
     }
 
+    fn check_changes(
+        &self,
+        volume: VolumeId,
+        since: Version,
+        blocks: std::ops::Range<u64>,
+    ) -> Result<(), StoreError> {
+        match self {
+            Self::Local(store) => store.check_changes(volume, since, blocks),
+            Self::Mirrored(mirror, _) => mirror.check_changes(volume, since, blocks),
+        }
+    }
+
     async fn changed_between(
         &self,
         volume: VolumeId,

@@ -205,7 +205,11 @@ impl<'p> View<'p> {
     fn changes(&self, since: Version, from: BlockAddress) -> Option<Changes> {
         let at = self.at.unwrap_or(Version::GREATEST);
         let changes = complete(self.store.changed_between(self.volume.id, since, at, from, RUNS_PER_STEP));
-        changes.ok().filter(|changes| changes.next.is_none_or(|next| next > from))
+        let is_complete = |changes: &Changes| {
+            let end = changes.next.map_or(u64::MAX, |next| next.0);
+            end > from.0 && self.store.check_changes(self.volume.id, since, from.0..end).is_ok()
+        };
+        changes.ok().filter(is_complete)
     }
 
     fn allocation(&self, blocks: Range<u64>) -> Result<Vec<BlockRun>, StoreError> {

@@ -302,6 +302,17 @@ pub trait SnapshotStore: BlockStore {
     fn suspect_blocks(&self, _volume: VolumeId) -> Vec<std::ops::Range<u64>> {
         Vec::new()
     }
+    /// Fails with a medium error if changes to `blocks` after `since` were discarded with part of the map. Lists of changes omit
+    /// those, which only the replica's report to a resync may accept.
+    #[doc(hidden)]
+    fn check_changes(
+        &self,
+        _volume: VolumeId,
+        _since: Version,
+        _blocks: std::ops::Range<u64>,
+    ) -> Result<(), StoreError> {
+        Ok(())
+    }
     /// Discards the unreadable parts of the map for blocks that [`Self::suspect_blocks`] has returned. Reading them fails
     /// until [`Self::trust_map`]. If it returns false, the store is still working on it, and the caller retries later.
     #[doc(hidden)]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::select;
 
 use gemel_base::event::{Event, Severity};
-use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::message;
 use gemel_store_api::StoreError;
 
@@ -118,6 +118,20 @@ pub(super) fn suspect_blocks(shared: &Shared, volume: VolumeId) -> Vec<Range<u64
     all
 }
 
+/// Implements [`SnapshotStore::check_changes`](gemel_store_api::SnapshotStore::check_changes).
+pub(super) fn check_changes(
+    shared: &Shared,
+    volume: VolumeId,
+    since: Version,
+    blocks: Range<u64>,
+) -> Result<(), StoreError> {
+    let lost =
+        shared.contents.borrow().tree().map_or(Vec::new(), |map| map.tree().lost_changes(volume, since));
+    let common = lost.into_iter().map(|lost| lost.start.max(blocks.start)..lost.end.min(blocks.end));
+    let first = common.filter(|common| !common.is_empty()).map(|common| common.start).min();
+    first.map_or(Ok(()), |first| Err(StoreError::Medium { volume, address: BlockAddress(first) }))
+}
+
 /// Implements [`SnapshotStore::discard_damaged_map`](gemel_store_api::SnapshotStore::discard_damaged_map).
 pub(super) async fn discard(store: &Store, volume: VolumeId, blocks: Vec<Range<u64>>) -> bool {
     let (shared, prepared) = (store.shared(), &store.shared().map_repair.prepared);
@@ -152,8 +166,14 @@ async fn prepare(store: &Store, volume: VolumeId, blocks: &[Range<u64>]) -> Resu
             };
             let (mut entries, rest) = lookup.await?;
             entries.retain(|(_, address, entry)| {
-                let place = shared.contents.borrow().tree().and_then(|map| map.location_of(entry));
-                let is_gone = place.is_none_or(|place| shared.segments.get(place.segment()).is_emptied);
+                let contents = shared.contents.borrow();
+                let Some(map) = contents.tree() else { return false };
+                let is_gone = map.location_of(entry).map(|place| place.segment()).is_none_or(|segment| {
+                    // The cleaner may have found the block dead before the rows were discarded.
+                    let is_victim = shared.segments.victims().contains(&segment);
+                    shared.segments.get(segment).is_emptied
+                        || is_victim && map.tree().is_suspect(volume, *address, entry.version)
+                });
                 suspect.contains(&address.0) && entry.value != MapValue::Lost && is_gone
             });
             let holes = entries.into_iter().map(|(volume, address, entry)| {

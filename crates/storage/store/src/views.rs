@@ -110,6 +110,15 @@ impl SnapshotStore for Store {
         map_repair::suspect_blocks(self.shared(), volume)
     }
 
+    fn check_changes(
+        &self,
+        volume: VolumeId,
+        since: Version,
+        blocks: std::ops::Range<u64>,
+    ) -> Result<(), StoreError> {
+        map_repair::check_changes(self.shared(), volume, since, blocks)
+    }
+
     async fn discard_damaged_map(&self, volume: VolumeId, blocks: Vec<std::ops::Range<u64>>) -> bool {
         map_repair::discard(self, volume, blocks).await
     }

@@ -64,6 +64,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         // A store that keeps no versions cannot roll back, and fails here.
         let (store, id) = (&self.shared.services.store, self.shared.id);
         store.changed_between(id, Version::default(), to, BlockAddress(0), 1).await?;
+        store.check_changes(id, base(&store.snapshots(id)?, to), 0..u64::MAX)?;
         // No acknowledged write may lie between the two snapshots.
         let blocks = Rc::new(self.shared.locks.acquire(0..u64::MAX, LockMode::Exclusive).await);
         let kept = self.settle(vec![kept], ());

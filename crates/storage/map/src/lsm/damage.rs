@@ -1,7 +1,7 @@
 //! Unreadable parts of tables: which blocks of which volumes they concern, and how the tree continues without them.
 //!
 //! Discarding rows exposes the older rows that they hid. Their blocks are therefore *suspect*: a lookup fails unless it finds
-//! an entry that was written since. The caller compares them with another copy, and then ends the suspicion.
+//! an entry that is newer than those rows. The caller compares them with another copy, and then ends the suspicion.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use super::block::is_intact;
 use super::lookup::Tree;
 use super::record::{Key, after};
 use super::storage::{TableId, TableStorage};
-use super::table::{Table, read_index};
+use super::table::{Summary, Table, read_index};
 use super::tree::State;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
@@ -33,8 +33,10 @@ pub struct LostRows {
 pub(super) struct Damage {
     /// Tables in which a read has failed.
     tables: BTreeSet<TableId>,
-    /// Each with its volume's newest version at the time.
+    /// Each with a version that covers its discarded rows.
     suspects: Vec<(VolumeId, Range<u64>, Version)>,
+    /// A merge step during which this has changed is abandoned, because its inputs have changed.
+    pub(super) discards: u64,
 }
 
 impl Damage {
@@ -148,13 +150,21 @@ async fn lost_in<S: TableStorage>(storage: &S, table: &Rc<Table>) -> Result<Vec<
 pub(super) fn discard(state: &mut State, rows: &LostRows) {
     let has_it = |table: &Rc<Table>| table.meta.id == rows.table;
     let Some(run) = state.runs.iter_mut().find(|run| run.tables().iter().any(has_it)) else { return };
+    let summary =
+        run.tables().iter().find(|table| has_it(table)).and_then(|table| table.meta.summary(rows.volume));
+    let through = summary.map(Summary::covering_point);
+    state.damage.discards += 1;
     for table in run.add_gap(rows.keys.clone()) {
         state.count_older(&table, false);
     }
     if let Some(volume) = state.volumes.get_mut(&rows.volume) {
         volume.space.clear(rows.blocks.start, rows.blocks.end, state.options.mixed_regions);
         volume.changes += 1;
-        state.damage.suspects.push((rows.volume, rows.blocks.clone(), volume.history.newest));
+        state.damage.suspects.push((
+            rows.volume,
+            rows.blocks.clone(),
+            through.unwrap_or(volume.history.newest),
+        ));
     }
 }
 

@@ -16,7 +16,7 @@ use super::super::{Lineage, MapEntry, MapExtent, View};
 use super::cache::{Cache, Pins, Unreadable};
 use super::collector::{Collector, Wanted};
 use super::index::Index;
-use super::record::{END_OF_KEYS, Key, LogRecord, Resolved, Row, resolve, shown_at};
+use super::record::{Key, LogRecord, Resolved, Row, resolve, shown_at};
 use super::storage::{TableId, TableStorage};
 use super::sweep::{Blocks, Group, Missing, Source, Sweep};
 use super::table::Table;
@@ -512,8 +512,9 @@ impl<S: TableStorage> Attempt<'_, S> {
         memtable_rows: usize,
         is_wanted: impl Fn(&Table) -> bool,
     ) -> (Sweep<Rc<Table>>, Key) {
-        let mut until = (VolumeId(from.0.0.saturating_add(1)), 0);
-        let mut sources = Vec::new();
+        // Nothing of the next volume is read, because its rows may be damaged.
+        let end = (VolumeId(from.0.0.saturating_add(1)), 0);
+        let (mut until, mut sources) = (end, Vec::new());
         for run in &state.runs {
             let start = run.from.max(from);
             let passed = run.tables().partition_point(|table| table.meta.last < start);
@@ -527,10 +528,10 @@ impl<S: TableStorage> Attempt<'_, S> {
             if let Some(behind) = here.get(TABLES_PER_RUN) {
                 until = until.min(behind.meta.first);
             }
-            if let Some(behind) = run.parts(start..END_OF_KEYS).nth(PARTS_PER_RUN) {
+            if let Some(behind) = run.parts(start..end).nth(PARTS_PER_RUN) {
                 until = until.min(behind.start);
             }
-            sources.push(Source::of_run(here, run.parts(start..END_OF_KEYS).take(PARTS_PER_RUN)));
+            sources.push(Source::of_run(here, run.parts(start..end).take(PARTS_PER_RUN)));
         }
         for memtable in state.memtables().rev() {
             let (rows, end) = memtable.rows_from(from, memtable_rows);

@@ -166,7 +166,7 @@ fn install_flush(state: &mut State, memtable: &Memtable, made: MergeOutput, keep
 }
 
 /// Abandons the output of a step.
-fn discard(made: MergeOutput) -> MergeStep {
+pub(super) fn discard(made: MergeOutput) -> MergeStep {
     MergeStep { lost: Vec::new(), written_blocks: made.written_blocks }
 }
 
@@ -199,14 +199,19 @@ pub(super) async fn merge<S: TableStorage>(
         };
         (job.clone(), from, sources.collect(), rules, state_now.late_records)
     };
+    let discards = state.borrow().damage.discards;
     let made = make(storage, cache, sources, rules).await?;
     let mut state = state.borrow_mut();
     let present = job.inputs.first().and_then(|number| state.run(*number)).map(|run| run.from);
     state.was_overtaken = made.forgot_holes && state.late_records != late;
-    if present != Some(from) || !state.jobs.contains(&job) || state.was_overtaken {
+    if present != Some(from)
+        || !state.jobs.contains(&job)
+        || state.was_overtaken
+        || state.damage.discards != discards
+    {
         return Ok(Some(discard(made)));
     }
-    let turn = install_merge(&mut state, &job, made);
+    let turn = install_merge(&mut state, &job, from, made);
     note_indexes(&state, cache);
     Ok(Some(turn))
 }
@@ -239,10 +244,12 @@ fn oldest_above(state: &State, job: &Job) -> BTreeMap<VolumeId, Version> {
     oldest
 }
 
-fn install_merge(state: &mut State, job: &Job, made: MergeOutput) -> MergeStep {
+fn install_merge(state: &mut State, job: &Job, from: Key, made: MergeOutput) -> MergeStep {
     made.account(state);
     let until = made.until.unwrap_or(END_OF_KEYS);
     if let Some(output) = state.run_mut(job.output) {
+        // A gap may reach beyond the output's tables, where a range merge has put rows into the inputs since.
+        output.remove_gaps(&(from..END_OF_KEYS));
         output.append(made.tables);
     }
     let mut gone = Vec::new();

@@ -457,7 +457,20 @@ impl<S: TableStorage> LsmMap<S> {
         self.tree.state.borrow().damage.suspect_among(volume, 0..u64::MAX).map(|(blocks, _)| blocks).collect()
     }
 
-    /// The volumes that have any.
+    /// Those for which the changes after `since` are incomplete.
+    pub fn lost_changes(&self, volume: VolumeId, since: Version) -> Vec<Range<u64>> {
+        let state = self.tree.state.borrow();
+        let all = state.damage.suspect_among(volume, 0..u64::MAX);
+        all.filter(|(_, through)| !through.is_covered_by(since)).map(|(blocks, _)| blocks).collect()
+    }
+
+    /// Whether a discarded row may have replaced or moved this version of a block.
+    pub fn is_suspect(&self, volume: VolumeId, address: BlockAddress, version: Version) -> bool {
+        let state = self.tree.state.borrow();
+        state.damage.suspect_among(volume, address.0..address.0 + 1).any(|(_, through)| version <= through)
+    }
+
+    /// The volumes that have suspect blocks.
     pub fn suspect_volumes(&self) -> Vec<VolumeId> {
         self.tree.state.borrow().damage.suspect_volumes().collect()
     }

@@ -66,8 +66,12 @@ pub(super) async fn step<S: TableStorage>(
         let sources = sources.collect();
         (plan, sources, rules)
     };
+    let discards = state.borrow().damage.discards;
     let made = merge::make(storage, cache, sources, rules).await?;
     let mut state = state.borrow_mut();
+    if state.damage.discards != discards {
+        return Ok((merge::discard(made), plan.keys.start));
+    }
     let done = plan.install(&mut state, made);
     merge::note_indexes(&state, cache);
     Ok(done)

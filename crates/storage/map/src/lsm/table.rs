@@ -35,8 +35,12 @@ pub(super) struct Summary {
 impl Summary {
     /// Whether a replica that has everything through `point` has all of this.
     pub(super) fn is_covered_by(&self, point: Version) -> bool {
-        let all = Version { epoch: self.greatest.epoch, sequence: self.greatest_sequence };
-        all.is_covered_by(point)
+        self.covering_point().is_covered_by(point)
+    }
+
+    /// The oldest point that covers all of this.
+    pub(super) fn covering_point(&self) -> Version {
+        Version { epoch: self.greatest.epoch, sequence: self.greatest_sequence }
     }
 }
 

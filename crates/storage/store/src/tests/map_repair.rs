@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::pool::{OTHER, Pool, VOLUME, options_with_tree};
 use crate::segments::SegmentState;
-use gemel_base::units::BlockAddress;
-use gemel_store_api::{BlockStore, SnapshotStore};
+use gemel_base::units::{BlockAddress, Version};
+use gemel_store_api::{BlockStore, SnapshotStore, StoreError};
 
 #[test]
 fn lost_rows_are_replaced_by_range() {
@@ -20,6 +20,9 @@ fn lost_rows_are_replaced_by_range() {
     pool.restart();
     assert_eq!(pool.store.volumes_with_damaged_map(), [VOLUME]);
     assert!((0..BLOCKS).all(|address| is_readable(&pool, address) != is_lost(&address)));
+    let check = |pool: &Pool, blocks| pool.store.check_changes(VOLUME, Version::default(), blocks);
+    let error = StoreError::Medium { volume: VOLUME, address: BlockAddress(lost[0].start) };
+    assert_eq!([check(&pool, 0..lost[0].start), check(&pool, 0..BLOCKS)], [Ok(()), Err(error)]);
     pool.block_on(pool.store.merge_map()).unwrap();
 
     pool.write(VOLUME, (0..BLOCKS).filter(is_lost)).unwrap();
@@ -27,6 +30,7 @@ fn lost_rows_are_replaced_by_range() {
     assert!(pool.was_reported("map-repaired"));
     pool.restart();
     assert_eq!((pool.store.volumes_with_damaged_map(), pool.store.map_damage()), (Vec::new(), None));
+    assert_eq!(check(&pool, 0..BLOCKS), Ok(()));
     pool.read(0..BLOCKS);
     // The segments of the lost rows' blocks are used again.
     (0..3).for_each(|_| pool.write(VOLUME, 0..BLOCKS).unwrap());

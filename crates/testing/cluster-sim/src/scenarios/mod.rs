@@ -8,6 +8,7 @@ mod groups;
 mod hosts;
 mod identity;
 mod incarnations;
+mod map_repair;
 mod recovery_points;
 mod resync;
 mod rollback;

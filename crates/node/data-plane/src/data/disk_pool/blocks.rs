@@ -196,6 +196,15 @@ impl SnapshotStore for DiskPool {
         self.store.suspect_blocks(volume)
     }
 
+    fn check_changes(
+        &self,
+        volume: VolumeId,
+        since: Version,
+        blocks: std::ops::Range<u64>,
+    ) -> Result<(), StoreError> {
+        self.store.check_changes(volume, since, blocks)
+    }
+
     async fn discard_damaged_map(&self, volume: VolumeId, blocks: Vec<std::ops::Range<u64>>) -> bool {
         self.store.discard_damaged_map(volume, blocks).await
     }

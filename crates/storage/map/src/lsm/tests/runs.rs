@@ -146,3 +146,51 @@ pub(super) fn a_hole_stays_while_a_memtable_has_something_older_under_it() {
     let (_, is_mapped) = executor.block_on(looking).unwrap().unwrap();
     assert!(!is_mapped, "what was unmapped has come back");
 }
+
+#[test]
+fn discarding_a_table_during_a_range_merge_loses_no_other() {
+    let (executor, storage) = (Executor::new(1), MemoryStorage { is_slow: true, ..MemoryStorage::default() });
+    let options = TreeOptions {
+        block_rows: 4,
+        table_blocks: 4,
+        cache_bytes: 0,
+        index_bytes: 0,
+        ..TreeOptions::default()
+    };
+    let mut tree = LsmMap::new(storage.clone(), options);
+    let flush = |tree: &LsmMap<MemoryStorage>| {
+        tree.freeze();
+        while executor.block_on(tree.flush()).unwrap().unwrap().is_some() {}
+    };
+    (0..400).for_each(|index| write(&mut tree, 2 * index, 1 + index, &[]));
+    flush(&tree);
+    while executor.block_on(tree.merge(|_, _| false)).unwrap().unwrap().is_some() {}
+    let mut keys = (VOLUME, 0)..(VOLUME, u64::MAX);
+    while !keys.is_empty() {
+        keys.start = executor.block_on(tree.merge_range(keys.clone())).unwrap().unwrap().1;
+    }
+    let tables = tree.tables();
+    assert!(tables.len() > 4, "{tables:?}");
+    write(&mut tree, 401, 1000, &[]);
+    flush(&tree);
+
+    let blocks = storage.tables.borrow()[&tables[0]].len() / 4096;
+    storage.bad.borrow_mut().extend((0..blocks as u32).map(|block| (tables[0], block)));
+    tree.note_damaged(tables[0]);
+    let lost = executor.block_on(tree.locate_damage()).unwrap().unwrap();
+    let mut merging = Box::pin(tree.merge_range((VOLUME, 400)..(VOLUME, 402)));
+    assert!(merging.as_mut().now_or_never().is_none());
+    lost.iter().for_each(|rows| tree.discard(rows));
+    executor.block_on(merging).unwrap().unwrap();
+
+    let suspect = tree.suspect_blocks(VOLUME);
+    assert!(!suspect.is_empty() && suspect.iter().all(|blocks| blocks.end < 400), "{suspect:?}");
+    for address in
+        (0..800).step_by(2).filter(|address| !suspect.iter().any(|blocks| blocks.contains(address)))
+    {
+        let looking = tree.run_from(&Lineage::newest(VOLUME), BlockAddress(address));
+        assert!(executor.block_on(looking).unwrap().unwrap().1, "block {address} is lost");
+    }
+    // A replica that had the discarded rows misses no change.
+    assert_eq!([0, 200].map(|since| tree.lost_changes(VOLUME, version(since))), [suspect, Vec::new()]);
+}

@@ -1,0 +1,85 @@
+//! A replica whose map is damaged.
+
+use super::rooms::force_stale_node;
+use super::snapshots::limit_resync;
+use super::*;
+use crate::hosts::USED;
+use gemel_base::units::Version;
+use gemel_store::segments::SegmentState;
+use gemel_store_api::SnapshotStore;
+use gemel_store_sim::TREE_SEEDS;
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+
+#[test]
+fn a_replica_that_discards_rows_during_a_resync_is_not_in_sync_without_them() {
+    let outcome = try_scenario(TREE_SEEDS + 1, |cluster| async move {
+        let host = host(&cluster, 0);
+        let write = async |parity: u64| {
+            let blocks = USED.into_iter().flat_map(|(first, count)| first..first + count);
+            for block in blocks.filter(|block| block % 2 == parity) {
+                assert!(host.write(P, sectors(block)).await);
+            }
+        };
+        let data = || cluster.incarnation(S).and_then(|incarnation| incarnation.data());
+        write(0).await;
+        data().unwrap().store.renew_checkpoint().await.unwrap();
+        lose_replica(&cluster).await;
+        write(1).await;
+        limit_resync(&cluster, Some(50_000));
+        cluster.start(S).unwrap();
+        pass(&cluster, 200).await;
+
+        let data = data().unwrap();
+        let is_complete = || data.store.check_changes(VOLUME, Version::default(), 0..u64::MAX).is_ok();
+        damage_tables(&cluster, S).await;
+        assert!(cluster.in_sync(VOLUME) == 1 && data.node.resync_damaged_map(VOLUME));
+        until(&cluster, "it has discarded the rows", || !is_complete()).await;
+        limit_resync(&cluster, None);
+        cluster.until("it is in sync", 5000, || cluster.in_sync(VOLUME) == 2).await.unwrap();
+        assert!(is_complete());
+        heals(&cluster).await;
+    });
+    outcome.unwrap_or_else(|problem| panic!("{problem}"));
+}
+
+#[test]
+fn a_protected_snapshot_is_set_aside_although_the_map_is_damaged() {
+    let outcome = try_scenario(TREE_SEEDS + 1, |cluster| async move {
+        let host = host(&cluster, 0);
+        let store = || Some(cluster.incarnation(P)?.data()?.store.clone());
+        assert!(host.write(P, sectors(0)).await);
+        lose_replica(&cluster).await;
+        let record = SnapshotRecord {
+            id: 1,
+            name: "hold".to_owned(),
+            taken_unix_ms: 1,
+            protected_until_unix_ms: Some(2),
+            kind: SnapshotKind::Manual,
+            group: None,
+        };
+        cluster.served(VOLUME).unwrap().volume.take_snapshot(&record).await.unwrap();
+        store().unwrap().renew_checkpoint().await.unwrap();
+        force_stale_node(&cluster).await;
+        cluster.start(P).unwrap();
+        until(&cluster, "its pool is open", || store().is_some()).await;
+        damage_tables(&cluster, P).await;
+        cluster.restore_network();
+        until(&cluster, "it is set aside", || {
+            store().is_some_and(|store| store.set_aside(VOLUME).len() == 1)
+        })
+        .await;
+    });
+    outcome.unwrap_or_else(|problem| panic!("{problem}"));
+}
+
+/// Destroys the first row of each table of a node's map, and has a scrub find that.
+async fn damage_tables(cluster: &Cluster, node: usize) {
+    let store = cluster.incarnation(node).unwrap().data().unwrap().store.clone();
+    for (table, _) in store.segments().into_iter().filter(|(_, own)| own.state == SegmentState::Table) {
+        let start = store.array().offset(table, 0);
+        cluster.rooms[node].media.iter().for_each(|medium| medium.rot(start..start + 4096));
+        let _ = store.scrub_segment(table).await;
+    }
+    pass(cluster, 10).await;
+    assert!(!store.suspect_blocks(VOLUME).is_empty());
+}
