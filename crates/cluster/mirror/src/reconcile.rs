@@ -167,7 +167,6 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         list: &[SnapshotEntry],
     ) -> Result<(), ReplicaFailure> {
         let volume = chain.volume;
-
         let own = self.store.snapshots(volume)?;
         let is_meant = |version: Version| {
             after.is_none_or(|after| version > after) && through.is_none_or(|through| version <= through)

@@ -20,7 +20,6 @@ use crate::server::transport::MAX_ITERATIONS;
 use crate::server::writes::Writes;
 use gemel_nvme::command::Request;
 use gemel_nvme::connection::{CloseReason, Connection, Event};
-
 use gemel_nvme::queue::{Purpose, Queue};
 use gemel_nvme::status::Status;
 use gemel_scsi::command::Response;

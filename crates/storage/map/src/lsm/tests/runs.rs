@@ -2,7 +2,8 @@
 
 use futures::FutureExt;
 
-use super::super::{LsmMap, TreeOptions};
+use super::super::record::END_OF_KEYS;
+use super::super::{LsmMap, TreeOptions, merge};
 use super::MemoryStorage;
 use crate::{HoleContext, Lineage, Map, MapEntry, MapValue, Uncounted};
 use gemel_array::Location;
@@ -193,4 +194,30 @@ fn discarding_a_table_during_a_range_merge_loses_no_other() {
     }
     // A replica that had the discarded rows misses no change.
     assert_eq!([0, 200].map(|since| tree.lost_changes(VOLUME, version(since))), [suspect, Vec::new()]);
+}
+
+#[test]
+fn a_gap_in_the_output_of_a_merge_hides_no_rows_that_follow() {
+    let options = TreeOptions { block_rows: 4, table_blocks: 4, ..TreeOptions::default() };
+    let mut tree = LsmMap::new(MemoryStorage::default(), options);
+    (0..400).for_each(|index| write(&mut tree, 2 * index, 1 + index, &[]));
+    tree.freeze();
+    while tree.flush().now_or_never().unwrap().unwrap().is_some() {}
+    assert!(merge::begin_all(&mut tree.tree.state.borrow_mut()));
+    let step = || tree.merge(|_, _| false).now_or_never().unwrap().unwrap().is_some();
+    assert!(step());
+    // As a range merge leaves it, which had no limit.
+    let last = {
+        let mut state = tree.tree.state.borrow_mut();
+        let number = state.jobs[0].output;
+        let output = state.run_mut(number).unwrap();
+        let last = output.tables()[0].meta.last;
+        output.add_gap(last..END_OF_KEYS);
+        last.1
+    };
+    while step() {}
+    for address in (0..800).step_by(2).filter(|address| *address != last) {
+        let looking = tree.run_from(&Lineage::newest(VOLUME), BlockAddress(address));
+        assert!(looking.now_or_never().unwrap().unwrap().1, "block {address} is lost");
+    }
 }
