@@ -254,10 +254,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
                     .fold(coverage.clone(), |coverage, blocks| coverage.without(blocks, chain.last.get())),
             )
         };
+        // The save may wait for merges. Until it ends, `Replicas::discard_damaged_map` must stay free to unblock them.
+        self.save(volume, lowered, Some(chain)).await.then_some(()).ok_or(ReplicaFailure::Records)?;
         chain.kept.suspects.replace(suspect.clone());
-        let is_ready = self.save(volume, lowered, Some(chain)).await
-            && self.store.discard_damaged_map(volume, suspect.clone()).await;
-
+        let is_ready = self.store.discard_damaged_map(volume, suspect).await;
         is_ready.then_some(()).ok_or(ReplicaFailure::Records)
     }
 
