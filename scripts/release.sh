@@ -4,9 +4,9 @@
 # shellcheck source=scripts/skip.sh
 . scripts/skip.sh
 
-last_release=36149020198d396f4dc8c5c2c7fff8510837b81b
-# 0.2.0 and 0.1.0. Newest first, because a shallow clone lacks the older ones.
-releases="$last_release da87624c64ce7218be610375b9cf36c81760de94"
+last_release=63a9ac7f278cbc6e1f263886dde9c6f1f7361cd2
+# Newest first, because a shallow clone lacks the older ones.
+releases="$last_release 36149020198d396f4dc8c5c2c7fff8510837b81b da87624c64ce7218be610375b9cf36c81760de94"
 
 # unpack_release REVISION: sets `revision` to its full hash, and `release` to a folder with its files.
 unpack_release() {

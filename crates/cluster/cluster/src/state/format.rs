@@ -16,7 +16,7 @@ use super::secret::{SEALING_FORMAT, Secret, URL_SEALING_FORMAT};
 use super::{Command, ControlState, Outcome, Rejection};
 
 /// The newest format that this release supports.
-pub const NEWEST_FORMAT: u32 = 21;
+pub const NEWEST_FORMAT: u32 = 22;
 
 /// The first format in which pools may share blocks. It adds nothing to the state; it only proves that every member can
 /// open such a pool.
@@ -42,6 +42,10 @@ pub const RESERVE_FORMAT: u32 = 20;
 /// The first format with named hosts, shared targets, NVMe, policies, scoped tokens, second factors, deferred deletions and
 /// batches. It also proves that every member can open a pool with more than eight levels of clones.
 pub const SITE_FORMAT: u32 = 21;
+
+/// The first format that proves that every member can open a pool with keyed checksums, and compares copies by a
+/// cryptographic hash.
+pub const INTEGRITY_FORMAT: u32 = 22;
 
 /// The oldest format that this release writes. Fields missing from older formats are filled in on reading.
 const OLDEST_WRITTEN: u32 = 8;

@@ -11,8 +11,8 @@ fn damaged_and_newer_states_are_refused() {
     let text = String::from_utf8(machine.state.encode()).unwrap();
     let decode = |text: &str| ControlState::decode(text.as_bytes());
     assert_eq!(decode(&text).unwrap(), machine.state);
-    let newer = text.replace("\"format\":21", "\"format\":22");
-    assert!(matches!(decode(&newer), Err(DecodeError::Newer { format: 22 })));
+    let newer = text.replace("\"format\":22", "\"format\":23");
+    assert!(matches!(decode(&newer), Err(DecodeError::Newer { format: 23 })));
     assert!(matches!(decode(&text[..text.len() - 1]), Err(DecodeError::Malformed { .. })));
     for (good, bad) in
         [("\"name\":\"x\"", "\"name\":\"X\""), ("\"sector\":512", "\"sector\":520"), ("07070707", "0707070")]
