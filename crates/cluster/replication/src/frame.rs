@@ -3,7 +3,8 @@
 //! The source sends an [`Offer`]. The destination answers `Done` or `Refused`, or `Start` and then surveys what it has
 //! that differs from the common base. The source sends `Data` in address order, `Sent` and `Commit`, and the destination
 //! answers `Done` once the recovery point is durable. A check with a [`Question`] is answered with `Holds`. Unknown
-//! fields are ignored, so a release that does not know the question answers `Done`.
+//! fields are ignored, so a release that does not know the question answers `Done`. `CommitHash` replaces `Commit`
+//! if both ends know it.
 //!
 //! A frame begins with the protocol version and a tag, one byte each. Tag 0 is followed by a [`Control`] as JSON. Tags 1
 //! (survey) and 2 (data) are followed by the block that they reach (u64), a count (u32), and that many runs of first
@@ -67,11 +68,16 @@ pub enum Control {
         base: Option<u64>,
         /// The block at which the transfer resumes.
         from: u64,
+        /// Whether the destination knows [`Self::CommitHash`].
+        #[serde(default)]
+        accepts_hash: bool,
     },
     /// All data has been sent.
     Sent,
-    /// The digest of the source's snapshot, minus that of the base.
+    /// The CRC sum ([`gemel_volume::digest`]) of the source's snapshot, minus that of the base.
     Commit(u64),
+    /// The hash of the same difference.
+    CommitHash(Hash),
     /// The destination has done what was offered.
     Done,
     /// The answer to a [`Question`].
@@ -305,11 +311,12 @@ mod tests {
     #[test]
     fn frames_survive_encoding_and_damaged_ones_never_panic() {
         let survey = Frame::Survey { through: 9, runs: vec![(1..3, Some([7; 32])), (3..9, None)] };
-        let start = Frame::Control(Control::Start { base: Some(u64::MAX), from: 3 });
+        let start = Frame::Control(Control::Start { base: Some(u64::MAX), from: 3, accepts_hash: true });
         for frame in [
             data(1 << 40, &[(1..3, true), (3..1 << 39, false), (1 << 39..(1 << 39) + 1, true)]),
             survey,
             start,
+            Frame::Control(Control::CommitHash([255; 32])),
         ] {
             let bytes = frame.encode();
             assert!(bytes.len() < 300, "compressed");
@@ -363,6 +370,8 @@ mod tests {
             "unix_ms":1000,"size_bytes":1048576,"bases":[2]}}}}"#;
         let decoded = Frame::decode(&[&[1, 0][..], offer].concat().into());
         assert!(matches!(decoded, Ok(Frame::Control(Control::Offer(_)))), "{decoded:?}");
+        let start = Frame::decode(&[&[1, 0][..], br#"{"start":{"base":2,"from":0}}"#].concat().into());
+        assert_eq!(start, Ok(Frame::Control(Control::Start { base: Some(2), from: 0, accepts_hash: false })));
         let newer = Frame::decode(&Bytes::from_static(&[2, 0])).unwrap_err().message;
         assert_eq!(newer.id(), "replication-protocol-unsupported");
     }

@@ -15,6 +15,7 @@ use super::mutant::{self, Mutant};
 use super::points::{self, cut_name, is_base, is_cut};
 use super::records::{Group, record_in, superseded};
 use super::runs::{Changes, QUERIES_AT_A_TIME, Run};
+use super::verification::{Difference, if_readable};
 use super::{BLOCK_BYTES, Event, Failure, FailureKind, Replicator, Site, SiteVolume, Snapshot};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::{MAX_VOLUME_NAME_BYTES, VolumeName};
@@ -86,7 +87,7 @@ impl<S: Site> Replicator<S> {
         }
         let clone = find().ok_or_else(superseded)?;
         let (copy, end) = (self.fetch(clone.id).await?, clone.size_bytes / BLOCK_BYTES);
-        let digest = |volume, at| Changes::new(volume, at, None, end).digest();
+        let digest = |volume, at| Difference { at, base: None, end }.digest(volume);
         // An earlier attempt was interrupted, and the clone has been an ordinary volume since.
         if is_left_over
             && (clone.origin.is_none_or(|origin| (origin.volume, origin.version()) != (id, cut.0))
@@ -231,7 +232,9 @@ impl<V: SiteVolume> Copying<'_, V> {
             false => self.volume.unmap(blocks).await,
         };
         self.for_each(theirs().pieces(0, MAX_DATA_BLOCKS), apply).await?;
-        Ok(own().digest().await? == theirs().digest().await?)
+        let digest = |volume, at, base| Difference { at, base, end: self.end }.digest(volume);
+        let own = if_readable(digest(self.volume, None, base).await)?;
+        Ok(own.is_some() && own == if_readable(digest(self.source, Some(self.at), their_base).await)?)
     }
 
     /// Works on several runs at a time. A failure never drops a write.

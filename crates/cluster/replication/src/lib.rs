@@ -35,6 +35,7 @@ mod runs;
 mod schedule;
 mod sender;
 mod site;
+mod verification;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -73,6 +74,7 @@ pub struct Replicator<S> {
     inbound: RefCell<BTreeMap<RemoteName, Rc<receiver::Inbound>>>,
     /// When the bandwidth limit allows the next frame to each remote.
     send_at: RefCell<BTreeMap<RemoteName, Instant>>,
+    verifications: verification::Verifications,
     cutoff: RefCell<ExpiryCutoff>,
     recounts: leftovers::Recounts,
 }
@@ -90,6 +92,7 @@ impl<S: Site> Replicator<S> {
             preemptions: RefCell::default(),
             inbound: RefCell::default(),
             send_at: RefCell::default(),
+            verifications: verification::Verifications::default(),
             cutoff: RefCell::default(),
             recounts: leftovers::Recounts::default(),
         })

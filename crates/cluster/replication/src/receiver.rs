@@ -22,6 +22,7 @@ use super::points::{self, is_base};
 use super::records::{Group, record_in, superseded};
 use super::roles::valid_schedule;
 use super::runs::{self, Changes, QUERIES_AT_A_TIME, QUERY_BLOCKS};
+use super::verification::{Difference, if_readable};
 use super::{
     BLOCK_BYTES, Event, Failure, FailureKind, Link, Replicator, Site, SiteVolume, Snapshot, Transfer,
 };
@@ -141,6 +142,9 @@ impl<S: Site> Session<'_, S> {
         let (replicator, point, id) = (self.replicator, self.point, self.record.id);
         // This change also proves that the record is current.
         let (from, is_suspect) = self.modify(|group| self.begin(offer, group)).await?;
+        if from < self.end() {
+            replicator.verifications.forget(id);
+        }
         let snapshots = points::settled_snapshots(&self.volume).await?;
         let mut known = snapshots.iter().rev().filter(|(_, snapshot)| is_base(snapshot));
         if let Some(snapshot) = known.clone().find(|(_, snapshot)| snapshot.id == point.snapshot) {
@@ -153,7 +157,8 @@ impl<S: Site> Session<'_, S> {
             replicator.site.grow(id, point.size_bytes).await?;
         }
         let base = known.find(|(_, snapshot)| !is_suspect && point.bases.contains(&snapshot.id));
-        link.outgoing.control(Control::Start { base: base.map(|(_, snapshot)| snapshot.id), from }).await?;
+        let start = Control::Start { base: base.map(|(_, snapshot)| snapshot.id), from, accepts_hash: true };
+        link.outgoing.control(start).await?;
         let base = base.map(|(version, _)| *version);
         let transfer = Transfer {
             started_unix_ms: replicator.now_ms(),
@@ -171,15 +176,16 @@ impl<S: Site> Session<'_, S> {
         let interrupted = select(Box::pin(surveyed), (&mut preempted).map(|_| superseded()));
         self.write_all(from, incoming, interrupted.map(|first| first.factor_first().0)).await?;
         self.clear_tail().await?;
-        match select(Box::pin(self.is_verified(base, incoming)), preempted).await {
-            Either::Left((Ok(true), _)) => {}
-            Either::Left((Ok(false), _)) => {
-                self.modify_replica(|replica| (replica.is_suspect, replica.progress) = (true, None)).await?;
-                replicator.site.log(id, Event::VerificationFailed);
-                return Err(FailureKind::Stale.because(message!("replica-verification-failed")));
-            }
-            Either::Left((Err(failure), _)) => return Err(failure),
-            Either::Right(_) => return Err(superseded()),
+        let preempted = preempted.map(|_| Err(superseded()));
+        let verified = select(Box::pin(self.is_verified(base, incoming)), preempted).await.factor_first().0;
+        if verified.is_err() {
+            // Without this, the next session writes again, and its verification starts over.
+            let _ = self.save_progress(self.end()).await;
+        }
+        if !verified.inspect(|_| replicator.verifications.forget(id))? {
+            self.modify_replica(|replica| (replica.is_suspect, replica.progress) = (true, None)).await?;
+            replicator.site.log(id, Event::VerificationFailed);
+            return Err(FailureKind::Stale.because(message!("replica-verification-failed")));
         }
         replicator.site.state(|state| self.check(state))?;
         let record = points::received_record(point, &snapshots, replicator.now_ms());
@@ -347,11 +353,15 @@ impl<S: Site> Session<'_, S> {
     }
 
     async fn is_verified(&self, base: Option<Version>, incoming: &mut Incoming) -> Result<bool, Failure> {
-        let digest = Changes::new(&self.volume, None, base, self.end()).digest().await?;
-        let (Frame::Control(Control::Commit(theirs)), _) = incoming.next().await? else {
-            return Err(frame::invalid());
-        };
-        Ok(digest == theirs)
+        let (verifications, difference) =
+            (&self.replicator.verifications, Difference { at: None, base, end: self.end() });
+        let digest = verifications.resume((&self.record, &self.volume), self.point.snapshot, difference);
+        let digest = if_readable(digest.await)?;
+        match incoming.next().await?.0 {
+            Frame::Control(Control::CommitHash(theirs)) => Ok(digest.is_some_and(|own| own.hash() == theirs)),
+            Frame::Control(Control::Commit(theirs)) => Ok(digest.is_some_and(|own| own.crc_sum() == theirs)),
+            _ => Err(frame::invalid()),
+        }
     }
 
     /// Records a recovery point, and shows it if the rest of the cut has arrived.

@@ -1,10 +1,10 @@
-//! Walks the changed or allocated blocks of a volume in bounded memory, and computes what the two ends compare.
+//! Walks the changed or allocated blocks of a volume in bounded memory.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures::stream::{self, Stream, TryStreamExt};
+use futures::stream::{self, Stream};
 use sha2::{Digest, Sha256};
 
 use super::frame::Hash;
@@ -67,19 +67,6 @@ impl<'a, V: SiteVolume> Changes<'a, V> {
             let end = run.end.min((run.start / piece + 1) * piece);
             Ok(Some(((run.start..end, has_data), (changes, end))))
         })
-    }
-
-    /// The digest of the view minus that of the base. It comes from the map's checksums of the changed blocks, so two
-    /// volumes with equal bases can be compared without reading data or unchanged parts of the map.
-    pub(super) async fn digest(self) -> Result<u64, Failure> {
-        let (volume, at, base) = (self.volume, self.at, self.base);
-        let difference = |(blocks, has_data): Run| async move {
-            let new = if has_data { volume.digest(at, blocks.clone()).await? } else { 0 };
-            let old = if base.is_some() { volume.digest(base, blocks).await? } else { 0 };
-            Ok(new.wrapping_sub(old))
-        };
-        let differences = self.pieces(0, QUERY_BLOCKS).map_ok(difference).try_buffered(QUERIES_AT_A_TIME);
-        differences.try_fold(0, async |sum: u64, part| Ok(sum.wrapping_add(part))).await
     }
 }
 

@@ -94,6 +94,7 @@ impl<S: Site> Replicator<S> {
             };
             workers.retain(|id, worker| worker.running.is_some() || is_served(*id));
             self.activities.retain(is_served);
+            self.verifications.retain(is_served);
             let mut due = Vec::new();
             for (record, own) in
                 state.replications().filter(|(record, _)| record.primary == *self.site.node())

@@ -14,7 +14,8 @@ use super::plan::{Batch, Piece, Plan, Survey};
 use super::points::{cut_name, is_base};
 use super::read_depth::ReadDepth;
 use super::records::{Group, record_in, superseded};
-use super::runs::{self, Changes};
+use super::runs;
+use super::verification::{Difference, if_readable};
 use super::{BLOCK_BYTES, Failure, FailureKind, Link, Replicator, Site, SiteVolume, Transfer};
 use gemel_base::runtime::Instant;
 use gemel_base::units::Version;
@@ -29,10 +30,13 @@ struct Sending<'a, V> {
     remote: &'a RemoteName,
     volume: &'a V,
     cut: Cut,
+    snapshot: u64,
     at: Version,
     base: Option<Version>,
     /// The blocks that are left.
     blocks: Range<u64>,
+    accepts_hash: bool,
+    turn_ends: Instant,
 }
 
 impl<S: Site> Replicator<S> {
@@ -55,7 +59,7 @@ impl<S: Site> Replicator<S> {
         let Cut { unix_ms, size_bytes, .. } = cut;
         let point = Point { snapshot, cut: cut.id, volumes, members, unix_ms, size_bytes, bases };
         let (link, answer) = self.offer(record, own, Intent::Transfer(point), None).await?;
-        let Control::Start { base, from } = answer else { return Ok(true) };
+        let Control::Start { base, from, accepts_hash } = answer else { return Ok(true) };
         let version_of =
             |id| snapshots.iter().find(|(_, snapshot)| snapshot.id == id).map(|(version, _)| *version);
         let base = base.map(|id| version_of(id).ok_or_else(frame::invalid)).transpose()?;
@@ -65,9 +69,12 @@ impl<S: Site> Replicator<S> {
             remote: &own.remote,
             volume: &volume,
             cut,
+            snapshot,
             at,
             base,
             blocks: from.min(end)..end,
+            accepts_hash,
+            turn_ends: self.after(TURN_SECONDS),
         };
         let transfer = Transfer {
             started_unix_ms: self.now_ms(),
@@ -78,6 +85,9 @@ impl<S: Site> Replicator<S> {
         };
         self.activities.begin(record.id, transfer);
         let sent = self.transfer(&sending, link).await;
+        if sent.is_ok() {
+            self.verifications.forget(record.id);
+        }
         self.activities.end(record.id, sent.is_ok(), self.now_ms());
         sent.map(|()| true)
     }
@@ -138,6 +148,8 @@ impl<S: Site> Replicator<S> {
         let writing = Box::pin(self.send_changes(sending, surveys, &mut outgoing));
         let reading = Box::pin(read_answers(sending.remote, &mut incoming, surveyed));
         match select(writing, reading).await {
+            // A destination of an earlier release would begin its verification again.
+            Either::Left((Ok(()), reading)) if sending.accepts_hash => self.in_turn(sending, reading).await,
             Either::Left((Ok(()), reading)) => reading.await,
             // The destination may have said why it closed the link.
             Either::Left((Err(failure), reading)) if failure.kind == FailureKind::Link => {
@@ -161,20 +173,13 @@ impl<S: Site> Replicator<S> {
         let depth = ReadDepth::new();
         let frames = batches.map_ok(|batch| read(volume, at, batch, depth.get())).try_buffered(2);
         let mut frames = std::pin::pin!(frames);
-        let (turn_ends, mut began) = (self.after(TURN_SECONDS), self.runtime.now());
+        let mut began = self.runtime.now();
         while let Some((through, runs)) = frames.try_next().await? {
             let data_bytes = runs.iter().flat_map(|(_, data)| data).map(|data| data.len() as u64).sum();
             let frame = Frame::Data { through, runs }.encode();
             let (wire_bytes, encoded) = (frame.len() as u64, self.runtime.now());
             self.throttle(sending.remote, wire_bytes).await;
-            self.site.state(|state| {
-                self.check_served(state, record)?;
-                let source = record_in(state, record.id)?.1.source().ok_or_else(superseded)?;
-                let is_wanted =
-                    source.pending == Some(sending.cut) && (source.is_requested || !source.is_paused);
-                let is_turn_over = self.runtime.now() > turn_ends && self.is_any_waiting();
-                if is_wanted && !is_turn_over { Ok(()) } else { Err(superseded()) }
-            })?;
+            self.check_turn(sending)?;
             outgoing.send(frame).await?;
             depth.record(encoded.since(began), self.runtime.now().since(encoded));
             began = self.runtime.now();
@@ -186,8 +191,43 @@ impl<S: Site> Replicator<S> {
             );
         }
         outgoing.control(Control::Sent).await?;
-        let digest = Changes::new(volume, Some(at), base, sending.blocks.end).digest().await?;
-        outgoing.control(Control::Commit(digest)).await
+        let difference = Difference { at: Some(at), base, end: sending.blocks.end };
+        let digest = self.verifications.resume((record, volume), sending.snapshot, difference);
+        let digest = self.in_turn(sending, digest).await;
+        let digest = if base.is_some() { if_readable(digest)? } else { Some(digest?) };
+        let commit = match digest {
+            Some(digest) if sending.accepts_hash => Control::CommitHash(digest.hash()),
+            Some(digest) => Control::Commit(digest.crc_sum()),
+            // A mismatch makes a destination of any release ask for a transfer without a base.
+            None => Control::Commit(self.runtime.random()),
+        };
+        outgoing.control(commit).await
+    }
+
+    /// Fails once a transfer is no longer wanted, or has to let other volumes go first.
+    fn check_turn(&self, sending: &Sending<'_, S::Volume>) -> Result<(), Failure> {
+        self.site.state(|state| {
+            self.check_served(state, sending.record)?;
+            let source = record_in(state, sending.record.id)?.1.source().ok_or_else(superseded)?;
+            let is_wanted = source.pending == Some(sending.cut) && (source.is_requested || !source.is_paused);
+            let is_turn_over = self.runtime.now() > sending.turn_ends && self.is_any_waiting();
+            if is_wanted && !is_turn_over { Ok(()) } else { Err(superseded()) }
+        })
+    }
+
+    /// Runs a step of the verification, and drops it if [`Self::check_turn`] fails.
+    async fn in_turn<T>(
+        &self,
+        sending: &Sending<'_, S::Volume>,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let mut work = Box::pin(work);
+        loop {
+            match select(&mut work, self.runtime.sleep(self.second * CHECK_SECONDS)).await {
+                Either::Left((result, _)) => return result,
+                Either::Right(_) => self.check_turn(sending)?,
+            }
+        }
     }
 
     /// Waits until the bandwidth limit allows this many bytes. The nodes that have something to send share the limit.
@@ -266,3 +306,5 @@ const MAX_BASES: usize = 64;
 const OFFER_SECONDS: u32 = 40;
 /// After this time, a transfer lets waiting volumes go first, and then resumes.
 const TURN_SECONDS: u32 = 60;
+/// How often a verification checks its turn.
+const CHECK_SECONDS: u32 = 10;

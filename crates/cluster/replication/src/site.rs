@@ -82,8 +82,6 @@ pub trait SiteVolume {
     ) -> Result<(Vec<BlockRun>, Option<u64>), Failure>;
     /// See [`gemel_volume::Volume::read_unpinned`].
     async fn read(&self, at: Option<Version>, blocks: Range<u64>) -> Result<Vec<Bytes>, Failure>;
-    /// See [`gemel_volume::Volume::digest`].
-    async fn digest(&self, at: Option<Version>, blocks: Range<u64>) -> Result<u64, Failure>;
     /// Writes whole blocks durably.
     async fn write(&self, first: u64, data: Bytes) -> Result<(), Failure>;
     /// Unmaps blocks durably.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use gemel_base::buffer::AlignedBuf;
+use gemel_base::checksum::Crc32;
 use gemel_base::units::VolumeId;
 use gemel_scsi::command::{Command, Response, Status};
 
@@ -99,8 +100,18 @@ pub(super) fn sectors(volume: VolumeId, first: u64, numbers: &[u64]) -> Bytes {
         for (word, bytes) in sector.chunks_exact_mut(8).enumerate() {
             bytes.copy_from_slice(&word_of(volume, first + index as u64, *number, word).to_be_bytes());
         }
+        append_crc(sector, *number);
     }
     data.freeze().slice(..numbers.len() * SECTOR)
+}
+
+/// Makes the pages of three writes in four end in their own CRC-32. All such pages have the same CRC-32, and so do all
+/// blocks that consist of them.
+pub(super) fn append_crc(page: &mut [u8], number: u64) {
+    if !number.is_multiple_of(4) {
+        let (body, checksum) = page.split_last_chunk_mut().unwrap();
+        *checksum = Crc32::of(body).0.to_le_bytes();
+    }
 }
 
 fn cdb_16(code: u8, first: u64, count: u64) -> [u8; 16] {
@@ -137,4 +148,11 @@ pub(super) fn numbers_in(volume: VolumeId, first: u64, data: &[u8]) -> Result<Ve
 
 fn be_u64(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(bytes.try_into().unwrap())
+}
+
+#[test]
+fn different_blocks_of_hosts_have_the_same_crc() {
+    let (one, other) =
+        (sectors(VolumeId(1), 0, &[1; 8]), sectors(VolumeId(2), 8, &[2, 3, 5, 6, 7, 9, 10, 11]));
+    assert!(one != other && Crc32::of(&one) == Crc32::of(&other));
 }

@@ -13,6 +13,7 @@ mod machines;
 mod scenarios;
 mod site;
 mod third;
+mod verification;
 mod walk;
 mod workload;
 
@@ -77,10 +78,14 @@ struct Sites {
     shown: Cell<u64>,
     /// The blocks of data that have crossed the link.
     sent_blocks: Cell<u64>,
+    verification: verification::Faults,
 }
 
 fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
-    with_sites(seed, false, live)
+    with_sites(seed, false, async |sites| {
+        sites.verification.has_earlier_release.set(seed.is_multiple_of(5));
+        live(sites).await
+    })
 }
 
 fn with_sites(
@@ -170,6 +175,7 @@ impl Sites {
             is_hostile: Cell::default(),
             shown: Cell::default(),
             sent_blocks: Cell::default(),
+            verification: verification::Faults::default(),
         })
     }
 
@@ -321,7 +327,7 @@ impl Sites {
 
     fn note_frame(&self, frame: &Bytes) {
         match Frame::decode(frame) {
-            Ok(Frame::Control(Control::Start { base, from })) => {
+            Ok(Frame::Control(Control::Start { base, from, .. })) => {
                 self.cluster.count_event(if base.is_some() {
                     "incremental transfers"
                 } else {

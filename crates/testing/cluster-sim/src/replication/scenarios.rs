@@ -10,7 +10,7 @@ use gemel_replication::FailureKind;
 use gemel_replication::frame::{Intent, Offer, Point};
 
 /// Runs a scenario after the first copy of two full volumes.
-fn scenario(run: impl AsyncFnOnce(Rc<Sites>)) {
+pub(super) fn scenario(run: impl AsyncFnOnce(Rc<Sites>)) {
     let live = async |sites: Rc<Sites>| {
         for index in 0..2 {
             write(&sites, false, index, 0..BLOCKS, 1).await;
@@ -23,7 +23,13 @@ fn scenario(run: impl AsyncFnOnce(Rc<Sites>)) {
     with_sites(1, true, live).unwrap();
 }
 
-async fn write(sites: &Sites, is_third: bool, index: usize, blocks: std::ops::Range<u64>, value: u64) {
+pub(super) async fn write(
+    sites: &Sites,
+    is_third: bool,
+    index: usize,
+    blocks: std::ops::Range<u64>,
+    value: u64,
+) {
     let (first, count) = (blocks.start, blocks.end - blocks.start);
     let write = async move |volume: SimVolume| volume.write(first * 8, vec![stamp(value, count)]).await.ok();
     sites.on_volume(is_third, index, write).await.unwrap();
@@ -33,7 +39,7 @@ async fn write(sites: &Sites, is_third: bool, index: usize, blocks: std::ops::Ra
 }
 
 /// The blocks that have been sent since the last call, once the destination is up to date.
-async fn blocks_of_transfer(sites: &Rc<Sites>, is_from_third: bool) -> u64 {
+pub(super) async fn blocks_of_transfer(sites: &Rc<Sites>, is_from_third: bool) -> u64 {
     sites.synchronize(is_from_third).await.unwrap();
     sites.sent_blocks.take()
 }
@@ -94,7 +100,7 @@ fn a_reversal_sends_only_the_difference() {
     });
 }
 
-async fn reverse(sites: &Rc<Sites>, is_third: bool) {
+pub(super) async fn reverse(sites: &Rc<Sites>, is_third: bool) {
     sites.act(is_third, async |replicator| replicator.reverse(&name(0), None).await).await.unwrap();
 }
 

@@ -24,7 +24,7 @@ use gemel_store_api::BlockRun;
 use gemel_testkit::executor::World;
 use gemel_volume::device::BlockDevice;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
-use gemel_volume::{SnapshotError, coordinate_group, group_barrier, take_group_snapshot};
+use gemel_volume::{coordinate_group, group_barrier, take_group_snapshot};
 
 /// One process of a node of the pair, or of the third site.
 pub(super) struct SimSite {
@@ -284,7 +284,7 @@ impl Sites {
                 }
                 if let Some(frame) = frame {
                     sites.note_frame(&frame);
-                    if delivered.send(frame).await.is_err() {
+                    if delivered.send(sites.verification.delivered(frame)).await.is_err() {
                         break;
                     }
                 }
@@ -334,15 +334,12 @@ impl SiteVolume for Served {
     }
 
     async fn read(&self, at: Option<Version>, blocks: Range<u64>) -> Result<Vec<Bytes>, Failure> {
+        self.1.before_read(self.2, at, &blocks).await?;
         Ok(self.0.read_unpinned(at, blocks).await?)
     }
 
-    async fn digest(&self, at: Option<Version>, blocks: Range<u64>) -> Result<u64, Failure> {
-        self.0.digest(at, blocks).await.map_err(SnapshotError::into)
-    }
-
     async fn write(&self, first: u64, data: Bytes) -> Result<(), Failure> {
-        Ok(self.0.write(first * 8, vec![data]).await?)
+        Ok(self.0.write(first * 8, vec![self.1.verification.written(data)]).await?)
     }
 
     async fn unmap(&self, blocks: Range<u64>) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::{SimVolume, Sites};
+use crate::command::append_crc;
 use crate::micros;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::BLOCK_SIZE;
@@ -94,14 +95,16 @@ impl Sites {
 }
 
 pub(super) fn stamp(value: u64, blocks: u64) -> Bytes {
-    value.to_le_bytes().repeat(blocks as usize * BLOCK_SIZE / 8).into()
+    let mut block = value.to_le_bytes().repeat(BLOCK_SIZE / 8);
+    append_crc(&mut block, value);
+    block.repeat(blocks as usize).into()
 }
 
 /// The stamps of whole blocks. A block that is no stamp gets a number that no write has.
 pub(super) fn contents_of(pieces: &[Bytes]) -> Contents {
-    let value = |block: &[u8]| match block[8..] == block[..BLOCK_SIZE - 8] {
-        true => u64::from_le_bytes(block[..8].try_into().unwrap()),
-        false => u64::MAX,
+    let value = |block: &[u8]| {
+        let value = u64::from_le_bytes(block[..8].try_into().unwrap());
+        if block == stamp(value, 1) { value } else { u64::MAX }
     };
     pieces.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE)).map(value).collect()
 }

@@ -224,10 +224,6 @@ impl SiteVolume for ServedVolume {
         self.ask(|reply| Request::ReadUnpinned(self.id, at, blocks, reply)).await
     }
 
-    async fn digest(&self, at: Option<Version>, blocks: Range<u64>) -> Result<u64, Failure> {
-        self.ask(|reply| Request::Digest(self.id, at, blocks, reply)).await
-    }
-
     async fn write(&self, first: u64, data: Bytes) -> Result<(), Failure> {
         self.ask(|reply| Request::Fill(self.id, first, FillData::Data(data), reply)).await
     }
