@@ -36,6 +36,7 @@ mod hostile_input;
 mod hosts;
 mod identity;
 mod image_formats;
+mod image_safety;
 mod images;
 mod install_guide;
 mod io_threads;

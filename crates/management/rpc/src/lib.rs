@@ -4,6 +4,7 @@
 //! the same messages, so their field names are a stable interface: fields are only ever added.
 
 pub mod error;
+pub mod images;
 pub mod json;
 mod load;
 pub mod pool;

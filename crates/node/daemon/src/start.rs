@@ -292,6 +292,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         tokio::task::spawn_local(control.clone().keep_schedules()),
         tokio::task::spawn_local(control.clone().keep_windows()),
         tokio::task::spawn_local(control.clone().finish_abandoned_imports()),
+        tokio::task::spawn_local(control.clone().expire_export_snapshots()),
         tokio::task::spawn_local(control.clone().expire_deleted_volumes()),
         tokio::task::spawn_local(control.clone().detach_clones()),
         tokio::task::spawn_local(control.clone().expire_clone_snapshots()),

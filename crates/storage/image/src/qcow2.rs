@@ -6,6 +6,8 @@
 
 use std::io::{self, Write};
 
+use crate::BaseDigest;
+
 /// The cluster size of written images, which is QEMU's default.
 pub const CLUSTER_BYTES: u64 = 1 << CLUSTER_BITS;
 
@@ -67,7 +69,7 @@ pub struct Backing {
     /// Its format.
     pub format: &'static str,
     /// The digest of its contents.
-    pub digest: Option<u64>,
+    pub digest: Option<BaseDigest>,
 }
 
 /// The layout of an image to be written.
@@ -181,7 +183,10 @@ impl Layout {
         if let Some(backing) = &self.backing {
             extend(BACKING_FORMAT, backing.format.as_bytes());
             if let Some(digest) = backing.digest {
-                extend(BASE_DIGEST, &digest.to_be_bytes());
+                extend(BASE_CRC_SUM, &digest.crc_sum.to_be_bytes());
+                if let Some(hash) = digest.hash {
+                    extend(BASE_HASH, &hash);
+                }
             }
         }
         if let Some(sizes) = self.sector_sizes {
@@ -283,8 +288,10 @@ pub const MAGIC: [u8; 4] = *b"QFI\xfb";
 pub const ENTRY_BYTES: u64 = 8;
 /// The header size of written images.
 pub const HEADER_BYTES: u32 = 104;
-/// Header extension specific to gemel: the digest of the backing file's contents.
-pub const BASE_DIGEST: u32 = u32::from_be_bytes(*b"geml");
+/// Header extension specific to gemel: the hash of the backing file's contents.
+pub const BASE_HASH: u32 = u32::from_be_bytes(*b"gemh");
+/// Header extension specific to gemel: their CRC sum.
+pub const BASE_CRC_SUM: u32 = u32::from_be_bytes(*b"geml");
 /// Header extension specific to gemel: the logical and the physical sector size in bytes, as two 32-bit numbers.
 pub const SECTOR_SIZES: u32 = u32::from_be_bytes(*b"gems");
 /// The flag of an L2 entry whose cluster reads as zeros.

@@ -85,7 +85,7 @@ impl Volume {
         let import = saved.map(|Snapshot { name: saved, .. }| {
             let name = self.name();
             let message = format!(
-                "an import into volume {name} did not finish, so old and new blocks may be mixed: {name}@{saved} has the old contents"
+                "an import into volume {name} did not finish or had a short image, so its contents may be incomplete: {name}@{saved} has the old contents"
             );
             Warning::partial("import-unfinished", message)
         });

@@ -67,10 +67,11 @@ impl<'a> Blocks<'a> {
         self.data(last, &ZEROS[..(end - last) as usize])
     }
 
-    /// Flushes the rest. Returns the block-aligned end of the last range, and the bytes of data.
+    /// Flushes the rest. Returns the end of the last range, and the bytes of data.
     pub fn finish(mut self) -> io::Result<(u64, u64)> {
+        let end = self.start + self.buffer.len() as u64;
         self.flush()?;
-        Ok((self.start, self.progress.done()))
+        Ok((end, self.progress.done()))
     }
 
     fn skip_to(&mut self, offset: u64) -> io::Result<()> {

@@ -1,35 +1,45 @@
 //! The change stream: the differences between two snapshots, in a form that can be piped and applied to a volume that
 //! has the contents of the older one.
 //!
-//! Format 2, little-endian. The header: the 8 bytes `gemelchg`; the format and a zero, each as u32; the volume size in
-//! bytes as u64; the digest of the older contents ([`gemel_volume::digest`]) as u64, which format 1 lacks.
+//! Format 3, little-endian. The header: the 8 bytes `gemelchg`; the format and a zero, each as u32; the volume size in
+//! bytes as u64; the CRC sum of the older contents ([`gemel_volume::digest`]) as u64; and their hash, 32 bytes.
 //!
 //! Records follow in ascending order: the offset in bytes as u64; the length in bytes as u32, a multiple of 4096 except
 //! at the end of the volume, and at most 1 MiB for data; and a u32 that is zero for a range of zeros, or one for data,
 //! which follows. A long range of zeros takes several records. The last record has the offset 2^64 - 1, and its length
-//! is the CRC-32 of everything before it, so truncation and damage are detected.
+//! is the CRC-32 of everything before it. The SHA-256 of everything up to here ends the stream.
+//!
+//! Format 2 lacks the hash and the SHA-256. Format 1 also lacks the CRC sum.
 
 use std::io::{self, Read, Write};
+
+use sha2::{Digest, Sha256};
+
+use gemel_image::BaseDigest;
 
 /// Writes a change stream.
 pub struct ChangeWriter<W> {
     output: W,
-    checksum: crc32fast::Hasher,
+    checks: Checks,
 }
 
 impl<W: Write> ChangeWriter<W> {
-    /// Writes the header for a volume of this size. Without a base digest, the stream has format 1.
+    /// Writes the header for a volume of this size. The format is the oldest that can hold `base`.
     ///
     /// # Errors
     /// If writing fails.
-    pub fn new(output: W, size_bytes: u64, base: Option<u64>) -> io::Result<Self> {
-        let mut writer = Self { output, checksum: crc32fast::Hasher::new() };
+    pub fn new(output: W, size_bytes: u64, base: Option<BaseDigest>) -> io::Result<Self> {
+        let (mut writer, hash) = (Self { output, checks: Checks::new() }, base.and_then(|base| base.hash));
         writer.put(MAGIC)?;
-        writer.put(&(1 + u32::from(base.is_some())).to_le_bytes())?;
+        writer.put(&(1 + u32::from(base.is_some()) + u32::from(hash.is_some())).to_le_bytes())?;
         writer.put(&0u32.to_le_bytes())?;
         writer.put(&size_bytes.to_le_bytes())?;
         if let Some(base) = base {
-            writer.put(&base.to_le_bytes())?;
+            writer.put(&base.crc_sum.to_le_bytes())?;
+        }
+        match hash {
+            Some(hash) => writer.put(&hash)?,
+            None => writer.checks.sha256 = None,
         }
         Ok(writer)
     }
@@ -61,13 +71,16 @@ impl<W: Write> ChangeWriter<W> {
     /// # Errors
     /// If writing fails.
     pub fn finish(mut self) -> io::Result<()> {
-        let checksum = self.checksum.clone().finalize();
+        let checksum = self.checks.crc.clone().finalize();
         self.put(&record(u64::MAX, checksum, 0))?;
+        if let Some(sha256) = self.checks.sha256 {
+            self.output.write_all(&sha256.finalize())?;
+        }
         self.output.flush()
     }
 
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.checksum.update(bytes);
+        self.checks.update(bytes);
         self.output.write_all(bytes)
     }
 }
@@ -75,9 +88,9 @@ impl<W: Write> ChangeWriter<W> {
 /// Reads a change stream.
 pub struct ChangeReader<R> {
     input: R,
-    checksum: crc32fast::Hasher,
+    checks: Checks,
     size_bytes: u64,
-    base: Option<u64>,
+    base: Option<BaseDigest>,
     through: u64,
 }
 
@@ -96,8 +109,7 @@ impl<R: Read> ChangeReader<R> {
     /// # Errors
     /// If the input is not a change stream, or cannot be read.
     pub fn new(input: R) -> io::Result<Self> {
-        let mut reader =
-            Self { input, checksum: crc32fast::Hasher::new(), size_bytes: 0, base: None, through: 0 };
+        let mut reader = Self { input, checks: Checks::new(), size_bytes: 0, base: None, through: 0 };
         let head = reader.take::<24>()?;
         if head[..8] != *MAGIC {
             return Err(io::Error::other(
@@ -106,13 +118,17 @@ impl<R: Read> ChangeReader<R> {
         }
         reader.base = match u64_of(&head[8..12]) {
             1 => None,
-            2 => Some(u64_of(&reader.take::<8>()?)),
+            2 => Some(BaseDigest { crc_sum: u64_of(&reader.take::<8>()?), hash: None }),
+            3 => Some(BaseDigest { crc_sum: u64_of(&reader.take::<8>()?), hash: Some(reader.take()?) }),
             _ => {
                 return Err(io::Error::other(
                     "its format is not supported by this version of gemel: use a newer version",
                 ));
             }
         };
+        if reader.base.is_none_or(|base| base.hash.is_none()) {
+            reader.checks.sha256 = None;
+        }
         reader.size_bytes = u64_of(&head[16..]);
         Ok(reader)
     }
@@ -123,7 +139,7 @@ impl<R: Read> ChangeReader<R> {
     }
 
     /// The digest of the contents that the stream applies to.
-    pub fn base(&self) -> Option<u64> {
+    pub fn base(&self) -> Option<BaseDigest> {
         self.base
     }
 
@@ -132,11 +148,15 @@ impl<R: Read> ChangeReader<R> {
     /// # Errors
     /// If the stream is damaged or truncated, or cannot be read.
     pub fn next(&mut self) -> io::Result<Option<Change>> {
-        let checksum = self.checksum.clone().finalize();
+        let checksum = self.checks.crc.clone().finalize();
         let head = self.take::<16>()?;
         let (offset, length) = (u64_of(&head), u32::from_le_bytes([head[8], head[9], head[10], head[11]]));
         if offset == u64::MAX {
-            return if length == checksum { Ok(None) } else { Err(damaged()) };
+            let is_intact = match self.checks.sha256.take() {
+                Some(sha256) => sha256.finalize()[..] == self.take::<32>()?,
+                None => true,
+            };
+            return if is_intact && length == checksum { Ok(None) } else { Err(damaged()) };
         }
         let end = offset.checked_add(u64::from(length)).filter(|end| *end <= self.size_bytes);
         let is_data = head[12..] == 1u32.to_le_bytes();
@@ -147,15 +167,34 @@ impl<R: Read> ChangeReader<R> {
         }
         let mut data = vec![0; length as usize];
         self.input.read_exact(&mut data).map_err(cut_short)?;
-        self.checksum.update(&data);
+        self.checks.update(&data);
         Ok(Some(Change::Data(offset, data)))
     }
 
     fn take<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
         self.input.read_exact(&mut bytes).map_err(cut_short)?;
-        self.checksum.update(&bytes);
+        self.checks.update(&bytes);
         Ok(bytes)
+    }
+}
+
+/// The check values of the bytes so far.
+struct Checks {
+    crc: crc32fast::Hasher,
+    sha256: Option<Sha256>,
+}
+
+impl Checks {
+    fn new() -> Self {
+        Self { crc: crc32fast::Hasher::new(), sha256: Some(Sha256::new()) }
+    }
+
+    fn update(&mut self, bytes: &[u8]) {
+        self.crc.update(bytes);
+        if let Some(sha256) = &mut self.sha256 {
+            sha256.update(bytes);
+        }
     }
 }
 
@@ -187,9 +226,11 @@ const MAX_ZEROS: u64 = 1 << 30;
 mod tests {
     use super::*;
 
+    const BASE: BaseDigest = BaseDigest { crc_sum: 5, hash: Some([6; 32]) };
+
     fn stream() -> Vec<u8> {
         let mut bytes = Vec::new();
-        let mut writer = ChangeWriter::new(&mut bytes, 8 << 30, Some(5)).unwrap();
+        let mut writer = ChangeWriter::new(&mut bytes, 8 << 30, Some(BASE)).unwrap();
         writer.data(4096, &[7; 8192]).unwrap();
         writer.zeros(1 << 20, (2 << 30) + 4096).unwrap();
         writer.data((8 << 30) - 4096, &[9; 4096]).unwrap();
@@ -221,23 +262,42 @@ mod tests {
 
     #[test]
     fn released_formats_are_read() {
-        let base = gemel_volume::digest::of_data(0, &[1; 4096]);
+        let base = BaseDigest { crc_sum: gemel_volume::digest::of_data(0, &[1; 4096]), hash: None };
+        let two_blocks = gemel_volume::digest::Digest::of(0, &[1; 8192]);
         for (fixture, base) in [
             (&include_bytes!("fixtures/changes-1.bin")[..], None),
             (&include_bytes!("fixtures/changes-2.bin")[..], Some(base)),
+            (&include_bytes!("fixtures/changes-3.bin")[..], Some(crate::image::base::recorded(&two_blocks))),
         ] {
             assert_eq!(ChangeReader::new(fixture).unwrap().base(), base);
             assert_eq!(read(fixture).unwrap(), [Change::Zeros(0, 4096), Change::Data(8192, vec![7; 4096])]);
+            let mut written = Vec::new();
+            let mut writer = ChangeWriter::new(&mut written, 8 << 30, base).unwrap();
+            writer.zeros(0, 4096).and_then(|()| writer.data(8192, &[7; 4096])).unwrap();
+            writer.finish().unwrap();
+            assert!(written == fixture);
         }
+    }
+
+    #[test]
+    fn a_replaced_page_with_the_same_crc_shows() {
+        let page = |byte| [&[byte; 4092][..], &crc32fast::hash(&[byte; 4092]).to_le_bytes()].concat();
+        let mut bytes = Vec::new();
+        let mut writer = ChangeWriter::new(&mut bytes, 8 << 30, Some(BASE)).unwrap();
+        writer.data(0, &page(1)).unwrap();
+        writer.finish().unwrap();
+        let checksum = crc32fast::hash(&bytes);
+        bytes[80..][..4096].copy_from_slice(&page(2));
+        assert!(crc32fast::hash(&bytes) == checksum && read(&bytes).is_err());
     }
 
     #[test]
     fn damage_and_a_missing_end_show() {
         let bytes = stream();
-        for length in (0..60).chain([bytes.len() - 17, bytes.len() - 1]) {
+        for length in (0..92).chain([bytes.len() - 17, bytes.len() - 1]) {
             assert!(read(&bytes[..length]).is_err(), "{length}");
         }
-        for at in (0..16).chain(24..60).chain([5000, bytes.len() - 30, bytes.len() - 6]) {
+        for at in (0..16).chain(24..92).chain([5000, bytes.len() - 30, bytes.len() - 6]) {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
             assert!(read(&damaged).is_err(), "{at}");

@@ -2,29 +2,33 @@
 
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Channel;
 
 use super::changes::ChangeWriter;
 use super::format::{self, Compression, Signature};
-use super::pieces::{self, Pieces};
+use super::interruption::Interruption;
+use super::pieces::Pieces;
 use super::progress::Progress;
 use super::sink::Sink;
-use super::{DiffArguments, ImageFormat, TemporarySnapshot, local};
+use super::temporary::TemporarySnapshot;
+use super::{DiffArguments, ImageFormat, base, local};
 use crate::args::Sector;
 use crate::commands::Output;
 use crate::error::CliError;
+use gemel_image::BaseDigest;
 use gemel_image::qcow2::{Backing, CLUSTER_BYTES, Clusters, Layout};
+use gemel_rpc::images::is_temporary_name;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{GetVolumeRequest, ReadVolumeRequest, VolumePiece};
 use gemel_rpc::size::show as show_size;
 use gemel_service::terminal;
 
 /// `gemel volume export`
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct ExportArguments {
     /// Volume or snapshot to export. A volume is exported from a temporary snapshot.
     #[arg(value_name = "VOLUME[@SNAPSHOT]")]
@@ -88,25 +92,14 @@ pub async fn export(
     let (temporary, snapshot) = match snapshot {
         Some(snapshot) => (None, snapshot),
         None => {
-            let temporary = TemporarySnapshot::take(client, &volume, "export").await?;
+            let temporary = TemporarySnapshot::new(client, &volume);
             let name = temporary.name.clone();
             (Some(temporary), name)
         }
     };
     let source =
         Source { client: client.clone(), volume, snapshot, size_bytes, sector, file: arguments.file.clone() };
-    let is_staged = sink.is_staged();
-    let exported = tokio::select! {
-        biased;
-        Some(()) = interrupted(), if is_staged => Err(CliError::Local("the export was interrupted".to_owned())),
-        exported = source.write(sink, format, &arguments) => exported,
-    };
-    let dropped = match temporary {
-        Some(temporary) => temporary.drop(client).await,
-        None => Ok(()),
-    };
-    let data_bytes = exported?;
-    dropped?;
+    let data_bytes = source.clone().write_and_clean_up(temporary, (sink, format), arguments.clone()).await?;
     if format != ImageFormat::Qcow2 && arguments.since.is_none() && sector != Sector::logical(512) {
         let name = if sector.bytes == 512 { "512n" } else { "4096" };
         terminal::notice(&format!(
@@ -160,16 +153,6 @@ impl ExportArguments {
     }
 }
 
-/// Completes on Ctrl-C or SIGTERM, which from then on no longer terminate the process.
-async fn interrupted() -> Option<()> {
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt()).ok()?, signal(SignalKind::terminate()).ok()?);
-    tokio::select! {
-        received = interrupt.recv() => received,
-        received = terminate.recv() => received,
-    }
-}
-
 /// Runs `gemel snapshot diff`.
 pub async fn diff(
     client: &mut ManagementClient<Channel>,
@@ -197,6 +180,7 @@ pub async fn diff(
 }
 
 /// The snapshot being exported.
+#[derive(Clone)]
 struct Source {
     client: ManagementClient<Channel>,
     volume: String,
@@ -207,6 +191,42 @@ struct Source {
 }
 
 impl Source {
+    /// Runs [`Self::write`], and leaves neither the temporary snapshot nor a partial file after a failure or a signal.
+    async fn write_and_clean_up(
+        self,
+        temporary: Option<TemporarySnapshot>,
+        (sink, format): (Sink, ImageFormat),
+        arguments: ExportArguments,
+    ) -> Result<u64, CliError> {
+        let (interruption, staging) = (Interruption::catch(), sink.staging_directory());
+        let writing =
+            interruption.clone().run_blocking(async move || self.write(sink, format, &arguments).await);
+        let written = match temporary {
+            Some(temporary) => interruption.limit(CLEANUP_TIMEOUT, temporary.around(writing)).await,
+            None => writing.await,
+        };
+        if let Some(staging) = staging.filter(|_| written.is_err()) {
+            // It is gone already, unless the writer is blocked.
+            let _ = std::fs::remove_dir_all(staging);
+        }
+        written
+    }
+
+    /// The digest of the snapshot `since`.
+    async fn base(&self, since: &str) -> Result<Option<BaseDigest>, CliError> {
+        let digest = |snapshot| base::digest(&self.client, (&self.volume, snapshot), self.size_bytes);
+        let base = digest(since).await?;
+        if base.is_none_or(|base| base.hash.is_none()) {
+            terminal::notice(
+                "warning: the node runs an earlier release, so an import cannot fully verify the base of this increment",
+            );
+        } else if !is_temporary_name(&self.snapshot) {
+            // The node derives the next increment's base from this one's, which may be deleted by then.
+            let _ = digest(&self.snapshot).await;
+        }
+        Ok(base)
+    }
+
     /// Writes the image, and returns the bytes of data written.
     async fn write(
         &self,
@@ -217,7 +237,7 @@ impl Source {
         let since = arguments.since.as_deref().unwrap_or_default();
         let base = match since.is_empty() || arguments.no_base_check {
             true => None,
-            false => pieces::digest(&self.client, (&self.volume, since), self.size_bytes).await?,
+            false => self.base(since).await?,
         };
         let data_bytes = match format {
             ImageFormat::Qcow2 => {
@@ -248,7 +268,12 @@ impl Source {
         Ok(progress.done())
     }
 
-    async fn write_changes(&self, sink: &mut Sink, since: &str, base: Option<u64>) -> Result<u64, CliError> {
+    async fn write_changes(
+        &self,
+        sink: &mut Sink,
+        since: &str,
+        base: Option<BaseDigest>,
+    ) -> Result<u64, CliError> {
         let failed = |error| self.failed(error);
         let mut progress = Progress::new("exporting:", self.size_bytes);
         let mut writer = ChangeWriter::new(BufWriter::new(sink), self.size_bytes, base).map_err(failed)?;
@@ -343,16 +368,24 @@ impl Source {
     }
 
     /// The backing file's name and format. QEMU would take a name with a colon for a protocol.
-    fn backing(&self, since: &str, digest: Option<u64>, arguments: &ExportArguments) -> Backing {
+    fn backing(&self, since: &str, digest: Option<BaseDigest>, arguments: &ExportArguments) -> Backing {
         let name = arguments.backing.clone().unwrap_or_else(|| format!("{}@{since}.qcow2", self.volume));
         let name = if name.contains(':') && !name.contains('/') { format!("./{name}") } else { name };
         Backing { name, format: if arguments.backing_raw { "raw" } else { "qcow2" }, digest }
     }
 
     fn failed(&self, error: io::Error) -> CliError {
-        if self.file == Path::new("-") { CliError::Output(error) } else { local("write", &self.file)(error) }
+        match self.file == Path::new("-") {
+            // Not `CliError::Output`, for which a closed pipe counts as success.
+            true => {
+                CliError::Local(format!("the export is incomplete: cannot write to standard output: {error}"))
+            }
+            false => local("write", &self.file)(error),
+        }
     }
 }
 
 /// The limit of the qcow2 format.
 const MAX_NAME: usize = 1023;
+/// How long an interrupted export tries to delete its snapshot: enough for a failover.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);

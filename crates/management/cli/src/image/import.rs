@@ -5,20 +5,24 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde::Serialize;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tonic::transport::Channel;
 
+use super::blocks::BLOCK_BYTES;
 use super::changes::Change;
 use super::progress::Progress;
+use super::short::{Precaution, UncheckedLength};
 use super::source::{Source, SourceOptions};
 use super::unpack;
-use super::{ImageFormat, local, pieces};
+use super::{ImageFormat, base, local};
 use crate::args::{Sector, sector};
 use crate::commands::Output;
 use crate::error::CliError;
 use gemel_cluster::state::volume::MIN_VOLUME_BYTES;
+use gemel_rpc::images::KEEP_PREVIOUS;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     CreateVolumeRequest, DeleteVolumeRequest, GetVolumeRequest, Volume, WriteVolumeRequest,
@@ -96,7 +100,7 @@ pub async fn import(
     let source = arguments.open(existing.as_ref().map(|known| known.size_bytes))?;
     let (format, is_new_volume) = (source.format.name(), existing.is_none());
     let Volume { size_bytes, sector_bytes, .. } = match existing {
-        Some(known) => check_fit(client, &arguments, &source, &known).await.map(|()| known)?,
+        Some(known) => check_fit(&arguments, &source, &known).map(|()| known)?,
         None => create(client, &arguments, &source).await?,
     };
     if let Some(Sector { bytes, .. }) = source.sector.filter(|sector| sector.bytes != sector_bytes) {
@@ -151,14 +155,13 @@ impl ImportArguments {
     }
 }
 
-/// Rejects an image that is too large for the volume or has another sector size, and an increment with a different base.
-async fn check_fit(
-    client: &ManagementClient<Channel>,
+/// Rejects an image that is too large for the volume or has another sector size.
+fn check_fit(
     arguments: &ImportArguments,
     source: &Source,
     &Volume { size_bytes, sector_bytes, .. }: &Volume,
 ) -> Result<(), CliError> {
-    let (volume, file) = (&arguments.volume, arguments.file.display());
+    let volume = &arguments.volume;
     let wanted = source.size_bytes().unwrap_or(0);
     if wanted > size_bytes {
         return Err(CliError::Usage(format!(
@@ -182,23 +185,6 @@ async fn check_fit(
             "warning: --sector {bytes} is ignored, because volume {volume} exists with {sector_bytes}-byte sectors"
         ));
     }
-    if !source.is_increment || arguments.no_base_check {
-        return Ok(());
-    }
-    let base = source.base_digest().map_err(local("read the backing file of", &arguments.file))?;
-    let found = if base.is_some() { pieces::digest(client, (volume, ""), wanted).await? } else { None };
-    match found {
-        None => terminal::notice(&format!(
-            "warning: cannot verify that volume {volume} matches the base of {file}"
-        )),
-        Some(_) if found == base => {}
-        Some(_) => {
-            return Err(CliError::Refused(format!(
-                "volume {volume} does not match the base of {file}: an increment was skipped or already \
-                 applied, or the volume was written to. Nothing was changed; apply the increments in order"
-            )));
-        }
-    }
     Ok(())
 }
 
@@ -219,7 +205,7 @@ async fn create(
         Some(size_bytes) => size_bytes,
         None if arguments.file.is_file() => {
             let measured = arguments.open(None)?.read(Progress::new("measuring:", 0), &mut |_| Ok(()));
-            measured.map_err(local("import", &arguments.file))?.0
+            measured.map_err(local("import", &arguments.file))?.0.next_multiple_of(BLOCK_BYTES)
         }
         None => {
             return Err(CliError::Usage(format!(
@@ -249,17 +235,39 @@ async fn send(
     source: Source,
     size_bytes: u64,
 ) -> Result<u64, CliError> {
+    let (volume, file) = (arguments.volume.as_str(), arguments.file.as_path());
+    let base = (source.is_increment && !arguments.no_base_check).then(|| source.base_digest());
+    let base = base.transpose().map_err(local("read the backing file of", file))?;
+    let precaution = match source.unchecked_length().filter(|_| first.clear) {
+        Some(input) => Precaution::of(client, (volume, size_bytes), input).await?,
+        None => None,
+    };
+    // An image that holds all of its partitions is complete.
+    let complete_bytes = source.partitions_end.unwrap_or(size_bytes).min(size_bytes);
+    let keep_below =
+        if precaution.as_ref().is_some_and(|own| own.keeps_previous) { complete_bytes } else { 0 };
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
-    let (result_sender, mut result) = tokio::sync::oneshot::channel();
+    let requests = tokio_stream::once(first).chain(ReceiverStream::new(receiver));
+    let mut answers = client.write_volume(requests).await?.into_inner();
+    // The check can take long, so it runs once the import has locked out hosts and other imports.
+    if let Some(base) = base
+        && let Err(error) =
+            base::check(client, (volume, source.size_bytes().unwrap_or(0)), (file, base)).await
+    {
+        drop(sender);
+        // The node answers once it has released the volume.
+        let _ = answers.message().await;
+        return Err(error);
+    }
+    let (result_sender, mut result) = oneshot::channel();
     // Not joined, because it may block on a pipe forever.
     std::thread::spawn(move || {
         let put =
             |message| sender.blocking_send(message).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
         // The result is sent before the stream ends, and thus before the node's final response.
-        let _ = result_sender.send(put(first).and_then(|()| read(source, size_bytes, &put)));
+        let _ = result_sender.send(read(source, size_bytes, keep_below, &put));
     });
     let answered = async {
-        let mut answers = client.write_volume(ReceiverStream::new(receiver)).await?.into_inner();
         let mut through = 0;
         while let Some(answer) = answers.message().await? {
             through = answer.through;
@@ -271,18 +279,31 @@ async fn send(
             Err(local("import", &arguments.file)(error))
         }
         (Err(error), _) => Err(error),
-        (Ok(through), Ok(Ok(data_bytes))) if through == size_bytes => Ok(data_bytes),
+        (Ok(through), Ok(Ok((end, data_bytes)))) if through == size_bytes => {
+            if let Some(precaution) = precaution.filter(|_| end < complete_bytes) {
+                precaution.warn(client, (file, volume), size_bytes - end).await;
+            }
+            Ok(data_bytes)
+        }
         (Ok(_), _) => {
             Err(CliError::Unreachable("the node did not confirm the import: run it again".to_owned()))
         }
     }
 }
 
+/// Sends and commits. The previous contents are kept if the image ends before `keep_below`. Returns its end, and the
+/// bytes of data.
 fn read(
     source: Source,
     size_bytes: u64,
+    keep_below: u64,
     put: &dyn Fn(WriteVolumeRequest) -> io::Result<()>,
-) -> io::Result<u64> {
+) -> io::Result<(u64, u64)> {
+    // A file may end with a hole.
+    let file_bytes = match source.unchecked_length() {
+        Some(UncheckedLength::File(length)) => length,
+        Some(UncheckedLength::Stream) | None => 0,
+    };
     let (end, data_bytes) =
         source.read(Progress::new("importing:", size_bytes), &mut |change| match change {
             Change::Data(offset, data) => {
@@ -294,8 +315,10 @@ fn read(
             }
         })?;
     unpack::check_fit(end, Some(size_bytes))?;
-    put(WriteVolumeRequest { offset: size_bytes, commit: true, ..WriteVolumeRequest::default() })?;
-    Ok(data_bytes)
+    let end = end.max(file_bytes);
+    let volume = if end < keep_below { KEEP_PREVIOUS.to_owned() } else { String::new() };
+    put(WriteVolumeRequest { volume, offset: size_bytes, commit: true, ..WriteVolumeRequest::default() })?;
+    Ok((end, data_bytes))
 }
 
 const PIECES_AHEAD: usize = 4;

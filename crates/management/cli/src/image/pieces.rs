@@ -6,7 +6,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
 use super::super::error::{CliError, connection_error};
-use super::progress::Progress;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{ReadVolumeRequest, VolumePiece};
 
@@ -54,32 +53,8 @@ impl Pieces {
     }
 }
 
-/// The digest of the first `size_bytes` of a snapshot or of the live volume. `None` if the node's release is too old.
-pub async fn digest(
-    client: &ManagementClient<Channel>,
-    (volume, snapshot): (&str, &str),
-    size_bytes: u64,
-) -> Result<Option<u64>, CliError> {
-    let request = ReadVolumeRequest {
-        volume: volume.to_owned(),
-        snapshot: snapshot.to_owned(),
-        end: size_bytes,
-        ranges_only: true,
-        digests: true,
-        ..ReadVolumeRequest::default()
-    };
-    let (mut pieces, mut sum) = (Pieces::new(client, request), 0u64);
-    let mut progress = Progress::new("checking the base:", size_bytes);
-    while let Some(piece) = pieces.next().await? {
-        let Some(digest) = piece.digest else { return Ok(None) };
-        sum = sum.wrapping_add(digest);
-        progress.at(piece.offset, 0);
-    }
-    Ok(Some(sum))
-}
-
 /// How long to retry after this error.
-fn retry_timeout(status: &tonic::Status) -> Duration {
+pub fn retry_timeout(status: &tonic::Status) -> Duration {
     match status.code() {
         // Long enough for the node to restart.
         _ if connection_error(status).is_some() => Duration::from_secs(60),
@@ -91,4 +66,5 @@ fn retry_timeout(status: &tonic::Status) -> Duration {
     }
 }
 
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The time between two attempts.
+pub const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -8,8 +8,12 @@ use std::os::unix::fs::FileExt;
 
 use super::file::ImageFile;
 use super::format::HEAD_BYTES;
+use super::header::field;
 use crate::args::Sector;
-use gemel_image::qcow2::{BASE_DIGEST, CLUSTER_BYTES, ENTRY_BYTES, MAGIC, READS_AS_ZEROS, SECTOR_SIZES};
+use gemel_image::BaseDigest;
+use gemel_image::qcow2::{
+    BASE_CRC_SUM, BASE_HASH, CLUSTER_BYTES, ENTRY_BYTES, MAGIC, READS_AS_ZEROS, SECTOR_SIZES,
+};
 
 /// Why a file cannot be read as a qcow2 image.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +74,7 @@ pub struct Image {
     is_version_3: bool,
     has_subclusters: bool,
     backing: Option<String>,
-    base: Option<u64>,
+    base: Option<BaseDigest>,
     sector: Option<Sector>,
     tables: Vec<u64>,
 }
@@ -118,9 +122,10 @@ impl Image {
             .then(|| file.bytes_at(u64_at(8), u64::from(u32_at(16).min(1023))))
             .transpose()?;
         let (mut at, mut base) = (if version == 3 { u32_at(100) as usize } else { OLD_HEADER_BYTES }, None);
-        let mut sector = None;
+        let (mut sector, mut hash) = (None, None);
         while at + 16 <= header.len() && u32_at(at) != 0 {
-            base = base.or((u32_at(at) == BASE_DIGEST).then(|| u64_at(at + 8)));
+            base = base.or((u32_at(at) == BASE_CRC_SUM).then(|| u64_at(at + 8)));
+            hash = hash.or((u32_at(at) == BASE_HASH).then(|| field(&header, at + 8)));
             if u32_at(at) == SECTOR_SIZES
                 && let sizes @ ((512, 512 | 4096) | (4096, 4096)) = (u32_at(at + 8), u32_at(at + 12))
             {
@@ -137,7 +142,7 @@ impl Image {
             is_version_3: version == 3,
             has_subclusters,
             backing: name.map(|name| String::from_utf8_lossy(&name).into_owned()),
-            base,
+            base: base.map(|crc_sum| BaseDigest { crc_sum, hash }),
             sector,
             tables: Vec::new(),
         };
@@ -172,7 +177,7 @@ impl Image {
 
     /// The digest of the backing file's contents, if gemel exported this image.
     #[must_use]
-    pub fn base(&self) -> Option<u64> {
+    pub fn base(&self) -> Option<BaseDigest> {
         self.base
     }
 
@@ -285,11 +290,14 @@ mod tests {
     use crate::image::unpack::Spool;
     use gemel_image::qcow2::{Backing, Clusters, HEADER_BYTES, Layout};
 
+    const BASE: BaseDigest = BaseDigest { crc_sum: 7, hash: Some([8; 32]) };
+
     fn made(size_bytes: u64, data: &[u64], zeros: &[u64], backing: Option<&str>) -> Vec<u8> {
         let (mut mapped, mut empty) = (Clusters::none(size_bytes), Clusters::none(size_bytes));
         data.iter().for_each(|cluster| mapped.add(cluster * CLUSTER_BYTES, 1));
         zeros.iter().for_each(|cluster| empty.add(cluster * CLUSTER_BYTES, 1));
-        let backing = backing.map(|name| Backing { name: name.to_owned(), format: "raw", digest: Some(7) });
+        let backing =
+            backing.map(|name| Backing { name: name.to_owned(), format: "raw", digest: Some(BASE) });
         let layout = Layout::new(size_bytes, mapped, empty, backing);
         let mut image = Vec::new();
         layout.write_tables(&mut image).unwrap();
@@ -351,7 +359,7 @@ mod tests {
     fn an_overlay_names_its_backing_file_and_its_digest() {
         let file = Spool::unpack(&made(1 << 20, &[0], &[], Some("base"))[..], None).unwrap();
         let image = Image::open(&file).unwrap();
-        assert_eq!((image.backing(), image.base()), (Some("base"), Some(7)));
+        assert_eq!((image.backing(), image.base()), (Some("base"), Some(BASE)));
     }
 
     #[test]

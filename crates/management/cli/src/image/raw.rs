@@ -11,12 +11,17 @@ use super::format::{self, VHD_FOOTER_BYTES};
 use super::refused;
 use super::unpack::check_fit;
 
+/// The length of a disk is a multiple of this.
+pub const SECTOR_BYTES: u64 = 512;
+
 /// Raw bytes whose length is known only at their end.
 pub struct RawStream {
     pub input: Stream,
     pub footer: Footer,
     /// The least that the disk is known to hold.
     pub min_bytes: u64,
+    /// Whether an end inside a sector is taken for truncation.
+    pub needs_whole_sectors: bool,
     /// The size of the volume, if it exists.
     pub volume_bytes: Option<u64>,
 }
@@ -45,7 +50,13 @@ impl RawStream {
             Footer::Possible | Footer::Required if format::is_fixed_vhd_footer(&buffer, offset) => Ok(()),
             Footer::Required => Err(no_footer()),
             Footer::Possible | Footer::Never => {
-                check_length(offset + buffer.len() as u64, self.min_bytes)?;
+                let length = offset + buffer.len() as u64;
+                check_length(length, self.min_bytes)?;
+                if self.needs_whole_sectors && !length.is_multiple_of(SECTOR_BYTES) {
+                    return Err(refused(format!(
+                        "it is truncated: it ends inside a sector, after {length} bytes; to import it anyway, use --format raw"
+                    )));
+                }
                 blocks.data(offset, &buffer)
             }
         }

@@ -63,9 +63,9 @@ impl Sink {
         Ok(Self { writer, staging, position: 0 })
     }
 
-    /// Whether an interruption would leave a partial file behind.
-    pub fn is_staged(&self) -> bool {
-        self.staging.is_some()
+    /// The directory of the partial file. Dropping the sink removes it.
+    pub fn staging_directory(&self) -> Option<PathBuf> {
+        self.staging.as_ref().map(|(folder, _)| folder.path().to_owned())
     }
 
     /// Writes disk data. Offsets must be ascending.

@@ -17,9 +17,12 @@ use super::progress::Progress;
 use super::qcow2::{ClusterMapping, Image, ImageError};
 use super::qemu::{self, QemuImage};
 use super::raw::{self, Footer, RawStream};
+use super::short::UncheckedLength;
 use super::unpack::Spool;
-use super::{program, refused};
+use super::{base, program, refused};
 use crate::args::Sector;
+use gemel_image::BaseDigest;
+use gemel_volume::digest::Digest;
 
 /// The user's options for the input.
 #[derive(Clone, Copy, Default)]
@@ -38,8 +41,10 @@ pub struct Source {
     pub is_increment: bool,
     /// The sector size that the disk was written for, if the image or its partition table tells.
     pub sector: Option<Sector>,
+    /// Where the last partition ends, if the disk has a partition table.
+    pub partitions_end: Option<u64>,
     /// For an increment: the digest of its base, if recorded.
-    recorded_base: Option<u64>,
+    recorded_base: Option<BaseDigest>,
     contents: Contents,
     stamps: Stamps,
 }
@@ -113,25 +118,33 @@ impl Source {
         size_bytes.checked_next_multiple_of(BLOCK_BYTES).or(Some(u64::MAX))
     }
 
+    /// `None` if the format records the disk's length.
+    pub fn unchecked_length(&self) -> Option<UncheckedLength> {
+        match (self.format, &self.contents) {
+            (ImageFormat::Raw, Contents::Stream(_)) => Some(UncheckedLength::Stream),
+            (ImageFormat::Raw, Contents::Raw(file)) => Some(UncheckedLength::File(file.length)),
+            _ => None,
+        }
+    }
+
     /// The digest of an increment's base: as recorded, or computed from its backing file.
-    pub fn base_digest(&self) -> io::Result<Option<u64>> {
+    pub fn base_digest(&self) -> io::Result<Option<BaseDigest>> {
         let (None, Contents::Qemu(image)) = (self.recorded_base, &self.contents) else {
             return Ok(self.recorded_base);
         };
         let Some(base) = image.base() else { return Ok(None) };
-        let (mut digest, end) = (0u64, image.size_bytes().next_multiple_of(BLOCK_BYTES));
+        let (mut digest, end) = (Digest::default(), image.size_bytes().next_multiple_of(BLOCK_BYTES));
         let mut add = |change| {
             if let Change::Data(offset, data) = change {
                 let within = end.saturating_sub(offset).min(data.len() as u64) as usize;
-                digest =
-                    digest.wrapping_add(gemel_volume::digest::of_data(offset / BLOCK_BYTES, &data[..within]));
+                digest += Digest::of(offset / BLOCK_BYTES, &data[..within]);
             }
             Ok(())
         };
         let mut blocks = Blocks::new(false, Progress::new("reading the base:", base.size_bytes()), &mut add);
         base.read(&mut blocks)?;
         blocks.finish()?;
-        Ok(Some(digest))
+        Ok(Some(base::recorded(&digest)))
     }
 
     /// Passes all contents to `put`. Returns the end of the last range, and the bytes of data.
@@ -166,7 +179,16 @@ impl Source {
     /// A full image whose disk begins with `head`.
     fn whole(format: ImageFormat, contents: Contents, head: &[u8]) -> Self {
         let sector = PartitionTable::find(head).map(|table| Sector::logical(table.sector_bytes));
-        Self { format, is_increment: false, sector, recorded_base: None, contents, stamps: Stamps::default() }
+        let partitions_end = Some(partitions_end(head)).filter(|end| *end > 0);
+        Self {
+            format,
+            is_increment: false,
+            sector,
+            partitions_end,
+            recorded_base: None,
+            contents,
+            stamps: Stamps::default(),
+        }
     }
 
     fn of_stream(mut input: Stream, expected: Expected<'_>) -> io::Result<Self> {
@@ -196,11 +218,10 @@ impl Source {
                     None => (ImageFormat::Raw, Footer::Possible),
                 };
                 let (min_bytes, volume_bytes) = (expected.min_raw_bytes(&head), options.volume_bytes);
-                Ok(Self::whole(
-                    format,
-                    Contents::Stream(RawStream { input, footer, min_bytes, volume_bytes }),
-                    &head,
-                ))
+                // A decompressor notices if its own input is cut short.
+                let needs_whole_sectors = options.format.is_none() && expected.depth == 0;
+                let stream = RawStream { input, footer, min_bytes, needs_whole_sectors, volume_bytes };
+                Ok(Self::whole(format, Contents::Stream(stream), &head))
             }
             Signature::Image(ImageFormat::Ova) => Self::of_appliance(
                 &Appliance::of_stream(input, options.disk, options.volume_bytes)?,

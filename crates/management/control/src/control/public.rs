@@ -177,6 +177,8 @@ delegate! {
         pieces: impl Stream<Item = Result<WriteVolumeRequest, tonic::Status>> + Send + Unpin + 'static,
     ) -> Result<ResponseStream<WriteVolumeResponse>, Refusal>;
     async fn finish_abandoned_imports(self: Arc<Self>);
+    #[doc(hidden)]
+    async fn expire_export_snapshots(self: Arc<Self>);
 }
 
 delegate! {

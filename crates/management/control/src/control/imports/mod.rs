@@ -1,6 +1,8 @@
 //! Makes an import all or nothing. A snapshot is taken before the first write; an import that does not commit is rolled back to
 //! it, by this node or by the one that serves the volume next. A volume that was created for the import is deleted instead.
 
+mod digests;
+mod leases;
 pub mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +24,7 @@ use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::{FillData, RangeQuery, Request};
+use gemel_rpc::images::PREVIOUS_PREFIX;
 use gemel_rpc::management::{Attention, DeleteVolumeRequest, Severity};
 use gemel_rpc::size::show as show_size;
 use gemel_volume::snapshot::SnapshotKind;
@@ -33,6 +36,8 @@ pub(crate) struct Imports {
     snapshots: Arc<Snapshots>,
     volumes: Arc<Volumes>,
     progress: Mutex<Progress>,
+    digests: digests::DigestCache,
+    leases: leases::Leases,
 }
 
 /// This process's view of imports.
@@ -92,9 +97,12 @@ impl Transaction {
         }
     }
 
-    /// Makes the imported contents permanent.
-    pub(super) async fn commit(&self) -> Result<(), Refusal> {
+    /// Makes the imported contents permanent. With `keeps_previous`, the snapshot becomes an ordinary one.
+    pub(super) async fn commit(&self, keeps_previous: bool) -> Result<(), Refusal> {
         self.check()?;
+        if keeps_previous {
+            return self.imports.set_import(self.volume, Some(self.import), None).await;
+        }
         let complete = Import { phase: ImportPhase::CleaningUp, ..self.import };
         self.imports.set_import(self.volume, Some(self.import), Some(complete)).await?;
         // If the cleanup fails, it is retried in the background.
@@ -127,6 +135,8 @@ impl Imports {
             snapshots: snapshots.clone(),
             volumes: volumes.clone(),
             progress: Mutex::default(),
+            digests: digests::DigestCache::default(),
+            leases: leases::Leases::default(),
         }
     }
 
@@ -193,7 +203,9 @@ impl Imports {
         let discarded =
             Snapshots::record(&format!("{saved}-discarded-{}", listed.len()), (SnapshotKind::Manual, None))?;
         let to = snapshot.version;
-        self.unmap_changes(volume, name, to).await?;
+        if !self.unmap_changes(volume, name, to).await? {
+            return Ok(());
+        }
         let undone = self.data_plane.ask(|reply| Request::RollBack(volume, to, discarded, reply)).await;
         undone.map_err(|error| snapshot_refusal(name, &saved, error))?;
         let message = message!("import-undone", volume = name);
@@ -202,19 +214,20 @@ impl Imports {
     }
 
     /// Unmaps the blocks that the import wrote. A rollback would keep them, and it needs their space if the import has
-    /// filled the pool.
+    /// filled the pool. Returns whether the volume has any changes.
     async fn unmap_changes(
         &self,
         volume: VolumeId,
         name: &VolumeName,
         since: Version,
-    ) -> Result<(), Refusal> {
+    ) -> Result<bool, Refusal> {
         let refusal = |error| snapshot_refusal(name, "", error);
-        let mut next = Some(0);
+        let (mut next, mut has_changes) = (Some(0), false);
         while let Some(from) = next {
             let wanted = RangeQuery { volume, at: None, since: Some(since), blocks: from..u64::MAX };
             let (runs, rest) =
                 self.data_plane.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)?;
+            has_changes |= !runs.is_empty();
             let mut written: Vec<(u64, u64)> = Vec::new();
             for run in runs.into_iter().filter(|run| run.mapped) {
                 match written.last_mut() {
@@ -230,7 +243,7 @@ impl Imports {
             }
             next = rest;
         }
-        Ok(())
+        Ok(has_changes)
     }
 
     /// Refuses to replace a volume's contents if there is no space to restore them: a rollback writes them a second
@@ -304,7 +317,7 @@ impl Imports {
 }
 
 fn saved_name(import: Import) -> String {
-    format!("before-import-{:08x}", import.id)
+    format!("{PREVIOUS_PREFIX}{:08x}", import.id)
 }
 
 async fn retry_briefly<E, F: Future<Output = Result<(), E>>>(attempt: impl Fn() -> F) -> Result<(), E> {

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::Stream;
@@ -25,6 +25,7 @@ use gemel_message::{Message, message};
 use gemel_node::engine::{
     EngineError, EngineHandle, FillData, RangeQuery, RangeQueryResult, Request, VolumeSnapshot,
 };
+use gemel_rpc::images::KEEP_PREVIOUS;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::Allocation;
 use gemel_rpc::management::{ReadVolumeRequest, VolumePiece, WriteVolumeRequest, WriteVolumeResponse};
@@ -44,6 +45,7 @@ impl Imports {
         let (id, size_bytes) = self.core.find(&name)?;
         let snapshot =
             self.snapshot_if_named(id, &name, &self.core.or_shown(&name, &request.snapshot)?).await?;
+        let lease = snapshot.as_ref().and_then(|snapshot| self.leases.hold(snapshot, Instant::now()));
         let since = self.snapshot_if_named(id, &name, &request.since).await?;
         let (at, since) = (snapshot.as_ref().map(|at| at.version), since.map(|since| since.version));
         let invalid = |message: Message| Err(Refusal::Invalid(message.into()));
@@ -81,10 +83,15 @@ impl Imports {
             ranges_only: request.ranges_only,
             sender,
         };
+        let cache = self.digests.clone();
         tokio::spawn(async move {
+            let _lease = lease;
             let from = request.from / BLOCK_BYTES;
-            let sent =
-                if request.digests { reading.send_digests(from).await } else { reading.run(from).await };
+            let sent = if request.digests {
+                reading.send_digests(from, &cache).await
+            } else {
+                reading.run(from).await
+            };
             if let Err(StreamError::Refused(refusal)) = sent {
                 let _ = reading.sender.send(Err(status(refusal))).await;
             }
@@ -194,7 +201,7 @@ pub fn refuse_in_use(name: &VolumeName, sessions: u64) -> Result<(), Refusal> {
 }
 
 /// Tells the caller to retry if the volume is temporarily not served, but not if the snapshot is gone.
-fn refusal(error: EngineError) -> Refusal {
+pub(super) fn refusal(error: EngineError) -> Refusal {
     match error {
         EngineError::NoSuchVolume(_) | EngineError::Snapshot(SnapshotError::Closed) => {
             Refusal::Elsewhere(message!("stream-volume-not-served").into())
@@ -207,7 +214,7 @@ fn refusal(error: EngineError) -> Refusal {
 }
 
 /// Why a stream ended early.
-enum StreamError {
+pub(super) enum StreamError {
     /// The caller has disconnected.
     Disconnected,
     /// The stream cannot continue.
@@ -221,16 +228,16 @@ impl<T: Into<Refusal>> From<T> for StreamError {
 }
 
 /// The state of one read stream.
-struct ReadStream {
-    engine: EngineHandle,
-    volume: VolumeId,
-    at: Option<Version>,
+pub(super) struct ReadStream {
+    pub engine: EngineHandle,
+    pub volume: VolumeId,
+    pub at: Option<Version>,
     since: Option<Version>,
     /// The granularity, in blocks.
     grain: u64,
-    end: u64,
+    pub end: u64,
     ranges_only: bool,
-    sender: mpsc::Sender<Result<VolumePiece, Status>>,
+    pub sender: mpsc::Sender<Result<VolumePiece, Status>>,
 }
 
 impl ReadStream {
@@ -256,17 +263,6 @@ impl ReadStream {
             Some(changed) => self.send_range(changed).await,
             None => Ok(()),
         }
-    }
-
-    async fn send_digests(&self, from: u64) -> Result<(), StreamError> {
-        for first in (from..self.end).step_by(QUERY_BLOCKS as usize) {
-            let blocks = first..self.end.min(first + QUERY_BLOCKS);
-            let (offset, length) = (first * BLOCK_BYTES, (blocks.end - first) * BLOCK_BYTES);
-            let digest = self.engine.ask(|reply| Request::Digest(self.volume, self.at, blocks, reply)).await;
-            let digest = Some(digest.map_err(refusal)?);
-            self.send(VolumePiece { offset, length, digest, ..VolumePiece::default() }).await?;
-        }
-        Ok(())
     }
 
     /// Sends the allocated parts of a range and, for an incremental read, the unallocated parts too.
@@ -335,7 +331,7 @@ impl ReadStream {
         self.send(VolumePiece { offset, length, ..VolumePiece::default() }).await
     }
 
-    async fn send(&self, piece: VolumePiece) -> Result<(), StreamError> {
+    pub(super) async fn send(&self, piece: VolumePiece) -> Result<(), StreamError> {
         self.sender.send(Ok(piece)).await.map_err(|_| StreamError::Disconnected)
     }
 
@@ -379,11 +375,11 @@ impl WriteStream {
             }
         }
         let mut writing = FuturesOrdered::new();
-        let (mut through, mut is_committed) = (0, false);
+        let (mut through, mut is_committed, mut keeps_previous) = (0, false, false);
         let received = async {
             while let Some(piece) = pieces.next().await {
                 let piece = piece.map_err(|_| StreamError::Disconnected)?;
-                is_committed = piece.commit;
+                (is_committed, keeps_previous) = (piece.commit, piece.volume == KEEP_PREVIOUS);
                 let (block, filling, end) = self.checked(piece, through)?;
                 through = end;
                 writing.push_back(async move { self.fill(block, filling).await.map(|()| end) });
@@ -400,7 +396,7 @@ impl WriteStream {
         }
         result?;
         match &self.transaction {
-            Some(transaction) if is_committed => transaction.commit().await?,
+            Some(transaction) if is_committed => transaction.commit(keeps_previous).await?,
             Some(_) => {
                 return Err(Refusal::Invalid(message!("import-incomplete").into()).into());
             }
@@ -459,13 +455,13 @@ impl WriteStream {
 pub(crate) const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;
 /// Maximum data in one piece.
 const PIECE_BYTES: u64 = 1 << 20;
-const PIECE_BLOCKS: u64 = PIECE_BYTES / BLOCK_BYTES;
+pub(super) const PIECE_BLOCKS: u64 = PIECE_BYTES / BLOCK_BYTES;
 /// Pieces that are queued for the caller.
 const PIECES_AHEAD: usize = 4;
-const READS_AHEAD: usize = 4;
+pub(super) const READS_AHEAD: usize = 4;
 const WRITES_AHEAD: usize = 8;
 /// Blocks whose allocation is queried in one request: 256 MiB.
-const QUERY_BLOCKS: u64 = 1 << 16;
+pub(super) const QUERY_BLOCKS: u64 = 1 << 16;
 /// Maximum attempts on a volume that is temporarily not served: enough to outlast a failover.
 const MAX_TRIES: u32 = 30;
 const RETRY_DELAY: Duration = Duration::from_millis(300);

@@ -1,0 +1,76 @@
+//! Ties an increment to its base: gets the digest that an export records, and compares it before an import.
+
+use std::path::Path;
+
+use tonic::transport::Channel;
+
+use super::pieces::Pieces;
+use super::progress::Progress;
+use crate::error::CliError;
+use gemel_image::BaseDigest;
+use gemel_rpc::management::ReadVolumeRequest;
+use gemel_rpc::management::management_client::ManagementClient;
+use gemel_service::terminal;
+use gemel_volume::digest::Digest;
+
+/// The digest of the first `size_bytes` of a snapshot or of the live volume, as far as the node's release computes it.
+pub async fn digest(
+    client: &ManagementClient<Channel>,
+    (volume, snapshot): (&str, &str),
+    size_bytes: u64,
+) -> Result<Option<BaseDigest>, CliError> {
+    let request = ReadVolumeRequest {
+        volume: volume.to_owned(),
+        snapshot: snapshot.to_owned(),
+        end: size_bytes,
+        ranges_only: true,
+        digests: true,
+        ..ReadVolumeRequest::default()
+    };
+    let (mut pieces, mut crc_sum, mut sum) = (Pieces::new(client, request), 0u64, Some(Digest::default()));
+    let mut progress = Progress::new("checking the base:", size_bytes);
+    while let Some(piece) = pieces.next().await? {
+        let Some(part) = piece.digest else { return Ok(None) };
+        crc_sum = crc_sum.wrapping_add(part);
+        match (&mut sum, Digest::decode(part, &piece.data)) {
+            (Some(sum), Some(part)) => *sum += part,
+            _ => sum = None,
+        }
+        progress.at(piece.offset + piece.length, 0);
+    }
+    Ok(Some(BaseDigest { crc_sum, hash: sum.map(|sum| sum.hash()) }))
+}
+
+/// Refuses unless the first `size_bytes` of a volume have the digest `base` of the increment in `file`.
+pub async fn check(
+    client: &ManagementClient<Channel>,
+    (volume, size_bytes): (&str, u64),
+    (file, base): (&Path, Option<BaseDigest>),
+) -> Result<(), CliError> {
+    let found = if base.is_some() { digest(client, (volume, ""), size_bytes).await? } else { None };
+    let file = file.display();
+    let Some((base, found)) = base.zip(found) else {
+        terminal::notice(&format!("warning: cannot verify that volume {volume} matches the base of {file}"));
+        return Ok(());
+    };
+    let hashes = base.hash.zip(found.hash);
+    if base.crc_sum != found.crc_sum || hashes.is_some_and(|(base, found)| base != found) {
+        return Err(CliError::Refused(format!(
+            "volume {volume} does not match the base of {file}: an increment was skipped or already \
+             applied, or the volume was written to. Nothing was changed; apply the increments in order"
+        )));
+    }
+    if hashes.is_none() {
+        let cause = if base.hash.is_none() { "it was exported by" } else { "the node runs" };
+        terminal::notice(&format!(
+            "warning: the base of {file} was compared only by CRC-32, because {cause} an earlier release: make \
+             sure that no increment was skipped"
+        ));
+    }
+    Ok(())
+}
+
+/// What an increment records of a digest.
+pub fn recorded(digest: &Digest) -> BaseDigest {
+    BaseDigest { crc_sum: digest.crc_sum(), hash: Some(digest.hash()) }
+}

@@ -1,0 +1,79 @@
+//! The snapshot from which a live volume is exported. The node deletes it if its lease is no longer renewed.
+
+use std::convert::Infallible;
+use std::time::{Instant, SystemTime};
+
+use tonic::Code;
+use tonic::transport::Channel;
+
+use super::blocks::BLOCK_BYTES;
+use super::pieces::{RETRY_DELAY, retry_timeout};
+use crate::error::CliError;
+use gemel_rpc::images::{EXPORT_LEASE, temporary_name};
+use gemel_rpc::management::management_client::ManagementClient;
+use gemel_rpc::management::{CreateSnapshotRequest, DeleteSnapshotRequest, ReadVolumeRequest};
+
+/// A snapshot that exists for the duration of an export.
+pub struct TemporarySnapshot {
+    client: ManagementClient<Channel>,
+    volume: String,
+    pub name: String,
+}
+
+impl TemporarySnapshot {
+    /// Chooses the name.
+    pub fn new(client: &ManagementClient<Channel>, volume: &str) -> Self {
+        let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let now_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
+        Self {
+            client: client.clone(),
+            volume: volume.to_owned(),
+            name: temporary_name(now_ms, std::process::id()),
+        }
+    }
+
+    /// Takes the snapshot, runs `work`, and deletes the snapshot whatever the result.
+    pub async fn around<T>(&self, work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+        let request = CreateSnapshotRequest {
+            volume: self.volume.clone(),
+            name: self.name.clone(),
+            // For an application-consistent export, the user takes a snapshot and exports it by name.
+            crash_consistent: true,
+            ..CreateSnapshotRequest::default()
+        };
+        self.client.clone().create_snapshot(request).await?;
+        let result = tokio::select! {
+            result = work => result,
+            never = self.renew() => match never {},
+        };
+        // The export has already waited for a node that is gone.
+        let deleted = self.delete(!matches!(result, Err(CliError::Unreachable(_)))).await;
+        result.and_then(|value| deleted.map(|()| value))
+    }
+
+    async fn renew(&self) -> Infallible {
+        let (volume, snapshot) = (self.volume.clone(), self.name.clone());
+        let request =
+            ReadVolumeRequest { volume, snapshot, end: BLOCK_BYTES, ranges_only: true, ..Default::default() };
+        loop {
+            tokio::time::sleep(EXPORT_LEASE / 8).await;
+            // The export itself reports a lasting failure.
+            let _ = self.client.clone().read_volume(request.clone()).await;
+        }
+    }
+
+    async fn delete(&self, retries: bool) -> Result<(), CliError> {
+        let request =
+            DeleteSnapshotRequest { volume: self.volume.clone(), name: self.name.clone(), deferred: false };
+        let began = Instant::now();
+        loop {
+            match self.client.clone().delete_snapshot(request.clone()).await {
+                Err(status) if status.code() == Code::NotFound => return Ok(()),
+                Err(status) if retries && began.elapsed() < retry_timeout(&status) => {
+                    tokio::time::sleep(RETRY_DELAY).await
+                }
+                deleted => return Ok(deleted.map(drop)?),
+            }
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! What the command line and the node agree on for exports and imports, beyond the messages.
+
+use std::time::Duration;
+
+/// As the `volume` of the message that commits an import: keep the snapshot of the previous contents.
+pub const KEEP_PREVIOUS: &str = "@keep-previous";
+/// How the name of that snapshot begins.
+pub const PREVIOUS_PREFIX: &str = "before-import-";
+/// A node deletes an export's temporary snapshot that nothing has read for this long.
+pub const EXPORT_LEASE: Duration = Duration::from_secs(120);
+
+/// The name of an export's temporary snapshot. The process ID keeps concurrent exports apart.
+#[must_use]
+pub fn temporary_name(unix_ms: u64, process_id: u32) -> String {
+    format!("export-{}-{process_id}.tmp", crate::time::show_seconds(unix_ms))
+}
+
+/// Whether a name is a result of [`temporary_name`].
+#[must_use]
+pub fn is_temporary_name(name: &str) -> bool {
+    let parts = name.strip_prefix("export-").and_then(|rest| rest.strip_suffix(".tmp")?.rsplit_once('-'));
+    parts.is_some_and(|(time, id)| humantime::parse_rfc3339(time).is_ok() && id.parse::<u32>().is_ok())
+}

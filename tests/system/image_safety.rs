@@ -1,0 +1,148 @@
+//! Backups that go wrong: an increment on a base with the same CRCs, a truncated restore, and an interrupted export.
+
+use std::io::{Read, Write};
+use std::process::{Command, Output, Stdio};
+
+use crate::support::service::{Service, errors};
+use gemel::base::checksum::Crc32;
+
+const MIB: usize = 1 << 20;
+
+/// A MiB of pages that end in their own CRC-32.
+fn pages(byte: u8) -> Vec<u8> {
+    [&[byte; 4092][..], &Crc32::of(&[byte; 4092]).0.to_le_bytes()].concat().repeat(256)
+}
+
+fn command(service: &Service, line: &str) -> Command {
+    let mut command = service.gemel_command(&line.split(' ').collect::<Vec<_>>());
+    command.current_dir(service.folder.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+fn run(service: &Service, line: &str, input: &[u8]) -> Output {
+    let mut child = command(service, line).stdin(Stdio::piped()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(input).unwrap();
+    child.wait_with_output().unwrap()
+}
+
+/// Returns the warnings.
+fn succeed(service: &Service, line: &str) -> String {
+    let output = run(service, line, &[]);
+    assert!(output.status.success(), "{line}: {}", errors(&output));
+    errors(&output)
+}
+
+fn snapshots(service: &Service) -> Vec<String> {
+    let listed = service.json(&["snapshot", "list", "data"]);
+    listed.iter().map(|snapshot| format!("data@{}", snapshot["name"].as_str().unwrap())).collect()
+}
+
+#[test]
+fn equal_crcs_do_not_make_a_base() {
+    let service = Service::serving();
+    let zeros = || vec![0; MIB];
+    let days = [
+        [pages(1), pages(2), zeros()],
+        [pages(3), pages(2), zeros()],
+        [pages(3), zeros(), pages(4)],
+        [pages(5), zeros(), pages(4)],
+    ];
+    let days = days.map(|parts| parts.concat());
+    service.fill("data", &days[0][..2 * MIB]);
+    succeed(&service, "snapshot create data@0");
+    // The node derives each digest from the one before, through growth, holes and deleted snapshots.
+    for (day, bytes) in [(1, 2 * MIB), (2, 3 * MIB), (3, 3 * MIB)] {
+        succeed(&service, &format!("volume resize data --size {bytes}"));
+        service.fill("data", &days[day][..bytes]);
+        succeed(&service, &format!("snapshot create data@{day}"));
+        for kind in ["changes", "qcow2"] {
+            succeed(&service, &format!("volume export data@{day} {day}.{kind} --since {}", day - 1));
+        }
+        succeed(&service, &format!("snapshot delete data@{}", day - 1));
+    }
+    let import = |file: &str| format!("volume import {file} back --incremental --confirm back");
+    let assert_refused = |file: &str| {
+        let output = run(&service, &import(file), &[]);
+        assert!(errors(&output).contains("does not match the base"), "{file}: {output:?}");
+    };
+    for kind in ["changes", "qcow2"] {
+        service.fill("back", &days[0]);
+        assert_refused(&format!("2.{kind}"));
+        for (day, data) in days.iter().enumerate().skip(1) {
+            // With a snapshot, the import's digest is derived too.
+            if kind == "qcow2" {
+                succeed(&service, &format!("snapshot create back@{day}"));
+            }
+            assert_eq!(succeed(&service, &import(&format!("{day}.{kind}"))), "");
+            assert_refused(&format!("{day}.{kind}"));
+            assert!(service.contents("back") == *data, "{day}.{kind}");
+        }
+    }
+
+    std::fs::write(service.folder.path().join("2.raw"), &days[2]).unwrap();
+    let overlay = "create -q -f qcow2 -b 2.raw -F raw own.qcow2".split(' ');
+    assert!(
+        Command::new("qemu-img").args(overlay).current_dir(service.folder.path()).status().unwrap().success()
+    );
+    assert_refused("own.qcow2");
+}
+
+#[test]
+fn an_increment_of_an_earlier_release_is_applied_with_a_warning() {
+    let service = Service::serving();
+    service.fill("data", &[1; 4096]);
+    succeed(&service, "volume resize data --size 8G");
+    let released = include_bytes!("../../crates/management/cli/src/image/fixtures/changes-2.bin");
+    for (code, text) in [(0, "only by CRC-32"), (65, "does not match the base")] {
+        let output = run(&service, "volume import - data --incremental --confirm data", released);
+        assert!(output.status.code() == Some(code) && errors(&output).contains(text), "{output:?}");
+    }
+}
+
+#[test]
+fn a_truncated_raw_image_is_refused_or_leaves_the_previous_contents_in_a_snapshot() {
+    let service = Service::serving();
+    let (before, image) = (vec![7; 2 * MIB], vec![0x88; 2 * MIB]);
+    let import =
+        |file, length| run(&service, &format!("volume import {file} data --confirm data"), &image[..length]);
+    service.fill("data", &before);
+    let refused = import("-", MIB + 123);
+    assert!(!refused.status.success() && errors(&refused).contains("inside a sector"), "{refused:?}");
+    assert!(service.contents("data") == before);
+
+    std::fs::write(service.folder.path().join("cut.raw"), &image[..MIB]).unwrap();
+    for (file, piped) in [("-", MIB), ("-", 2 * MIB - 512), ("- --format raw", MIB + 123), ("cut.raw", 0)] {
+        let (imported, kept) = (import(file, piped), snapshots(&service));
+        assert!(imported.status.success() && kept.len() == 1, "{file}: {kept:?} {imported:?}");
+        assert!(errors(&imported).contains(&kept[0]), "{imported:?}");
+        assert!(service.contents(&kept[0]) == before && service.contents("data")[..MIB] == image[..MIB]);
+        succeed(&service, &format!("snapshot delete {}", kept[0]));
+        service.fill("data", &before);
+    }
+    assert_eq!((errors(&import("-", 2 * MIB)), snapshots(&service)), (String::new(), Vec::new()));
+}
+
+#[test]
+fn an_interrupted_export_fails_and_deletes_its_snapshot() {
+    let service = Service::serving();
+    service.fill("data", &vec![7; 16 * MIB]);
+    for (format, signal) in [("raw", None), ("qcow2", None), ("raw", Some("-TERM")), ("qcow2", Some("-INT"))]
+    {
+        let mut export =
+            command(&service, &format!("volume export data - --format {format}")).spawn().unwrap();
+        // The export then blocks on the full pipe.
+        export.stdout.as_mut().unwrap().read_exact(&mut [0; 100]).unwrap();
+        assert_eq!(snapshots(&service).len(), 1);
+        match signal {
+            Some(signal) => assert!(
+                Command::new("kill").args([signal, &export.id().to_string()]).status().unwrap().success()
+            ),
+            None => drop(export.stdout.take()),
+        }
+        assert_eq!(
+            (export.wait().unwrap().code(), snapshots(&service)),
+            (Some(74), Vec::new()),
+            "{signal:?}"
+        );
+    }
+}
