@@ -5,6 +5,9 @@
 //! protection. Time during which the machine is off cannot be measured and does not count, so protections last that
 //! much longer.
 //!
+//! A protection that is created after such a jump or pause is not lengthened by it. This clock records by how much the system
+//! clock was ahead at each time (a [`Lead`]), and measures the protection from there.
+//!
 //! When the system clock goes back, either the old or the new time may be wrong. This clock therefore keeps running and
 //! records a [`Setback`]. Only protections created during the setback are measured from the earlier time. No protection
 //! expires while the system clock is before its date.
@@ -31,6 +34,15 @@ pub struct SteadyClock {
 struct Reading {
     time: SteadyTime,
     setbacks: Vec<Setback>,
+    /// In the order of their times.
+    leads: Vec<Lead>,
+}
+
+/// By how much the system clock was ahead of this clock, from a time of the system clock until the next lead.
+#[derive(Clone, Copy)]
+struct Lead {
+    from_ms: u64,
+    ahead_ms: u64,
 }
 
 /// A period, in system clock time, during which the system clock was behind this clock.
@@ -68,7 +80,13 @@ impl SteadyClock {
                 setback_names(index).map(|name| records.number(&name).map(Option::unwrap_or_default));
             setbacks.push(Setback { from_ms: from?, until_ms: until?, behind_ms: behind? });
         }
-        let clock = Self { records, last: Mutex::new(Reading { time: saved, setbacks }), boot };
+        let mut leads = Vec::new();
+        for index in 0..records.number(LEADS)?.unwrap_or(0) {
+            let [from, ahead] =
+                lead_names(index).map(|name| records.number(&name).map(Option::unwrap_or_default));
+            leads.push(Lead { from_ms: from?, ahead_ms: ahead? });
+        }
+        let clock = Self { records, last: Mutex::new(Reading { time: saved, setbacks, leads }), boot };
         clock.read(wall_ms, uptime_ms);
         clock.save()?;
         Ok(clock)
@@ -77,14 +95,14 @@ impl SteadyClock {
     /// A time, in Unix milliseconds, that has certainly passed, whichever setting of the system clock was correct.
     /// `wall_ms` is the system clock's current time, and `uptime_ms` the time since boot.
     pub fn read(&self, wall_ms: u64, uptime_ms: u64) -> u64 {
-        let Reading { time, setbacks } = self.advance(wall_ms, uptime_ms);
+        let Reading { time, setbacks, .. } = self.advance(wall_ms, uptime_ms);
         let behind_ms = setbacks.iter().map(|setback| setback.behind_ms).max().unwrap_or(0);
         time.unix_ms.saturating_sub(behind_ms).min(wall_ms)
     }
 
     /// The time to compare with the expiry of a protection that was created at `made_ms`.
     pub fn read_for(&self, made_ms: u64, wall_ms: u64, uptime_ms: u64) -> u64 {
-        let Reading { time, setbacks } = self.advance(wall_ms, uptime_ms);
+        let Reading { time, setbacks, leads } = self.advance(wall_ms, uptime_ms);
         // The protection read the system clock slightly before or after this clock did.
         let is_during = |setback: &&Setback| {
             (setback.from_ms.saturating_sub(TOLERANCE_MS)..=setback.until_ms + 2 * TOLERANCE_MS)
@@ -92,7 +110,14 @@ impl SteadyClock {
         };
         let during =
             setbacks.iter().filter(is_during).map(|setback| time.unix_ms.saturating_sub(setback.behind_ms));
-        during.fold(time.since(made_ms).min(wall_ms), u64::min)
+        let lead_ms = if made_ms < time.began_ms { 0 } else { lead_at(&leads, made_ms) };
+        during.fold((time.since(made_ms) + lead_ms).min(wall_ms), u64::min)
+    }
+
+    /// How far the system clock is ahead of this clock.
+    #[doc(hidden)]
+    pub fn lag_ms(&self, wall_ms: u64, uptime_ms: u64) -> u64 {
+        wall_ms.saturating_sub(self.advance(wall_ms, uptime_ms).time.unix_ms)
     }
 
     fn advance(&self, wall_ms: u64, uptime_ms: u64) -> Reading {
@@ -104,6 +129,7 @@ impl SteadyClock {
             last.time = run_on;
             last.note_setback(wall_ms, run_on.unix_ms - wall_ms);
         }
+        last.note_lead(wall_ms);
         last.clone()
     }
 
@@ -112,16 +138,22 @@ impl SteadyClock {
     /// # Errors
     /// [`StateError`] if the state directory fails.
     pub fn save(&self) -> Result<(), StateError> {
-        let Reading { time, setbacks } = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let names: Vec<_> = (0..setbacks.len() as u64).flat_map(setback_names).collect();
+        let Reading { time, setbacks, leads } =
+            self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let names: Vec<_> = (0..setbacks.len() as u64)
+            .flat_map(setback_names)
+            .chain((0..leads.len() as u64).flat_map(lead_names))
+            .collect();
         let values =
             setbacks.iter().flat_map(|setback| [setback.from_ms, setback.until_ms, setback.behind_ms]);
+        let values = values.chain(leads.iter().flat_map(|lead| [lead.from_ms, lead.ahead_ms]));
         let mut numbers: Vec<_> = names.iter().map(String::as_str).zip(values).collect();
         numbers.extend([
             (CLOCK, time.unix_ms),
             (UPTIME, time.uptime_ms),
             (BOOT, self.boot),
             (BEGAN, time.began_ms),
+            (LEADS, leads.len() as u64),
             (SETBACKS, setbacks.len() as u64),
         ]);
         self.records.save_numbers(&numbers)
@@ -129,6 +161,22 @@ impl SteadyClock {
 }
 
 impl Reading {
+    fn note_lead(&mut self, wall_ms: u64) {
+        let (ahead_ms, leads) = (wall_ms.saturating_sub(self.time.unix_ms), &mut self.leads);
+        // The system clock will show these times again, and only its last pass counts.
+        leads.retain(|lead| lead.from_ms <= wall_ms);
+        if leads.last().map_or(0, |lead| lead.ahead_ms).abs_diff(ahead_ms) <= MIN_LEAD_STEP_MS {
+            return;
+        }
+        // The two most similar neighbours get the smaller of their leads, which shortens no protection.
+        let step = |index: &usize| leads[*index].ahead_ms.abs_diff(leads[index - 1].ahead_ms);
+        if let Some(index) = (1..leads.len()).min_by_key(step).filter(|_| leads.len() >= MAX_LEADS) {
+            let removed = leads.remove(index);
+            leads[index - 1].ahead_ms = leads[index - 1].ahead_ms.min(removed.ahead_ms);
+        }
+        leads.push(Lead { from_ms: wall_ms, ahead_ms });
+    }
+
     fn note_setback(&mut self, wall_ms: u64, behind_ms: u64) {
         // The system clock gains on this clock while the machine is off, so the same setback looks smaller afterwards.
         let distance = |setback: &Setback| (setback.behind_ms + TOLERANCE_MS).checked_sub(behind_ms);
@@ -147,6 +195,20 @@ impl Reading {
     }
 }
 
+/// How far the system clock was at least ahead when it showed `made_ms`.
+fn lead_at(leads: &[Lead], made_ms: u64) -> u64 {
+    let (earlier, later) = leads.split_at(leads.partition_point(|lead| lead.from_ms <= made_ms));
+    // A protection that was created just before a jump was noticed counts from that moment. Other times that the jump skipped
+    // do not: the other node may yet create protections at them.
+    let noticed = later.first().filter(|lead| lead.from_ms - made_ms <= 2 * TOLERANCE_MS);
+    let noticed = noticed.map_or(0, |lead| lead.ahead_ms.saturating_sub(lead.from_ms - made_ms));
+    earlier.last().map_or(0, |lead| lead.ahead_ms).max(noticed)
+}
+
+fn lead_names(index: u64) -> [String; 2] {
+    ["from", "ahead"].map(|field| format!("steady-clock-lead-{index}-{field}-ms"))
+}
+
 fn setback_names(index: u64) -> [String; 3] {
     ["from", "until", "behind"].map(|field| format!("steady-clock-setback-{index}-{field}-ms"))
 }
@@ -156,12 +218,16 @@ const TOLERANCE_MS: u64 = 60_000;
 /// Maximum time that a machine is assumed to be off during one setback.
 const MAX_OFF_MS: u64 = 7 * 86_400_000;
 const MAX_SETBACKS: usize = 16;
+const MAX_LEADS: usize = 64;
+/// Allows for the clocks not being read at the same instant.
+const MIN_LEAD_STEP_MS: u64 = 1000;
 
 /// Keys of the saved numbers.
 const CLOCK: &str = "steady-clock-unix-ms";
 const UPTIME: &str = "steady-clock-uptime-ms";
 const BOOT: &str = "steady-clock-boot";
 const BEGAN: &str = "steady-clock-began-unix-ms";
+const LEADS: &str = "steady-clock-leads";
 const SETBACKS: &str = "steady-clock-setbacks";
 
 #[cfg(test)]
@@ -255,5 +321,43 @@ mod tests {
         drop(records);
         let clock = open(place.path(), 1, BEGIN + HOUR, 2 * HOUR);
         assert_eq!(clock.read_for(BEGIN - HOUR, BEGIN + HOUR, 2 * HOUR), BEGIN + HOUR);
+    }
+
+    #[test]
+    fn a_protection_lasts_its_period_whatever_jumps_and_pauses_came_before() {
+        let (place, forged) = (tempfile::tempdir().unwrap(), 2 * BEGIN);
+        drop(open(place.path(), 0, BEGIN - 9600 * HOUR, 0));
+        // The machine runs for one hour of each day, more often than leads are kept.
+        let days = MAX_LEADS as u64 + 6;
+        for day in 0..days {
+            let made_ms = BEGIN + day * 24 * HOUR;
+            let clock = open(place.path(), day + 1, made_ms, 0);
+            assert_eq!(clock.read_for(made_ms, made_ms + HOUR, HOUR), made_ms + HOUR);
+            assert_eq!(clock.read_for(made_ms, forged, HOUR), made_ms + HOUR, "a later jump gains nothing");
+            clock.save().unwrap();
+        }
+        let clock = open(place.path(), 0, forged, 0);
+        assert_eq!(clock.read_for(BEGIN, forged, 0), BEGIN + days * HOUR);
+        for day in 0..days {
+            let made_ms = BEGIN + day * 24 * HOUR;
+            assert!(clock.read_for(made_ms, forged, 0) <= made_ms + (days - day) * HOUR);
+        }
+        assert!(clock.last.lock().unwrap().leads.len() <= MAX_LEADS);
+    }
+
+    #[test]
+    fn a_jump_counts_only_for_the_times_that_the_system_clock_then_showed() {
+        let place = tempfile::tempdir().unwrap();
+        let (clock, ahead) = (open(place.path(), 1, BEGIN, 0), BEGIN + 100 * HOUR);
+        assert_eq!(clock.read_for(ahead - 500, ahead, 0), ahead - 500, "created before the jump was noticed");
+        assert_eq!(clock.read_for(ahead - 500, ahead + HOUR, HOUR), ahead - 500 + HOUR);
+        assert_eq!(
+            clock.read_for(BEGIN + HOUR, ahead + HOUR, HOUR),
+            BEGIN + HOUR,
+            "created by the other node"
+        );
+        // The clock is corrected, reaches the same time by itself, and is set forward again.
+        clock.read(BEGIN + HOUR, HOUR);
+        assert_eq!(clock.read_for(ahead, 2 * BEGIN, 101 * HOUR), ahead + HOUR);
     }
 }

@@ -53,8 +53,7 @@ impl Snapshots {
     pub(crate) async fn keep_clock(&self) {
         let mut reported_behind_ms = 0;
         loop {
-            let now_ms = now_ms();
-            let behind_ms = now_ms.saturating_sub(self.clock.read_for(now_ms, now_ms, clock_ms()));
+            let behind_ms = self.clock.lag_ms(now_ms(), clock_ms());
             if behind_ms > reported_behind_ms + CLOCK_WARNING_MS {
                 let hours = behind_ms / 3_600_000;
                 let message = message!("protection-clock-behind", node = self.core.node, hours);
@@ -71,7 +70,14 @@ impl Snapshots {
             }
             // A failure is retried on the next pass. The timeout keeps the clock going if the data plane hangs.
             let _ = tokio::time::timeout(SAVE_PERIOD, self.drop_set_aside()).await;
-            tokio::time::sleep(SAVE_PERIOD).await;
+            // A protection that follows a jump of the system clock counts from the reading that notices the jump, so that
+            // reading is taken and saved soon.
+            for _ in 0..SAVE_PERIOD.as_secs() {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                if self.clock.lag_ms(now_ms(), clock_ms()).abs_diff(behind_ms) > 1000 {
+                    break;
+                }
+            }
         }
     }
 
