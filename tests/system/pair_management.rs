@@ -2,8 +2,10 @@
 
 use std::process::Command;
 
+use gemel::iscsi::initiator::LoginSettings;
 use serde_json::{Value, json};
 
+use crate::support::initiator::Session;
 use crate::support::pair::Pair;
 use crate::support::service::{errors, finish, wait_until};
 
@@ -108,6 +110,18 @@ fn a_failover_is_one_event_and_the_volumes_are_spread_again_afterwards() {
         || pair.list("a", &["volume", "list"]).iter().filter(|volume| volume["primary"] == "a").count();
     wait_until("all are in sync", || pair.ask("b", &["status"])["health"] == "ok");
     assert_eq!(failovers().len(), 1);
+    // A volume stays until its host has a session with the other node.
+    let planned = || column(&pair.list("a", &["volume", "rebalance", "--dry-run"]), "volume");
+    let first = planned().remove(0);
+    pair.list("b", &["access", "allow", &first, "*"]);
+    let sessions = [("b", false), ("a", true)].map(|(node, moves)| {
+        let settings =
+            LoginSettings::normal("iqn.2026-11.io.gemel:host", &format!("iqn.2026-11.io.gemel:demo:{first}"));
+        let session = Session::open(pair.portal_of(node), settings).unwrap();
+        assert_eq!(planned().contains(&first), moves);
+        session
+    });
+    drop(sessions);
     pair.list("b", &["volume", "rebalance"]);
     assert_eq!(served_by_a(), 6);
     // By itself, a minute after maintenance.

@@ -196,7 +196,15 @@ pub async fn for_each(
 async fn rebalance(client: &mut Client, output: Output, dry_run: bool) -> Result<(), CliError> {
     let moves = client.rebalance_volumes(RebalanceVolumesRequest { dry_run: true }).await?.into_inner().moves;
     let Some(VolumeMove { to, .. }) = moves.first().cloned() else {
-        return output.list(&moves, |_| "the nodes are balanced\n".to_owned());
+        let hosts =
+            client.list_hosts(gemel_rpc::management::ListHostsRequest::default()).await?.into_inner().hosts;
+        let text = match hosts.iter().all(|host| host.single_path_volumes.is_empty()) {
+            true => "the nodes are balanced\n",
+            false => {
+                "nothing to move. Volumes stay while a host reaches only their node: see `gemel host list`\n"
+            }
+        };
+        return output.list(&moves, |_| text.to_owned());
     };
     let act = async |volume: String| {
         if !dry_run {

@@ -1,5 +1,7 @@
 //! Rebalances the volumes: on request, and when a node is back.
 
+use std::collections::BTreeSet;
+
 use futures::StreamExt;
 use tokio::time::Instant;
 
@@ -31,6 +33,8 @@ impl ManagementService {
     pub async fn rebalance_after_outages(self: Arc<Self>) {
         // Numbers of displacements. Those before this process started may not have been handled.
         let (mut handled, mut seen, mut whole_since) = (0, 0, Instant::now());
+        // The volumes that could not move, because their hosts had not returned to the other node.
+        let mut tied = BTreeSet::new();
         loop {
             tokio::time::sleep(TICK).await;
             let state = self.control.core.state();
@@ -38,17 +42,22 @@ impl ManagementService {
             if count == handled || !state.is_rebalancing() {
                 handled = count;
             } else if count != seen || self.control.volumes.check_balanceable(&state).is_err() {
-                (seen, whole_since) = (count, Instant::now());
+                (seen, whole_since, tied) = (count, Instant::now(), BTreeSet::new());
             } else if whole_since.elapsed() >= SETTLING_TIME {
-                let Ok(moves) = self.planned_moves().await else {
-                    whole_since = Instant::now();
+                whole_since = Instant::now();
+                let Ok(moves) = self.planned_moves().await else { continue };
+                let now_tied = self.control.hosts.tied_volumes(&state);
+                if !tied.is_empty() && tied.is_subset(&now_tied) {
                     continue;
-                };
+                }
+                tied = if tied.is_empty() { now_tied } else { &tied & &now_tied };
                 // Only the busier node acts.
                 if moves.first().is_some_and(|first| first.to != self.control.node().as_str()) {
                     self.carry_out(moves, true).await;
                 }
-                handled = count;
+                if tied.is_empty() {
+                    handled = count;
+                }
             }
         }
     }
@@ -56,6 +65,7 @@ impl ManagementService {
     async fn planned_moves(&self) -> Result<Vec<messages::VolumeMove>, Status> {
         let wanted = messages::GetLoadRequest { seconds: LOAD_SECONDS, ..Default::default() };
         let load = messages::GetLoadRequest::run(self, Request::new(wanted)).await?.into_inner();
+        self.refresh_hosts().await;
         self.control.volumes.plan_rebalance(&load.volumes).map_err(status)
     }
 

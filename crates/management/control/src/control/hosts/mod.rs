@@ -213,6 +213,20 @@ impl Hosts {
         self.known_hosts().lasting().map(|(host, _)| host.clone()).collect()
     }
 
+    /// The volumes that some host reaches through their primary only, as far as is known.
+    pub(crate) fn tied_volumes(&self, state: &ControlState) -> BTreeSet<VolumeId> {
+        let known = self.known_hosts();
+        if known.other.is_none() {
+            return state.live_volumes().map(|record| record.id).collect();
+        }
+        let reach = Reach::new(state, known.paths());
+        let single = known.single_paths(&reach.mirrored());
+        let paths = known.paths().filter(|path| single.contains_key(&attachment(path)));
+        let tied =
+            paths.flat_map(|path| reach.volumes(path).filter(|record| record.primary.as_str() == path.node));
+        tied.map(|record| record.id).collect()
+    }
+
     /// The hosts that would lose their last path to some volume if `node` stopped.
     pub(super) fn last_path_hosts(&self, state: &ControlState, node: &NodeName) -> Vec<String> {
         let is_alone = !state.nodes().any(|(other, _)| other != node && self.core.is_reachable(other));

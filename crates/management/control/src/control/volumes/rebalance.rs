@@ -25,7 +25,7 @@ impl Volumes {
         }
     }
 
-    /// The moves for this load of the volumes.
+    /// The moves for this load of the volumes. No volume moves to a node with which one of its hosts has no session.
     pub(crate) fn plan_rebalance(&self, loads: &[IoLoad]) -> Result<Vec<VolumeMove>, Refusal> {
         let state = self.core.state();
         let nodes = self.check_balanceable(&state)?;
@@ -35,11 +35,15 @@ impl Volumes {
                 + (load.read_bytes_per_second + load.write_bytes_per_second) / BYTES_PER_COMMAND
         };
         let loads: BTreeMap<&str, u64> = loads.iter().map(|load| (load.name.as_str(), cost(load))).collect();
+        let tied = self.hosts.tied_volumes(&state);
         let records: Vec<_> = state.live_volumes().collect();
         let volumes = records.iter().map(|record| Placed {
             node: usize::from(record.primary == nodes[1]),
             load: loads.get(record.name.as_str()).copied().unwrap_or(0),
-            is_movable: record.in_sync.len() == 2 && record.home.is_none() && record.import.is_none(),
+            is_movable: record.in_sync.len() == 2
+                && record.home.is_none()
+                && record.import.is_none()
+                && !tied.contains(&record.id),
         });
         let moves = plan(&Vec::from_iter(volumes)).into_iter().map(|index| {
             let to = &nodes[usize::from(records[index].primary == nodes[0])];
