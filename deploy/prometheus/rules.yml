@@ -15,8 +15,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Redundancy is reduced"
-          description: "No data is lost and hosts are served, but another failure may interrupt service. Run gemel status for details."
+          summary: "Redundancy is reduced, or another alert is active"
+          description: "Hosts are served. Run gemel status for the alerts and for the impact of another failure."
       - alert: GemelNodeSilent
         expr: up{job="gemel"} == 0
         for: 1m

@@ -20,6 +20,7 @@ mod drill;
 pub mod error;
 mod event;
 mod expand;
+mod health;
 mod host;
 mod image;
 mod initiator;

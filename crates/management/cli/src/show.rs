@@ -5,9 +5,8 @@ use std::fmt::Write;
 use gemel_rpc::in_room;
 use gemel_rpc::json::name;
 use gemel_rpc::management::{
-    AloneVolume, Cluster, Detach, Disk, DiskState, Event, Health, JoinToken, Node, NodeState, Pool,
-    PoolState, Rebuild, Scrub, Severity, ShutdownClusterResponse, Snapshot, Status, Volume, VolumeState,
-    WitnessState,
+    AloneVolume, Cluster, Detach, Disk, DiskState, Event, JoinToken, Node, NodeState, Pool, PoolState,
+    Rebuild, Scrub, Severity, ShutdownClusterResponse, Snapshot, Status, Volume, VolumeState, WitnessState,
 };
 use gemel_rpc::size::show as size;
 use gemel_rpc::time::show_duration;
@@ -15,11 +14,7 @@ use gemel_service::terminal;
 
 /// The status page: health, problems with their remedies, then nodes, pools and volumes.
 pub fn status(status: &Status) -> String {
-    let health = match status.health() {
-        Health::Ok => "ok",
-        Health::Degraded => "degraded: data is available, but redundancy is reduced",
-        Health::Down | Health::Unspecified => "down: data is unavailable",
-    };
+    let health = crate::health::headline(status);
     let mut page = format!("Cluster {}: {health}\n", status.cluster);
     let mut counts = std::collections::BTreeMap::<&str, usize>::new();
     for attention in &status.attention {

@@ -1,6 +1,6 @@
 //! `gemel cluster upgrade`: restarts the members one by one, and stops at the first doubt.
 //!
-//! Guarantees: a member is restarted only while the cluster is healthy and every host has its paths. A node is restarted only
+//! Guarantees: a member is restarted only while the cluster is redundant and every host has its paths. A node is restarted only
 //! in maintenance. After a stop, the same command continues with the members that have an older version.
 
 use std::collections::BTreeSet;
@@ -15,8 +15,8 @@ use super::client;
 use super::error::CliError;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
-    Cluster, GetClusterRequest, GetStatusRequest, Health, Member, NodeState, SetMaintenanceRequest, Severity,
-    Status, VolumeState,
+    Cluster, GetClusterRequest, GetStatusRequest, Member, NodeState, SetMaintenanceRequest, Status,
+    VolumeState,
 };
 use gemel_rpc::time::parse_duration;
 use gemel_service::terminal;
@@ -36,6 +36,9 @@ pub struct UpgradeArguments {
     /// Accept members that come back with the same version, as after a change of their configuration.
     #[arg(long)]
     same_version: bool,
+    /// Go on in spite of alerts of this kind. Members must still vote, and volumes must be in sync.
+    #[arg(long, value_name = "KIND", value_delimiter = ',')]
+    ignore_alert: Vec<String>,
     /// Only check the cluster, and show the order.
     #[arg(long)]
     dry_run: bool,
@@ -74,7 +77,7 @@ pub async fn run(
 ) -> Result<Vec<Upgraded>, CliError> {
     let upgrade = Upgrade { wanted, endpoints, identity };
     let (status, cluster) = upgrade.look().await?;
-    doubt(&status, &cluster)
+    doubt(&status, &cluster, &wanted.ignore_alert)
         .map_or(Ok(()), |doubt| Err(CliError::Refused(format!("nothing was done: {doubt}"))))?;
     let mut newest =
         cluster.members.iter().map(|member| &member.version).max_by_key(|version| numbers(version)).cloned();
@@ -105,7 +108,7 @@ impl Upgrade<'_> {
     async fn member(&self, member: &Member, expected: &mut Option<String>) -> Result<String, String> {
         let (name, is_node) = (&member.name, member.kind != "witness");
         let (status, cluster) = self.look().await.map_err(|error| error.to_string())?;
-        doubt(&status, &cluster).map_or(Ok(()), Err)?;
+        doubt(&status, &cluster, &self.wanted.ignore_alert).map_or(Ok(()), Err)?;
         let (paths, since_ms) = (paths(&status), find(&cluster, name).map(|own| own.since_ms));
 
         let in_maintenance = |reason: String| match is_node {
@@ -125,7 +128,9 @@ impl Upgrade<'_> {
                 .iter_mut()
                 .filter(|node| node.name == *name)
                 .for_each(|node| node.set_state(NodeState::Up));
-            doubt(&status, &cluster).map_or(Ok(()), Err).map_err(in_maintenance)?;
+            doubt(&status, &cluster, &self.wanted.ignore_alert)
+                .map_or(Ok(()), Err)
+                .map_err(in_maintenance)?;
         }
         let command =
             if is_node { &self.wanted.restart } else { &self.wanted.restart_witness }.replace("{node}", name);
@@ -161,7 +166,7 @@ impl Upgrade<'_> {
                 Some((node, initiator)) => {
                     Err(format!("host {initiator} has not logged in to node {node} again"))
                 }
-                None => doubt(status, cluster).map_or(Ok(()), Err),
+                None => doubt(status, cluster, &self.wanted.ignore_alert).map_or(Ok(()), Err),
             };
         self.wait(name, is_whole).await?;
         terminal::notice(&format!("{name}: runs version {version}"));
@@ -233,11 +238,9 @@ impl Upgrade<'_> {
 }
 
 /// Why no member may be restarted now.
-fn doubt(status: &Status, cluster: &Cluster) -> Option<String> {
+fn doubt(status: &Status, cluster: &Cluster, ignored: &[String]) -> Option<String> {
     if cluster.members.iter().filter(|member| member.reachable && member.votes).count() < 3 {
         Some("both nodes and the witness must be up and voting".to_owned())
-    } else if let Some(alert) = status.attention.iter().find(|alert| alert.severity() != Severity::Info) {
-        Some(alert.message.clone())
     } else if let Some(node) = status.nodes.iter().find(|node| node.state() != NodeState::Up) {
         Some(format!("node {} is in maintenance", node.name))
     } else if let Some(node) = status.nodes.iter().find(|node| !node.last_path_hosts.is_empty()) {
@@ -252,8 +255,11 @@ fn doubt(status: &Status, cluster: &Cluster) -> Option<String> {
         status.volumes.iter().find(|volume| volume.mirrored == Some(false) && volume.sessions > 0)
     {
         Some(format!("volume {} is not mirrored, and hosts use it", volume.name))
+    } else if status.pools.len() < status.nodes.len() {
+        Some("a node has not reported its pool".to_owned())
     } else {
-        (status.health() != Health::Ok).then(|| "the cluster is not healthy: see `gemel status`".to_owned())
+        let alert = super::health::obstacle(status, ignored)?;
+        Some(format!("{} (--ignore-alert {} accepts this)", alert.message, alert.kind))
     }
 }
 

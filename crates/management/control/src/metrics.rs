@@ -55,7 +55,11 @@ fn cluster(page: &mut Page, status: &Status) {
         Health::Degraded => 1,
         Health::Down | Health::Unspecified => 2,
     };
-    page.gauge("gemel_health", "0 healthy, 1 redundancy reduced, 2 service lost.", unlabelled(health));
+    page.gauge(
+        "gemel_health",
+        "0 healthy, 1 redundancy reduced or another alert, 2 service lost.",
+        unlabelled(health),
+    );
     let attention = status.attention.iter().map(|item| {
         let labels = vec![
             label("kind", &item.kind),

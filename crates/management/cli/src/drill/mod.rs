@@ -25,8 +25,7 @@ use super::{client, portals};
 use gemel_iscsi::initiator::ChapSecret;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
-    GetStatusRequest, GetVolumeRequest, Health, MoveVolumeRequest, SetMaintenanceRequest, Status, Volume,
-    VolumeState,
+    GetStatusRequest, GetVolumeRequest, MoveVolumeRequest, SetMaintenanceRequest, Status, Volume,
 };
 use gemel_service::terminal;
 
@@ -132,7 +131,7 @@ impl Drill<'_> {
     }
 
     fn check(&mut self, status: &Status) -> Result<(), CliError> {
-        if status.health() != Health::Ok {
+        if !crate::health::allows_failover(status) {
             return Err(CliError::Refused(
                 "the cluster is not healthy: fix the problems shown by `gemel status` before a drill"
                     .to_owned(),
@@ -259,11 +258,7 @@ impl Drill<'_> {
                 let status = self.client().await?.get_status(GetStatusRequest {}).await?;
                 Ok::<_, CliError>(status.into_inner())
             };
-            let is_whole = status.await.is_ok_and(|status| {
-                let in_sync = |volume: &Volume| volume.state() == VolumeState::InSync;
-                status.health() == Health::Ok && status.volumes.iter().all(in_sync)
-            });
-            if is_whole {
+            if status.await.is_ok_and(|status| crate::health::allows_failover(&status)) {
                 return Ok(());
             }
             if began.elapsed() > RECOVERY_TIMEOUT {

@@ -1,0 +1,92 @@
+//! What the active alerts mean for redundancy, and for stopping a member on purpose.
+
+use gemel_rpc::management::{Attention, Health, PoolState, Severity, Status, VolumeState};
+
+/// The health, with its meaning.
+pub fn headline(status: &Status) -> &'static str {
+    let is_reduced =
+        !is_whole(status) || problems(status).any(|alert| REDUCE_REDUNDANCY.contains(&alert.kind.as_str()));
+    match status.health() {
+        Health::Ok => "ok",
+        Health::Degraded if is_reduced => "degraded: data is available, but redundancy is reduced",
+        Health::Degraded => "degraded: volumes are online, but alerts need attention",
+        Health::Down | Health::Unspecified => "down: data is unavailable",
+    }
+}
+
+/// The first alert that speaks against stopping a member, unless its kind is `ignored`. An unknown kind does.
+pub fn obstacle<'a>(status: &'a Status, ignored: &[String]) -> Option<&'a Attention> {
+    let is_harmless = |alert: &Attention| match alert.kind.as_str() {
+        "volume-quota"
+        | "certificate-expires"
+        | "token-expires"
+        | "policy-failed"
+        | "replication-behind"
+        | "ups-silent" => true,
+        // A resync needs space.
+        "pool-filling" => alert.severity() == Severity::Warning,
+        // To take over, a node needs the floating addresses, and the key for CHAP secrets.
+        "feature-unavailable" | "nodes-differ" => {
+            !alert.about.starts_with("floating.") && alert.about != "pair.tls_dir"
+        }
+        // Even as a notice.
+        "start-blocked" => false,
+        _ => alert.severity() == Severity::Info,
+    };
+    status.attention.iter().find(|alert| !is_harmless(alert) && !ignored.contains(&alert.kind))
+}
+
+/// Whether all volumes are in sync and all pools have all their disks.
+fn is_whole(status: &Status) -> bool {
+    status.volumes.iter().all(|volume| volume.state() == VolumeState::InSync)
+        && status.pools.iter().all(|pool| pool.state() == PoolState::Ok)
+}
+
+/// Whether a node can be stopped without a risk to data or service.
+pub fn allows_failover(status: &Status) -> bool {
+    is_whole(status) && obstacle(status, &[]).is_none()
+}
+
+fn problems(status: &Status) -> impl Iterator<Item = &Attention> {
+    status.attention.iter().filter(|alert| alert.severity() != Severity::Info)
+}
+
+/// The alerts about a missing copy, vote or path, other than those that the states of volumes and pools show.
+const REDUCE_REDUNDANCY: [&str; 9] = [
+    "not-redundant",
+    "member-unreachable",
+    "link-lost",
+    "no-majority",
+    "no-vote",
+    "vote-lost",
+    "single-path",
+    "data-unrecoverable",
+    "data-service-silent",
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_reduces_redundancy_is_called_so_and_only_risks_stop_an_upgrade() {
+        for (kind, severity, is_reduced, is_obstacle) in [
+            ("volume-quota", Severity::Error, false, false),
+            ("pool-filling", Severity::Warning, false, false),
+            ("pool-filling", Severity::Error, false, true),
+            ("member-unreachable", Severity::Warning, true, true),
+            ("start-blocked", Severity::Info, false, true),
+            ("of-a-later-release", Severity::Warning, false, true),
+        ] {
+            let attention =
+                vec![Attention { kind: kind.into(), severity: severity.into(), ..Attention::default() }];
+            let status = Status { health: Health::Degraded.into(), attention, ..Status::default() };
+            assert_eq!(
+                (headline(&status).contains("redundancy"), !allows_failover(&status)),
+                (is_reduced, is_obstacle),
+                "{kind}"
+            );
+            assert_eq!(obstacle(&status, &[kind.into()]), None);
+        }
+    }
+}
