@@ -6,6 +6,10 @@ node-service-ready = node { $node } of cluster { $cluster } is ready
 node-service-stopping = node { $node } is shutting down
 node-still-starting = the node is starting: it may be waiting for the other members to accept it
 node-shutting-down = the node is shutting down
+program-not-executable = the program { $program } does not exist, or is not executable
+congestion-control-unavailable = the algorithm { $name } is unavailable, so the system default is used: { $error }
+interface-not-found = the network interface { $name } does not exist
+floating-not-permitted = the service may not change network addresses: install floating.conf in gemeld.service.d
 
 ## Cluster port
 

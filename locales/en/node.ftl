@@ -18,6 +18,8 @@ ldap-server-failed = { $url }: { $error }
 ldap-server-timed-out = { $url }: timed out
 ldap-authority-unreadable = cannot read ldap.authority { $path }: { $error }
 ldap-authority-missing = no CA certificate is available to verify the server (ldap.authority)
+ldap-no-servers = ldap.servers is empty
+syslog-unreachable = cannot send events to the syslog server { $receiver }: { $error }
 
 ## Requests to the other node
 

@@ -54,6 +54,10 @@ safe-map-merging = all acknowledged writes, on the other node, which serves the 
 safe-login-refused = all data. Only this host is refused.
 safe-chap-unreadable = all data. Only this host is unable to log in.
 safe-certificate-expires = all data, and hosts are not affected. Once the certificate expires, browsers warn about the console, and scripts that use the REST API fail.
+safe-feature-unavailable = all data. The node runs without this feature.
+safe-start-blocked = all data. The node serves hosts as long as it keeps running.
+safe-token-expires = all data, and connected hosts are not affected. A program with an expired token cannot manage volumes.
+safe-nodes-differ = all data is stored as usual. However, its protection or the behaviour of the array depends on the node.
 safe-single-path = all data. Only this host is affected, and only while that node is down.
 safe-last-path = all data. The hosts wait, or report I/O errors, until the node is back.
 

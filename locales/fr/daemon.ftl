@@ -6,6 +6,10 @@ node-service-ready = le nœud { $node } du cluster { $cluster } est prêt
 node-service-stopping = le nœud { $node } s’arrête
 node-still-starting = le nœud démarre : il attend peut-être que les autres membres l’acceptent
 node-shutting-down = le nœud s’arrête
+program-not-executable = le programme { $program } n’existe pas ou n’est pas exécutable
+congestion-control-unavailable = l’algorithme { $name } est indisponible, celui du système est donc utilisé : { $error }
+interface-not-found = l’interface réseau { $name } n’existe pas
+floating-not-permitted = le service n’a pas le droit de modifier les adresses réseau : installer floating.conf dans gemeld.service.d
 
 ## Port du cluster
 

@@ -18,6 +18,8 @@ ldap-server-failed = { $url } : { $error }
 ldap-server-timed-out = { $url } : délai dépassé
 ldap-authority-unreadable = impossible de lire ldap.authority { $path } : { $error }
 ldap-authority-missing = aucun certificat d’autorité n’est disponible pour vérifier le serveur (ldap.authority)
+ldap-no-servers = ldap.servers est vide
+syslog-unreachable = impossible d’envoyer les événements au serveur syslog { $receiver } : { $error }
 
 ## Requêtes à l’autre nœud
 

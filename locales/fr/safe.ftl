@@ -54,6 +54,10 @@ safe-map-merging = toutes les écritures acquittées, sur l’autre nœud, qui s
 safe-login-refused = toutes les données. Seul cet hôte est refusé.
 safe-chap-unreadable = toutes les données. Seul cet hôte ne peut pas se connecter.
 safe-certificate-expires = toutes les données, et les hôtes ne sont pas touchés. Une fois le certificat expiré, les navigateurs affichent un avertissement pour la console, et les scripts qui utilisent l’API REST échouent.
+safe-feature-unavailable = toutes les données. Le nœud fonctionne sans cette fonction.
+safe-start-blocked = toutes les données. Le nœud sert les hôtes tant qu’il reste en marche.
+safe-token-expires = toutes les données, et les hôtes connectés ne sont pas touchés. Un programme dont le jeton a expiré ne peut plus gérer les volumes.
+safe-nodes-differ = toutes les données sont stockées normalement. Mais leur protection ou le comportement de la baie dépend du nœud.
 safe-single-path = toutes les données. Seul cet hôte est touché, et seulement tant que ce nœud est arrêté.
 safe-last-path = toutes les données. Les hôtes attendent, ou signalent des erreurs d’E/S, jusqu’au retour du nœud.
 

@@ -212,7 +212,12 @@ fn a_lost_node_and_its_return_are_reported_once_by_the_other_node() {
     let webhook = Webhook::start();
     let added = pair.gemel("a", &["alert", "add", "webhook", "--url", &webhook.url]);
     assert!(added.status.success(), "{}", service::errors(&added));
-    wait_until("b knows of it", || !pair.gemel("b", &["alert", "list"]).stdout.is_empty());
+    let pager = Webhook::start();
+    pair.list(
+        "a",
+        &["alert", "add", "webhook", "--name", "pager", "--url", &pager.url, "--severity", "error"],
+    );
+    wait_until("b knows of them", || pair.list("b", &["alert", "list"]).len() == 2);
     pair.kill("a");
     let items =
         |news: &str| webhook.items().into_iter().filter(|item| item["news"] == news).collect::<Vec<_>>();
@@ -221,6 +226,7 @@ fn a_lost_node_and_its_return_are_reported_once_by_the_other_node() {
     wait_for("the alerts are sent", || {
         was_sent("begun", "member-unreachable") && was_sent("begun", "not-redundant")
     });
+    assert!(pager.items().iter().any(|item| item["kind"] == "not-redundant" && item["severity"] == "error"));
     let text = webhook.bodies()[0]["text"].as_str().unwrap().to_owned();
     for part in [
         "What is safe: all acknowledged writes",

@@ -407,12 +407,40 @@ fn a_machine_that_is_lost_is_replaced_by_a_new_one() {
     refused(&site.administer("a", &["cluster", "token", "b"]), 65, "b is in service");
     succeed(site.administer("a", &["access", "allow", "data", HOST]));
     set_chap(&site, "a");
+    succeed(site.gemel("a", &["volume", "create", "scratch", "--size", "16M", "--local"]));
+    succeed(site.gemel("a", &["snapshot", "create", "data@kept"]));
+    let said = |site: &Site, node: &str, command: &str| {
+        String::from_utf8(site.gemel(node, &Vec::from_iter(command.split(' '))).stdout).unwrap()
+    };
+    let audits =
+        |site: &Site, node| said(site, node, "event list scratch --kind audit --all --json").lines().count();
+    wait_until("the audit entry is copied", || audits(&site, "b") == 1);
+
+    // Only the second node gets a key.
+    let (key, file) = (site.file("b", "own.key"), site.file("b", "gemeld.toml"));
+    gemel::daemon::pool_keys::PoolKeys::generate().unwrap().create(&key).unwrap();
+    let text =
+        std::fs::read_to_string(&file).unwrap().replace("[pool]", &format!("[pool]\nkey_file = {key:?}"));
+    std::fs::write(file, text).unwrap();
+    site.kill("b");
+    site.start("b");
+    wait_until("both report it", || {
+        ["a", "b"].iter().all(|node| said(&site, node, "status").contains("warning: node a is not encrypted"))
+    });
+    wait_until("b serves again", || {
+        site.gemel("b", &["volume", "move", "data", "--to", "b"]).status.success()
+            && said(&site, "b", "volume list data").contains("in-sync")
+    });
+
     // The first node is lost. The other node also has the CA key.
     site.kill("a");
     std::fs::rename(site.dir("a"), site.folder.path().join("burnt")).unwrap();
     std::fs::rename(site.folder.path().join("disks-a"), site.folder.path().join("burnt-disks")).unwrap();
     let token = token_for(&site, "b", "a");
-    succeed(site.join("a", &token, false));
+    assert!(
+        succeed(site.join("a", &token, false)).contains("Back up its key file")
+            && is_secret(&site.file("a", "pool.key"))
+    );
     site.format("a");
     site.start("a");
     wait_until("it is replaced", || {
@@ -425,6 +453,18 @@ fn a_machine_that_is_lost_is_replaced_by_a_new_one() {
         succeed(site.gemel("b", &["volume", "show", "data", "--json"])).contains("in-sync")
     });
     log_in_by_chap(&site, "a");
+    assert_eq!(said(&site, "a", "disk list --json").matches("\"encrypted\":true").count(), 3);
+    for node in ["a", "b"] {
+        wait_until("the old audit entry is there once", || audits(&site, node) == 1);
+        wait_until("the local volume is reported as lost", || {
+            said(&site, node, "status").contains("the data is lost")
+        });
+        assert!(!said(&site, node, "status").contains("node a is not encrypted"));
+        assert!(said(&site, node, "volume list scratch").contains("offline"));
+        assert!(said(&site, node, "snapshot list").contains("kept"));
+    }
+    succeed(site.gemel("b", &["volume", "delete", "scratch"]));
+    wait_until("it is healthy", || site.gemel("a", &["status"]).status.success());
 }
 
 /// Replaces one machine with another, including its disks.

@@ -125,12 +125,14 @@ fn one_missing_disk_is_tolerated_and_two_are_not() {
 fn a_port_in_use_is_named_with_its_holder() {
     let service = Service::new(3);
     service.format();
-    for (port, key) in [(service.iscsi, "iscsi.portals"), (service.console, "console.listen")] {
-        let _holder = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
-        let text = failing_start(&service, &[]);
-        let expected = [format!("127.0.0.1:{port}"), format!("pid {}", std::process::id()), key.to_owned()];
-        assert!(expected.iter().all(|part| text.contains(part)), "{text}");
-    }
+    let _holder = std::net::TcpListener::bind(("127.0.0.1", service.iscsi)).unwrap();
+    let text = failing_start(&service, &[]);
+    let expected = [
+        format!("127.0.0.1:{}", service.iscsi),
+        format!("pid {}", std::process::id()),
+        "iscsi.portals".to_owned(),
+    ];
+    assert!(expected.iter().all(|part| text.contains(part)), "{text}");
 }
 
 #[test]

@@ -62,7 +62,11 @@ fn a_disk_image_is_refused_wherever_a_small_file_belongs() {
     node.end("-TERM");
     node.extra = format!("certificate = {image:?}\nkey = {image:?}\n");
     node.configure();
-    refused(node.gemeld(&[]), "too large");
+    refused(node.gemeld(&["check-config"]), "too large");
+    node.start();
+    crate::support::service::wait_until("the status says why", || {
+        node.status().to_string().contains("too large")
+    });
 }
 
 #[test]

@@ -48,6 +48,7 @@ mod negative_login;
 mod negative_session;
 mod nvme;
 mod operation;
+mod optional_features;
 mod pair_crashes;
 mod pair_disks;
 mod pair_links;

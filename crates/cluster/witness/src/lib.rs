@@ -16,7 +16,7 @@ use self::config::Config;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::versions::VersionOverride;
 use gemel_peer::quorum::{QuorumHandle, QuorumSetup, start};
-use gemel_service::listen::listen;
+use gemel_service::listen::{check_links, listen_on_links};
 use gemel_service::logging;
 use gemel_service::notify;
 use gemel_service::terminal;
@@ -89,11 +89,13 @@ pub fn run() -> ExitCode {
 
 fn check_config(path: &std::path::Path) -> Result<(), Failure> {
     let Config { name, state_dir, pair } = Config::load(path)?;
-    if state_dir.is_file() {
-        return Err(format!("state_dir {} is not a directory", state_dir.display()).into());
-    }
+    gemel_service::config::check_directory(&state_dir).map_err(|error| format!("state_dir: {error}"))?;
     gemel_peer::tls::Keys::load(&pair.tls_dir, pair.cluster_uuid)?;
     gemel_peer::tls::check_own_certificate(&pair.tls_dir, &name, pair.cluster_uuid)?;
+    let is_witness = |holder: Option<&(u32, String)>| holder.is_none_or(|(_, name)| name == "gemel-witness");
+    for warning in check_links(&pair.listen, ("cluster port", "pair.listen"), is_witness)? {
+        println!("warning: {}", terminal::line(&warning.to_string()));
+    }
     println!("{}", terminal::line(&format!("{} is valid", path.display())));
     Ok(())
 }
@@ -104,8 +106,7 @@ async fn serve(arguments: &Arguments) -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let Config { name, state_dir: directory, pair: mut settings } = Config::load(&arguments.config)?;
     settings.speaks = settings.speaks.with(&arguments.claim_protocol);
-    let listeners = settings.listen.iter().map(|address| listen(*address, "cluster port", "pair.listen"));
-    let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
+    let listeners = listen_on_links(&settings.listen, "cluster port", "pair.listen")?;
     tracing::info!(%name, version = env!("CARGO_PKG_VERSION"), "starting the witness");
     let (quorum, thread) =
         start(QuorumSetup { name, kind: SeatKind::Witness, directory, settings, listeners, services: None })?;

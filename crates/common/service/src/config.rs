@@ -44,6 +44,23 @@ pub fn parse<T: ConfigFile>(text: &str) -> Result<T, LoadError> {
     }
 }
 
+/// Checks that a service can write in a configured directory, or create it. Changes nothing.
+///
+/// # Errors
+/// What creating a file there would fail with.
+pub fn check_directory(path: &std::path::Path) -> std::io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let existing = path.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(&path);
+    if !existing.is_dir() {
+        return Err(std::io::Error::other(format!("{} is not a directory", existing.display())));
+    }
+    match rustix::fs::access(existing, rustix::fs::Access::WRITE_OK) {
+        // The service may have rights that its administrator has not.
+        Err(rustix::io::Errno::ACCESS) => Ok(()),
+        checked => Ok(checked?),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -116,16 +116,89 @@ pub fn listen(
     what: &'static str,
     key: &'static str,
 ) -> Result<TcpListener, ListenError> {
-    bind(address).map_err(|source| match source.kind() {
-        io::ErrorKind::AddrInUse => {
-            let holder = Holder(holder_of(address.port()));
-            ListenError::InUse { address, what, key, holder }
-        }
-        _ => ListenError::Other { address, what, key, source },
-    })
+    open(address, false).map_err(|source| ListenError::new(address, what, key, source))
 }
 
-fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+/// Listens on the addresses of redundant links. If the machine lacks some of them but not all, as with a dead network card,
+/// their sockets start to work when the addresses appear.
+pub fn listen_on_links(
+    addresses: &[SocketAddr],
+    what: &'static str,
+    key: &'static str,
+) -> Result<Vec<TcpListener>, ListenError> {
+    let tried: Vec<_> = addresses.iter().map(|address| (*address, listen(*address, what, key))).collect();
+    let has_link = tried.iter().any(|(_, listener)| listener.is_ok());
+    let settle = |(address, listener): (_, Result<_, ListenError>)| match listener {
+        Err(error) if has_link && error.is_address_missing() => {
+            tracing::warn!(%error, "starting with the other links");
+            open(address, true).map_err(|_| error)
+        }
+        listener => listener,
+    };
+    tried.into_iter().map(settle).collect()
+}
+
+/// The errors that [`listen`] would give for `addresses` after the running service, if any, has stopped. `is_service` tells it
+/// from other processes by pid and name, and gets `None` if a port's holder is unknown. No port is taken from anybody.
+pub fn check(
+    addresses: &[SocketAddr],
+    (what, key): (&'static str, &'static str),
+    is_service: impl Fn(Option<&(u32, String)>) -> bool,
+) -> Vec<ListenError> {
+    let is_own = |port| match &holders_of(port)[..] {
+        [] => is_service(None),
+        holders => holders.iter().any(|holder| is_service(Some(holder))),
+    };
+    let failure = |address: &SocketAddr| match bind(*address, false).err()? {
+        error if error.kind() == io::ErrorKind::AddrInUse && is_own(address.port()) => None,
+        error => Some(ListenError::new(*address, what, key, error)),
+    };
+    addresses.iter().filter_map(failure).collect()
+}
+
+/// Like [`check`] for [`listen_on_links`]. Returns the errors that it would tolerate.
+pub fn check_links(
+    addresses: &[SocketAddr],
+    names: (&'static str, &'static str),
+    is_service: impl Fn(Option<&(u32, String)>) -> bool,
+) -> Result<Vec<ListenError>, ListenError> {
+    let errors = check(addresses, names, is_service);
+    let has_link = errors.len() < addresses.len();
+    errors
+        .into_iter()
+        .map(|error| if has_link && error.is_address_missing() { Ok(error) } else { Err(error) })
+        .collect()
+}
+
+/// Checks that this process may use a TCP congestion control algorithm.
+pub fn check_congestion_control(name: &str) -> io::Result<()> {
+    Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?.set_tcp_congestion(name.as_bytes())
+}
+
+impl ListenError {
+    fn new(address: SocketAddr, what: &'static str, key: &'static str, source: io::Error) -> Self {
+        match source.kind() {
+            io::ErrorKind::AddrInUse => {
+                let holder = Holder(holders_of(address.port()).into_iter().next());
+                Self::InUse { address, what, key, holder }
+            }
+            _ => Self::Other { address, what, key, source },
+        }
+    }
+
+    fn is_address_missing(&self) -> bool {
+        matches!(self, Self::Other { source, .. } if source.kind() == io::ErrorKind::AddrNotAvailable)
+    }
+}
+
+fn open(address: SocketAddr, may_be_missing: bool) -> io::Result<TcpListener> {
+    let socket = bind(address, may_be_missing)?;
+    socket.listen(BACKLOG)?;
+    socket.set_nonblocking(true)?;
+    Ok(socket.into())
+}
+
+fn bind(address: SocketAddr, may_be_missing: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     // A restarted daemon must not wait for old connections to leave TIME_WAIT.
     socket.set_reuse_address(true)?;
@@ -133,37 +206,39 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         // [::] also accepts IPv4, regardless of the system default.
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }
+    if may_be_missing {
+        // IP_FREEBIND also applies to IPv6 sockets.
+        socket.set_freebind_v4(true)?;
+    }
     socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    socket.set_nonblocking(true)?;
-    Ok(socket.into())
+    Ok(socket)
 }
 
-/// The pid and name of the process listening on `port`, from proc(5): finds the socket's inode by port, then the
-/// process that has the inode open. Processes of other users cannot be identified.
-fn holder_of(port: u16) -> Option<(u32, String)> {
-    let inode = ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| listening_inode(table, port))?;
-    let wanted = format!("socket:[{inode}]");
-    let processes = std::fs::read_dir("/proc").ok()?;
-    processes.flatten().find_map(|process| {
+/// The pids and names of the processes listening on `port`, from proc(5): finds the sockets' inodes by port, then the
+/// processes that have one open. Processes of other users cannot be identified.
+fn holders_of(port: u16) -> Vec<(u32, String)> {
+    let inodes = ["/proc/net/tcp", "/proc/net/tcp6"].iter().flat_map(|table| listening_inodes(table, port));
+    let wanted: Vec<PathBuf> = inodes.map(|inode| format!("socket:[{inode}]").into()).collect();
+    let holder = |process: std::fs::DirEntry| {
         let pid: u32 = process.file_name().to_str()?.parse().ok()?;
         let files = std::fs::read_dir(process.path().join("fd")).ok()?;
         let mut links = files.flatten().filter_map(|file| std::fs::read_link(file.path()).ok());
-        links.any(|link| link.as_os_str() == wanted.as_str()).then_some(())?;
+        links.any(|link| wanted.contains(&link)).then_some(())?;
         let name = std::fs::read_to_string(process.path().join("comm")).unwrap_or_default();
         Some((pid, name.trim().to_owned()))
-    })
+    };
+    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(holder).collect()
 }
 
-fn listening_inode(table: &str, port: u16) -> Option<u64> {
+fn listening_inodes(table: &str, port: u16) -> Vec<u64> {
     const LISTEN: &str = "0A";
-    let text = std::fs::read_to_string(table).ok()?;
-    text.lines().skip(1).find_map(|line| {
+    let inode = |line: &str| {
         let fields: Vec<_> = line.split_whitespace().collect();
         let local_port = fields.get(1)?.rsplit(':').next()?;
         let matches = u16::from_str_radix(local_port, 16).ok()? == port && *fields.get(3)? == LISTEN;
         if matches { fields.get(9)?.parse().ok() } else { None }
-    })
+    };
+    std::fs::read_to_string(table).unwrap_or_default().lines().skip(1).filter_map(inode).collect()
 }
 
 #[cfg(test)]
@@ -194,5 +269,24 @@ mod tests {
         assert!(!path.exists());
         let long = place.path().join("x".repeat(120));
         assert!(listen_locally(&long).unwrap_err().to_string().contains("management.socket"));
+    }
+
+    #[test]
+    fn one_link_is_enough_and_the_check_agrees() {
+        let links: [SocketAddr; 2] = ["127.0.0.1:0", "192.0.2.1:0"].map(|address| address.parse().unwrap());
+        let names @ (what, key) = ("cluster port", "pair.listen");
+        let listeners = listen_on_links(&links, what, key).unwrap();
+        assert_eq!(listeners[1].local_addr().unwrap().ip(), links[1].ip());
+        assert_eq!(check_links(&links, names, |_| false).unwrap().len(), 1);
+        assert!(
+            listen_on_links(&links[1..], what, key).is_err()
+                && check_links(&links[1..], names, |_| false).is_err()
+        );
+        let taken = [listeners[0].local_addr().unwrap()];
+        assert_eq!(check(&taken, names, |_| false).len(), 1);
+        assert!(
+            check(&taken, names, |holder| holder.is_some_and(|(pid, _)| *pid == std::process::id()))
+                .is_empty()
+        );
     }
 }

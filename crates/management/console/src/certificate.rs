@@ -1,5 +1,7 @@
 //! The console's TLS certificate. A custom certificate is reloaded when its files change, and raises a warning before it
 //! expires. Without one, the node generates its own (`own_certificate`) and renews it well before expiry.
+//!
+//! Files that cannot be used are a [fault](gemel_node::faults). The console then keeps its certificate, or starts with a substitute.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -17,10 +19,15 @@ use super::generated_certificate::{GeneratedCertificate, host, is_plain, last_da
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::event_log::EventReporter;
+use gemel_node::faults::FaultKind;
 use gemel_peer::authority::self_signed;
 
 /// How often the files are checked.
-const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The same for a generated certificate.
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The subject of its faults.
+const SETTING: &str = "console.certificate";
 /// How long before a custom certificate expires the warning starts, and how often it is repeated.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(21 * 24 * 3600);
 const WARNING_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -54,15 +61,7 @@ impl Certificate {
     /// # Errors
     /// [`CertificateError`].
     pub fn open(config: &Config) -> Result<Arc<Self>, CertificateError> {
-        let console = &config.console;
-        let (certificate, key, own) = match (&console.certificate, &console.key) {
-            (Some(certificate), Some(key)) => (certificate.clone(), key.clone(), None),
-            _ => {
-                let [certificate, key] =
-                    ["console.pem", "console.key"].map(|name| config.state_dir.join(name));
-                (certificate, key, Some(GeneratedCertificate::new(config)))
-            }
-        };
+        let (certificate, key, own) = sources(config);
         if let Some(own) = &own
             && let Err(error) = own.find_authority()
         {
@@ -95,12 +94,20 @@ impl Certificate {
         self.own.as_ref()?.authority_pem()
     }
 
-    /// Reloads the certificate when it changes, and warns before a custom one expires. Never returns.
+    /// Reloads the certificate when it changes, and reports its faults. Never returns.
     pub async fn watch(self: Arc<Self>, events: EventReporter) {
-        let mut seen = self.changed_at();
         let mut warned_at: Option<Instant> = None;
         loop {
-            match self.warning(SystemTime::now()) {
+            let this = self.clone();
+            let Ok(reloaded) = tokio::task::spawn_blocking(move || this.reload()).await else { return };
+            events.faults().set(
+                FaultKind::Unavailable,
+                SETTING,
+                reloaded.err().map(|error| error.to_message()),
+            );
+            let warning = self.warning(SystemTime::now());
+            events.faults().set(FaultKind::Expiring, SETTING, warning.clone());
+            match warning {
                 None => warned_at = None,
                 Some(warning) if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) => {
                     events.log_warning("certificate-expires", warning, &[]);
@@ -108,50 +115,39 @@ impl Certificate {
                 }
                 Some(_) => {}
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            self.reload_if_changed(&mut seen);
+            tokio::time::sleep(if self.own.is_some() { RENEWAL_CHECK_INTERVAL } else { CHECK_INTERVAL })
+                .await;
         }
     }
 
-    /// Reloads the certificate if its files have changed since `seen`.
-    fn reload_if_changed(&self, seen: &mut [Option<SystemTime>; 2]) {
-        let made = self.own.as_ref().map_or(Ok(()), |own| {
+    /// Uses the certificate that is in the files now. After an error, the old one stays in use.
+    fn reload(&self) -> Result<(), CertificateError> {
+        if let Some(own) = &self.own {
             // A missing CA was logged at startup.
             let _ = own.find_authority();
-            own.keep(&self.certificate, &self.key)
-        });
-        let now = self.changed_at();
-        if made.is_ok() && now == *seen {
-            return;
+            own.keep(&self.certificate, &self.key)?;
         }
-        match made.and_then(|()| read(&self.certificate, &self.key)) {
-            Ok(certificate) => {
-                *self.now.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(certificate);
-                tracing::info!(path = %self.certificate.display(), "reloaded the console certificate");
-                *seen = now;
-            }
-            // Keep the old certificate, which may still be valid for a while.
-            Err(error) => tracing::warn!(%error, "the console's certificate cannot be renewed"),
+        let found = read(&self.certificate, &self.key)?;
+        if found.cert != self.shown().cert {
+            *self.now.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(found);
+            tracing::info!(path = %self.certificate.display(), "reloaded the console certificate");
         }
+        Ok(())
     }
 
-    /// The warning for a custom certificate that expires soon or has expired.
+    /// The warning for a custom certificate that is not valid now, or expires soon.
     fn warning(&self, now: SystemTime) -> Option<Message> {
-        if self.own.is_some() {
-            return None;
+        let valid = validity(self.shown().cert.first()?).filter(|_| self.own.is_none())?;
+        let (path, [start, end]) =
+            (self.certificate.display(), [valid.start, valid.end].map(humantime::format_rfc3339_seconds));
+        if now < valid.start {
+            return Some(message!("console-certificate-not-yet-valid", path, start));
         }
-        let end = expiry(self.shown().cert.first()?).filter(|end| *end <= now + EXPIRY_WARNING_PERIOD)?;
-        let (path, end) = (self.certificate.display(), humantime::format_rfc3339_seconds(end));
-        Some(message!("console-certificate-expires", path, end))
+        (valid.end <= now + EXPIRY_WARNING_PERIOD).then(|| message!("console-certificate-expires", path, end))
     }
 
     fn shown(&self) -> Arc<CertifiedKey> {
         self.now.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    fn changed_at(&self) -> [Option<SystemTime>; 2] {
-        [&self.certificate, &self.key]
-            .map(|path| std::fs::metadata(path).and_then(|file| file.modified()).ok())
     }
 
     fn error(&self, reason: &str) -> CertificateError {
@@ -165,25 +161,78 @@ impl ResolvesServerCert for Certificate {
     }
 }
 
+/// Like [`Certificate::open`], but until unusable files are repaired, the console has the node's generated certificate, or else
+/// one that is not saved.
+///
+/// # Errors
+/// If no key can be generated.
+pub fn open_or_substitute(config: &Config) -> Result<Arc<Certificate>, CertificateError> {
+    Certificate::open(config).or_else(|_| {
+        let mut without = config.clone();
+        without.console.certificate = None;
+        let substitute = Certificate::open(&without).map(|generated| generated.shown());
+        let now = RwLock::new(substitute.or_else(|_| unsaved(config.node.to_string()))?);
+        let (certificate, key, own) = sources(config);
+        Ok(Arc::new(Certificate { certificate, key, own, now }))
+    })
+}
+
+/// Checks the custom certificate, if there is one. Returns a warning about its dates.
+///
+/// # Errors
+/// [`CertificateError`].
+pub fn check(config: &Config) -> Result<Option<Message>, CertificateError> {
+    let custom = config.console.certificate.is_some().then(|| Certificate::open(config)).transpose()?;
+    Ok(custom.and_then(|custom| custom.warning(SystemTime::now())))
+}
+
+/// The warning for a file of CA certificates of which even the last expires soon.
+#[must_use]
+pub fn authority_warning(file: &Path) -> Option<Message> {
+    let pem = gemel_service::small_file::read(file).ok()?;
+    let end =
+        CertificateDer::pem_slice_iter(&pem).filter_map(|found| Some(validity(&found.ok()?)?.end)).max()?;
+    let is_near = end <= SystemTime::now() + EXPIRY_WARNING_PERIOD;
+    let (path, end) = (file.display(), humantime::format_rfc3339_seconds(end));
+    is_near.then(|| message!("console-authority-expires", path, end))
+}
+
+/// The files of the certificate and its key, and their generator unless they are the site's.
+fn sources(config: &Config) -> (PathBuf, PathBuf, Option<GeneratedCertificate>) {
+    let console = &config.console;
+    match (&console.certificate, &console.key) {
+        (Some(certificate), Some(key)) => (certificate.clone(), key.clone(), None),
+        _ => {
+            let [certificate, key] = ["console.pem", "console.key"].map(|name| config.state_dir.join(name));
+            (certificate, key, Some(GeneratedCertificate::new(config)))
+        }
+    }
+}
+
 /// A TLS configuration with a new self-signed certificate for `address`, and the certificate's SHA-256 fingerprint.
 /// The certificate is not saved.
 ///
 /// # Errors
 /// [`CertificateError`].
 pub fn temporary(address: &std::net::IpAddr) -> Result<(Arc<ServerConfig>, String), CertificateError> {
+    let certified = unsaved(address.to_string())?;
+    let fingerprint: Vec<_> =
+        Sha256::digest(&certified.cert[0]).iter().map(|byte| format!("{byte:02X}")).collect();
+    let server = server(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
+    Ok((server.map_err(|error| CertificateError(PathBuf::new(), error.to_string()))?, fingerprint.join(":")))
+}
+
+/// A new self-signed certificate for this machine and `name`.
+fn unsaved(name: String) -> Result<Arc<CertifiedKey>, CertificateError> {
     let failed = |error: &dyn std::error::Error| CertificateError(PathBuf::new(), error.to_string());
-    let names =
-        [host(), "localhost".to_owned(), address.to_string()].into_iter().filter(|name| is_plain(name));
+    let names = [host(), "localhost".to_owned(), name].into_iter().filter(|name| is_plain(name));
     let (certificate, key) =
         self_signed(&names.collect::<Vec<_>>(), last_day()).map_err(|error| failed(&error))?;
     let certificate =
         CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|error| failed(&error))?;
-    let fingerprint: Vec<_> = Sha256::digest(&certificate).iter().map(|byte| format!("{byte:02X}")).collect();
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| failed(&error))?;
     let signing = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|error| failed(&error))?;
-    let certified = Arc::new(CertifiedKey::new(vec![certificate], signing));
-    let server = server(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
-    Ok((server.map_err(|error| failed(&error))?, fingerprint.join(":")))
+    Ok(Arc::new(CertifiedKey::new(vec![certificate], signing)))
 }
 
 fn server(certificate: Arc<dyn ResolvesServerCert>) -> Result<Arc<ServerConfig>, rustls::Error> {
@@ -194,11 +243,23 @@ fn server(certificate: Arc<dyn ResolvesServerCert>) -> Result<Arc<ServerConfig>,
     Ok(Arc::new(server))
 }
 
-/// When a certificate expires.
-fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
+/// When a certificate is valid.
+fn validity(certificate: &CertificateDer<'_>) -> Option<std::ops::Range<SystemTime>> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let seconds = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
-    Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
+    let time =
+        |seconds: i64| SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
+    let validity = certificate.validity();
+    Some(time(validity.not_before.timestamp())..time(validity.not_after.timestamp()))
+}
+
+/// Whether a certificate is valid now and does not expire soon.
+pub(super) fn is_current(certified: &CertifiedKey) -> bool {
+    let now = SystemTime::now();
+    certified
+        .cert
+        .first()
+        .and_then(validity)
+        .is_some_and(|valid| valid.start <= now && now + EXPIRY_WARNING_PERIOD < valid.end)
 }
 
 /// Loads a certificate chain and its key.
@@ -214,6 +275,10 @@ pub(super) fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, Certi
     let certified = CertifiedKey::new(chain, signing);
     match certified.keys_match() {
         Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => Ok(certified),
+        Err(rustls::Error::InconsistentKeys(_)) => Err(CertificateError(
+            certificate.to_owned(),
+            message!("console-certificate-other-key", key = key.display()).into(),
+        )),
         Err(error) => Err(failed(certificate, &error)),
     }
 }
@@ -259,6 +324,8 @@ mod tests {
         std::fs::create_dir(&in_the_way).unwrap();
         std::fs::remove_file(&first.key).unwrap();
         assert!(Certificate::open(&config).is_err(), "there is no certificate to fall back on");
+        let substitute = open_or_substitute(&config).unwrap();
+        assert!(is_current(&substitute.shown()) && substitute.reload().is_err());
     }
 
     #[test]
@@ -272,14 +339,11 @@ mod tests {
         let site = Certificate { certificate, key, own: None, now };
         let is_shown =
             |pem: &str| site.shown().cert[0] == CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
-        let mut seen = site.changed_at();
         std::fs::write(&site.certificate, &new.0).unwrap();
-        let later = SystemTime::now() + Duration::from_secs(60);
-        std::fs::File::options().write(true).open(&site.certificate).unwrap().set_modified(later).unwrap();
-        site.reload_if_changed(&mut seen);
+        assert!(site.reload().is_err());
         assert!(is_shown(&old.0), "the new one has no key yet");
         std::fs::write(&site.key, &new.1).unwrap();
-        site.reload_if_changed(&mut seen);
+        site.reload().unwrap();
         assert!(is_shown(&new.0));
 
         let end = humantime::parse_rfc3339("2031-01-01T00:00:00Z").unwrap();

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
-use super::certificate::{CertificateError, read};
+use super::certificate::{CertificateError, is_current, read};
 use gemel_cluster::name::ClusterName;
 use gemel_cluster::state::ClusterUuid;
 use gemel_node::config::Config;
@@ -81,7 +81,8 @@ impl GeneratedCertificate {
         let is_new = age.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < RENEWAL_AGE));
         let is_ours = std::fs::read_to_string(certificate)
             .is_ok_and(|text| text.starts_with(&head) && text.ends_with(issuer));
-        if is_new && is_ours && read(certificate, key).is_ok() {
+        // The clock may have been wrong when it was generated.
+        if is_new && is_ours && read(certificate, key).is_ok_and(|found| is_current(&found)) {
             return Ok(());
         }
         let made = match self.authority.get() {

@@ -8,6 +8,7 @@
 mod forwarding;
 
 mod cluster;
+mod configuration;
 mod credentials;
 mod disks;
 mod events;

@@ -224,6 +224,7 @@ pub fn progress(reader: &Client, progress: &Progress, is_mismatch: bool) -> Mark
             }
         }
         @if is_mismatch { p.notice.bad role="alert" { (reader.label("setup-name-mismatch")) } }
+        @for note in &progress.notes { p.notice lang="en" { strong { (note) } } }
         @if let Some(failure) = &progress.failure { (failed(reader, progress, failure)) }
         @if progress.step == Step::Gather {
             @if !progress.tokens.is_empty() { (others(reader, progress)) }

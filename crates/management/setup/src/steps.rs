@@ -68,6 +68,8 @@ pub struct Progress {
     pub failure: Option<String>,
     /// Join tokens for the other machines.
     pub tokens: Vec<Token>,
+    /// What a joining node has taken over from the other node.
+    pub notes: Vec<String>,
     /// The cluster's members.
     pub members: Vec<Member>,
     /// Why the members cannot be listed.
@@ -90,6 +92,7 @@ impl Progress {
             step: Step::Configure,
             failure: None,
             tokens: Vec::new(),
+            notes: Vec::new(),
             members: Vec::new(),
             members_error: String::new(),
             is_first: matches!(plan, Plan::Make(_)),
@@ -215,7 +218,10 @@ async fn configure(plan: &Plan, progress: &mut Progress) -> Result<(), CliError>
         Plan::Make(arguments) => {
             progress.tokens = init::run(arguments)?.tokens;
         }
-        Plan::Join(arguments, ..) => progress.cluster = join::run(arguments).await?.cluster,
+        Plan::Join(arguments, ..) => {
+            let joined = join::run(arguments).await?;
+            (progress.cluster, progress.notes) = (joined.cluster, joined.notes);
+        }
     }
     Ok(())
 }

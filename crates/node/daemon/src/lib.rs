@@ -5,7 +5,9 @@
 //! console and metrics.
 
 mod check_config;
+mod features;
 pub mod gateway;
+mod joining;
 pub mod services;
 pub mod start;
 

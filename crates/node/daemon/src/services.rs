@@ -15,6 +15,7 @@ use tonic::service::Routes;
 use tonic::{Code, Request, Status};
 
 use super::gateway::{DeferredRoutes, Gateway};
+use super::joining::NodeJoining;
 use gemel_cluster::state::user::Role;
 use gemel_console as console;
 use gemel_console::Console;
@@ -32,13 +33,14 @@ use gemel_control::power::Power;
 use gemel_message::{ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::event_log::{EventLog, EventReporter};
+use gemel_node::faults::Faults;
 use gemel_node::peer_clients::PeerClients;
 use gemel_peer::joining::service::{JoinEvent, JoinRpcService, JoinService, JoinServiceSetup, RecordKey};
 use gemel_peer::messages::joining_server::JoiningServer;
 use gemel_peer::tls::{Caller, Keys};
 use gemel_rpc::error::status;
 use gemel_rpc::management::management_server::ManagementServer;
-use gemel_service::listen::{LocalSocket, listen, listen_locally};
+use gemel_service::listen::{listen, listen_locally};
 
 /// Failure to start the services. Its text says what to do.
 type Failure = Box<dyn std::error::Error>;
@@ -59,7 +61,6 @@ pub fn cluster_port_routes(late: &DeferredRoutes) -> Routes {
 pub struct Services {
     stopping: watch::Sender<bool>,
     background: Vec<tokio::task::JoinHandle<()>>,
-    _socket: LocalSocket,
     /// Clients for the other node, if there is one.
     pub others: Option<PeerClients>,
 }
@@ -126,7 +127,7 @@ impl Services {
             calls,
             log: known.clone(),
             accounts: Accounts::new(control.clone(), events.clone(), config.ldap.clone()),
-            certificate: is_served.then(|| Certificate::open(config)).transpose()?,
+            certificate: is_served.then(|| certificate::open_or_substitute(config)).transpose()?,
             open_metrics: config.console.open_metrics,
         };
         let looking = tokio::task::spawn_local(history.run(control.clone()));
@@ -141,22 +142,19 @@ impl Services {
         if let (Some(keys), Some(join_service)) = (keys, join_service) {
             let check = move |request| check_caller(&keys, request);
             let guarded = tonic::service::interceptor::InterceptedService::new(management.clone(), check);
-            let joining =
-                JoiningServer::new(JoinRpcService { desk: join_service, record: key_recorder(control) });
+            let service = JoinRpcService { desk: join_service, record: key_recorder(control) };
+            let joining = JoiningServer::new(NodeJoining {
+                service,
+                control: control.clone(),
+                pool: config.pool.clone(),
+            });
             let routes = Routes::new(guarded).add_service(joining.max_decoding_message_size(MAX_JOIN_BYTES));
             // This is the only place that sets it.
             let _ = late.set(routes);
         }
-        let (socket, listener) = listen_locally(&config.management.socket)?;
-        let incoming = UnixListenerStream::new(UnixListener::from_std(listener)?);
-        let router = tonic::transport::Server::builder().add_service(management);
-        let serving = router.serve_with_incoming_shutdown(incoming, stopped(stop));
-        tokio::task::spawn_local(async move {
-            if let Err(error) = serving.await {
-                tracing::error!(%error, "the management service has stopped");
-            }
-        });
         let mut background = vec![looking, watching, keeping, asking, tokio::task::spawn_local(alerts.run())];
+        background.push(serve_locally(config, management, events.faults().clone(), stop));
+        background.push(tokio::task::spawn_local(service.clone().watch_differences()));
         let replicating = gemel_control::replication::run(service.clone(), config.replication.listen.clone());
         background.push(tokio::task::spawn_local(replicating));
         background.push(tokio::task::spawn_local(service.clone().follow_policies()));
@@ -171,7 +169,7 @@ impl Services {
             background.push(tokio::task::spawn_local(sending));
         }
         background.extend(serve_console(config, console, events)?);
-        Ok(Self { stopping, background, _socket: socket, others })
+        Ok(Self { stopping, background, others })
     }
 
     /// Stops accepting calls.
@@ -191,17 +189,49 @@ fn serve_console(
     let tls = certificate.as_ref().map(Certificate::server).transpose()?.map(TlsAcceptor::from);
     let mut tasks = Vec::new();
     for &address in &config.console.listen {
-        let listener = TcpListener::from_std(listen(address, "console", "console.listen")?)?;
-        let listener = ConsoleListener::start(listener, tls.clone())?;
-        tasks.push(tokio::spawn(console::server::serve(listener, console::router(console.clone()))));
+        let attempt = move || listen(address, "console", "console.listen");
+        let (first, faults, tls, console) =
+            (attempt(), events.faults().clone(), tls.clone(), console.clone());
+        tasks.push(tokio::spawn(async move {
+            let socket = faults.retry(&format!("console.listen {address}"), first, attempt).await;
+            match TcpListener::from_std(socket).and_then(|socket| ConsoleListener::start(socket, tls)) {
+                Ok(listener) => console::server::serve(listener, console::router(console)).await,
+                Err(error) => tracing::error!(%address, %error, "the console has stopped"),
+            }
+        }));
     }
     tasks.extend(certificate.map(|certificate| tokio::task::spawn_local(certificate.watch(events.clone()))));
     Ok(tasks)
 }
 
-async fn stopped(mut stop: watch::Receiver<bool>) {
-    // An error means that the sender was dropped, which also means stop.
-    let _ = stop.wait_for(|stop| *stop).await;
+/// Serves management on its Unix socket until `stop` is set. Returns the task that waits for the socket.
+fn serve_locally(
+    config: &Config,
+    management: ManagementServer<Calls>,
+    faults: Faults,
+    mut stop: watch::Receiver<bool>,
+) -> tokio::task::JoinHandle<()> {
+    let path = config.management.socket.clone();
+    let first = listen_locally(&path);
+    tokio::task::spawn_local(async move {
+        let (file, socket) = faults.retry("management.socket", first, move || listen_locally(&path)).await;
+        let stopped = async move {
+            // An error means that the sender was dropped, which also means stop.
+            let _ = stop.wait_for(|stop| *stop).await;
+            drop(file);
+        };
+        let serving = async move {
+            let incoming = UnixListenerStream::new(UnixListener::from_std(socket)?);
+            let router = tonic::transport::Server::builder().add_service(management);
+            router.serve_with_incoming_shutdown(incoming, stopped).await.map_err(Failure::from)
+        };
+        // A task of its own, which answers the open calls after this one is aborted.
+        tokio::task::spawn_local(async move {
+            if let Err(error) = serving.await {
+                tracing::error!(%error, "the management service has stopped");
+            }
+        });
+    })
 }
 
 /// Admits administrators and nodes.

@@ -1,7 +1,8 @@
 //! The lifecycle of `gemeld`: startup, service and shutdown.
 //!
 //! Startup order: configuration, state directory, control state, disks, pool, volumes, iSCSI, management and console,
-//! ready. If a step fails, the process exits with a message that says what to do, and leaves everything unchanged.
+//! ready. If a step fails, the process exits with a message that says what to do, and leaves everything unchanged. What
+//! storage does not depend on never fails the start: it becomes a [fault](gemel_node::faults), and is retried.
 //!
 //! Shutdown: initiators are asked to log out, commands in progress get a bounded time to complete, and the pool is
 //! closed cleanly. Killing the process instead loses no acknowledged write.
@@ -39,7 +40,7 @@ use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
 use gemel_node::volume_names::only_on;
 use gemel_peer::quorum::{self, QuorumHandle, QuorumSetup};
-use gemel_service::listen::listen;
+use gemel_service::listen::listen_on_links;
 use gemel_service::logging;
 use gemel_service::notify;
 use gemel_service::terminal;
@@ -55,6 +56,8 @@ const USAGE: u8 = 64;
 const POWER_FAILURE: u8 = 75;
 /// Grace period at exit for saving the last events and answering open calls.
 const EXIT_GRACE_PERIOD: Duration = Duration::from_millis(200);
+/// How long the exit waits for file operations of the control thread.
+const BLOCKING_TASKS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node that cannot open its pool waits for a newer control state from the other members.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -82,7 +85,7 @@ enum Task {
     /// Print the manual page.
     #[command(hide = true)]
     Man,
-    /// Check the configuration without starting, and warn of settings that differ from the other node's.
+    /// Check the configuration, keys, disks and ports without starting, and warn of settings that differ from the other node's.
     CheckConfig,
     /// Create a new, empty pool on the configured disks. Disks that contain data are refused.
     Format {
@@ -153,7 +156,7 @@ pub fn run() -> ExitCode {
             .map(|()| ExitCode::SUCCESS)
             .map_err(Failure::from),
         Some(Task::CheckConfig) => {
-            runtime.block_on(crate::check_config::run(&arguments.config)).map(print_result)
+            LocalSet::new().block_on(&runtime, crate::check_config::run(&arguments.config)).map(print_result)
         }
         Some(Task::Format { force, confirm }) => {
             formatting::format(&arguments.config, *force, confirm).map(print_result)
@@ -167,6 +170,8 @@ pub fn run() -> ExitCode {
         Some(Task::AfterStop { status }) => after_stop(status, &arguments.config),
         None => LocalSet::new().block_on(&runtime, serve(&arguments)),
     };
+    // A check of an optional file may hang with its file system.
+    runtime.shutdown_timeout(BLOCKING_TASKS_TIMEOUT);
     match result {
         Ok(code) => code,
         Err(error) => failed(&error.to_string()),
@@ -287,7 +292,9 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         return Err(error.into());
     }
 
+    let features = crate::features::watch(arguments.config.clone(), config.clone(), events.faults().clone());
     let tasks = [
+        tokio::task::spawn_local(features),
         tokio::task::spawn_local(control.clone().follow(OwnPortals::new(&config))),
         tokio::task::spawn_local(control.clone().keep_schedules()),
         tokio::task::spawn_local(control.clone().keep_windows()),
@@ -384,23 +391,27 @@ fn start_quorum(
 ) -> Result<Option<RunningQuorum>, Failure> {
     let Some(settings) = config.pair.clone() else { return Ok(None) };
     if state.control()?.is_some() {
-        return Err(format!(
-            "{} holds the state of a single node, which this version cannot convert to a pair: use another \
-             state_dir, or remove the [pair] section from the configuration",
-            config.state_dir.display()
-        )
-        .into());
+        return Err(single_node_state(config));
     }
-    let listeners = settings.listen.iter().map(|address| listen(*address, "cluster port", "pair.listen"));
     let setup = QuorumSetup {
         name: config.node.clone(),
         kind: SeatKind::Node,
         directory: config.state_dir.join(quorum::NODE_DIRECTORY),
-        listeners: listeners.collect::<Result<_, _>>()?,
+        listeners: listen_on_links(&settings.listen, "cluster port", "pair.listen")?,
         settings,
         services: Some(services::cluster_port_routes(late)),
     };
     Ok(Some(quorum::start(setup)?))
+}
+
+/// The error for a node of a pair whose state directory is that of a single node.
+pub(crate) fn single_node_state(config: &Config) -> Failure {
+    format!(
+        "{} holds the state of a single node, which this version cannot convert to a pair: use another \
+         state_dir, or remove the [pair] section from the configuration",
+        config.state_dir.display()
+    )
+    .into()
 }
 
 /// The additional setup that the data plane needs in a pair.

@@ -12,8 +12,9 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
+use super::faults::Faults;
 use super::peer_events::PeerEvents;
-use super::state_directory::{StateDirectory, StateError};
+use super::state_directory::{FORMER_EVENTS, PEER_EVENTS, StateDirectory, StateError};
 use gemel_cluster::state::volume::MAX_VOLUMES;
 use gemel_message::{Message, ToMessage};
 use gemel_rpc::management;
@@ -72,6 +73,7 @@ pub struct Report {
 #[derive(Clone, Debug)]
 pub struct EventReporter {
     queue: mpsc::Sender<Report>,
+    faults: Faults,
 }
 
 /// The in-memory log, shared with its readers.
@@ -82,6 +84,8 @@ pub struct EventLog {
     newest: watch::Receiver<u64>,
     newest_before_start: u64,
     of_peer: Arc<PeerEvents>,
+    former: Arc<PeerEvents>,
+    pub(crate) faults: Faults,
 }
 
 /// Numbers and saves events. [Run](EventWriter::run) it on the control thread.
@@ -111,13 +115,28 @@ pub fn open(
     let (newest, newest_receiver) = watch::channel(last);
     let (sender, queue) = mpsc::channel(QUEUE);
     let recent = Arc::new(Mutex::new(recent));
-    let of_peer = Arc::new(PeerEvents::open(state.clone(), keep)?);
-    let log =
-        EventLog { recent: recent.clone(), newest: newest_receiver, newest_before_start: last, of_peer };
-    Ok((EventReporter { queue: sender }, log, EventWriter { queue, recent, newest, state, keep }))
+    let of_peer = Arc::new(PeerEvents::open(state.clone(), PEER_EVENTS, keep)?);
+    let former = Arc::new(PeerEvents::open(state.clone(), FORMER_EVENTS, keep)?);
+    let faults = Faults::default();
+    let log = EventLog {
+        recent: recent.clone(),
+        newest: newest_receiver,
+        newest_before_start: last,
+        of_peer,
+        former,
+        faults: faults.clone(),
+    };
+    Ok((EventReporter { queue: sender, faults }, log, EventWriter { queue, recent, newest, state, keep }))
 }
 
 impl EventReporter {
+    /// Where lasting faults are reported.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn faults(&self) -> &Faults {
+        &self.faults
+    }
+
     /// Reports a noteworthy state change.
     pub fn log_info(&self, kind: &'static str, message: impl Into<Message>, evidence: &[(&str, String)]) {
         self.report(Severity::Info, kind, message.into(), evidence);
@@ -183,6 +202,13 @@ impl EventLog {
     #[must_use]
     pub fn of_peer(&self) -> &PeerEvents {
         &self.of_peer
+    }
+
+    /// The events that this node lost with an earlier machine or state directory, and got back from the other node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn former(&self) -> &PeerEvents {
+        &self.former
     }
 
     /// The newest sequence number written before this process started.

@@ -118,12 +118,8 @@ impl LdapConfig {
         let tls = self.tls().map_err(|reason| DirectoryError::Trouble(reason.into()))?;
         let mut failures = Vec::new();
         for ServerUrl(url) in &self.servers {
-            let settings = LdapConnSettings::new()
-                .set_conn_timeout(TIMEOUT)
-                .set_starttls(url.starts_with("ldap://"))
-                .set_config(tls.clone());
             let asked = async {
-                let (connection, mut ldap) = LdapConnAsync::with_settings(settings, url).await?;
+                let (connection, mut ldap) = connect(url, &tls).await?;
                 let driving = tokio::spawn(connection.drive());
                 let role = self.authenticate(&mut ldap, user, password).await;
                 // The connection is closed whether or not the unbind succeeds.
@@ -198,6 +194,33 @@ impl LdapConfig {
         let config = config.map_err(Message::plain)?;
         Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
     }
+}
+
+/// Checks that one of the servers accepts a connection and has a trusted certificate.
+pub async fn check(config: &LdapConfig) -> Result<(), Message> {
+    let (tls, mut failures) = (config.tls()?, Vec::new());
+    for ServerUrl(url) in &config.servers {
+        match tokio::time::timeout(TIMEOUT * 2, connect(url, &tls)).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) => failures.push(message!("ldap-server-failed", url, error)),
+            Err(_) => failures.push(message!("ldap-server-timed-out", url)),
+        }
+    }
+    Err(if failures.is_empty() { message!("ldap-no-servers") } else { Message::list(failures) })
+}
+
+/// The configured file of CA certificates.
+#[must_use]
+pub fn authority_file(config: &LdapConfig) -> Option<&PathBuf> {
+    config.authority.as_ref()
+}
+
+async fn connect(url: &str, tls: &Arc<ClientConfig>) -> Result<(LdapConnAsync, Ldap), LdapError> {
+    let settings = LdapConnSettings::new()
+        .set_conn_timeout(TIMEOUT)
+        .set_starttls(url.starts_with("ldap://"))
+        .set_config(tls.clone());
+    LdapConnAsync::with_settings(settings, url).await
 }
 
 /// Whether the user is in a group: by distinguished name, through nested groups if the server supports that (Active

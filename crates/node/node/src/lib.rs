@@ -10,6 +10,7 @@ pub mod disks;
 pub mod engine;
 pub mod event_log;
 pub mod expansion;
+pub mod faults;
 pub mod internal_requests;
 pub mod ldap;
 pub mod own_addresses;

@@ -1,5 +1,5 @@
 //! This node's copy of the other node's events, so that they outlast that node. It is as long as the node's own log, and apart
-//! from it: neither can push out the other's events.
+//! from it: neither can push out the other's events. A second copy holds the events of the machine that this one has replaced.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -8,12 +8,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use prost::Message;
 use tokio::sync::watch;
 
-use super::state_directory::{StateDirectory, StateError};
+use super::state_directory::{EventTable, StateDirectory, StateError};
 use gemel_rpc::management::Event;
 
 /// The copy.
 pub struct PeerEvents {
     state: Arc<StateDirectory>,
+    table: EventTable,
     keep: usize,
     /// Each with its position in the copy: a node that is set up again starts its sequence numbers anew.
     recent: Mutex<VecDeque<(u64, Event)>>,
@@ -21,11 +22,15 @@ pub struct PeerEvents {
 }
 
 impl PeerEvents {
-    pub(crate) fn open(state: Arc<StateDirectory>, keep: usize) -> Result<Self, StateError> {
+    pub(crate) fn open(
+        state: Arc<StateDirectory>,
+        table: EventTable,
+        keep: usize,
+    ) -> Result<Self, StateError> {
         let decoded = |(position, bytes): (u64, Vec<u8>)| Some((position, Event::decode(&*bytes).ok()?));
-        let recent: VecDeque<_> = state.peer_events()?.into_iter().filter_map(decoded).collect();
+        let recent: VecDeque<_> = state.rows(table)?.into_iter().filter_map(decoded).collect();
         let newest = watch::Sender::new(recent.back().map_or(0, |(position, _)| *position));
-        Ok(Self { state, keep, recent: Mutex::new(recent), newest })
+        Ok(Self { state, table, keep, recent: Mutex::new(recent), newest })
     }
 
     /// The sequence number and the time of the last event of `node`.
@@ -50,7 +55,7 @@ impl PeerEvents {
         drop(recent);
         let Some((newest, _)) = saved.last() else { return Ok(()) };
         self.newest.send_replace(*newest);
-        self.state.append_peer_events(&saved, oldest_kept)
+        self.state.append(self.table, &saved, oldest_kept)
     }
 
     /// Visits the events with their positions, from newest to oldest, until `look` breaks.

@@ -15,18 +15,24 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use gemel_message::{Message, ToMessage, message};
 
+pub(crate) type EventTable = TableDefinition<'static, u64, &'static [u8]>;
+
 /// The control state, under a single key.
 const CONTROL: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("control");
 /// Events by sequence number.
-const EVENTS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("events");
+const EVENTS: EventTable = TableDefinition::new("events");
 /// Copies of the other node's events, in the order of their arrival.
-const PEER_EVENTS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("peer-events");
+pub(crate) const PEER_EVENTS: EventTable = TableDefinition::new("peer-events");
+/// The same for the events of this node's earlier machines.
+pub(crate) const FORMER_EVENTS: EventTable = TableDefinition::new("former-events");
 /// The newest epoch promised, by volume.
 const PROMISES: TableDefinition<'_, u32, u32> = TableDefinition::new("promises");
 /// Numbers by name.
 const NUMBERS: TableDefinition<'_, &str, u64> = TableDefinition::new("numbers");
 /// The highest volume ID that existed before this directory was created.
 const OLDER_VOLUMES: &str = "older-volumes";
+const LOCK_NAME: &str = "gemeld.lock";
+const DATABASE_NAME: &str = "gemel.redb";
 const CONTROL_KEY: &str = "state";
 /// A number that is saved only to test whether writes work.
 const WRITE_TEST: &str = "write-test";
@@ -103,7 +109,7 @@ impl StateDirectory {
             move |source| StateError::Directory { path, source }
         };
         fs::create_dir_all(path).map_err(directory_error(path))?;
-        let lock_path = path.join("gemeld.lock");
+        let lock_path = path.join(LOCK_NAME);
         let lock = File::options().read(true).write(true).create(true).truncate(false).open(&lock_path);
         let mut lock = lock.map_err(directory_error(&lock_path))?;
         if !locked_in_time(&lock) {
@@ -117,6 +123,7 @@ impl StateDirectory {
             transaction.open_table(CONTROL)?;
             transaction.open_table(EVENTS)?;
             transaction.open_table(PEER_EVENTS)?;
+            transaction.open_table(FORMER_EVENTS)?;
             let mut saved = BTreeMap::new();
             for entry in transaction.open_table(PROMISES)?.iter()? {
                 let (volume, epoch) = entry?;
@@ -252,11 +259,7 @@ impl StateDirectory {
         self.rows(EVENTS)
     }
 
-    pub(crate) fn peer_events(&self) -> Result<Vec<(u64, Vec<u8>)>, StateError> {
-        self.rows(PEER_EVENTS)
-    }
-
-    fn rows(&self, table: TableDefinition<'_, u64, &[u8]>) -> Result<Vec<(u64, Vec<u8>)>, StateError> {
+    pub(crate) fn rows(&self, table: EventTable) -> Result<Vec<(u64, Vec<u8>)>, StateError> {
         let read = |database: &Database| -> Result<Vec<(u64, Vec<u8>)>, redb::Error> {
             let table = database.begin_read()?.open_table(table)?;
             let mut events = Vec::new();
@@ -274,17 +277,9 @@ impl StateDirectory {
         self.append(EVENTS, events, oldest_kept)
     }
 
-    pub(crate) fn append_peer_events(
+    pub(crate) fn append(
         &self,
-        events: &[(u64, Vec<u8>)],
-        oldest_kept: u64,
-    ) -> Result<(), StateError> {
-        self.append(PEER_EVENTS, events, oldest_kept)
-    }
-
-    fn append(
-        &self,
-        table: TableDefinition<'_, u64, &[u8]>,
+        table: EventTable,
         events: &[(u64, Vec<u8>)],
         oldest_kept: u64,
     ) -> Result<(), StateError> {
@@ -317,7 +312,43 @@ impl StateDirectory {
         if let Some(open) = &*database {
             return Ok(open.clone());
         }
-        Ok(database.insert(Arc::new(Database::create(self.path.join("gemel.redb"))?)).clone())
+        Ok(database.insert(Arc::new(Database::create(self.path.join(DATABASE_NAME))?)).clone())
+    }
+}
+
+/// What a state directory shows to a process that does not use it.
+#[derive(Debug, Default)]
+pub struct Inspection {
+    /// The daemon that uses it.
+    pub pid: Option<u32>,
+    /// The control state of a single node. It is unknown while a daemon runs, and after a crash.
+    pub control: Option<Vec<u8>>,
+}
+
+/// Reads a state directory without changing it.
+pub fn inspect(path: &Path) -> Result<Inspection, StateError> {
+    // While this is locked, a daemon that starts waits.
+    let mut lock = match File::open(path.join(LOCK_NAME)) {
+        Ok(lock) => lock,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Inspection::default()),
+        Err(source) => return Err(StateError::Directory { path: path.to_owned(), source }),
+    };
+    if rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockShared).is_err() {
+        return Ok(Inspection { pid: read_pid(&mut lock), control: None });
+    }
+    let file = path.join(DATABASE_NAME);
+    if !file.metadata().is_ok_and(|file| file.len() > 0) {
+        return Ok(Inspection::default());
+    }
+    let read = || -> Result<Option<Vec<u8>>, redb::Error> {
+        let database = redb::ReadOnlyDatabase::open(&file)?;
+        let table = database.begin_read()?.open_table(CONTROL)?;
+        Ok(table.get(CONTROL_KEY)?.map(|value| value.value().to_vec()))
+    };
+    match read() {
+        Ok(control) => Ok(Inspection { pid: None, control }),
+        Err(redb::Error::RepairAborted | redb::Error::TableDoesNotExist(_)) => Ok(Inspection::default()),
+        Err(source) => Err(StateError::Records { path: path.to_owned(), source: Box::new(source) }),
     }
 }
 

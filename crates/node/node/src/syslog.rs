@@ -2,7 +2,7 @@
 //!
 //! Each event is one message: its kind is the MSGID, and its evidence is structured data. User actions (`audit`,
 //! sign-ins) use the facility `authpriv`, and everything else `daemon`. An unreachable receiver only misses its
-//! messages; the event log keeps them all.
+//! messages, and is reported as a fault; the event log keeps them all.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,6 +14,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UdpSocket, UnixDatagram};
 
 use super::event_log::{Event, EventLog, Severity};
+use super::faults::{FaultKind, Faults};
+use gemel_message::{Message, message};
 
 /// A syslog destination: `udp:ADDRESS:PORT`, `tcp:ADDRESS:PORT`, or the path of a socket such as `/dev/log`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -45,20 +47,57 @@ impl TryFrom<String> for Receiver {
     }
 }
 
-/// Forwards all future events.
+/// Forwards all events of this process.
 pub async fn run(log: EventLog, node: String, receivers: Vec<Receiver>) {
-    let mut newest = log.newest();
-    let mut sent = *newest.borrow_and_update();
+    let (mut newest, mut sent) = (log.newest(), log.newest_before_start());
     let mut senders: Vec<Sender> = receivers.into_iter().map(Sender::new).collect();
-    while newest.changed().await.is_ok() {
+    let mut text = String::new();
+    loop {
         newest.borrow_and_update();
         for event in log.after(sent, usize::MAX) {
             sent = event.sequence;
-            let text = message(&event, &node, std::process::id());
+            text = message(&event, &node, std::process::id());
             for sender in &mut senders {
-                sender.send(&text).await;
+                sender.send(&text, &log.faults).await;
             }
         }
+        match tokio::time::timeout(RETRY_DELAY, newest.changed()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => return,
+            // Without this, a fault would last until the next event.
+            Err(_) => {
+                for sender in senders.iter_mut().filter(|sender| sender.is_lost) {
+                    sender.send(&text, &log.faults).await;
+                }
+            }
+        }
+    }
+}
+
+/// Checks that a receiver can be reached, as far as its protocol tells. Sends no message.
+pub async fn check(receiver: &Receiver) -> Result<(), Message> {
+    let connect = async {
+        match receiver {
+            Receiver::Udp(_) => Ok(()),
+            Receiver::Tcp(address) => TcpStream::connect(address).await.map(drop),
+            Receiver::Local(path) => UnixDatagram::unbound()?.connect(path),
+        }
+    };
+    in_time(&name(receiver), connect).await
+}
+
+async fn in_time(receiver: &str, work: impl Future<Output = io::Result<()>>) -> Result<(), Message> {
+    let done = tokio::time::timeout(SEND_TIMEOUT, work).await;
+    done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        .map_err(|error| message!("syslog-unreachable", receiver, error))
+}
+
+/// A receiver as the configuration names it.
+fn name(receiver: &Receiver) -> String {
+    match receiver {
+        Receiver::Udp(address) => format!("udp:{address}"),
+        Receiver::Tcp(address) => format!("tcp:{address}"),
+        Receiver::Local(path) => path.display().to_string(),
     }
 }
 
@@ -74,16 +113,11 @@ impl Sender {
         Self { receiver, stream: None, is_lost: false }
     }
 
-    async fn send(&mut self, text: &str) {
-        let sent = tokio::time::timeout(SEND_TIMEOUT, self.try_send(text)).await;
-        let sent = sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        if let Err(error) = &sent {
-            self.stream = None;
-            if !self.is_lost {
-                tracing::warn!(receiver = ?self.receiver, %error, "cannot send events to syslog");
-            }
-        }
+    async fn send(&mut self, text: &str, faults: &Faults) {
+        let name = name(&self.receiver);
+        let sent = in_time(&name, self.try_send(text)).await;
         self.is_lost = sent.is_err();
+        faults.set(FaultKind::Unavailable, &format!("events.syslog {name}"), sent.err());
     }
 
     async fn try_send(&mut self, text: &str) -> io::Result<()> {
@@ -137,6 +171,7 @@ const DAEMON: u8 = 3;
 const AUTHPRIV: u8 = 10;
 /// The private enterprise number that RFC 5612 reserves for documentation; gemel has none of its own.
 const ENTERPRISE: u32 = 32473;
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Timeout for sending one message.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 

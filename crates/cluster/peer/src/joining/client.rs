@@ -8,6 +8,7 @@ use tonic::Request;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 
 use super::JOINING_PROTOCOL;
+use super::protection::PoolProtection;
 use super::token::JoinToken;
 use crate::authority::MemberKey;
 use crate::link::{HANDSHAKE_TIMEOUT, root_cause};
@@ -65,6 +66,17 @@ pub enum JoinError {
 /// # Errors
 /// [`JoinError`].
 pub async fn join(token: &JoinToken, key: &MemberKey) -> Result<Joined, JoinError> {
+    Ok(join_with_protection(token, key).await?.0)
+}
+
+/// Like [`join`], and also returns how that node's pool is protected.
+///
+/// # Errors
+/// [`JoinError`].
+pub async fn join_with_protection(
+    token: &JoinToken,
+    key: &MemberKey,
+) -> Result<(Joined, PoolProtection), JoinError> {
     let mut client = JoiningClient::new(connect(token).await?).max_decoding_message_size(MAX_ANSWER_BYTES);
     let kind = match token.kind {
         SeatKind::Node => WireKind::Node,
@@ -91,7 +103,8 @@ pub async fn join(token: &JoinToken, key: &MemberKey) -> Result<Joined, JoinErro
         ),
         _ => JoinError::Refused(status.message().to_owned()),
     })?;
-    read(token, answer.into_inner())
+    let protection = PoolProtection::read(answer.metadata());
+    Ok((read(token, answer.into_inner())?, protection))
 }
 
 async fn connect(token: &JoinToken) -> Result<Channel, JoinError> {

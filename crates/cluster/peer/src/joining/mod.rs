@@ -9,6 +9,7 @@
 //! repeated. Left to others: writing the files on the joining machine (the command line).
 
 pub mod client;
+pub mod protection;
 pub mod rate_limit;
 pub mod service;
 pub mod token;

@@ -59,10 +59,19 @@ pub fn check(disks: &[PathBuf]) -> Result<(), CliError> {
 
 /// Whether any of the disks belongs to a pool, encrypted or not (docs/internals/on-disk-format.md).
 pub fn contain_pool(disks: &[PathBuf]) -> bool {
+    contain(disks, b"gemelSB\n") || contain_encrypted_pool(disks)
+}
+
+/// Whether any of the disks is encrypted.
+pub fn contain_encrypted_pool(disks: &[PathBuf]) -> bool {
+    contain(disks, b"gemel encrypted\0")
+}
+
+fn contain(disks: &[PathBuf], magic: &[u8]) -> bool {
     let has_magic = |disk: &PathBuf, offset: u64| {
         let mut head = [0; 16];
         let read = fs::File::open(disk).and_then(|file| file.read_exact_at(&mut head, offset));
-        read.is_ok() && (head.starts_with(b"gemelSB\n") || head == *b"gemel encrypted\0")
+        read.is_ok() && head.starts_with(magic)
     };
     disks.iter().any(|disk| has_magic(disk, 0) || has_magic(disk, 512 << 10))
 }

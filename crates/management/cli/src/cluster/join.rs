@@ -7,6 +7,7 @@ use super::configuration::{MembersConfiguration, NodeConfiguration, witness_text
 use super::disks;
 use super::init::commands;
 use super::paths::MemberPaths;
+use super::protection::{self, PoolSettings};
 use crate::error::CliError;
 use gemel_cluster::quorum::SeatKind;
 use gemel_message::ToMessage;
@@ -28,6 +29,8 @@ pub struct JoinResult {
     pub configuration: String,
     /// The commands to run next on this machine, in order.
     pub next: Vec<String>,
+    /// What the node has taken over from the other node, or could not.
+    pub notes: Vec<String>,
 }
 
 /// Joins the cluster.
@@ -57,7 +60,11 @@ pub async fn run(arguments: &JoinArguments) -> Result<JoinResult, CliError> {
     let setting_up = places.begin(true)?;
     // The key is saved before it is sent, so that a retry after a lost response uses the same key.
     let key = MemberKeyPair::load_or_create(&places.tls_dir.join(KEY_NAME)).map_err(failed)?;
-    let joined = client::join(&token, &key.public_key()).await?;
+    let (joined, other) = client::join_with_protection(&token, &key.public_key()).await?;
+    let pool = match kind {
+        SeatKind::Node => protection::adopt(other, local, places.configuration.with_file_name("pool.key"))?,
+        SeatKind::Witness => PoolSettings::default(),
+    };
     write_public(&places.tls_dir.join(CA_NAME), &joined.authority_certificate).map_err(failed)?;
     write_public(&places.tls_dir.join(CERTIFICATE_NAME), &joined.certificate).map_err(failed)?;
     if let Some(authority_key) = &joined.authority_key {
@@ -72,8 +79,8 @@ pub async fn run(arguments: &JoinArguments) -> Result<JoinResult, CliError> {
             cluster: &joined.cluster,
             disks: &disks::absolute(&local.disk)?,
             fast_disks: &disks::absolute(&local.fast_disk)?,
-            parity: local.parity,
-            key_file: local.key_file.as_deref(),
+            parity: pool.parity,
+            key_file: pool.key_file.as_deref(),
             portals: &local.portal,
             console: local.console,
             members: Some(members),
@@ -93,6 +100,7 @@ pub async fn run(arguments: &JoinArguments) -> Result<JoinResult, CliError> {
         kind: kind.to_string(),
         configuration: places.configuration.display().to_string(),
         next,
+        notes: pool.notes,
     })
 }
 
@@ -110,10 +118,11 @@ fn token(argument: &str) -> Result<JoinToken, CliError> {
 impl JoinResult {
     /// The human-readable output.
     pub fn text(&self) -> String {
-        let Self { cluster, name, kind, configuration, next } = self;
+        let Self { cluster, name, kind, configuration, next, notes } = self;
+        let notes = String::from_iter(notes.iter().map(|note| format!("{note}\n\n")));
         format!(
             "this machine is {kind} {name} of cluster {cluster}, configured in {configuration}\n\n\
-             Next, on this machine:\n{}",
+             {notes}Next, on this machine:\n{}",
             commands(next)
         )
     }

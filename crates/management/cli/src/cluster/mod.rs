@@ -10,3 +10,4 @@ pub mod disks;
 pub mod init;
 pub mod join;
 pub mod paths;
+mod protection;

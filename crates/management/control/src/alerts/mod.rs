@@ -7,6 +7,7 @@
 //! only in memory, so a restarted node reports active alerts again.
 
 mod deliver;
+mod escalation;
 mod message;
 mod watch;
 
@@ -26,6 +27,7 @@ use gemel_cluster::name::AlertName;
 use gemel_cluster::state::alert::{AlertTarget, Level};
 use gemel_message::{ToMessage, message};
 use gemel_node::event_log::{Event, EventLog, EventReporter};
+use gemel_node::faults::FaultKind;
 use gemel_rpc::management::{AlertTest, Severity, Status};
 
 /// Status polling interval.
@@ -138,7 +140,13 @@ impl Alerts {
     /// Updates the recipients to match the control state.
     fn sync_recipients(&self, recipients: &Recipients, targets: BTreeMap<AlertName, AlertTarget>) {
         let mut recipients = recipients.borrow_mut();
-        recipients.retain(|name, recipient| targets.get(name) == Some(&recipient.target));
+        recipients.retain(|name, recipient| {
+            let is_unchanged = targets.get(name) == Some(&recipient.target);
+            if !is_unchanged {
+                self.set_fault(name, None);
+            }
+            is_unchanged
+        });
         let mut deliveries = self.deliveries.lock().unwrap_or_else(PoisonError::into_inner);
         deliveries.retain(|name, _| targets.contains_key(name));
         for (name, target) in targets {
@@ -174,7 +182,8 @@ impl Alerts {
             let repeat = Some(target.repeat_hours).filter(|hours| *hours > 0);
             let repeat = repeat.map(|hours| Duration::from_secs(3600 * u64::from(hours)));
             let least = severity(target.least);
-            let mut notices = recipient.watch.look(now, &status.attention, least, repeat, is_mine);
+            let active = escalation::alerts_for(least, status, |alert| recipient.watch.has_sent(alert));
+            let mut notices = recipient.watch.look(now, &active, least, repeat, is_mine);
             notices.extend(recipient.recent_events.look(
                 now,
                 events,
@@ -251,6 +260,7 @@ impl Alerts {
             return;
         };
         recipient.is_being_delivered = false;
+        self.set_fault(name, error.as_ref().map(|_| message!("fault-alerts-not-delivered")));
         if error.is_none() {
             recipient.retry_after = RETRY[0];
             if recipient.waiting.front() == Some(message) {
@@ -260,6 +270,10 @@ impl Alerts {
             recipient.retry_at = Some(Instant::now() + recipient.retry_after);
             recipient.retry_after = (recipient.retry_after * 2).min(RETRY[1]);
         }
+    }
+
+    fn set_fault(&self, name: &AlertName, reason: Option<gemel_message::Message>) {
+        self.events.faults().set(FaultKind::Unavailable, &format!("alert {name}"), reason);
     }
 
     fn sender(&self) -> Sender {

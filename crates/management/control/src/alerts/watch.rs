@@ -22,7 +22,7 @@ const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of subjects reported per event kind in that time, so that an event storm does not flood recipients.
 const MAX_SUBJECTS: usize = 20;
 /// Events that are sent even though they are only warnings.
-const NOTIFIED_WARNINGS: [&str; 3] = ["certificate-expires", "snapshot-failed", "spare-unusable"];
+const NOTIFIED_WARNINGS: [&str; 2] = ["snapshot-failed", "spare-unusable"];
 
 /// A notification that is due.
 #[derive(Clone, Debug, PartialEq)]
@@ -63,7 +63,16 @@ struct ActiveAlert {
     notified: Option<Duration>,
 }
 
+fn identity(alert: &Attention) -> Identity {
+    (alert.kind.clone(), alert.about.clone(), alert.node.clone())
+}
+
 impl AlertTracker {
+    /// Whether the recipient has been notified of an alert, and not yet of its resolution.
+    pub fn has_sent(&self, alert: &Attention) -> bool {
+        self.active.get(&identity(alert)).is_some_and(|active| active.notified.is_some())
+    }
+
     /// The notifications that are due at `now`, given the active alerts `seen`. `least` is the minimum severity, and
     /// `repeat` the repeat interval. Alerts that `is_mine` rejects are tracked, but left for the other node to send.
     pub fn look(
@@ -75,8 +84,7 @@ impl AlertTracker {
         is_mine: impl Fn(&Attention) -> bool,
     ) -> Vec<Notice> {
         for item in seen.iter().filter(|item| item.severity >= i32::from(least)) {
-            let identity = (item.kind.clone(), item.about.clone(), item.node.clone());
-            let alert = self.active.entry(identity).or_insert_with(|| ActiveAlert {
+            let alert = self.active.entry(identity(item)).or_insert_with(|| ActiveAlert {
                 latest: item.clone(),
                 began: now,
                 last_seen: now,
@@ -191,9 +199,6 @@ fn action(kind: &str, node: &str) -> String {
         "pool-map-lost" => {
             "if the other node serves all volumes (`gemel status`), no action is needed: node {} recreates its pool \
              automatically. Otherwise, restart gemeld on node {} and export the volumes (`gemel volume export`)"
-        }
-        "certificate-expires" => {
-            "obtain a new certificate, and write it and its key to these files on node {}"
         }
         "chap-unreadable" => "follow the instructions in the message",
         "snapshot-failed" => "fix the cause named in the message; the snapshot is retried automatically",

@@ -147,13 +147,31 @@ impl Kind {
     }
 }
 
+/// Something that is configured does not work.
+pub const FEATURE_UNAVAILABLE: &str = "feature-unavailable";
+/// A running node would not start again.
+pub const START_BLOCKED: &str = "start-blocked";
+/// A certificate expires soon, or is not valid.
+pub const CERTIFICATE_EXPIRES: &str = "certificate-expires";
+/// API tokens expire soon, or have just expired.
+pub const TOKEN_EXPIRES: &str = "token-expires";
+/// The nodes differ in something that matters after a failover.
+pub const NODES_DIFFER: &str = "nodes-differ";
 /// A limit has turned a host away.
 pub const HOST_LIMIT: &str = "host-limit";
 /// A snapshot or the replication of a policy has failed.
 pub const POLICY_FAILED: &str = "policy-failed";
 
 /// The kinds that [`Kind`] lacks, because the library has frozen it.
-pub const OTHER_KINDS: [&str; 2] = [HOST_LIMIT, POLICY_FAILED];
+pub const OTHER_KINDS: [&str; 7] = [
+    HOST_LIMIT,
+    POLICY_FAILED,
+    FEATURE_UNAVAILABLE,
+    START_BLOCKED,
+    CERTIFICATE_EXPIRES,
+    TOKEN_EXPIRES,
+    NODES_DIFFER,
+];
 
 /// See [`Kind::item`].
 pub(super) fn item(

@@ -11,7 +11,6 @@ use std::time::Duration;
 use super::members::ReportedPresence;
 use super::members::decisions::ReportedDecisions;
 use super::{Control, OwnPortals, machine};
-use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_message::message;
 use gemel_peer::quorum::QuorumHandle;
@@ -22,8 +21,6 @@ const RETRY: Duration = Duration::from_secs(1);
 /// What has already been applied or reported.
 #[derive(Default)]
 struct FollowState {
-    /// The last error reported for each volume.
-    reported: BTreeMap<VolumeId, String>,
     last_reported: ReportedDecisions,
     members: BTreeMap<NodeName, ReportedPresence>,
     /// The addresses at which members were reported unreachable.
@@ -71,7 +68,7 @@ impl Control {
             return;
         }
         let _ = self.volumes.purge().await;
-        self.volumes.open_local_volumes(&mut done.reported).await;
+        self.volumes.open_local_volumes().await;
     }
 
     /// Waits until the cluster has accepted this node. Refuses if the control state belongs to another cluster.

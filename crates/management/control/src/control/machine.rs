@@ -105,7 +105,7 @@ impl LocalMachine {
                 Command::AddNode { name: node.clone() },
             ])?;
         }
-        machine.check_names(cluster, node)?;
+        machine.read(|state| check_names(state, cluster, node))?;
         Ok(machine)
     }
 
@@ -126,24 +126,23 @@ impl LocalMachine {
         Ok(outcomes)
     }
 
-    fn check_names(&self, cluster: &ClusterName, node: &NodeName) -> Result<(), Refusal> {
-        self.read(|state| {
-            check_cluster(state, cluster)?;
-            if !state.nodes().any(|(name, _)| name == node) {
-                let names: Vec<_> = state.nodes().map(|(name, _)| name.to_string()).collect();
-                return Err(Refusal::Impossible(format!(
-                    "the state directory belongs to node {}, but the configuration says {node}: restore the original name",
-                    names.join(", ")
-                )));
-            }
-            Ok(())
-        })
-    }
-
     fn lock(&self) -> MutexGuard<'_, Arc<ControlState>> {
         // The state is replaced as a whole, so a panic elsewhere leaves a consistent one.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Refuses if the state of a single node was created with other names.
+pub fn check_names(state: &ControlState, cluster: &ClusterName, node: &NodeName) -> Result<(), Refusal> {
+    check_cluster(state, cluster)?;
+    if !state.nodes().any(|(name, _)| name == node) {
+        let names: Vec<_> = state.nodes().map(|(name, _)| name.to_string()).collect();
+        return Err(Refusal::Impossible(format!(
+            "the state directory belongs to node {}, but the configuration says {node}: restore the original name",
+            names.join(", ")
+        )));
+    }
+    Ok(())
 }
 
 /// Refuses if the configured cluster name differs from the recorded one.

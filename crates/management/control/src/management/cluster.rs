@@ -1,6 +1,7 @@
 //! The calls for the cluster and its members: status, settings, maintenance, shutdown and identities.
 
 use super::*;
+use crate::control::Monitor;
 
 impl Call for messages::GetStatusRequest {
     const ROUTES: &[Route] =
@@ -28,7 +29,7 @@ impl Call for messages::GetStatusRequest {
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Status> {
         if !is_forwarded(&request) {
-            service.refresh_hosts().await;
+            tokio::join!(service.refresh_hosts(), service.refresh_differences());
         }
         let mut status = service.control.monitor.status().await.map_err(status)?;
         let own = status.nodes.iter_mut().filter(|node| node.name == service.control.node().as_str());
@@ -45,6 +46,7 @@ impl Call for messages::GetStatusRequest {
                 merge(&mut status, theirs.into_inner(), node.as_str());
             }
         }
+        Monitor::note_differences(&mut status);
         status.limiting_node = status.limiting_pool().map(|pool| pool.node.clone()).unwrap_or_default();
         Ok(Response::new(status))
     }
@@ -64,18 +66,6 @@ impl Call for messages::GetClusterRequest {
 
     async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::Cluster> {
         answer(Ok(service.cluster()))
-    }
-}
-
-impl Call for messages::GetConfigurationRequest {
-    const ROUTES: &[Route] = &[];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::Configuration> {
-        answer(Ok(messages::Configuration { settings: service.control.config.shared_settings() }))
     }
 }
 

@@ -1,11 +1,12 @@
-//! The event log: a node's own events, or those of the whole cluster. Each node keeps a copy of the other's.
+//! The event log: a node's own events, or those of the whole cluster. Each node keeps a copy of the other's, from which a replaced
+//! node gets its history back.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
@@ -137,6 +138,10 @@ impl Reader {
                     ..event.clone().into()
                 })
             });
+            // Their sequence numbers are of another log, so a reader that continues would take them for new.
+            if before.0 == 0 && self.wanted.after == 0 {
+                self.log.former().look_back(|_, event| visit(&mut own, true, &|| event.clone()));
+            }
         }
         if self.wanted.node != self.own {
             self.log.of_peer().look_back(|position, event| {
@@ -203,7 +208,12 @@ impl ManagementService {
     /// Copies the other node's events as they happen, until the task is cancelled.
     pub async fn copy_peer_events(self: Arc<Self>) {
         let Some(node) = self.names_of_others().next() else { return };
+        let mut has_recovered = false;
         loop {
+            let copy = async {
+                has_recovered = has_recovered || self.recover_events_from(&node).await.is_ok();
+                self.copy_events_of(&node).await
+            };
             let lost = async {
                 while self.control.core.is_reachable(&node) {
                     tokio::time::sleep(COPY_RETRY).await;
@@ -212,10 +222,39 @@ impl ManagementService {
             tokio::select! {
                 biased;
                 () = lost => {}
-                ended = self.copy_events_of(&node) => tracing::debug!(%node, ?ended, "the copy of the other node's events has stopped"),
+                ended = copy => tracing::debug!(%node, ?ended, "the copy of the other node's events has stopped"),
             }
             tokio::time::sleep(COPY_RETRY).await;
         }
+    }
+
+    /// Fetches the events of this node that only the other node still has.
+    async fn recover_events_from(&self, node: &NodeName) -> Result<(), Status> {
+        let Some(mut other) = self.forwarding_client(Some(node.clone()), false).await? else { return Ok(()) };
+        let own = self.control.node().to_string();
+        let wanted = StreamEventsRequest { limit: EVENT_LIMIT, node: own.clone(), ..Default::default() };
+        let copied = other.stream_events(forwarded(wanted)).await?.into_inner();
+        let mut copied: Vec<Event> = copied.take(EVENT_LIMIT as usize).try_collect().await?;
+        let (mut known, mut dropped_until_ms) = (std::collections::HashSet::new(), 0);
+        self.events.look_back(|event| {
+            known.insert((event.sequence, event.time_ms));
+            dropped_until_ms = if event.sequence > 1 { event.time_ms } else { 0 };
+            ControlFlow::Continue(())
+        });
+        self.events.former().look_back(|_, event| {
+            known.insert((event.sequence, event.time_ms));
+            ControlFlow::Continue(())
+        });
+        copied.retain(|event| {
+            event.node == own
+                && event.time_ms > dropped_until_ms
+                && !known.contains(&(event.sequence, event.time_ms))
+        });
+        let log = self.events.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || log.former().append(copied)).await {
+            tracing::error!(%error, "cannot save this node's earlier events");
+        }
+        Ok(())
     }
 
     async fn copy_events_of(&self, node: &NodeName) -> Result<(), Status> {

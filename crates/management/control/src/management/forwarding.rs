@@ -279,6 +279,24 @@ pub(crate) fn explain_connection_error(status: Status) -> Status {
     error::status(status.code(), message!("forward-connection-failed", reason))
 }
 
+/// Completes the volumes that node `own` does not serve with what only their primary knows.
+pub(super) fn merge_states(volumes: &mut [messages::Volume], theirs: Vec<messages::Volume>, own: &str) {
+    let mut theirs = std::collections::BTreeMap::from_iter(
+        theirs.into_iter().map(|volume| ((volume.id, volume.epoch), volume)),
+    );
+    for known in volumes.iter_mut().filter(|known| known.primary != own) {
+        let Some(volume) = theirs.remove(&(known.id, known.epoch)) else { continue };
+        (known.state, known.resync) = (volume.state, volume.resync);
+        if known.trouble.is_empty() {
+            (known.trouble, known.trouble_text) = (volume.trouble, volume.trouble_text);
+        }
+        if known.mirrored == Some(false) {
+            (known.used_bytes, known.snapshots, known.snapshot_bytes) =
+                (volume.used_bytes, volume.snapshots, volume.snapshot_bytes);
+        }
+    }
+}
+
 /// Merges another node's status into this node's.
 pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, node: &str) {
     for volume in theirs.volumes.into_iter().filter(|volume| volume.primary == node) {

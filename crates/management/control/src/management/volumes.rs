@@ -85,14 +85,24 @@ impl Call for messages::ListVolumesRequest {
         service: &ManagementService,
         request: Request<Self>,
     ) -> Answer<messages::ListVolumesResponse> {
-        let wanted = request.into_inner();
-        service.refresh_hosts().await;
+        let (was_forwarded, wanted) = (is_forwarded(&request), request.into_inner());
+        let (mut theirs, asked) = (None, forwarded(wanted.clone()));
+        if !was_forwarded {
+            let asked = service.ask_other(|mut other| async move { other.list_volumes(asked).await });
+            theirs = tokio::join!(asked, service.refresh_hosts()).0;
+        }
         let volumes = if wanted.deleted {
             service.control.volumes.deleted_volumes().await
         } else {
             service.control.volumes.volumes().await
         };
-        let volumes = volumes.map_err(status)?.into_iter().filter(|volume| wanted.matches(volume)).collect();
+        let mut volumes = volumes.map_err(status)?;
+        volumes.retain(|volume| wanted.matches(volume));
+        forwarding::merge_states(
+            &mut volumes,
+            theirs.unwrap_or_default().volumes,
+            service.control.node().as_str(),
+        );
         answer(Ok(messages::ListVolumesResponse { volumes }))
     }
 }

@@ -24,6 +24,7 @@ use gemel_admission::limit_guests;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_message::{Message, ToMessage, message};
+use gemel_node::faults::FaultKind;
 use gemel_peer::link::root_cause;
 use gemel_peer::messages::replication_client::ReplicationClient;
 use gemel_peer::messages::replication_server::{Replication, ReplicationServer, SERVICE_NAME};
@@ -88,9 +89,15 @@ impl Links {
                     .entry(target.clone())
                     .or_insert_with(|| spawn_local(Self::stand_by(replicator.clone(), target)));
             }
-            if !is_called {
+            let refusal = if is_called {
+                links.start_listening().await.err()
+            } else {
                 links.listeners.take().iter().for_each(JoinHandle::abort);
-            } else if let Err(refusal) = links.start_listening().await
+                None
+            };
+            let fault = refusal.as_ref().map(Refusal::to_message);
+            links.control.core.events.faults().set(FaultKind::Unavailable, "replication.listen", fault);
+            if let Some(refusal) = refusal
                 && reported.replace(refusal.to_string()) != reported
             {
                 links.control.core.events.log_warning(

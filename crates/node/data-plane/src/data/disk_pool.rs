@@ -307,7 +307,7 @@ pub(super) fn note_disks(array: &Array, configured: &[PathBuf], pages: &mut Regi
     ownership::note_generation(array, pages);
 }
 
-fn with_hint(error: &gemel_array::OpenError, has_peer: bool) -> PoolOpenError {
+pub(super) fn with_hint(error: &gemel_array::OpenError, has_peer: bool) -> PoolOpenError {
     match error {
         gemel_array::OpenError::TooFew { .. } if has_peer => {
             PoolOpenError::TooFew(message!("pool-too-few-disks-in-pair", error).into())

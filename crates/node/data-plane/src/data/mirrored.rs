@@ -47,7 +47,7 @@ use gemel_peer::quorum::{LeaseView, QuorumHandle, clock_ms};
 use gemel_peer::settings::PeerSettings;
 use gemel_peer::tls::Keys;
 use gemel_scsi::forward::forwarder::ForwardingUnit;
-use gemel_service::listen::listen;
+use gemel_service::listen::listen_on_links;
 use gemel_volume::device::DeviceGeometry;
 
 /// The startup parameters of a node in a pair.
@@ -201,9 +201,8 @@ impl<P: Pool> Mirrored<P> {
             events.log_warning("member-refused", message, &[("member", other.to_string())]);
         });
         let peer = settings.peers.iter().find(|peer| !peer.witness);
-        let listeners = settings.mirror_listen().into_iter().map(|address| {
-            listen(address, "mirror connections", "pair.mirror_listen").map_err(|error| error.to_string())
-        });
+        let listeners =
+            listen_on_links(&settings.mirror_listen(), "mirror connections", "pair.mirror_listen");
         let setup = MirrorSetup {
             introduction: LocalIdentity {
                 cluster: settings.cluster_uuid,
@@ -214,7 +213,7 @@ impl<P: Pool> Mirrored<P> {
             },
             keys,
             peer: peer.cloned().ok_or_else(|| message!("pair-peers-has-no-node"))?,
-            listeners: listeners.collect::<Result<_, _>>()?,
+            listeners: listeners.map_err(|error| error.to_string())?,
             tell_refused,
         };
         let forwards = Rc::new((self.luns.front.clone(), self.luns.service.clone()));

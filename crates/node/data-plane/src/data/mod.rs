@@ -27,6 +27,7 @@ mod new_pool;
 mod ownership;
 mod peer_space;
 pub mod pool;
+pub mod pool_check;
 mod promises;
 mod recreated_tiers;
 mod replica_records;

@@ -26,6 +26,24 @@ pub(super) async fn verify(
     config: &Config,
     state: &ControlState,
 ) -> Result<Verified, String> {
+    let Verified { owner, staleness } = compare(array, registry, config, state)?;
+    // A stale pool stays stale, whatever generation it reaches, until its replicas are marked.
+    let generation = if staleness.is_some() { u64::MAX } else { array.confirmed_generation() };
+    let seen = PoolSeen { id: array.pool().to_string(), generation };
+    let recorded = registry.change(|pages| pages.pool = Some(seen)).await;
+    if staleness.is_some() {
+        recorded?;
+    }
+    Ok(Verified { owner, staleness })
+}
+
+/// Like [`verify`], but records nothing.
+pub(super) fn compare(
+    array: &Array,
+    registry: &DiskRegistry,
+    config: &Config,
+    state: &ControlState,
+) -> Result<Verified, String> {
     let (node, cluster, pages) = (&config.node, &config.cluster, registry.pages());
     let owner = Owner {
         cluster_uuid: Uuid(state.cluster().map_or([0; 16], |cluster| cluster.uuid.0)),
@@ -60,13 +78,6 @@ pub(super) async fn verify(
             "{reason}, and {only_here}. Nothing was changed. Reinstall the current disks. To use these disks and \
              permanently lose all later writes: gemeld accept-pool --confirm {cluster}/{node}"
         ));
-    }
-    // A stale pool stays stale, whatever generation it reaches, until its replicas are marked.
-    let generation = if staleness.is_some() { u64::MAX } else { array.confirmed_generation() };
-    let seen = PoolSeen { id: array.pool().to_string(), generation };
-    let recorded = registry.change(|pages| pages.pool = Some(seen)).await;
-    if staleness.is_some() {
-        recorded?;
     }
     Ok(Verified { owner, staleness })
 }

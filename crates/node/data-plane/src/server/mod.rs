@@ -9,6 +9,7 @@ mod commands;
 mod connection;
 mod hosts;
 mod linger;
+mod listeners;
 mod machine;
 mod mailbox;
 mod nvme;
@@ -38,7 +39,7 @@ use std::time::Duration;
 
 use futures::future::{LocalBoxFuture, Shared};
 use socket2::SockRef;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
@@ -59,11 +60,13 @@ use gemel_iscsi::settings::{DigestOffer, TargetSettings};
 use gemel_node::config::{Config, Digest, IscsiConfig};
 use gemel_node::engine::EngineReport;
 use gemel_node::event_log::EventReporter;
+use gemel_node::faults::Faults;
 use gemel_node::sessions::{LoadReport, SessionReport, SessionsReport};
 use gemel_nvme::queue::Controllers;
-use gemel_service::listen::{ListenError, listen};
+use gemel_service::listen::ListenError;
 use hosts::Hosts;
 use linger::Lingering;
+use listeners::Listener;
 use mailbox::{Mailbox, Message};
 use placement::{Placement, Workers};
 use policy::Policy;
@@ -118,6 +121,7 @@ pub struct Server<P: Pool> {
     discovering: RefCell<Shares<ConnectionId>>,
     portals: RefCell<Vec<SocketAddr>>,
     listeners: RefCell<Vec<JoinHandle<()>>>,
+    faults: Faults,
     /// Notified whenever a connection ends.
     connection_ended: Rc<Notify>,
     /// Sockets of connections that have ended.
@@ -163,6 +167,7 @@ impl<P: Pool> Server<P> {
         let settings = settings(config);
         let max_sessions = usize::try_from(max_sessions(config, available_bytes())).unwrap_or(usize::MAX);
         let max_logins = usize::try_from(config.iscsi.max_logins_in_progress.get()).unwrap_or(usize::MAX);
+        let faults = events.faults().clone();
         let refusals = Rc::new(Refusals::new(events, runtime.clone()));
         Rc::new(Self {
             config: config.iscsi.clone(),
@@ -184,6 +189,7 @@ impl<P: Pool> Server<P> {
             discovering: RefCell::new(Shares::new(MAX_DISCOVERIES)),
             portals: RefCell::default(),
             listeners: RefCell::default(),
+            faults,
             connection_ended: Rc::default(),
             lingering: Lingering::default(),
             is_stopping: Cell::new(false),
@@ -197,10 +203,7 @@ impl<P: Pool> Server<P> {
     /// Starts to accept connections on all portals. With `other`, discovery also returns the other node's portals.
     pub fn listen(self: &Rc<Self>, other: Option<OtherNode>) -> Result<(), ListenError> {
         let (what, key) = ("iSCSI", "iscsi.portals");
-        let (sockets, nvme_sockets) = (
-            bind(&self.config.portals, what, key)?,
-            bind(&self.nvme_portals.borrow(), "NVMe/TCP", "nvme.portals")?,
-        );
+        let [sockets, nvme_sockets] = listeners::bind(&self.config.portals, &self.nvme_portals.borrow())?;
         let portals: Vec<_> = sockets.iter().map(|(address, _)| *address).collect();
         self.portals.replace(portals.clone());
         let mut random = [0; 32];
@@ -266,9 +269,10 @@ impl<P: Pool> Server<P> {
         self.stall_detector.is_some() && (self.stalls() != stalls || is_thread_stalled())
     }
 
-    fn spawn_listener(self: &Rc<Self>, listener: TcpListener, begin: impl Fn(&Rc<Self>, Accepted) + 'static) {
+    fn spawn_listener(self: &Rc<Self>, listener: Listener, begin: impl Fn(&Rc<Self>, Accepted) + 'static) {
         let server = self.clone();
         self.listeners.borrow_mut().push(tokio::task::spawn_local(async move {
+            let listener = listener.opened(&server.faults).await;
             loop {
                 match listener.accept().await {
                     Ok((stream, peer)) => match server.register(stream, peer) {
@@ -293,7 +297,8 @@ impl<P: Pool> Server<P> {
         stream.set_nodelay(true)?;
         SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT))?;
         if let Some(algorithm) = &self.config.congestion_control {
-            SockRef::from(&stream).set_tcp_congestion(algorithm.as_bytes())?;
+            // The system's default will do. The status reports an algorithm that is unavailable.
+            let _ = SockRef::from(&stream).set_tcp_congestion(algorithm.as_bytes());
         }
         let (id, mailbox) = (ConnectionId(self.next_connection.get()), Mailbox::default());
         self.next_connection.set(id.0 + 1);
@@ -537,19 +542,6 @@ impl<P: Pool> Server<P> {
         }
         self.connection_ended.notify_waiters();
     }
-}
-
-fn bind(
-    addresses: &[SocketAddr],
-    what: &'static str,
-    key: &'static str,
-) -> Result<Vec<(SocketAddr, TcpListener)>, ListenError> {
-    let bind_one = |&address| {
-        let failed = |source| ListenError::Other { address, what, key, source };
-        let listener = TcpListener::from_std(listen(address, what, key)?).map_err(failed)?;
-        Ok((listener.local_addr().map_err(failed)?, listener))
-    };
-    addresses.iter().map(bind_one).collect()
 }
 
 fn fill_random(bytes: &mut [u8]) {

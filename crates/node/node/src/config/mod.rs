@@ -7,7 +7,7 @@ mod fast_disks;
 pub mod floating;
 mod protocols;
 pub mod replication;
-mod shared;
+pub mod shared;
 pub mod snapshots;
 pub mod timeouts;
 pub mod ups;

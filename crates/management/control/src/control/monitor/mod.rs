@@ -1,5 +1,7 @@
 //! Builds the status: the control state and the data plane's report as protocol messages.
 
+mod differences;
+mod faults;
 pub(super) mod next_loss;
 pub(super) mod redundancy;
 mod watchdog;
@@ -50,6 +52,7 @@ pub(crate) struct Monitor {
     policies: Arc<Policies>,
     /// Explains active alerts.
     log: Opaque<EventLog>,
+    differences: Mutex<differences::Differences>,
     started: Instant,
     power: Mutex<Option<PowerReport>>,
     findings: Mutex<watchdog::Findings>,
@@ -84,6 +87,7 @@ impl Monitor {
             remotes: remotes.clone(),
             policies: policies.clone(),
             log: log.into(),
+            differences: Mutex::default(),
             started: Instant::now(),
             power: Mutex::default(),
             findings: Mutex::default(),
@@ -116,6 +120,8 @@ impl Monitor {
                     items.extend(self.maintenance_alerts(state));
                     items.extend(self.hosts.single_path_alerts(state));
                     items.extend(self.hosts.limit_alerts(state));
+                    items.extend(self.fault_alerts(state, report));
+                    items.extend(self.difference_alerts());
                     items.extend(self.power_alert());
                     items.extend(pool_alerts(
                         state,

@@ -242,6 +242,10 @@ impl Monitor {
         if !has_majority {
             return Advice::new(message!("offline-no-quorum"), message!("action-bring-member-back"));
         }
+        if self.volumes.has_failed_to_open(record) {
+            let problem = message!("offline-local-copy-unusable", node = primary);
+            return Advice::new(problem, message!("action-restore-local-volume", node = primary));
+        }
         if record.in_sync.len() == 1 && !self.core.is_reachable(primary) {
             return Advice {
                 problem: message!("offline-only-copy-unreachable", node = primary),

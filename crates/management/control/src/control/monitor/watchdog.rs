@@ -48,8 +48,9 @@ impl Monitor {
     /// Runs the watchdog. Returns when the node should restart: its Raft log failed while the state directory was
     /// unwritable, and the directory is writable again.
     pub(crate) async fn watch(&self) {
-        let mut was_unwritable = false;
+        let (mut was_unwritable, mut logged_faults) = (false, Default::default());
         loop {
+            self.log_faults(&mut logged_faults);
             let records = self.core.records.clone();
             let trouble = tokio::task::spawn_blocking(move || records.trouble()).await.unwrap_or_default();
             let is_writable = trouble.is_none();

@@ -79,7 +79,7 @@ impl Snapshots {
 
     /// The snapshots of one volume that this node serves or, if `volume` is empty, of all of them. Oldest first.
     pub(crate) async fn snapshots(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
-        let volumes: Vec<(VolumeId, VolumeName)> = if volume.is_empty() {
+        let mut volumes: Vec<(VolumeId, VolumeName)> = if volume.is_empty() {
             self.core.look(|state| {
                 let own = state.live_volumes().filter(|record| record.primary == self.core.node);
                 own.map(|record| (record.id, record.name.clone())).collect()
@@ -90,7 +90,13 @@ impl Snapshots {
         };
         if !volumes.is_empty() {
             // Listing may take as long as a failover, so first make sure that the data plane is not hung.
-            self.data_plane.current_report().await?;
+            let report = self.data_plane.current_report().await?;
+            // A volume that cannot be served must not keep the others from being listed. The status reports it.
+            let is_broken = |id: VolumeId| match report.volume(id) {
+                Some(served) => served.part.as_ref().is_some_and(|part| part.problem.is_some()),
+                None => true,
+            };
+            volumes.retain(|(id, _)| !volume.is_empty() || !is_broken(*id));
         }
         let mut snapshots = Vec::new();
         for (id, name) in volumes {

@@ -47,6 +47,8 @@ pub(crate) struct Volumes {
     replication_activities: Activities,
     /// The local volumes that the control thread has opened.
     opened: Mutex<BTreeSet<VolumeId>>,
+    /// The last error of each local volume that it could not open.
+    open_failures: Mutex<BTreeMap<VolumeId, String>>,
     detach_progress: Mutex<detach::DetachProgress>,
 }
 
@@ -67,6 +69,7 @@ impl Volumes {
             snapshots: snapshots.clone(),
             replication_activities,
             opened: Mutex::default(),
+            open_failures: Mutex::default(),
             detach_progress: Mutex::default(),
         }
     }
@@ -186,23 +189,35 @@ impl Volumes {
 
     /// Opens the local volumes of a node in a pair that are not open yet. `reported` has the last error of each, which is not
     /// reported again. The caller holds the change lock.
-    pub(super) async fn open_local_volumes(&self, reported: &mut BTreeMap<VolumeId, String>) {
+    pub(super) async fn open_local_volumes(&self) {
         for spec in self.core.volume_specs().into_iter().filter(|spec| !self.opened().contains(&spec.id)) {
             let (id, name) = (spec.id, spec.name.clone());
             match self.open_local(spec).await {
                 Ok(()) => {
-                    reported.remove(&id);
+                    self.open_failures().remove(&id);
                     tracing::info!(volume = name, "volume is online");
                 }
                 Err(error) => {
                     let text = error.to_string();
-                    if reported.insert(id, text.clone()).as_ref() != Some(&text) {
+                    if self.open_failures().insert(id, text.clone()).as_ref() != Some(&text) {
                         let message = message!("local-volume-open-failed", volume = name, error);
                         self.core.events.log_error("volume-offline", message, &[]);
                     }
                 }
             }
         }
+    }
+
+    /// Whether this node has tried to open a local volume, and failed. A single node tries all before it answers calls.
+    pub(super) fn has_failed_to_open(&self, record: &VolumeRecord) -> bool {
+        match self.core.quorum() {
+            Some(_) => self.open_failures().contains_key(&record.id),
+            None => record.epoch > 0,
+        }
+    }
+
+    fn open_failures(&self) -> MutexGuard<'_, BTreeMap<VolumeId, String>> {
+        self.open_failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn opened(&self) -> MutexGuard<'_, BTreeSet<VolumeId>> {

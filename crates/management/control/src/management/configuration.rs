@@ -1,0 +1,50 @@
+//! Exchanges the settings and the clocks of the two nodes, so that the status can report differences.
+
+use super::*;
+use crate::control::now_ms;
+
+impl Call for messages::GetConfigurationRequest {
+    const ROUTES: &[Route] = &[];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::Configuration> {
+        let mut answer =
+            Response::new(messages::Configuration { settings: service.control.config.shared_settings() });
+        answer.metadata_mut().insert(CLOCK_KEY, now_ms().into());
+        Ok(answer)
+    }
+}
+
+impl ManagementService {
+    /// Compares this node with the other, until the task is cancelled.
+    #[doc(hidden)]
+    pub async fn watch_differences(self: Arc<Self>) {
+        loop {
+            self.refresh_differences().await;
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn refresh_differences(&self) {
+        let asked = self.ask_other(|mut other| async move {
+            let answer = other.get_configuration(forwarded(messages::GetConfigurationRequest {})).await?;
+            let clock =
+                answer.metadata().get(CLOCK_KEY).and_then(|clock| clock.to_str().ok()?.parse::<u64>().ok());
+            Ok(answer.map(|theirs| (theirs.settings, clock)))
+        });
+        let Some(((theirs, clock), other)) = asked.await.zip(self.names_of_others().next()) else { return };
+        let skew = Duration::from_millis(clock.map_or(0, |clock| clock.abs_diff(now_ms())));
+        self.control.monitor.compare_nodes(
+            other.as_str(),
+            [&self.control.config.shared_settings(), &theirs],
+            skew,
+        );
+    }
+}
+
+/// The metadata with the node's time, in milliseconds since 1970. Older releases send none.
+const CLOCK_KEY: &str = "gemel-clock-ms";
+const INTERVAL: Duration = Duration::from_secs(5);
