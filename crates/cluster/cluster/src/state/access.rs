@@ -264,11 +264,14 @@ impl ControlState {
         let answers = |target: &InitiatorChap, initiator: &InitiatorChap| {
             target.mutual.as_ref().is_some_and(|mutual| mutual.secret == initiator.incoming.secret)
         };
-        Ok(others.chain([new]).any(|other| answers(new, other) || answers(other, new)))
+        let former = self.former_chap().values().flat_map(|own| &own.credentials).map(|(_, chap)| chap);
+        Ok(others.chain(former).chain([new]).any(|other| answers(new, other) || answers(other, new)))
     }
 
     pub(super) fn clear_chap(&mut self, initiator: &InitiatorName) -> Outcome {
-        if self.chap.remove(initiator).is_some() { Outcome::Changed } else { Outcome::Unchanged }
+        let was_set = self.chap.remove(initiator).is_some();
+        self.prune_former_chap();
+        Outcome::of(was_set)
     }
 }
 

@@ -7,6 +7,7 @@
 
 use super::access::AllowedInitiator;
 use super::alert::AlertTarget;
+use super::host::HostCommand;
 use super::node::ROOMS_FORMAT;
 use super::portals::PORTALS_FORMAT;
 use super::recovery::IDENTITY_FORMAT;
@@ -44,7 +45,7 @@ pub const RESERVE_FORMAT: u32 = 20;
 pub const SITE_FORMAT: u32 = 21;
 
 /// The first format that proves that every member can open a pool with keyed checksums, and compares copies by a
-/// cryptographic hash.
+/// cryptographic hash. It also has former CHAP credentials.
 pub const INTEGRITY_FORMAT: u32 = 22;
 
 /// The oldest format that this release writes. Fields missing from older formats are filled in on reading.
@@ -105,6 +106,10 @@ impl Command {
         match self {
             Self::RaiseFormat { format } => *format,
             _ if self.names_nvme_host() => SITE_FORMAT,
+            Self::Hosts(HostCommand::FormerChap(_)) => INTEGRITY_FORMAT,
+            Self::Batch(commands) if commands.iter().any(|own| own.format() == INTEGRITY_FORMAT) => {
+                INTEGRITY_FORMAT
+            }
             Self::Hosts(_)
             | Self::Defer(_)
             | Self::Policies(_)

@@ -10,6 +10,7 @@ use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
 use super::access::{AllowedInitiator, InitiatorChap};
+use super::former_chap::{FormerChap, FormerChapCommand};
 use super::lun::{LunChoice, SharedTarget};
 use super::nvme::Nvme;
 use super::portals::NodePortal;
@@ -34,9 +35,12 @@ pub(super) struct Hosts {
     pub(super) targets: BTreeMap<AllowedInitiator, Arc<SharedTarget>>,
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) nvme: Nvme,
+    /// Since format 22.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) former_chap: BTreeMap<InitiatorName, FormerChap>,
 }
 
-/// A change of hosts or LUNs. All are idempotent.
+/// A change of hosts or LUNs. All can be repeated safely.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum HostCommand {
@@ -70,6 +74,8 @@ pub enum HostCommand {
         /// The credentials.
         chap: Option<InitiatorChap>,
     },
+    /// Keeps or revokes replaced CHAP credentials. Since format 22.
+    FormerChap(FormerChapCommand),
     /// Gives a host or group access to a volume, and chooses the volume's LUN in its target.
     Map {
         /// The volume.
@@ -238,15 +244,16 @@ impl ControlState {
     #[must_use]
     pub fn has_same_hosts(&self, other: &Self) -> bool {
         let (own, theirs) = (&self.hosts, &other.hosts);
-        (&self.host_groups, &self.chap, &own.initiators, &own.groups, &own.chap, &own.nvme.volumes)
-            == (
-                &other.host_groups,
-                &other.chap,
-                &theirs.initiators,
-                &theirs.groups,
-                &theirs.chap,
-                &theirs.nvme.volumes,
-            )
+        own.former_chap == theirs.former_chap
+            && (&self.host_groups, &self.chap, &own.initiators, &own.groups, &own.chap, &own.nvme.volumes)
+                == (
+                    &other.host_groups,
+                    &other.chap,
+                    &theirs.initiators,
+                    &theirs.groups,
+                    &theirs.chap,
+                    &theirs.nvme.volumes,
+                )
     }
 }
 
@@ -257,6 +264,10 @@ impl ControlState {
             HostCommand::Remove { name } => next.remove_host(&name),
             HostCommand::ChangeGroup { name, added, removed } => next.change_members(name, &added, &removed),
             HostCommand::SetChap { owner, chap } => next.set_shared_chap(owner, chap),
+            HostCommand::FormerChap(command) => {
+                next.change_former_chap(command);
+                Ok(())
+            }
             HostCommand::Map { volume, owner, lun, is_read_only, force, keeps_formatting } => {
                 let kept = keeps_formatting.then(|| next.formatting.clone());
                 next.allow_initiator(&volume, owner.clone(), is_read_only)?;
@@ -282,6 +293,7 @@ impl ControlState {
     ) -> Result<Outcome, Rejection> {
         let mut next = self.clone();
         change(&mut next)?;
+        next.prune_former_chap();
         if next == *self {
             return Ok(Outcome::Unchanged);
         }
@@ -321,6 +333,7 @@ impl ControlState {
         self.accepted_single_paths.remove(entry);
         self.hosts.chap.remove(entry);
         self.hosts.targets.remove(entry);
+        self.prune_former_chap();
     }
 
     fn change_host(

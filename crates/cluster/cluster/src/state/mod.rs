@@ -18,6 +18,7 @@ pub mod deferred;
 pub mod deletion;
 pub mod detach;
 pub mod format;
+pub mod former_chap;
 mod hexadecimal;
 pub mod history;
 pub mod host;

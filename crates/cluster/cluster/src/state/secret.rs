@@ -216,7 +216,10 @@ impl ControlState {
         let mut copy = self.clone();
         let chap = copy.chap.iter_mut().flat_map(|(initiator, chap)| chap.secrets_mut(initiator));
         let shared = copy.hosts.chap.iter_mut().flat_map(|(owner, chap)| chap.secrets_of(owner));
-        chap.chain(shared).for_each(&mut change);
+        let former = copy.hosts.former_chap.values_mut().flat_map(|own| &mut own.credentials);
+        chap.chain(shared)
+            .chain(former.flat_map(|(owner, chap)| chap.secrets_of(owner)))
+            .for_each(&mut change);
         for (name, target) in &mut copy.alerts {
             let Ok(()) = target.change_secrets(name, self.format, |placed| {
                 change(placed);

@@ -203,6 +203,13 @@ fn format_21_is_still_read() {
     assert_eq!(policy.rules.schedules[0].mark(name), 0xa406_b0bc_f6f0_ebc3);
 }
 
+#[test]
+fn format_22_is_still_read() {
+    let log = include_str!("../fixtures/commands-22.json");
+    let state = made_from(ControlState::in_format(22), log, 1 << 60);
+    check_read(include_bytes!("../fixtures/state-22.json"), &state);
+}
+
 /// Members of two releases must get the same state from the same log.
 #[test]
 fn in_format_19_a_new_volume_replaces_the_deleted_one_of_its_name() {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::state::access::InitiatorChap;
+use crate::state::former_chap::FormerChapCommand;
 use crate::state::host::HostCommand;
 use crate::state::lun::{LunChoice, MAX_LUN};
 
@@ -238,4 +239,37 @@ fn formatting_ends_when_anything_else_may_write() {
         machine.must(ending);
         assert!(!machine.state.is_formatting(&volume()));
     }
+}
+
+#[test]
+fn former_credentials_are_bounded_and_last_until_every_node_has_seen_the_last_change() {
+    let mut machine = Machine::with_nodes(&["a", "b"]);
+    let step = |command| Command::Hosts(HostCommand::FormerChap(command));
+    let replace = |number: u32| {
+        let sessions = ["a", "b"].map(|node| (node.parse().unwrap(), 1)).into();
+        let keep = step(FormerChapCommand::Keep([(ONE.parse().unwrap(), sessions)].into()));
+        Command::Batch(vec![keep, chap("host:h", &format!("long secret {number}"))])
+    };
+    let confirm = |node: &str, since_index| {
+        let (initiator, node) = (ONE.parse().unwrap(), node.parse().unwrap());
+        step(FormerChapCommand::Await { initiator, since_index, node, sessions: 0 })
+    };
+    let kept = |machine: &Machine| -> String {
+        let all = machine.state.former_chap().values().flat_map(|own| &own.credentials);
+        all.map(|(_, chap)| &chap.incoming.secret.clear().unwrap()[12..]).collect()
+    };
+    machine.must(host("h", &[ONE], &[]));
+    machine.must(chap("host:h", "long secret 0"));
+    assert_eq!(replace(1).format(), 22);
+    (1..=5).for_each(|number| _ = machine.must(replace(number)));
+    let index = machine.state.applied_index();
+    machine.must(confirm("a", index));
+    machine.must(confirm("b", index - 1));
+    assert_eq!(kept(&machine), "034");
+    machine.must(confirm("b", index));
+    assert_eq!(kept(&machine), "");
+    machine.must(replace(6));
+    assert_eq!(kept(&machine), "5");
+    machine.must(Command::Hosts(HostCommand::Remove { name: "h".parse().unwrap() }));
+    assert_eq!(kept(&machine), "");
 }
