@@ -43,7 +43,7 @@ pub enum InternalRequest {
     SnapshotSpace(VolumeId, Version, Duration, Reply<Option<u64>>),
 }
 
-/// Decrypts the CHAP credentials that are in force in a state.
+/// Decrypts the CHAP credentials that are in force in a state. An initiator's former credentials precede its present ones.
 pub type ChapSource = Arc<dyn Fn(&ControlState) -> Vec<ChapRule> + Send + Sync>;
 
 /// What the next read, write or disk failure would meet.

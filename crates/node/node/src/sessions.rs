@@ -25,8 +25,21 @@ pub struct SessionReport {
     pub is_floating: bool,
     /// Whether the host has authenticated with CHAP.
     pub uses_chap: bool,
+    /// What would become of the same login now.
+    pub credentials: Validity,
     /// When the session began.
     pub since_unix_ms: u64,
+}
+
+/// The validity of the credentials that a session has used, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Validity {
+    /// They are the present ones, or none are needed.
+    Current,
+    /// They were replaced, and are still accepted.
+    Former,
+    /// The next login with them will fail.
+    Refused,
 }
 
 /// The sessions of a node.

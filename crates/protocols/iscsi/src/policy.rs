@@ -9,6 +9,18 @@ pub trait LoginPolicy {
     /// reveal nothing.
     fn authentication(&self, initiator: &IscsiName, target: Option<&IscsiName>) -> Authentication;
 
+    /// Earlier credentials that `initiator` may still use instead of its present ones, newest first.
+    #[doc(hidden)]
+    fn former_credentials(&self, _initiator: &IscsiName) -> Vec<Credentials> {
+        Vec::new()
+    }
+
+    /// Whether the rules may have changed elsewhere. An initiator whose authentication fails is then told to try again.
+    #[doc(hidden)]
+    fn may_be_outdated(&self) -> bool {
+        false
+    }
+
     /// Whether the authenticated `initiator` may use `target` at `portal`.
     fn authorize(&self, initiator: &IscsiName, target: &IscsiName, portal: &Portal) -> Authorization;
 
@@ -29,6 +41,15 @@ pub enum Authentication {
         /// The target's credential.
         outgoing: Option<ChapCredential>,
     },
+}
+
+/// The credentials of both directions.
+#[derive(Clone, Debug)]
+pub struct Credentials {
+    /// The initiator's.
+    pub incoming: ChapCredential,
+    /// The target's.
+    pub outgoing: Option<ChapCredential>,
 }
 
 /// A CHAP name and secret.

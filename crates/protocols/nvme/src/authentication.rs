@@ -33,7 +33,11 @@ pub enum Failure {
 
 /// The controller's side. A host may begin again at any time.
 pub(crate) struct Authentication {
+    /// Accepted beside the present keys, newest first.
+    former: Vec<Keys>,
     keys: Keys,
+    /// The keys of the last transaction that succeeded.
+    used: Option<Keys>,
     /// As the host has spelled them.
     host: String,
     subsystem: String,
@@ -52,7 +56,7 @@ enum Stage {
         exponent: Option<U256>,
     },
     /// The host has proven its key, and may still reject the controller.
-    Answered,
+    Answered(Keys),
     Done,
     Failed(Failure),
 }
@@ -63,12 +67,26 @@ pub(crate) struct Hash(pub(crate) u8);
 impl Authentication {
     pub(crate) fn new(keys: Keys, host: &str, subsystem: &str) -> Self {
         let (host, subsystem) = (host.to_owned(), subsystem.to_owned());
-        Self { keys, host, subsystem, transaction: 0, stage: Stage::Idle, outgoing: None }
+        Self {
+            keys,
+            former: Vec::new(),
+            used: None,
+            host,
+            subsystem,
+            transaction: 0,
+            stage: Stage::Idle,
+            outgoing: None,
+        }
     }
 
     /// Replaces the keys, unless the host has none any more.
-    pub(crate) fn set_keys(&mut self, keys: Option<Keys>) {
+    pub(crate) fn set_keys(&mut self, keys: Option<Keys>, former: Vec<Keys>) {
+        self.former = former;
         keys.into_iter().for_each(|keys| self.keys = keys);
+    }
+
+    pub(crate) fn used_keys(&self) -> Option<Keys> {
+        self.used.clone()
     }
 
     /// Handles the data of Authentication Send.
@@ -78,11 +96,17 @@ impl Authentication {
             _ if message.len() < 8 => Err(Failure::Protocol(INCORRECT_PAYLOAD)),
             ([0, 0, ..], Stage::Idle | Stage::Done) => self.negotiate(message, random),
             _ if message.u16_at(4) != self.transaction => Err(Failure::Protocol(INCORRECT_PAYLOAD)),
+            // Linux takes two new keys one after the other, and authenticates again in between.
+            ([0, 0xf0, ..], Stage::Answered(_)) if self.used.is_some() => Ok(Stage::Idle),
             ([0, 0xf0, ..], _) => Err(Failure::Rejected),
             ([1, 2, ..], Stage::Challenged { hash, challenge, sequence, exponent }) => {
                 self.check_reply(message, (hash, &challenge, sequence), exponent)
             }
-            ([1, 4, ..], Stage::Answered | Stage::Done) => Ok(Stage::Done),
+            ([1, 4, ..], Stage::Answered(keys)) => {
+                self.used = Some(keys);
+                Ok(Stage::Done)
+            }
+            ([1, 4, ..], Stage::Done) => Ok(Stage::Done),
             _ => Err(Failure::Protocol(INCORRECT_MESSAGE)),
         };
         self.stage = next.unwrap_or_else(|failure| {
@@ -105,6 +129,11 @@ impl Authentication {
             (Stage::Failed(failure), None) => Some(Err(*failure)),
             _ => None,
         }
+    }
+
+    /// Why it has failed, even if the host has not been told.
+    pub(crate) fn failure(&self) -> Option<Failure> {
+        if let Stage::Failed(failure) = self.stage { Some(failure) } else { None }
     }
 
     fn negotiate(&mut self, message: &[u8], random: [u8; RANDOM_BYTES]) -> Result<Stage, Failure> {
@@ -146,15 +175,16 @@ impl Authentication {
             (&values[..length], &values[length..2 * length], &values[2 * length..]);
         let secret = exponent.map(|exponent| shared_secret(public, &exponent).ok_or(invalid)).transpose()?;
         let round = Round { hash, transaction: self.transaction, secret };
-        let expected =
-            round.response(&self.keys.host, (challenge, sequence), ["HostHost", &self.host, &self.subsystem]);
-        if !bool::from(expected.ct_eq(response)) {
-            return Err(Failure::WrongKey);
-        }
+        let is_proven = |keys: &&Keys| {
+            let names = ["HostHost", &self.host, &self.subsystem];
+            bool::from(round.response(&keys.host, (challenge, sequence), names).ct_eq(response))
+        };
+        let keys =
+            [&self.keys].into_iter().chain(&self.former).find(is_proven).ok_or(Failure::WrongKey)?.clone();
         let (mut answer, is_mutual) = (self.message([1, 3], 16), message[8] == 1);
         answer.put(6, [length as u8, 0, is_mutual.into()]);
         if is_mutual {
-            let key = self.keys.controller.as_ref().ok_or(Failure::NoControllerKey)?;
+            let key = keys.controller.as_ref().ok_or(Failure::NoControllerKey)?;
             (own_challenge != challenge).then_some(()).ok_or(invalid)?;
             answer.extend(round.response(
                 key,
@@ -163,7 +193,11 @@ impl Authentication {
             ));
         }
         self.outgoing = Some(answer);
-        Ok(if is_mutual { Stage::Answered } else { Stage::Done })
+        if is_mutual {
+            return Ok(Stage::Answered(keys));
+        }
+        self.used = Some(Keys { controller: None, ..keys });
+        Ok(Stage::Done)
     }
 
     fn message(&self, kind: [u8; 2], length: usize) -> Vec<u8> {

@@ -89,8 +89,15 @@ impl Reply {
 
     /// Success with a structure, which is cut or padded to the room that the command has.
     pub(crate) fn with_data(entry: &Entry, mut data: Vec<u8>) -> Self {
-        data.resize(entry.data_bytes() as usize, 0);
-        Self::with_pieces(vec![data.into()])
+        // The padding takes no memory, however much a host asks for.
+        static ZEROS: [u8; 16 << 10] = [0; _];
+        let room = entry.data_bytes() as usize;
+        data.truncate(room);
+        data.shrink_to_fit();
+        let padding = (data.len()..room)
+            .step_by(ZEROS.len())
+            .map(|at| Bytes::from_static(&ZEROS[..ZEROS.len().min(room - at)]));
+        Self::with_pieces([data.into()].into_iter().chain(padding).collect())
     }
 }
 

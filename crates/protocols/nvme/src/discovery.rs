@@ -18,11 +18,18 @@ pub struct Record {
     pub port_id: u16,
 }
 
-pub(crate) fn log_page(generation: u64, records: &[Record]) -> Vec<u8> {
-    let mut page = vec![0; RECORD_BYTES * (1 + records.len())];
-    page.put(0, generation.to_le_bytes());
-    page.put(8, (records.len() as u64).to_le_bytes());
-    for (record, bytes) in records.iter().zip(page.chunks_mut(RECORD_BYTES).skip(1)) {
+/// The page from `offset` on, as far as `length` bytes need it.
+pub(crate) fn log_page(generation: u64, records: &[Record], offset: usize, length: usize) -> Vec<u8> {
+    // The header has the size of a record.
+    let parts =
+        offset / RECORD_BYTES..offset.saturating_add(length).div_ceil(RECORD_BYTES).min(1 + records.len());
+    let mut page = vec![0; RECORD_BYTES * parts.len()];
+    for (part, bytes) in parts.zip(page.chunks_mut(RECORD_BYTES)) {
+        let Some(record) = records[..part].last() else {
+            bytes.put(0, generation.to_le_bytes());
+            bytes.put(8, (records.len() as u64).to_le_bytes());
+            continue;
+        };
         bytes.put(0, [TCP, 1 + u8::from(record.address.contains(':')), NVM_SUBSYSTEM]);
         bytes.put(4, record.port_id.to_le_bytes());
         // Any controller, and an admin queue of 32 entries.
@@ -31,6 +38,7 @@ pub(crate) fn log_page(generation: u64, records: &[Record]) -> Vec<u8> {
         bytes.put(256, &record.subsystem);
         bytes.put_text(512, 256, &record.address);
     }
+    page.drain(..page.len().min(offset % RECORD_BYTES));
     page
 }
 

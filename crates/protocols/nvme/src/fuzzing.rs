@@ -1,6 +1,6 @@
 //! The fuzzing entry point, and the node in memory that it shares with the tests.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::rc::Rc;
@@ -24,6 +24,7 @@ use gemel_scsi::fuzzing::{Background, NullDevice, unit_on};
 use gemel_scsi::identity::Nexus;
 use gemel_scsi::logical_unit::LogicalUnit;
 use gemel_scsi::session::{Inventory, Presence, Session};
+use gemel_throttle::Throttles;
 use gemel_volume::device::BlockDevice;
 
 /// Feeds bytes to a connection, which must not panic, and must return all its memory. The first byte says how far the
@@ -78,6 +79,9 @@ pub(crate) const ASSOCIATION: Association =
 pub(crate) struct MemoryNode<D> {
     pub(crate) luns: Luns<D>,
     pub(crate) keys: RefCell<Option<Keys>>,
+    pub(crate) former_keys: RefCell<Vec<Keys>>,
+    pub(crate) may_be_outdated: Cell<bool>,
+    pub(crate) throttles: Throttles,
     pub(crate) records: RefCell<Vec<Record>>,
     pub(crate) refusals: RefCell<Vec<Refusal>>,
     pub(crate) pool: BufferPool,
@@ -98,10 +102,22 @@ pub(crate) struct Link<D> {
 
 impl<D: BlockDevice + 'static> MemoryNode<D> {
     pub(crate) fn new(runtime: RuntimeHandle) -> Rc<Self> {
-        let (luns, keys, records, refusals) = Default::default();
+        let (luns, keys, former_keys, may_be_outdated, throttles, records, refusals) = Default::default();
         let (pool, budget) = (BufferPool::new(0), DataBudget::new(4 << 20, 1 << 20));
         let controllers = Controllers::new(runtime.clone(), 1, 64);
-        Rc::new(Self { luns: Luns(luns), keys, records, refusals, pool, budget, runtime, controllers })
+        Rc::new(Self {
+            luns: Luns(luns),
+            keys,
+            former_keys,
+            may_be_outdated,
+            throttles,
+            records,
+            refusals,
+            pool,
+            budget,
+            runtime,
+            controllers,
+        })
     }
 
     /// Accepts a connection, which has ten seconds to be admitted.
@@ -121,8 +137,18 @@ impl<D: BlockDevice + 'static> Node<D> for MemoryNode<D> {
         (subsystem == ASSOCIATION.subsystem).then(|| self.keys.borrow().clone()).ok_or(Refusal::NoSubsystem)
     }
 
+    fn former_keys(&self, _: &str) -> Vec<Keys> {
+        self.former_keys.borrow().clone()
+    }
+
+    fn may_be_outdated(&self) -> bool {
+        self.may_be_outdated.get()
+    }
+
     fn attach(&self, _: &str, subsystem: &str, nexus: Nexus) -> Option<Rc<Session<D>>> {
-        Some(Rc::new(Session::new(nexus, Some(subsystem.into()), Box::new(Luns(self.luns.0.clone())))))
+        let (luns, throttle) = (Luns(self.luns.0.clone()), self.throttles.session());
+        throttle.set_luns(&Vec::from_iter(luns.luns().into_iter().map(|lun| (lun, VolumeId(lun.into())))));
+        Some(Rc::new(Session::with_throttle(nexus, Some(subsystem.into()), Box::new(luns), throttle)))
     }
 
     fn records(&self, _: &str) -> Vec<Record> {
@@ -177,8 +203,11 @@ impl<D: BlockDevice + 'static> Link<D> {
         while let Poll::Ready(Some((id, reply))) =
             self.running.poll_next_unpin(&mut Context::from_waker(Waker::noop()))
         {
-            self.queue.purpose().into_iter().for_each(|own| self.connection.admit(own.transfer_bytes()));
-            reply.into_iter().for_each(|reply| self.connection.complete(id, reply));
+            self.queue.purpose().into_iter().for_each(|_| self.connection.admit(self.queue.throttle()));
+            match reply {
+                Some(reply) => self.connection.complete(id, reply),
+                None => self.connection.abandon(id),
+            }
         }
     }
 

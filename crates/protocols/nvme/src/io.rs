@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::command::{Entry, Reply, Request};
 use crate::controller::Controller;
 use crate::fields::{Fields, Put};
-use crate::status::{Status, UNIT_ATTENTION, sense_of};
+use crate::status::{Status, UNIT_ATTENTION};
 use crate::{limits, reservation};
 use gemel_scsi::command::{self, Command, Response};
 use gemel_scsi::limits::{UNMAP_BLOCKS, UNMAP_DESCRIPTORS};
@@ -52,7 +52,7 @@ pub(crate) fn reply<D: BlockDevice + 'static>(
     namespace: u32,
     response: Option<Response>,
 ) -> Option<Reply> {
-    if let Some((UNIT_ATTENTION, code)) = response.as_ref().and_then(sense_of) {
+    if let Some((UNIT_ATTENTION, code)) = response.as_ref().and_then(Response::sense_code) {
         controller.events.note_attention(namespace, code);
     }
     match outcome(controller, response) {
@@ -90,9 +90,18 @@ pub(crate) async fn execute<D: BlockDevice + 'static>(
 
 impl<'a, D: BlockDevice + 'static> Namespace<'a, D> {
     pub(crate) fn new(controller: &'a Controller<D>, queue: u16, entry: &Entry) -> Result<Self, Status> {
-        let (lun, tag) = (lun_of(entry.namespace())?, tag(queue, entry.id()));
+        Ok(Self::with_tag(controller, lun_of(entry.namespace())?, tag(queue, entry.id())))
+    }
+
+    pub(crate) fn with_tag(controller: &'a Controller<D>, lun: u16, tag: u64) -> Self {
         controller.commands.borrow_mut().insert(tag, (lun, false));
-        Ok(Self { controller, lun, tag })
+        Self { controller, lun, tag }
+    }
+
+    /// The number of blocks, as the serving node reports it.
+    pub(crate) async fn served_blocks(&self) -> Option<u64> {
+        let data = self.run(Command::new(&READ_CAPACITY_16, 8)).await.ok()?.concat();
+        u64::from_be_bytes(*data.first_chunk()?).checked_add(1)
     }
 
     /// Executes a SCSI command, and returns its data.
@@ -106,7 +115,7 @@ impl<'a, D: BlockDevice + 'static> Namespace<'a, D> {
                 Ok(admitted) => admitted.execute(command.clone()).await,
                 Err(response) => Some(response),
             };
-            match response.as_ref().map(|response| (response.status, sense_of(response))) {
+            match response.as_ref().map(|response| (response.status, response.sense_code())) {
                 None if is_aborted() && controller.is_live() => {}
                 Some((command::Status::TaskSetFull, _)) => controller.runtime.sleep(FULL_PAUSE).await,
                 Some((_, Some((UNIT_ATTENTION, code)))) if attentions < MAX_ATTENTIONS => {
@@ -241,6 +250,12 @@ pub(crate) fn lun_of(namespace: u32) -> Result<u16, Status> {
         .ok_or(Status::INVALID_NAMESPACE)
 }
 
+/// The LUN of a command that rate limits count.
+pub(crate) fn counted_lun(entry: &Entry) -> Option<u16> {
+    let is_counted = matches!(entry.opcode(), FLUSH | READ | COMPARE) || writes(entry.opcode());
+    lun_of(entry.namespace()).ok().filter(|_| is_counted)
+}
+
 /// Identifies a command within its controller.
 pub(crate) fn tag(queue: u16, command: u16) -> u64 {
     u64::from(queue) << 16 | u64::from(command)
@@ -276,6 +291,8 @@ const READ_16: u8 = 0x88;
 const COMPARE_AND_WRITE: u8 = 0x89;
 const WRITE_16: u8 = 0x8a;
 const VERIFY_16: u8 = 0x8f;
+/// With room for the last address.
+const READ_CAPACITY_16: [u8; 14] = [0x9e, 0x10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 8];
 const BYTE_CHECK: u8 = 2;
 
 const MAX_ATTENTIONS: usize = 2 * gemel_scsi::limits::ATTENTIONS;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// Largest data transfer of one command.
 pub const TRANSFER_BYTES: u32 = 1 << 20;
-/// The same on a discovery controller's queue, and on any queue before its host is admitted.
-pub const GUEST_TRANSFER_BYTES: u32 = 32 << 10;
+/// Largest data that a host may send with an admin command.
+pub const ADMIN_DATA_BYTES: u32 = 32 << 10;
 /// Largest data in a command capsule. Transfers up to this size never wait for memory.
 pub const CAPSULE_BYTES: u32 = 8 << 10;
 /// Entries of a queue.
@@ -30,3 +30,12 @@ pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 pub const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often a controller compares its namespaces with what it has reported.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a command is held back for its volume's rate limits. It then gets a path error, on which the host repeats it.
+/// Linux resets the controller if a command takes 30 seconds.
+pub const THROTTLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a disabled controller waits to be enabled.
+pub const DISABLED_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a host that has sent no Keep Alive yet may take to connect its next I/O queue.
+pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
+
+const _: () = assert!(THROTTLE_TIMEOUT.as_secs() + gemel_scsi::limits::RATE_LIMIT_HOLD.as_secs() < 30);

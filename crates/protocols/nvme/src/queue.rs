@@ -3,13 +3,13 @@
 //! Guarantees: a queue affects its controller only once its host is admitted. From then on, the loss of any queue ends all of
 //! them (NVMe over Fabrics 1.1 section 7.1.4).
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::{LocalBoxFuture, join_all, select};
+use futures::future::{Either, LocalBoxFuture, join_all, select};
 
 use crate::authentication::{Authentication, Failure, Keys, RANDOM_BYTES};
 use crate::command::{AUTHENTICATION_RECEIVE, AUTHENTICATION_SEND, CONNECT, PROPERTY_GET, PROPERTY_SET};
@@ -25,6 +25,7 @@ use gemel_base::signal::Signal;
 use gemel_scsi::command::Response;
 use gemel_scsi::identity::Nexus;
 use gemel_scsi::session::Session;
+use gemel_throttle::Throttle;
 use gemel_volume::device::BlockDevice;
 
 /// The controllers of a node.
@@ -50,6 +51,16 @@ pub trait Node<D> {
     /// # Errors
     /// If it may not use it.
     fn keys(&self, host: &str, subsystem: &str) -> Result<Option<Keys>, Refusal>;
+
+    /// Earlier keys that a host may still use instead, newest first.
+    fn former_keys(&self, _host: &str) -> Vec<Keys> {
+        Vec::new()
+    }
+
+    /// Whether the node may have missed a change of keys.
+    fn may_be_outdated(&self) -> bool {
+        false
+    }
 
     /// Starts a controller's session, unless the host has lost access. The admin queue must close when it does.
     fn attach(&self, host: &str, subsystem: &str, nexus: Nexus) -> Option<Rc<Session<D>>>;
@@ -82,7 +93,7 @@ pub struct Queue<D> {
     controllers: Rc<Controllers<D>>,
     node: Rc<dyn Node<D>>,
     /// Its controller and its identifier, from Connect on.
-    place: OnceCell<(Rc<Controller<D>>, u16)>,
+    place: RefCell<Option<(Rc<Controller<D>>, u16)>>,
     authentication: RefCell<Option<Authentication>>,
     /// Whether an authentication message waits for its turn.
     is_waiting: Cell<bool>,
@@ -100,14 +111,6 @@ pub enum Purpose {
     Admin,
     /// An I/O queue.
     Io,
-}
-
-impl Purpose {
-    /// The largest transfer of such a queue.
-    #[must_use]
-    pub fn transfer_bytes(self) -> u32 {
-        if self == Self::Discovery { limits::GUEST_TRANSFER_BYTES } else { limits::TRANSFER_BYTES }
-    }
 }
 
 impl<D: BlockDevice + 'static> Controllers<D> {
@@ -186,20 +189,36 @@ impl<D: BlockDevice + 'static> Queue<D> {
     }
 
     /// The session of its controller.
-    pub fn session(&self) -> Option<&Rc<Session<D>>> {
-        self.admitted()?.0.session()
+    pub fn session(&self) -> Option<Rc<Session<D>>> {
+        self.admitted()?.0.session().cloned()
+    }
+
+    /// The throttle of an admitted I/O queue.
+    pub fn throttle(&self) -> Option<Throttle> {
+        Some(self.admitted().filter(|(_, id)| *id > 0)?.0.session()?.throttle().clone())
+    }
+
+    /// The I/O queues that its controller has granted, and that have yet to connect.
+    pub fn awaited_queues(&self) -> usize {
+        self.admitted().map_or(0, |(controller, _)| controller.awaited_queues())
+    }
+
+    /// The keys with which its host has last authenticated.
+    pub fn used_keys(&self) -> Option<Keys> {
+        self.authentication.borrow().as_ref()?.used_keys()
     }
 
     /// Admits a read or a write, for a caller that executes some of them itself and then calls [`Self::reply`]. It drops the
     /// others, and passes them to [`Self::execute`].
     pub fn admit_plain(&self, request: &Request) -> Option<Plain<D>> {
         let (controller, id) = self.admitted().filter(|(_, id)| *id > 0)?;
-        io::admit_plain(controller, id, request)
+        controller.end_startup();
+        io::admit_plain(&controller, id, request)
     }
 
     /// The reply to a command of [`Self::admit_plain`].
     pub fn reply(&self, namespace: u32, response: Option<Response>) -> Option<Reply> {
-        io::reply(self.admitted()?.0, namespace, response)
+        io::reply(&self.admitted()?.0, namespace, response)
     }
 
     /// Executes a request. `None` means that the controller has ended, and the host must get no answer. The future must be polled
@@ -215,11 +234,14 @@ impl<D: BlockDevice + 'static> Queue<D> {
         }
         let reply = match (entry.fabrics_type(), self.admitted()) {
             _ if self.is_over.get() => return None,
-            (None, Some((controller, id))) if id > 0 => return io::execute(controller, id, request).await,
+            (None, Some((controller, id))) if id > 0 => {
+                controller.end_startup();
+                return io::execute(&controller, id, request).await;
+            }
             _ if request.fused.is_some() => Err(Status::INVALID_FIELD),
-            (Some(CONNECT), _) if self.place.get().is_none() => Ok(self.connect(&request)),
+            (Some(CONNECT), _) if self.place().is_none() => Ok(self.connect(&request)),
             (Some(AUTHENTICATION_SEND | AUTHENTICATION_RECEIVE), _) => self.authenticate(&request),
-            (_, None) if self.place.get().is_some() => Err(Status::AUTHENTICATION_REQUIRED),
+            (_, None) if self.place().is_some() => Err(Status::AUTHENTICATION_REQUIRED),
             (_, None) | (Some(CONNECT), _) => Err(Status::COMMAND_SEQUENCE_ERROR),
             (Some(PROPERTY_GET), Some((controller, 0))) => controller.property(&entry),
             (Some(PROPERTY_SET), Some((controller, 0))) => {
@@ -237,21 +259,21 @@ impl<D: BlockDevice + 'static> Queue<D> {
     /// Watches the controller, and completes when the connection is to be closed.
     pub async fn ended(self: Rc<Self>) {
         self.changed.until(|| self.is_admitted.get() || self.is_over.get()).await;
-        let watch = Box::pin(async {
-            match self.admitted() {
-                Some((controller, 0)) => controller.run(&*self.node).await,
-                Some((controller, _)) => controller.fenced().await,
-                None => {}
+        while let Some((controller, id)) = self.admitted().filter(|_| !self.is_over.get()) {
+            let watch = Box::pin(async {
+                if id == 0 { controller.run(&*self.node).await } else { controller.fenced().await }
+            });
+            if let Either::Right(_) = select(self.changed.wait(), watch).await {
+                return;
             }
-        });
-        select(Box::pin(self.changed.until(|| self.is_over.get())), watch).await;
+        }
     }
 
     /// Ends the queue because its connection has. Once the future has completed, no command of the controller takes effect.
     #[must_use = "commands may take effect until the future has completed"]
     pub fn close(&self) -> LocalBoxFuture<'static, ()> {
         self.end();
-        let Some((controller, id)) = self.place.get().cloned() else { return Box::pin(async {}) };
+        let Some((controller, id)) = self.place() else { return Box::pin(async {}) };
         let is_fenced = id == 0 || self.is_admitted.get() && !crate::is(Mutant::LostQueueAbortsNothing);
         let (drained, controllers) = (is_fenced.then(|| controller.fence()), self.controllers.clone());
         Box::pin(async move {
@@ -260,8 +282,12 @@ impl<D: BlockDevice + 'static> Queue<D> {
         })
     }
 
-    fn admitted(&self) -> Option<(&Rc<Controller<D>>, u16)> {
-        self.place.get().filter(|_| self.is_admitted.get()).map(|(controller, id)| (controller, *id))
+    fn place(&self) -> Option<(Rc<Controller<D>>, u16)> {
+        self.place.borrow().clone()
+    }
+
+    fn admitted(&self) -> Option<(Rc<Controller<D>>, u16)> {
+        self.place().filter(|_| self.is_admitted.get())
     }
 
     fn end(&self) {
@@ -326,7 +352,7 @@ impl<D: BlockDevice + 'static> Queue<D> {
             return invalid(42, false);
         }
         let result = u64::from(controller.id) | if keys.is_some() { AUTHENTICATION_REQUIRED } else { 0 };
-        self.place.get_or_init(|| (controller, id));
+        self.place.replace(Some((controller, id)));
         match keys {
             Some(keys) => drop(self.authentication.replace(Some(Authentication::new(keys, host, subsystem)))),
             None => self.admit(),
@@ -335,8 +361,8 @@ impl<D: BlockDevice + 'static> Queue<D> {
     }
 
     fn admit(&self) {
-        let Some((controller, id)) = self.place.get().filter(|_| !self.is_admitted.get()) else { return };
-        match *id == 0 || controller.add_queue(*id) {
+        let Some((controller, id)) = self.place().filter(|_| !self.is_admitted.get()) else { return };
+        match id == 0 || controller.add_queue(id) {
             true => self.is_admitted.set(true),
             false => self.end(),
         }
@@ -346,7 +372,7 @@ impl<D: BlockDevice + 'static> Queue<D> {
     fn authenticate(&self, Request { entry, data, .. }: &Request) -> Result<Reply, Status> {
         let mut authentication = self.authentication.borrow_mut();
         let (authentication, (controller, _)) =
-            authentication.as_mut().zip(self.place.get()).ok_or(Status::COMMAND_SEQUENCE_ERROR)?;
+            authentication.as_mut().zip(self.place()).ok_or(Status::COMMAND_SEQUENCE_ERROR)?;
         if entry.0[41..44] != DH_HMAC_CHAP || entry.word(11) != entry.data_bytes() {
             return Err(Status::INVALID_FIELD);
         }
@@ -356,7 +382,7 @@ impl<D: BlockDevice + 'static> Queue<D> {
             self.node.fill_random(&mut random);
             // A host that has got a new key authenticates again on the same queue.
             match self.node.keys(host, subsystem) {
-                Ok(keys) => authentication.set_keys(keys),
+                Ok(keys) => authentication.set_keys(keys, self.node.former_keys(host)),
                 Err(_) => self.end(),
             }
             authentication.handle(data, random);
@@ -364,7 +390,9 @@ impl<D: BlockDevice + 'static> Queue<D> {
         } else {
             Reply::with_data(entry, authentication.take_message().ok_or(Status::COMMAND_SEQUENCE_ERROR)?)
         };
-        match authentication.outcome() {
+        // Linux deletes a controller whose key is rejected, but connects again if the connection is only closed.
+        let untold = authentication.failure().filter(|_| self.node.may_be_outdated());
+        match untold.map(Err).or(authentication.outcome()) {
             Some(Ok(())) if !self.is_over.get() => self.admit(),
             Some(Err(failure)) => {
                 self.node.refused(host, subsystem, Refusal::Authentication(failure));
@@ -375,16 +403,22 @@ impl<D: BlockDevice + 'static> Queue<D> {
         Ok(reply)
     }
 
-    /// Property Set. Only the controller configuration can be written.
-    async fn set_property(&self, controller: &Controller<D>, entry: Entry) -> Result<Reply, Status> {
+    /// Property Set.
+    async fn set_property(&self, mut controller: Rc<Controller<D>>, entry: Entry) -> Result<Reply, Status> {
+        if let Some(successor) = controller.successor(&entry)? {
+            controller = Rc::new(successor);
+            self.controllers.all.borrow_mut().insert(controller.id, controller.clone());
+            self.place.replace(Some((controller.clone(), 0)));
+            self.changed.notify();
+        }
         if controller.configure(&entry).await? && !controller.is_discovery() {
             let (Association { host, subsystem, .. }, siblings) =
-                (&controller.association, self.controllers.siblings(controller));
+                (&controller.association, self.controllers.siblings(&controller));
             // The host repeats its writes here, so the earlier ones must have ended.
             let lost =
                 siblings.iter().filter(|other| !other.is_live() && !crate::is(Mutant::SuccessorDoesNotWait));
             join_all(lost.map(|other| other.fence())).await;
-            if self.controllers.siblings(controller).len() >= limits::CONTROLLERS_OF_HOST {
+            if self.controllers.siblings(&controller).len() >= limits::CONTROLLERS_OF_HOST {
                 self.node.refused(host, subsystem, Refusal::Limit);
             } else {
                 controller.attach(|nexus| self.node.attach(host, subsystem, nexus));

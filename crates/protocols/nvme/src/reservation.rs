@@ -71,8 +71,7 @@ async fn register<D: BlockDevice + 'static>(
     (action, ignores_key, persistence): (u8, bool, u8),
     [key, new_key]: [u64; 2],
 ) -> Outcome<Reply> {
-    // To the logical unit, a key of zero means no registration.
-    if action > 2 || persistence == 1 || action != 1 && new_key == 0 {
+    if action > 2 || persistence == 1 {
         return Err(Some(Status::INVALID_FIELD));
     }
     let persists = if persistence == 0 { persists(namespace).await? } else { persistence == 3 };
@@ -82,6 +81,8 @@ async fn register<D: BlockDevice + 'static>(
     // If another controller of the host changes the key meanwhile, the logical unit reports the conflict.
     let keys = match (action, registered) {
         (0, None) => [0, new_key],
+        // A new key of zero unregisters, as in SCSI. Older versions of Linux have no other way.
+        (0, Some(known)) if new_key == 0 && ignores_key => [known, 0],
         (0, Some(known)) if known == new_key => [known, known],
         (1, Some(known)) if ignores_key || known == key => [known, 0],
         (2, Some(known)) if ignores_key || known == key => [known, new_key],

@@ -52,7 +52,7 @@ impl Status {
 
 impl Status {
     pub(crate) fn of(response: &Response) -> Self {
-        match (response.status, sense_of(response)) {
+        match (response.status, response.sense_code()) {
             (command::Status::Good, _) => Self::SUCCESS,
             (command::Status::ReservationConflict, _) => Self::RESERVATION_CONFLICT,
             (command::Status::TaskAborted, _) => Self::PREEMPTED,
@@ -73,16 +73,6 @@ impl Status {
                 _ => Self::INTERNAL_ERROR,
             },
         }
-    }
-}
-
-/// The sense key and code of a response, in fixed or descriptor format.
-pub(crate) fn sense_of(response: &Response) -> Option<(u8, Code)> {
-    match response.sense[..] {
-        [0x72, key, high, low, ..] | [_, _, key, _, _, _, _, _, _, _, _, _, high, low, ..] => {
-            Some((key & 0x0f, Code(u16::from_be_bytes([high, low]))))
-        }
-        _ => None,
     }
 }
 

@@ -75,6 +75,12 @@ pub trait AccessAuthority {
     /// report.
     fn may_serve(&self) -> bool;
 
+    /// Whether this node may have missed changes of the unit, such as a new size.
+    #[doc(hidden)]
+    fn may_be_outdated(&self) -> bool {
+        false
+    }
+
     /// Whether several nodes can serve the unit. If not, its state never changes.
     fn is_movable(&self) -> bool;
 
@@ -321,6 +327,12 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.has_device() && self.services().access.may_serve()
     }
 
+    /// Whether this node serves the unit, or is in contact with the cluster and with the node that does.
+    #[doc(hidden)]
+    pub fn is_up_to_date(&self) -> bool {
+        self.serves() || self.is_forwarding() && !self.services().access.may_be_outdated()
+    }
+
     /// Rejects a command that cannot currently be executed through its port or on this node.
     pub(super) fn check_access(&self, nexus: NexusId, kind: Kind) -> Result<(), Failure> {
         if self.is_forwarded(nexus) {
@@ -333,7 +345,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return Ok(());
         }
         let reported = self.access_state(portal_group);
-        if reported.allows(kind) {
+        // Standby would report the size and the write protection.
+        let allowing =
+            if self.services().access.may_be_outdated() { AccessState::Unavailable } else { reported };
+        if allowing.allows(kind) {
             return Ok(());
         }
         if kind == Kind::PersistentReserveOut {

@@ -29,6 +29,9 @@ pub const LOST_NEXUSES: usize = 1024;
 /// How long a command that needs the device waits for its target port group to finish a transition. This is longer than
 /// a failover, and shorter than every host's timeout.
 pub const TRANSITION_HOLD: Duration = Duration::from_secs(3);
+/// How long a command waits for its volume's rate limits before it gets BUSY. The transports keep the backlog, so this is
+/// reached mainly by commands that were under way when a limit was set.
+pub const RATE_LIMIT_HOLD: Duration = Duration::from_secs(9);
 /// How long a node's path must be in standby before it counts as blocking initiators that register on every path. No
 /// failover takes this long.
 pub const STRANDED_AFTER: Duration = Duration::from_secs(10);

@@ -13,7 +13,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
-use futures::future::select;
+use futures::future::{Either, select};
 
 use super::asymmetric_access::{AccessAuthority, AccessState, AsymmetricAccess, GroupAccess};
 use super::chunk_semaphore::ChunkSemaphore;
@@ -28,8 +28,7 @@ use super::limits;
 use super::mode_page::ModePages;
 use super::mutant::{self, Mutant};
 use super::nexuses::Nexuses;
-use super::operation::Operation;
-use super::rate_limit::RateLimiter;
+use super::rate_limit::{self, RateLimiter};
 use super::reservation::store::RestoreError;
 use super::reservation::{PersistedReservations, ReservationStore, Reservations};
 use super::sanitize::Sanitizer;
@@ -153,10 +152,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             }
             task.start().await;
             let Some(path) = self.forward_path_for(&task, &command) else {
-                // After waiting for the rate limit, check again: another node may be serving by now.
-                if is_counted || !self.rate_limiter.is_on() || Box::pin(self.count(&task, &command)).await {
+                if is_counted || !self.rate_limiter.is_on() || self.try_count(&task, &command) {
                     break;
                 }
+                if !Box::pin(self.wait_for_limits(&task, &command)).await {
+                    return self.respond(&Context::new(&task), Err(Failure::Status(RETRY_STATUS)));
+                }
+                // Another node may be serving by now.
                 is_counted = true;
                 continue;
             };
@@ -190,17 +192,19 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
-    /// Charges a command that accesses the medium against the rate limits. Returns false if it had to wait.
-    async fn count(&self, task: &Task, command: &Command) -> bool {
-        let is_medium = Operation::find(&command.cdb).is_ok_and(|operation| operation.kind.moves_blocks());
-        let bytes = total_length(&command.data_out).max(command.expected_in) as u64;
+    /// Charges a command against the rate limits, if they count it. Returns false if it must wait.
+    fn try_count(&self, task: &Task, command: &Command) -> bool {
+        !rate_limit::counts(&command.cdb)
+            || task.is_aborted()
+            || self.rate_limiter.try_take(self.services.runtime.now(), counted_bytes(command))
+    }
+
+    /// Waits until a command is charged or aborted. Returns false if that takes too long.
+    async fn wait_for_limits(&self, task: &Task, command: &Command) -> bool {
         let runtime = &self.services.runtime;
-        if !is_medium || task.is_aborted() || self.rate_limiter.try_take(runtime.now(), bytes) {
-            return true;
-        }
-        let waiting = Box::pin(self.rate_limiter.wait(runtime, task.nexus(), bytes));
-        drop(select(waiting, Box::pin(task.aborted())).await);
-        false
+        let waiting = Box::pin(self.rate_limiter.wait(runtime, task.nexus(), counted_bytes(command)));
+        let ended = select(waiting, Box::pin(task.aborted()));
+        matches!(select(ended, runtime.sleep(limits::RATE_LIMIT_HOLD)).await, Either::Left(_))
     }
 
     /// The rate limiter for commands that are served here.
@@ -357,6 +361,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) fn shared(&self) -> Rc<Self> {
         self.this.upgrade().expect("the caller holds a reference")
     }
+}
+
+fn counted_bytes(command: &Command) -> u64 {
+    total_length(&command.data_out).max(command.expected_in) as u64
 }
 
 #[cfg(test)]

@@ -219,6 +219,15 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.nexuses.attached.borrow().get(&nexus).is_some_and(|attached| !attached.attentions.is_empty())
     }
 
+    /// The unit attentions of a nexus, here and on the serving node.
+    pub(super) fn pending_attentions(&self, nexus: NexusId) -> Vec<AdditionalSense> {
+        let here = self.nexuses.attached.borrow().get(&nexus).map(|attached| attached.attentions.pending());
+        here.into_iter()
+            .chain(self.forwarding().map(|path| path.pending_attentions(nexus)))
+            .flatten()
+            .collect()
+    }
+
     /// Whether the session of a nexus is at another node.
     pub(super) fn is_forwarded(&self, nexus: NexusId) -> bool {
         self.nexuses.attached.borrow().get(&nexus).is_some_and(|attached| attached.watch.is_some())

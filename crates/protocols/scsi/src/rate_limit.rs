@@ -19,8 +19,10 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::select;
 
+use super::cdb::Cdb;
 use super::identity::NexusId;
 use super::limits;
+use super::operation::Operation;
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 
@@ -104,6 +106,12 @@ impl RateLimiter {
         // An error would mean that the timer task is gone.
         let _ = gone.await;
     }
+}
+
+/// Whether the limits count a command.
+#[must_use]
+pub fn counts(cdb: &Cdb) -> bool {
+    Operation::find(cdb).is_ok_and(|operation| operation.kind.moves_blocks())
 }
 
 impl Shared {

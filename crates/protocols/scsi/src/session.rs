@@ -21,10 +21,12 @@ use super::identity::{Nexus, NexusId};
 use super::inquiry;
 use super::logical_unit::LogicalUnit;
 use super::mutant::{self, Mutant};
+use super::reservation::state::Registrant;
 use super::sense::{AdditionalSense, Sense, SenseKey};
 use super::target::{answer_missing, lun_of};
 use super::task_set::{Drain, Task, TaskAttribute};
 use gemel_base::units::VolumeId;
+use gemel_throttle::Throttle;
 use gemel_volume::device::BlockDevice;
 
 /// The logical units that a session reaches.
@@ -33,6 +35,7 @@ pub struct Session<D> {
     /// The name of a shared target. A volume's own target is named by its logical unit.
     target: Option<Rc<str>>,
     inventory: Box<dyn Inventory<D>>,
+    throttle: Throttle,
     paths: RefCell<BTreeMap<u16, Rc<Path<D>>>>,
     /// Paths that were dropped, and that commands may still hold.
     dropped: RefCell<Vec<Weak<Path<D>>>>,
@@ -73,6 +76,7 @@ struct Path<D> {
     volume: VolumeId,
     unit: Rc<LogicalUnit<D>>,
     id: NexusId,
+    throttle: Throttle,
     /// Set when the LUN has gone: the answer to the commands that this aborted.
     removal: Cell<Option<Sense>>,
 }
@@ -87,8 +91,19 @@ impl<D: BlockDevice + 'static> Session<D> {
     /// Starts a session.
     #[must_use]
     pub fn new(nexus: Nexus, target: Option<Rc<str>>, inventory: Box<dyn Inventory<D>>) -> Self {
+        Self::with_throttle(nexus, target, inventory, Throttle::default())
+    }
+
+    /// Starts a session whose transports hold commands back with `throttle`.
+    #[must_use]
+    pub fn with_throttle(
+        nexus: Nexus,
+        target: Option<Rc<str>>,
+        inventory: Box<dyn Inventory<D>>,
+        throttle: Throttle,
+    ) -> Self {
         let (paths, dropped, has_changed, is_closed) = Default::default();
-        let session = Self { nexus, target, inventory, paths, dropped, has_changed, is_closed };
+        let session = Self { nexus, target, inventory, throttle, paths, dropped, has_changed, is_closed };
         if session.target.is_none() {
             // The session exists for this one unit, so its nexus begins with the login.
             drop(session.path(0));
@@ -99,6 +114,30 @@ impl<D: BlockDevice + 'static> Session<D> {
     /// Its LUNs.
     pub fn inventory(&self) -> &dyn Inventory<D> {
         &*self.inventory
+    }
+
+    /// The throttle for its transports.
+    pub fn throttle(&self) -> &Throttle {
+        &self.throttle
+    }
+
+    /// The LUNs at which a unit attention that `is_wanted` is pending. A LUN at which the initiator is registered gets its
+    /// nexus now, so that it collects what happens to that registration.
+    pub fn luns_with_attention(&self, is_wanted: impl Fn(AdditionalSense) -> bool) -> Vec<u16> {
+        let registrant = Registrant::from(&self.nexus);
+        let is_registered = |lun| match self.inventory.find(lun) {
+            Presence::Online(_, unit) => unit.reservations().persistent().is_registered(&registrant),
+            _ => false,
+        };
+        let mut luns = self.inventory.luns();
+        luns.retain(|lun| {
+            let has_path = self.paths.borrow().contains_key(lun);
+            (has_path || is_registered(*lun))
+                && self
+                    .path(*lun)
+                    .is_ok_and(|(path, _)| path.unit.pending_attentions(path.id).into_iter().any(&is_wanted))
+        });
+        luns
     }
 
     /// Admits a command when it arrives. `tag` identifies it within the session.
@@ -228,7 +267,8 @@ impl<D: BlockDevice + 'static> Session<D> {
             _ => return Err(Some(OFFLINE)),
         };
         let id = unit.attach_through(self.nexus.clone(), self.target.clone());
-        let path = Rc::new(Path { volume, unit, id, removal: Cell::new(None) });
+        let path =
+            Rc::new(Path { volume, unit, id, throttle: self.throttle.clone(), removal: Cell::new(None) });
         self.paths.borrow_mut().insert(lun, path.clone());
         Ok((path, true))
     }
@@ -270,6 +310,10 @@ impl<D: BlockDevice + 'static> Admitted<D> {
     /// timeout.
     pub async fn execute(self, command: Command) -> Option<Response> {
         let response = self.path.unit.execute(self.task, command).await;
+        if response.as_ref().is_some_and(reports_abort) {
+            // The abort could not reach the commands that the transports hold back.
+            self.path.throttle.refuse_waiting(self.path.volume);
+        }
         response.or_else(|| self.path.removed())
     }
 
@@ -288,6 +332,17 @@ impl<D: BlockDevice + 'static> Admitted<D> {
     pub(super) fn respond(&self, context: &Context<'_>, outcome: Outcome) -> Option<Response> {
         self.unit().respond(context, outcome).or_else(|| self.path.removed())
     }
+}
+
+/// Whether a response tells that another nexus may have aborted this one's commands.
+fn reports_abort(response: &Response) -> bool {
+    const CODES: [AdditionalSense; 3] = [
+        AdditionalSense::BUS_DEVICE_RESET_FUNCTION_OCCURRED,
+        AdditionalSense::COMMANDS_CLEARED_BY_ANOTHER_INITIATOR,
+        AdditionalSense::REGISTRATIONS_PREEMPTED,
+    ];
+    response.status == Status::TaskAborted
+        || response.sense_code().is_some_and(|(_, code)| CODES.contains(&code))
 }
 
 /// REQUEST SENSE returns a condition as its data, and any other command fails with it.

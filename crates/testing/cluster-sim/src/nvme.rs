@@ -52,7 +52,7 @@ impl Controller {
     }
 
     pub(super) fn session(&self) -> Rc<Session<Device>> {
-        self.admin.session().unwrap().clone()
+        self.admin.session().unwrap()
     }
 
     pub(super) async fn execute(

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use gemel_base::nqn::is_nqn;
 use gemel_base::units::{Version, VolumeId};
-use gemel_node::engine::{AccessRules, ChapRule};
+use gemel_node::engine::{AccessRules, ChapRule, ChapSecrets};
 use gemel_node::volume_access::VolumeAccess;
 use gemel_scsi::write_access::WriteAccess;
 
@@ -17,10 +17,13 @@ pub const EVERYONE: &str = "*";
 #[derive(Default)]
 pub struct Access {
     allowed: RefCell<HashMap<VolumeId, HashSet<String>>>,
-    chap: RefCell<HashMap<String, ChapRule>>,
+    /// Each initiator's present credentials, and then its former ones.
+    chap: RefCell<HashMap<String, Vec<ChapRule>>>,
     write_access: RefCell<HashMap<VolumeId, WriteAccess>>,
     pinned: RefCell<HashMap<VolumeId, Version>>,
     require_chap: Cell<bool>,
+    /// Whether this node is out of contact with its cluster, which may have changed rules and volumes.
+    pub(crate) may_be_outdated: Cell<bool>,
     /// By name.
     targets: RefCell<BTreeMap<String, Rc<SharedTarget>>>,
 }
@@ -85,8 +88,11 @@ impl Access {
     }
 
     pub(crate) fn set_chap(&self, rules: Vec<ChapRule>) {
-        self.chap
-            .replace(rules.into_iter().map(|rule| (rule.initiator.to_ascii_lowercase(), rule)).collect());
+        let mut chap: HashMap<_, Vec<_>> = HashMap::new();
+        for rule in rules.into_iter().rev() {
+            chap.entry(rule.initiator.to_ascii_lowercase()).or_default().push(rule);
+        }
+        self.chap.replace(chap);
     }
 
     /// The shared targets, by name.
@@ -118,7 +124,19 @@ impl Access {
 
     /// The CHAP credentials of an initiator.
     pub fn chap(&self, initiator: &str) -> Option<ChapRule> {
-        self.chap.borrow().get(initiator).cloned()
+        self.chap.borrow().get(initiator)?.first().cloned()
+    }
+
+    /// The replaced credentials that an initiator may still use, newest first.
+    pub(crate) fn former_chap(&self, initiator: &str) -> Vec<ChapSecrets> {
+        self.chap
+            .borrow()
+            .get(initiator)
+            .into_iter()
+            .flatten()
+            .skip(1)
+            .filter_map(|rule| rule.secrets.clone())
+            .collect()
     }
 
     /// Whether initiators without CHAP credentials are refused.

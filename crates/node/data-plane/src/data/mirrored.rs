@@ -118,6 +118,7 @@ impl<P: Pool> Mirrored<P> {
     ) -> Rc<Self> {
         let PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience: timeouts } = setup;
         let pool = volumes.pool().clone();
+        volumes.access().may_be_outdated.set(true);
         let seen_index = Rc::new(Cell::new(0));
         let health = Rc::new(Cell::new(StoreHealth::Well));
         let luns = ExportedLuns::new(own.clone(), runtime.clone());
@@ -264,6 +265,7 @@ impl<P: Pool> Mirrored<P> {
         tokio::task::spawn_local(exchange);
         let mut recorded_at = tokio::time::Instant::now();
         let mut lease_seen_at = recorded_at;
+        let mut contact_at = None;
         let (mut states, mut statuses) = (self.quorum.watch(), self.quorum.watch_status());
         // The last state that was taken, and the first since then that was taken only for its changes.
         let (mut taken, mut partial_since) = (None::<Arc<ControlState>>, None);
@@ -291,7 +293,13 @@ impl<P: Pool> Mirrored<P> {
             self.publish_health().await;
             if self.quorum.lease().is_held(clock_ms(), self.seen_index.get()) {
                 lease_seen_at = tokio::time::Instant::now();
+                contact_at = Some(lease_seen_at);
+            } else if self.health.get() != StoreHealth::Well && status.view.leadership.leader.is_some() {
+                // Such a node gets no lease, but still follows the state and forwards commands.
+                contact_at = Some(now);
             }
+            let may_be_outdated = contact_at.is_none_or(|at| at.elapsed() >= self.timeouts.isolation());
+            self.volumes.access().may_be_outdated.set(may_be_outdated);
             let view = View { applied_index: 0, ..status.view.clone() };
             let seen = (view, status.peers.clone(), self.health.get());
             // A burst of changes to single volumes does not wake all others more often than the tick does.

@@ -20,7 +20,7 @@ mod images;
 mod internal_requests;
 mod lost_pool;
 mod luns;
-#[cfg(feature = "memory-pool")]
+#[cfg(any(test, feature = "memory-pool"))]
 pub mod memory_pool;
 pub mod mirrored;
 mod new_pool;

@@ -26,6 +26,7 @@ use gemel_scsi::rate_limit::RateLimits;
 use gemel_scsi::reservation::{PersistedReservations, ReservationStore, SaveFailed};
 use gemel_scsi::space::{PoolSpace, Space};
 use gemel_store_api::space::SpaceRule;
+use gemel_throttle::Throttles;
 use gemel_volume::device::DeviceGeometry;
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{Shrinking, Volume, VolumeParameters, VolumeServices};
@@ -71,6 +72,7 @@ pub struct Volumes<P: Pool> {
     /// The pool usage at which hosts are warned.
     soft_threshold_percent: u64,
     chunks: ChunkSemaphore,
+    pub(crate) throttles: Throttles,
 }
 
 impl<P: Pool> Volumes<P> {
@@ -85,8 +87,18 @@ impl<P: Pool> Volumes<P> {
         soft_threshold_percent: u64,
     ) -> Rc<Self> {
         let served = RefCell::default();
-        let chunks = ChunkSemaphore::default();
-        Rc::new(Self { served, pool, runtime, buffers, access, control, soft_threshold_percent, chunks })
+        let (chunks, throttles) = Default::default();
+        Rc::new(Self {
+            served,
+            pool,
+            runtime,
+            buffers,
+            access,
+            control,
+            soft_threshold_percent,
+            chunks,
+            throttles,
+        })
     }
 
     /// Opens existing volumes. A volume that cannot be opened is reported and stays offline; the others are served.
@@ -238,9 +250,14 @@ impl<P: Pool> Volumes<P> {
     /// Sets a volume's rate limits, quota and reservation.
     pub fn limit(&self, id: VolumeId, limits: RateLimits, space: SpaceRule) -> Result<(), EngineError> {
         let served = self.get(id).ok_or(EngineError::NoSuchVolume(id))?;
-        served.unit.rate_limiter().set(limits);
+        self.set_rate_limits(&served, limits);
         self.pool.set_space_rule(id, space);
         Ok(())
+    }
+
+    fn set_rate_limits(&self, served: &ServedVolume<P>, limits: RateLimits) {
+        served.unit.rate_limiter().set(limits);
+        self.throttles.set(served.id, limits.operations_per_second, limits.bytes_per_second);
     }
 
     /// Changes a volume's name in messages and reports.
@@ -256,7 +273,7 @@ impl<P: Pool> Volumes<P> {
         served.new_name.replace(Some(spec.name.clone()));
         served.current_target.replace(spec.target.clone());
         served.unit.set_target_name(spec.target.clone());
-        served.unit.rate_limiter().set(spec.limits);
+        self.set_rate_limits(&served, spec.limits);
         self.pool.set_space_rule(spec.id, spec.space);
         self.pool.set_tier_policy(spec.id, spec.tier);
     }
@@ -317,6 +334,7 @@ impl<P: Pool> Volumes<P> {
     /// Stops serving a volume after its I/O has drained. The caller ends its sessions.
     pub async fn close(&self, id: VolumeId) {
         let served = self.served.borrow_mut().remove(&id);
+        self.throttles.set(id, 0, 0);
         if let Some(device) = served.and_then(|served| served.unit.device()) {
             device.close().await;
         }

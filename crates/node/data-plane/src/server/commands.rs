@@ -17,6 +17,7 @@ use gemel_scsi::forward::Management;
 use gemel_scsi::sense::{AdditionalSense, Sense};
 use gemel_scsi::session::Admitted;
 use gemel_scsi::task_set::TaskAttribute;
+use gemel_scsi::{rate_limit, target};
 use gemel_threads::InFlight;
 use gemel_volume::device::BlockDevice;
 
@@ -63,6 +64,11 @@ pub async fn execute<D: BlockDevice + 'static>(
         Err(response) => Some(response),
     };
     ticket.end(response)
+}
+
+/// The LUN of a command that rate limits count.
+pub fn counted_lun(lun: [u8; 8], cdb: &[u8]) -> Option<u16> {
+    target::lun_of(lun).filter(|_| rate_limit::counts(&Cdb::new(cdb)))
 }
 
 /// The result of a successful read.

@@ -264,7 +264,9 @@ impl<P: Pool> ConnectionTask<P> {
         else {
             return self.transport.apply(Instruction::Refuse(LoginStatus::NOT_FOUND));
         };
-        let attachment = self.attachment.insert(Rc::new(attachment));
+        let credentials = self.transport.machine().and_then(Connection::used_credentials).cloned();
+        let attachment = self.attachment.insert(Rc::new(Attachment { credentials, ..attachment }));
+        self.transport.apply(Instruction::SetThrottle(attachment.session.throttle().clone()));
         self.server.session_began(self.id, (self.peer, self.portal), attachment);
         let is_shared = attachment.volume.is_none();
         self.transport.apply(if is_shared {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use gemel_base::units::VolumeId;
 use gemel_iscsi::sessions::ConnectionId;
-use gemel_node::sessions::{HostVolume, IoCounts, LoadReport, SessionReport, SessionsReport};
+use gemel_node::sessions::{HostVolume, IoCounts, LoadReport, SessionReport, SessionsReport, Validity};
 
 /// The hosts of a node.
 #[derive(Default)]
@@ -35,6 +35,8 @@ impl Hosts {
     }
 
     pub fn begin(&self, connection: ConnectionId, session: SessionReport, meter: Rc<Meter>) {
+        // An NVMe controller that is enabled again has a new session on the same connection.
+        self.end(connection);
         self.sessions.borrow_mut().insert(connection, (session, meter));
     }
 
@@ -54,9 +56,13 @@ impl Hosts {
         }
     }
 
-    pub fn report(&self) -> SessionsReport {
+    pub fn report(&self, validity: impl Fn(ConnectionId, &str) -> Validity) -> SessionsReport {
+        let report = |(id, (session, _)): (&ConnectionId, &(SessionReport, _))| SessionReport {
+            credentials: validity(*id, &session.initiator),
+            ..session.clone()
+        };
         SessionsReport {
-            sessions: self.sessions.borrow().values().map(|(session, _)| session.clone()).collect(),
+            sessions: self.sessions.borrow().iter().map(report).collect(),
             redirected: self.redirected.take().into_iter().collect(),
             turned_away: Vec::new(),
         }

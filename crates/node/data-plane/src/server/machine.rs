@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::commands::{Done, result_of_read};
+use super::commands::{Done, counted_lun, result_of_read};
 use super::transport::Machine;
 use gemel_base::runtime::Instant;
 use gemel_iscsi::connection::{CloseReason, Connection, Event, ManagementId, PortableConnection, TaskId};
@@ -13,9 +13,12 @@ use gemel_iscsi::pdu::TaskManagementResult;
 use gemel_iscsi::pdu::login::LoginStatus;
 use gemel_iscsi::policy::LoginPolicy;
 use gemel_iscsi::sessions::Tsih;
+use gemel_throttle::Throttle;
 
 /// What the session half tells the transport half.
 pub enum Instruction {
+    /// Give the requested session its throttle.
+    SetThrottle(Throttle),
     /// Start the requested session.
     Admit(Tsih),
     /// The same, for a target with several LUNs.
@@ -45,6 +48,7 @@ impl Machine for Connection {
 
     fn apply(&mut self, instruction: Instruction, now: Instant) {
         match instruction {
+            Instruction::SetThrottle(throttle) => self.set_throttle(throttle, counted_lun),
             Instruction::Admit(tsih) => self.admit_session(tsih, now),
             Instruction::AdmitWithLuns(tsih) => self.admit_session_with_luns(tsih, now),
             Instruction::Refuse(status) => self.refuse_session(status, now),

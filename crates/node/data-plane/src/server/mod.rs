@@ -5,11 +5,14 @@
 //! progress, and the memory for data in flight. Logins and discovery sessions, which anyone may start, are shared fairly
 //! between source addresses.
 
+mod accepting;
 mod commands;
 mod connection;
+mod credentials;
 mod hosts;
 mod linger;
 mod listeners;
+mod logins;
 mod machine;
 mod mailbox;
 mod nvme;
@@ -38,7 +41,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{LocalBoxFuture, Shared};
-use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -47,6 +49,7 @@ use crate::data::access::Access;
 use crate::data::pool::Pool;
 use crate::data::volumes::Volumes;
 use crate::memory::{available_bytes, command_bytes, max_sessions};
+use accepting::Accepted;
 use gemel_admission::Shares;
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
@@ -61,12 +64,12 @@ use gemel_node::config::{Config, Digest, IscsiConfig};
 use gemel_node::engine::EngineReport;
 use gemel_node::event_log::EventReporter;
 use gemel_node::faults::Faults;
-use gemel_node::sessions::{LoadReport, SessionReport, SessionsReport};
+use gemel_node::sessions::{LoadReport, SessionReport, SessionsReport, Validity};
 use gemel_nvme::queue::Controllers;
 use gemel_service::listen::ListenError;
 use hosts::Hosts;
 use linger::Lingering;
-use listeners::Listener;
+use logins::Logins;
 use mailbox::{Mailbox, Message};
 use placement::{Placement, Workers};
 use policy::Policy;
@@ -79,15 +82,10 @@ use transport::{Traffic, Transport};
 
 /// The memory guaranteed to each connection's commands: enough for a read or write of 64 KiB.
 const GUARANTEE_BYTES: u64 = 128 << 10;
-/// How long an initiator may leave sent data unacknowledged before its connection is dropped. Its read data occupies
-/// shared memory meanwhile.
-const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check whether this node has stalled.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How many of those intervals pass between two checks for hosts that cannot fail over.
 const STRANDED_CHECK_TICKS: u64 = 10;
-/// How long a listener pauses when the system is out of file descriptors or memory.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Maximum discovery sessions. It is below the limit of [`Sessions`], which counts displaced ones until they have ended.
 const MAX_DISCOVERIES: usize = 48;
@@ -115,8 +113,9 @@ pub struct Server<P: Pool> {
     /// The mailbox and local address of each connection.
     connections: RefCell<HashMap<ConnectionId, (Mailbox, IpAddr)>>,
     next_connection: Cell<u64>,
-    /// Connections that have not finished their login.
-    logging_in: RefCell<Shares<ConnectionId>>,
+    logins: Logins,
+    /// The admin queues of the NVMe sessions.
+    admin_queues: RefCell<HashMap<ConnectionId, nvme::AdminQueue<P>>>,
     /// Connections with a discovery session.
     discovering: RefCell<Shares<ConnectionId>>,
     portals: RefCell<Vec<SocketAddr>>,
@@ -134,15 +133,6 @@ pub struct Server<P: Pool> {
     counters: Counters,
     refusals: Rc<Refusals>,
     hosts: Rc<Hosts>,
-}
-
-/// A new connection.
-struct Accepted {
-    id: ConnectionId,
-    stream: TcpStream,
-    peer: SocketAddr,
-    local: SocketAddr,
-    mailbox: Mailbox,
 }
 
 #[derive(Default)]
@@ -185,7 +175,8 @@ impl<P: Pool> Server<P> {
             sessions: RefCell::new(Sessions::new(max_sessions)),
             connections: RefCell::default(),
             next_connection: Cell::new(0),
-            logging_in: RefCell::new(Shares::new(max_logins)),
+            logins: Logins::new(max_logins),
+            admin_queues: RefCell::default(),
             discovering: RefCell::new(Shares::new(MAX_DISCOVERIES)),
             portals: RefCell::default(),
             listeners: RefCell::default(),
@@ -239,13 +230,15 @@ impl<P: Pool> Server<P> {
         }
         for (_, listener) in sockets {
             let policy = policy.clone();
-            self.spawn_listener(listener, move |server, accepted| {
-                server.begin_iscsi(accepted, policy.clone())
-            });
+            self.spawn_listener(
+                listener,
+                |_, _| false,
+                move |server, accepted| server.begin_iscsi(accepted, policy.clone()),
+            );
         }
         for (_, listener) in nvme_sockets {
             let discovery = discovery.clone();
-            self.spawn_listener(listener, move |server, accepted| {
+            self.spawn_listener(listener, nvme::expects_queue, move |server, accepted| {
                 nvme::begin(server, accepted, discovery.clone())
             });
         }
@@ -269,46 +262,8 @@ impl<P: Pool> Server<P> {
         self.stall_detector.is_some() && (self.stalls() != stalls || is_thread_stalled())
     }
 
-    fn spawn_listener(self: &Rc<Self>, listener: Listener, begin: impl Fn(&Rc<Self>, Accepted) + 'static) {
-        let server = self.clone();
-        self.listeners.borrow_mut().push(tokio::task::spawn_local(async move {
-            let listener = listener.opened(&server.faults).await;
-            loop {
-                match listener.accept().await {
-                    Ok((stream, peer)) => match server.register(stream, peer) {
-                        Ok(accepted) => accepted.into_iter().for_each(|accepted| begin(&server, accepted)),
-                        Err(error) => tracing::warn!(%peer, %error, "cannot set up a connection"),
-                    },
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot accept connections");
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
-                    }
-                }
-            }
-        }));
-    }
-
-    /// Sets a socket up, and counts it as logging in. `None` if its address is being released.
-    fn register(&self, stream: TcpStream, peer: SocketAddr) -> std::io::Result<Option<Accepted>> {
-        let local = unmapped(stream.local_addr()?);
-        if self.leaving.borrow().contains(&local.ip()) {
-            return Ok(None);
-        }
-        stream.set_nodelay(true)?;
-        SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT))?;
-        if let Some(algorithm) = &self.config.congestion_control {
-            // The system's default will do. The status reports an algorithm that is unavailable.
-            let _ = SockRef::from(&stream).set_tcp_congestion(algorithm.as_bytes());
-        }
-        let (id, mailbox) = (ConnectionId(self.next_connection.get()), Mailbox::default());
-        self.next_connection.set(id.0 + 1);
-        self.connections.borrow_mut().insert(id, (mailbox.clone(), local.ip()));
-        self.add_to(&self.logging_in, id, peer);
-        Ok(Some(Accepted { id, stream, peer, local, mailbox }))
-    }
-
     fn begin_iscsi(self: &Rc<Self>, accepted: Accepted, policy: Rc<dyn LoginPolicy>) {
-        let Accepted { id, stream, peer, local, mailbox } = accepted;
+        let Accepted { id, stream, peer, local, mailbox, .. } = accepted;
         let mut random = [0; LoginRandom::LENGTH];
         fill_random(&mut random);
         let context = ConnectionContext {
@@ -331,10 +286,10 @@ impl<P: Pool> Server<P> {
         tokio::task::spawn_local(connection::run(self.clone(), id, (peer, local), transport, mailbox));
     }
 
-    /// Adds a connection to `shares`, and drops the one that it displaces. A login or a discovery takes only a few round
-    /// trips, so that one is probably idle.
-    fn add_to(&self, shares: &RefCell<Shares<ConnectionId>>, connection: ConnectionId, peer: SocketAddr) {
-        let displaced = shares.borrow_mut().insert(connection, peer.ip());
+    /// Counts a discovery session, and drops the one that it displaces. A discovery takes only a few round trips, so that one
+    /// is probably idle.
+    fn add_discovery(&self, connection: ConnectionId, peer: SocketAddr) {
+        let displaced = self.discovering.borrow_mut().insert(connection, peer.ip());
         if let Some(displaced) = displaced {
             self.send(displaced, Message::Drop(CloseReason::Dropped));
         }
@@ -366,7 +321,7 @@ impl<P: Pool> Server<P> {
         let counters = &self.counters;
         report.portals = self.portals.borrow().clone();
         report.nvme_portals = self.nvme_portals.borrow().clone();
-        report.logins_in_progress = self.logging_in.borrow().count() as u64;
+        report.logins_in_progress = self.logins.count() as u64;
         report.logins = counters.logins.get();
         report.failed_logins = counters.failed_logins.get();
         let Traffic { received_bytes, sent_bytes } = &*counters.traffic;
@@ -395,7 +350,10 @@ impl<P: Pool> Server<P> {
 
     /// The sessions of hosts.
     pub fn sessions(&self) -> SessionsReport {
-        SessionsReport { turned_away: self.refusals.turned_away(), ..self.hosts.report() }
+        SessionsReport {
+            turned_away: self.refusals.turned_away(),
+            ..self.hosts.report(|id, initiator| self.validity(id, initiator))
+        }
     }
 
     /// The hosts' reads and writes since the last call.
@@ -459,11 +417,11 @@ impl<P: Pool> Server<P> {
         }
         let admission = self.sessions.borrow_mut().request(connection, request);
         if is_discovery && matches!(admission, Admission::Admitted(_)) {
-            self.add_to(&self.discovering, connection, peer);
+            self.add_discovery(connection, peer);
         }
         if let Admission::Wait { .. } = admission {
             // The connection is authenticated, and at most one waits per session.
-            self.logging_in.borrow_mut().remove(connection);
+            self.logins.remove(connection);
         }
         admission
     }
@@ -505,15 +463,17 @@ impl<P: Pool> Server<P> {
             is_floating: self.hosts.is_floating(portal),
             // An initiator that has credentials cannot log in without them.
             uses_chap: self.targets.access.chap(initiator.as_str()).is_some(),
+            credentials: Validity::Current,
             since_unix_ms: gemel_peer::quorum::unix_ms(),
         };
         self.hosts.begin(connection, session, meter.clone());
+        self.logins.note_session();
         self.refusals.note_login(initiator, target);
         self.attachments.borrow_mut().insert(connection, attachment.clone());
     }
 
     fn logged_in(&self, connection: ConnectionId) {
-        self.logging_in.borrow_mut().remove(connection);
+        self.logins.remove(connection);
         add(&self.counters.logins, 1);
     }
 
@@ -529,12 +489,13 @@ impl<P: Pool> Server<P> {
 
     fn ended(&self, connection: ConnectionId, was_logged_in: bool) {
         if !was_logged_in {
-            self.logging_in.borrow_mut().remove(connection);
+            self.logins.remove(connection);
             add(&self.counters.failed_logins, 1);
         }
         self.discovering.borrow_mut().remove(connection);
         self.connections.borrow_mut().remove(&connection);
         self.hosts.end(connection);
+        self.admin_queues.borrow_mut().remove(&connection);
         self.attachments.borrow_mut().remove(&connection);
         let successor = self.sessions.borrow_mut().release(connection);
         if let Some((successor, tsih)) = successor {

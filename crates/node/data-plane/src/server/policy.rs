@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use super::credentials::for_iscsi;
 use super::hosts::Hosts;
 use super::portals::Portals;
 use super::refusals::Refusals;
@@ -11,9 +12,9 @@ use crate::data::pool::Pool;
 use gemel_base::units::VolumeId;
 use gemel_iscsi::names::IscsiName;
 use gemel_iscsi::policy::{
-    Authentication, Authorization, ChapCredential, ChapSecret, DiscoveredTarget, LoginPolicy, Portal,
+    Authentication, Authorization, ChapCredential, ChapSecret, Credentials, DiscoveredTarget, LoginPolicy,
+    Portal,
 };
-use gemel_node::engine::ChapSecrets;
 
 /// The policy of a node, from its access rules and volumes.
 pub struct Policy<P: Pool> {
@@ -45,14 +46,8 @@ impl<P: Pool> LoginPolicy for Policy<P> {
         let rule = self.targets.access.chap(initiator.as_str());
         let is_refused =
             rule.as_ref().map_or(self.targets.access.requires_chap(), |rule| rule.secrets.is_none());
-        match rule.and_then(|rule| rule.secrets) {
-            Some(ChapSecrets { incoming, outgoing }) => {
-                let credential = |(name, secret): (String, Vec<u8>)| ChapCredential {
-                    name,
-                    secret: ChapSecret::new(secret),
-                };
-                Authentication::Chap { incoming: credential(incoming), outgoing: outgoing.map(credential) }
-            }
+        match rule.and_then(|rule| rule.secrets).map(for_iscsi) {
+            Some(Credentials { incoming, outgoing }) => Authentication::Chap { incoming, outgoing },
             // Fail like a wrong secret, so as not to reveal which initiators have one.
             None if is_refused => Authentication::Chap {
                 incoming: ChapCredential { name: initiator.to_string(), secret: self.impossible.clone() },
@@ -60,6 +55,14 @@ impl<P: Pool> LoginPolicy for Policy<P> {
             },
             None => Authentication::None,
         }
+    }
+
+    fn former_credentials(&self, initiator: &IscsiName) -> Vec<Credentials> {
+        self.targets.access.former_chap(initiator.as_str()).into_iter().map(for_iscsi).collect()
+    }
+
+    fn may_be_outdated(&self) -> bool {
+        self.targets.access.may_be_outdated.get()
     }
 
     fn authorize(&self, initiator: &IscsiName, target: &IscsiName, portal: &Portal) -> Authorization {

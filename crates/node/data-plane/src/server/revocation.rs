@@ -31,6 +31,8 @@ impl<P: Pool> Server<P> {
         for attachment in self.attachments.borrow().values() {
             if change.targets.contains(attachment.target.as_str()) {
                 attachment.session.luns_changed();
+                let target = self.targets.access.target_for(&attachment.initiator, &attachment.target);
+                attachment.session.throttle().set_luns(&target.unwrap_or_default().luns);
             }
         }
         let mut drains = self.drop_stale_paths(|volume| change.narrowed.contains(&volume));
@@ -104,5 +106,58 @@ impl<P: Pool> Server<P> {
         let attachments = self.attachments.borrow();
         let shared = attachments.values().filter(|own| own.volume.is_none());
         shared.flat_map(|own| own.session.drop_stale_paths(&is_affected)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::data::access::{Access, SharedTarget};
+    use crate::data::memory_pool::MemoryPool;
+    use crate::data::runtime::TokioRuntime;
+    use crate::data::volumes::{Volumes, target_port};
+    use gemel_base::buffer::BufferPool;
+    use gemel_node::config::Config;
+    use gemel_node::control_requests::ControlHandle;
+    use gemel_node::state_directory::StateDirectory;
+    use gemel_scsi::identity::{InitiatorPort, Nexus};
+
+    /// A reset closes the session of an NVMe controller, and not its connection. The session then has no path that a denial
+    /// could drain, although its writes may still be running (I16).
+    #[test]
+    fn a_denial_waits_for_a_controller_that_was_reset() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = Arc::new(StateDirectory::open(folder.path()).unwrap());
+        let text = "node = \"a\"\ncluster = \"demo\"\n[pool]\ndisks = [\"/dev/x\"]\n";
+        let config = Config::parse("gemeld.toml".as_ref(), text).unwrap();
+        let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        tokio::task::LocalSet::new().block_on(&tokio, async {
+            let (runtime, buffers, access) =
+                (TokioRuntime::start().handle(), BufferPool::new(0), Rc::new(Access::new(false)));
+            let target = SharedTarget { members: ["host".to_owned()].into(), ..SharedTarget::default() };
+            access.targets().borrow_mut().insert("subsystem".to_owned(), Rc::new(target));
+            let (pool, control) = (Rc::new(MemoryPool::new(1 << 20)), ControlHandle::channel().0);
+            let volumes = Volumes::new(pool, runtime.clone(), buffers.clone(), access.clone(), control, 80);
+            let (events, ..) = gemel_node::event_log::open(directory, 10).unwrap();
+            let server = Server::new(&config, 1, volumes, access, runtime, buffers, events);
+            let initiator = InitiatorPort { name: "host".to_owned(), isid: [0; 6] };
+            let (nexus, address) =
+                (Nexus { initiator, target_port: target_port(1) }, SocketAddr::from(([127, 0, 0, 1], 1)));
+            let attachment = Rc::new(server.targets.attach(("host", "subsystem"), nexus, address).unwrap());
+            server.session_began(ConnectionId(0), (address, address), &attachment);
+            let denial = AccessChange { narrowed: [VolumeId(1)].into(), ..AccessChange::default() };
+            let is_confirmed = || server.revocations_drained().now_or_never().is_some();
+
+            server.enforce(&denial);
+            assert!(is_confirmed(), "a live session that does not use the volume delays nothing");
+            drop(attachment.session.close());
+            server.enforce(&denial);
+            assert!(!is_confirmed());
+            server.ended(ConnectionId(0), true);
+            assert!(is_confirmed());
+        });
     }
 }

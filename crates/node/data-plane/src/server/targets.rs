@@ -10,6 +10,7 @@ use crate::data::access::{Access, SharedTarget};
 use crate::data::pool::Pool;
 use crate::data::volumes::{ServedVolume, Volumes};
 use gemel_base::units::VolumeId;
+use gemel_iscsi::policy::Credentials;
 use gemel_pair::ServedStore;
 use gemel_scsi::identity::Nexus;
 use gemel_scsi::limits;
@@ -27,6 +28,8 @@ pub struct Attachment<P: Pool> {
     pub session: Rc<Session<Device<P>>>,
     /// Counts the session's reads and writes.
     pub meter: Rc<Meter>,
+    /// Those of an iSCSI login.
+    pub credentials: Option<Credentials>,
 }
 
 /// The targets of a node.
@@ -84,19 +87,31 @@ impl<P: Pool> Targets<P> {
         peer: SocketAddr,
     ) -> Option<Attachment<P>> {
         let (initiator, target) = (initiator.to_owned(), target.to_owned());
+        let throttle = self.volumes.throttles.session();
         let (volume, session) = match self.find(&initiator, &target)? {
-            Target::Own(volume) => (Some(volume.id), Session::new(nexus, None, Box::new(OneVolume(volume)))),
-            Target::Shared(_) => {
+            Target::Own(volume) => {
+                throttle.set_luns(&[(0, volume.id)]);
+                (Some(volume.id), Session::with_throttle(nexus, None, Box::new(OneVolume(volume)), throttle))
+            }
+            Target::Shared(shared) => {
+                throttle.set_luns(&shared.luns);
                 let luns = Luns {
                     targets: self.clone(),
                     initiator: initiator.clone(),
                     target: target.clone(),
                     peer,
                 };
-                (None, Session::new(nexus, Some(target.as_str().into()), Box::new(luns)))
+                (None, Session::with_throttle(nexus, Some(target.as_str().into()), Box::new(luns), throttle))
             }
         };
-        Some(Attachment { initiator, target, volume, session: Rc::new(session), meter: Rc::default() })
+        Some(Attachment {
+            initiator,
+            target,
+            volume,
+            session: Rc::new(session),
+            meter: Rc::default(),
+            credentials: None,
+        })
     }
 
     /// Whether a session may go on.

@@ -39,22 +39,35 @@ impl FullFeature {
             // Happens only if the whole budget is smaller than a first burst.
             task.failure.get_or_insert(TaskFailure::TaskSetFull);
         }
-        let mut destination = Destination::Discard;
-        if task.failure.is_none() && task.transfer.wanted > 0 {
-            let can_wait = data_length == 0 && !has_unsolicited;
-            let claim = if can_wait { self.claim_of(task.lun, 0) } else { ChargeKind::Unsolicited };
-            match self.take_memory(task.transfer.wanted, claim) {
-                Some((buffer, charge)) => {
-                    task.charge = Some(charge);
-                    destination = Destination::Transfer { buffer, offset: 0 };
-                }
-                None if !can_wait => task.failure = Some(TaskFailure::TaskSetFull),
-                // The command can wait, because no data arrives until it is solicited.
-                None => {}
-            }
+        // Permits must be in the order of delivery.
+        if task.failure.is_none() && (task.is_immediate || self.place(command_sn) == WindowPosition::Next) {
+            task.permit = self.request_permit(&task);
         }
+        let unsolicited = if has_unsolicited { self.parameters.first_burst_length } else { data_length };
+        let destination = match self.first_buffer(&mut task, unsolicited) {
+            Some(buffer) => Destination::Transfer { buffer, offset: 0 },
+            None => Destination::Discard,
+        };
         let new = NewCommand { header, command_sn, task, data_length, has_unsolicited };
         (destination, PduClass::Command(Box::new(new)))
+    }
+
+    /// The buffer for a new command, of which up to `unsolicited` bytes arrive without being asked for. Without memory, such
+    /// a command fails, and any other waits.
+    fn first_buffer(&self, task: &mut Task, unsolicited: u32) -> Option<AlignedBuf> {
+        let wanted = Some(task.transfer.wanted).filter(|wanted| *wanted > 0 && task.failure.is_none())?;
+        let length = match task.permit.as_mut().filter(|permit| permit.decision().is_none()) {
+            Some(permit) => Some(wanted.min(unsolicited)).filter(|length| {
+                *length > 0
+                    && permit.try_buffer(footprint(*length) + EXECUTION_BYTES, self.basis.max_throttled_bytes)
+            }),
+            None => Some(wanted),
+        };
+        let claim = if unsolicited == 0 { self.claim_of(task.lun, 0) } else { ChargeKind::Unsolicited };
+        let (buffer, charge) = length.and_then(|length| self.take_memory(length, claim)).unzip();
+        task.charge = charge;
+        task.failure = (buffer.is_none() && unsolicited > 0).then_some(TaskFailure::TaskSetFull);
+        buffer
     }
 
     /// Handles a command once its immediate data has been received.
@@ -120,6 +133,11 @@ impl FullFeature {
             TaskStage::AwaitingMemory => ChargeKind::Waiting,
             _ => return,
         };
+        // While unsolicited data is arriving, the amount left to solicit is unknown.
+        if task.transfer.sequences.iter().any(Sequence::is_unsolicited) || self.hold_back(slot) {
+            return;
+        }
+        let Some(task) = self.tasks.get(slot) else { return };
         if let Some(failure) = task.failure {
             // The response must follow the last solicited data (section 7.8).
             if task.transfer.sequences.is_empty() {
@@ -131,11 +149,14 @@ impl FullFeature {
             return self.deliver_or_wait(channel, slot, claim);
         }
         let Transfer { wanted, .. } = task.transfer;
-        if task.buffer.is_none() {
-            let Some((buffer, charge)) = self.take_memory(wanted, claim) else {
+        if task.buffer.as_ref().is_none_or(|buffer| buffer.len() < wanted as usize) {
+            let Some((mut buffer, charge)) = self.take_memory(wanted, claim) else {
                 return self.await_memory(slot);
             };
             if let Some(task) = self.tasks.get_mut(slot) {
+                if let Some(unsolicited) = &task.buffer {
+                    buffer[..unsolicited.len()].copy_from_slice(unsolicited);
+                }
                 (task.buffer, task.charge) = (Some(buffer), Some(charge));
                 task.stage = TaskStage::Collecting;
             }
@@ -260,6 +281,7 @@ impl FullFeature {
             buffer: None,
             retained: None,
             charge: None,
+            permit: None,
             failure: None,
             transfer: Transfer {
                 wanted: expected_out.min(self.basis.transfer_length),

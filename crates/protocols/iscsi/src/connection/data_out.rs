@@ -83,9 +83,7 @@ impl FullFeature {
         loop {
             let Some(task) = self.tasks.get(slot) else { return };
             let transfer = &task.transfer;
-            // While unsolicited data is arriving, the amount left to solicit is unknown.
-            let is_unsolicited = transfer.sequences.iter().any(Sequence::is_unsolicited);
-            if is_unsolicited || transfer.sequences.len() >= limit || transfer.solicited >= transfer.wanted {
+            if transfer.sequences.len() >= limit || transfer.solicited >= transfer.wanted {
                 return;
             }
             let offset = transfer.solicited;
@@ -145,7 +143,7 @@ impl Task {
 }
 
 impl Sequence {
-    fn is_unsolicited(&self) -> bool {
+    pub(super) fn is_unsolicited(&self) -> bool {
         self.tag == crate::pdu::TargetTransferTag::RESERVED
     }
 

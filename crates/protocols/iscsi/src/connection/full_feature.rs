@@ -316,8 +316,10 @@ impl FullFeature {
     pub(super) fn open_window(&mut self) {
         let depth = self.basis.settings.queue_depth;
         // Commands that a slow LUN holds must not close the window for the others.
-        let held = if self.basis.has_luns { self.delivered } else { 0 };
-        let depth = if self.basis.budget.is_short() { depth.min(SHORT_DEPTH + held) } else { depth };
+        let throttled =
+            || self.tasks.iter().filter(|(_, task)| task.stage == TaskStage::Throttled).count() as u32;
+        let held = || if self.basis.has_luns { self.delivered + throttled() } else { 0 };
+        let depth = if self.basis.budget.is_short() { depth.min(SHORT_DEPTH + held()) } else { depth };
         let outstanding = self.tasks.len() as u32 - self.immediate_tasks;
         self.window.open(outstanding, depth);
     }

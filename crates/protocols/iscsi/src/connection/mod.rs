@@ -35,6 +35,7 @@ mod response;
 mod task;
 #[cfg(test)]
 mod tests;
+mod throttling;
 mod transmit;
 mod window;
 
@@ -134,6 +135,11 @@ struct Resources {
     portal: Portal,
     pool: BufferPool,
     budget: MemberBudget,
+    /// Tells of memory and of permits.
+    waker: std::task::Waker,
+    throttle: Option<(gemel_throttle::Throttle, throttling::CountedLun)>,
+    /// The most memory of the node that commands may hold while they wait for permits.
+    max_throttled_bytes: u64,
     /// The setting of that name, or what the budget can grant at all if that is less.
     transfer_length: u32,
     /// Whether the session has several LUNs.
@@ -189,8 +195,17 @@ impl Connection {
         let login =
             Login::new(LoginContext { settings: settings.clone(), policy, portal: portal.clone(), random });
         let (wake, waker) = LocalWake::register(wake);
-        let (settings, budget) = (TargetSettings::clone(&settings), budget.member(waker));
-        let basis = Resources { settings, portal, pool, budget, transfer_length, has_luns: false };
+        let basis = Resources {
+            settings: TargetSettings::clone(&settings),
+            portal,
+            pool,
+            budget: budget.member(waker.clone()),
+            waker,
+            throttle: None,
+            max_throttled_bytes: budget.largest_charge() / 4,
+            transfer_length,
+            has_luns: false,
+        };
         let phase = Phase::Login(Box::new(LoginPhase { login, deadline, basis }));
         Self { channel, phase, failed: None, wake: Some(wake) }
     }
@@ -302,7 +317,7 @@ impl Connection {
             }
         };
         let AdmissionPhase {
-            completed: CompletedLogin { mut reply, request, parameters, command_sn },
+            completed: CompletedLogin { mut reply, request, parameters, command_sn, .. },
             basis,
             ..
         } = *admission;
@@ -324,6 +339,14 @@ impl Connection {
             admission.basis.settings.queue_depth = fairness::SHARED_DEPTH;
         }
         self.admit_session(tsih, now);
+    }
+
+    /// The credentials that the login of the requested session has used.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn used_credentials(&self) -> Option<&crate::policy::Credentials> {
+        let Phase::Admission(admission) = &self.phase else { return None };
+        admission.completed.credentials.as_ref()
     }
 
     /// Refuses the requested session.
@@ -396,6 +419,7 @@ impl Connection {
     pub fn handle_wake(&mut self, now: Instant) {
         self.channel.now = now;
         if let Phase::FullFeature(full) = &mut self.phase {
+            full.release_throttled(&mut self.channel);
             full.handle_memory(&mut self.channel);
         }
         self.advance();

@@ -37,12 +37,14 @@ impl Connection {
     /// another thread, all of them need a waker.
     pub fn set_waker(&mut self, waker: Waker) {
         self.wake = None;
-        match &mut self.phase {
-            Phase::Login(login) => login.basis.budget.set_waker(waker),
-            Phase::Admission(admission) => admission.basis.budget.set_waker(waker),
-            Phase::FullFeature(full) => full.basis.budget.set_waker(waker),
-            Phase::Ended => {}
-        }
+        let basis = match &mut self.phase {
+            Phase::Login(login) => &mut login.basis,
+            Phase::Admission(admission) => &mut admission.basis,
+            Phase::FullFeature(full) => &mut full.basis,
+            Phase::Ended => return,
+        };
+        basis.budget.set_waker(waker.clone());
+        basis.waker = waker;
     }
 
     /// Whether the connection needs the login policy to go on: it is not logged in, or a text request is pending.

@@ -6,6 +6,7 @@ use crate::budget::Charge;
 use crate::pdu::{Cdb, InitiatorTaskTag, TargetTransferTag, TaskAttribute};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::runtime::Instant;
+use gemel_throttle::Permit;
 
 use super::event::TaskId;
 
@@ -30,6 +31,8 @@ pub(super) struct Task {
     /// The delivered data of a connection that has moved, so that the thread that filled the buffer also frees it.
     pub(super) retained: Option<Bytes>,
     pub(super) charge: Option<Charge>,
+    /// Set if its volume has a rate limit.
+    pub(super) permit: Option<Permit>,
     /// Set when the command must end without being executed.
     pub(super) failure: Option<TaskFailure>,
     pub(super) transfer: Transfer,
@@ -49,6 +52,8 @@ pub(super) enum TaskStage {
     Early,
     /// Receiving its data.
     Collecting,
+    /// Waiting for its permit.
+    Throttled,
     /// The budget has no memory for its data now.
     AwaitingMemory,
     /// Complete, behind a command that must be delivered before it.

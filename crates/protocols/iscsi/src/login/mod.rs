@@ -21,7 +21,7 @@ use self::security::SecurityStage;
 use super::names::IscsiName;
 use super::pdu::login::{Isid, LoginRequest, LoginResponse, LoginStatus, Stage};
 use super::pdu::{InitiatorTaskTag, ResponseSerials, SerialNumber};
-use super::policy::{Authentication, Authorization, LoginPolicy, Portal};
+use super::policy::{Authentication, Authorization, Credentials, LoginPolicy, Portal};
 use super::settings::{Parameters, TargetSettings};
 use super::text::{KeyValue, TextAssembler, TextError, TextWriter, parse_keys};
 
@@ -127,6 +127,7 @@ pub(super) struct CompletedLogin {
     pub(super) reply: LoginReply,
     pub(super) request: SessionRequest,
     pub(super) parameters: Parameters,
+    pub(super) credentials: Option<Credentials>,
     pub(super) command_sn: SerialNumber,
 }
 
@@ -193,6 +194,8 @@ struct Identity {
     initiator_alias: String,
     kind: SessionKind,
     negotiation: Negotiation,
+    /// Those that it has used.
+    credentials: Option<Credentials>,
 }
 
 impl Login {
@@ -219,8 +222,13 @@ impl Login {
     pub(super) fn handle_request(&mut self, request: &LoginRequest, data: &[u8]) -> LoginStep {
         match self.step(request, data) {
             Ok(step) => step,
-            Err(failure) => {
+            Err(mut failure) => {
                 self.phase = Phase::Failed;
+                if failure.status == LoginStatus::AUTHENTICATION_FAILURE
+                    && self.context.policy.may_be_outdated()
+                {
+                    failure.status = LoginStatus::SERVICE_UNAVAILABLE;
+                }
                 let mut reply = refusal(request, failure.status);
                 if let Some(address) = self.moved_to.take() {
                     let mut text = TextWriter::default();
@@ -324,10 +332,11 @@ impl Login {
         };
         let authentication = self.context.policy.authentication(&initiator, target);
         let negotiation = Negotiation::new(kind == SessionKind::Discovery);
-        let identity = Identity { initiator, initiator_alias, kind, negotiation };
+        let identity = Identity { initiator, initiator_alias, kind, negotiation, credentials: None };
         match (request.current_stage, authentication) {
             (Stage::Security, authentication) => {
-                Ok(Phase::Security(identity, SecurityStage::new(authentication)))
+                let former = self.context.policy.former_credentials(&identity.initiator);
+                Ok(Phase::Security(identity, SecurityStage::new(authentication, former)))
             }
             (_, Authentication::None) => {
                 self.authorize(&identity)?;
@@ -396,7 +405,7 @@ impl Login {
         let identity = match std::mem::replace(&mut self.phase, Phase::Failed) {
             Phase::Security(identity, stage) if stage.may_leave() => {
                 self.authorize(&identity)?;
-                identity
+                Identity { credentials: stage.into_used_credentials(), ..identity }
             }
             Phase::Operational(identity) => identity,
             phase => {
@@ -413,6 +422,7 @@ impl Login {
             reply,
             command_sn: request.command_sn,
             parameters: identity.negotiation.finish(),
+            credentials: identity.credentials,
             request: SessionRequest {
                 initiator: identity.initiator,
                 initiator_alias: identity.initiator_alias,

@@ -6,13 +6,15 @@
 use super::chap::{Algorithm, Challenge, MAXIMUM_CHALLENGE_LENGTH, MAXIMUM_RESPONSE_LENGTH};
 use super::negotiation::{NOT_UNDERSTOOD, OperationalKey, REJECT};
 use super::{LoginFailure, LoginFault, LoginRandom};
-use crate::policy::{Authentication, ChapCredential};
+use crate::policy::{Authentication, Credentials};
 use crate::text::{KeyValue, TextWriter, binary_text, parse_binary, parse_number};
 
 /// The security stage, with the progress of authentication.
 #[derive(Debug)]
 pub(super) struct SecurityStage {
     proof: Proof,
+    /// Accepted beside the present credentials.
+    former: Vec<Credentials>,
 }
 
 /// The steps of authentication. A step is left only when it succeeds.
@@ -24,24 +26,22 @@ enum Proof {
     Algorithm(Credentials),
     /// A challenge is out; CHAP_N and CHAP_R are awaited.
     Response(Credentials, Challenge),
-    /// Authentication is complete.
-    Complete,
-}
-
-#[derive(Debug)]
-struct Credentials {
-    incoming: ChapCredential,
-    outgoing: Option<ChapCredential>,
+    /// Authentication is complete, with the credentials that were used.
+    Complete(Option<Credentials>),
 }
 
 impl SecurityStage {
-    pub(super) fn new(authentication: Authentication) -> Self {
-        Self { proof: Proof::Method(authentication) }
+    pub(super) fn new(authentication: Authentication, former: Vec<Credentials>) -> Self {
+        Self { proof: Proof::Method(authentication), former }
+    }
+
+    pub(super) fn into_used_credentials(self) -> Option<Credentials> {
+        if let Proof::Complete(used) = self.proof { used } else { None }
     }
 
     /// Whether the initiator may go on to the next stage now.
     pub(super) fn may_leave(&self) -> bool {
-        matches!(self.proof, Proof::Complete | Proof::Method(Authentication::None))
+        matches!(self.proof, Proof::Complete(_) | Proof::Method(Authentication::None))
     }
 
     /// Handles the keys of one request, except those that `login` has consumed, and returns the next state.
@@ -56,14 +56,14 @@ impl SecurityStage {
             Proof::Method(authentication) => agree_on_method(authentication, &keys, reply)?,
             Proof::Algorithm(credentials) => agree_on_algorithm(credentials, &keys, random, reply)?,
             Proof::Response(credentials, challenge) => {
-                check_response(&credentials, &challenge, &keys, reply)?
+                check_response([&credentials].into_iter().chain(&self.former), &challenge, &keys, reply)?
             }
-            Proof::Complete => {
+            complete @ Proof::Complete(_) => {
                 keys.expect_none()?;
-                Proof::Complete
+                complete
             }
         };
-        Ok(Self { proof })
+        Ok(Self { proof, former: self.former })
     }
 }
 
@@ -81,7 +81,7 @@ fn agree_on_method(
     match authentication {
         Authentication::None if offers("None") => {
             reply.push("AuthMethod", "None");
-            Ok(Proof::Complete)
+            Ok(Proof::Complete(None))
         }
         Authentication::Chap { incoming, outgoing } if offers("CHAP") => {
             reply.push("AuthMethod", "CHAP");
@@ -115,8 +115,8 @@ fn agree_on_algorithm(
     Ok(Proof::Response(credentials, challenge))
 }
 
-fn check_response(
-    credentials: &Credentials,
+fn check_response<'a>(
+    mut accepted: impl Iterator<Item = &'a Credentials>,
     challenge: &Challenge,
     keys: &SecurityKeys<'_>,
     reply: &mut TextWriter,
@@ -128,11 +128,10 @@ fn check_response(
     };
     let response = parse_binary(response, MAXIMUM_RESPONSE_LENGTH).ok_or(LoginFault::ValueInvalid)?;
     // The name is not secret, but both are always checked, so that a failure does not reveal which was wrong.
-    let is_known = *name == credentials.incoming.name;
-    let is_proved = challenge.accepts(&credentials.incoming.secret, &response);
-    if !(is_known & is_proved) {
-        return Err(LoginFault::WrongResponse.into());
-    }
+    let is_proved = |own: &&Credentials| {
+        (*name == own.incoming.name) & challenge.accepts(&own.incoming.secret, &response)
+    };
+    let credentials = accepted.find(is_proved).ok_or(LoginFault::WrongResponse)?;
     match (keys.identifier, keys.challenge) {
         (None, None) => {}
         (Some(identifier), Some(theirs)) => {
@@ -140,7 +139,8 @@ fn check_response(
         }
         _ => return Err(LoginFault::OutOfOrder.into()),
     }
-    Ok(Proof::Complete)
+    let outgoing = keys.challenge.and(credentials.outgoing.clone());
+    Ok(Proof::Complete(Some(Credentials { incoming: credentials.incoming.clone(), outgoing })))
 }
 
 /// Answers the initiator's challenge (mutual CHAP), unless it is a reflection of our own.

@@ -2,9 +2,10 @@
 //!
 //! Guarantees: a request is reported once all its data has arrived intact, and never after [`Event::Close`]. Until
 //! [`Connection::admit`], the connection has a deadline and holds a few kilobytes. Afterwards, transfers beyond a capsule wait
-//! for the node's memory budget, in order. A discovery controller needs no key, so it gets nothing of that budget.
+//! for the node's memory budget, in order. An admin queue neither takes from that budget nor waits for it.
 
 pub(crate) mod receive;
+mod throttling;
 pub(crate) mod transmit;
 
 use std::collections::VecDeque;
@@ -23,7 +24,9 @@ use gemel_base::budget::{Charge, ChargeKind, DataBudget, MemberBudget};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::checksum::Crc32c;
 use gemel_base::runtime::Instant;
+use gemel_throttle::{Permit, Throttle};
 use receive::{Received, Receiver};
+use throttling::Throttled;
 use transmit::Transmitter;
 
 /// One connection.
@@ -37,13 +40,16 @@ pub struct Connection {
     tasks: HashMap<u16, Task>,
     /// The commands that wait for memory.
     waiting: VecDeque<u16>,
+    /// Only an admitted I/O queue has one.
+    throttle: Option<Throttle>,
+    /// Oldest first.
+    throttled: Vec<Throttled>,
     /// The first command of a fused pair, until the next command arrives.
     first_fused: Option<u16>,
     events: VecDeque<Event>,
     /// The queue's identifier, its entries and its head.
     queue: (u16, u16, u16),
-    /// The largest transfer, once the host is admitted.
-    admitted_bytes: Option<u32>,
+    is_admitted: bool,
     /// Commands whose data the host owes.
     solicited: usize,
     deadline: Option<Instant>,
@@ -93,6 +99,7 @@ struct Task {
     status: Status,
     partner: Option<u16>,
     charge: Option<Charge>,
+    permit: Option<Permit>,
 }
 
 enum Stage {
@@ -121,24 +128,30 @@ impl Connection {
             waker,
             tasks: HashMap::default(),
             waiting: VecDeque::new(),
+            throttle: None,
+            throttled: Vec::new(),
             first_fused: None,
             events: VecDeque::new(),
             queue: (0, 1, 0),
-            admitted_bytes: None,
+            is_admitted: false,
             solicited: 0,
             deadline: Some(deadline),
             closing: None,
         }
     }
 
-    /// Ends the deadline, and allows a full queue of transfers up to `transfer_bytes`.
-    pub fn admit(&mut self, transfer_bytes: u32) {
-        if self.closing.is_none() && self.admitted_bytes.replace(transfer_bytes).is_none() {
+    /// Ends the deadline, and allows a full queue. An I/O queue gets the throttle of its session, and an admin queue none.
+    pub fn admit(&mut self, throttle: Option<Throttle>) {
+        if self.closing.is_none() && !std::mem::replace(&mut self.is_admitted, true) {
             self.deadline = self.deadline.filter(|_| self.solicited > 0);
-            if transfer_bytes <= limits::GUEST_TRANSFER_BYTES {
-                self.budget = DataBudget::new(0, transfer_bytes.into()).member(self.waker.clone());
+            match throttle {
+                Some(_) => self.receiver.ring_bytes = RING_BYTES,
+                None => {
+                    self.budget =
+                        DataBudget::new(0, limits::ADMIN_DATA_BYTES.into()).member(self.waker.clone())
+                }
             }
-            self.receiver.ring_bytes = if self.queue.0 == 0 { UNCONNECTED_RING_BYTES } else { RING_BYTES };
+            self.throttle = throttle;
         }
     }
 
@@ -163,7 +176,7 @@ impl Connection {
             if let Err(fault) = handled {
                 // A host repeats its writes on another path as soon as it learns of the fault. So a queue that may have writes
                 // is only closed, which waits until they have ended (I16).
-                if self.admitted_bytes.is_none() {
+                if !self.is_admitted {
                     self.put((pdu::CONTROLLER_TERMINATION, 0), &[fault as u8]);
                 }
                 self.close(CloseReason::Fault(fault), now);
@@ -183,6 +196,13 @@ impl Connection {
             other => [other; 2],
         };
         [task, second].into_iter().zip(statuses).for_each(|(task, status)| self.respond(task, status.into()));
+    }
+
+    /// Ends a request without an answer. A host uses its identifier again after a reset.
+    pub fn abandon(&mut self, id: u16) {
+        if let Some(second) = self.tasks.remove(&id).and_then(|task| task.partner) {
+            self.tasks.remove(&second);
+        }
     }
 
     /// The next event.
@@ -206,13 +226,19 @@ impl Connection {
         self.transmitter.is_empty()
     }
 
-    /// Memory may have become available.
+    /// Memory or a permit may have become available.
     pub fn handle_wake(&mut self, now: Instant) {
-        while let Some(id) = self.waiting.front().copied().filter(|id| self.charge(*id, ChargeKind::Waiting))
-        {
+        self.release_throttled(now);
+        while let Some(id) = self.waiting.front().copied() {
+            // Its volume may have got a limit meanwhile.
+            if !self.hold_back(id, None, now) {
+                if !self.charge(id, ChargeKind::Waiting) {
+                    break;
+                }
+                self.proceed(id, now);
+            }
             self.waiting.pop_front();
             self.budget.stop_waiting();
-            self.proceed(id, now);
         }
         if !self.waiting.is_empty() {
             self.budget.wait();
@@ -222,14 +248,15 @@ impl Connection {
     /// When to call [`Self::handle_timeout`].
     #[must_use]
     pub fn next_timeout(&self) -> Option<Instant> {
-        self.deadline
+        self.deadline.into_iter().chain(self.throttled.first().map(|held| held.deadline)).min()
     }
 
-    /// Handles the deadline, if it has passed.
+    /// Handles the deadlines that have passed.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.deadline.is_some_and(|deadline| deadline <= now) {
             self.close(CloseReason::Timeout, now);
         }
+        self.release_throttled(now);
     }
 
     /// Ends the connection. Requests that have not been polled are dropped.
@@ -241,6 +268,7 @@ impl Connection {
             (self.closing, self.deadline) = (Some(reason), Some(now.after(limits::FLUSH_TIMEOUT)));
             self.tasks.retain(|_, task| matches!(task.stage, Stage::Executing));
             self.waiting.clear();
+            self.throttled.clear();
             self.budget.stop_waiting();
             self.events = [Event::Close(reason)].into();
         }
@@ -284,8 +312,7 @@ impl Connection {
     }
 
     fn handle_command(&mut self, entry: Entry, lengths: Lengths, now: Instant) -> Result<(), Fault> {
-        let max =
-            if self.admitted_bytes.is_some() { self.queue.1.into() } else { limits::UNCONNECTED_COMMANDS };
+        let max = if self.is_admitted { self.queue.1.into() } else { limits::UNCONNECTED_COMMANDS };
         let id = entry.id();
         if self.tasks.len() + self.transmitter.completions() >= max || self.tasks.contains_key(&id) {
             return Err(Fault::Sequence);
@@ -293,19 +320,35 @@ impl Connection {
         if lengths.data > limits::CAPSULE_BYTES as usize {
             return Err(Fault::LimitExceeded);
         }
-        if entry.fabrics_type() == Some(CONNECT) && self.admitted_bytes.is_none() {
+        if entry.fabrics_type() == Some(CONNECT) && !self.is_admitted {
             self.queue = (entry.0.u16_at(42), entry.0.u16_at(44).min(limits::QUEUE_ENTRIES - 1) + 1, 0);
         }
         self.queue.2 = (self.queue.2 + 1) % self.queue.1;
         let status = self.check(&entry, lengths.data);
-        self.tasks.insert(id, Task { entry, stage: Stage::Waiting, status, partner: None, charge: None });
+        self.tasks.insert(
+            id,
+            Task { entry, stage: Stage::Waiting, status, partner: None, charge: None, permit: None },
+        );
         self.pair(id, entry.0[1] & 3);
         if lengths.data > 0 {
             self.task(id).stage = Stage::Receiving { buffer: None, end: lengths.data, is_solicited: false };
             self.receiver.begin(id, self.receiver.pool.get(lengths.data), 0..lengths.data, lengths.trailer);
         } else if self.task(id).status != Status::SUCCESS {
             self.deliver(id, Bytes::new());
-        } else if entry.data_bytes() <= limits::CAPSULE_BYTES
+        } else {
+            self.start(id, None, now);
+        }
+        Ok(())
+    }
+
+    /// Continues with a command whose capsule has arrived, with `data` if it had any.
+    fn start(&mut self, id: u16, data: Option<Bytes>, now: Instant) {
+        if self.hold_back(id, data.as_ref(), now) {
+            return;
+        }
+        if let Some(data) = data {
+            self.deliver(id, data);
+        } else if self.task(id).entry.data_bytes() <= limits::CAPSULE_BYTES
             || self.waiting.is_empty() && self.charge(id, ChargeKind::New)
         {
             self.proceed(id, now);
@@ -313,12 +356,16 @@ impl Connection {
             self.waiting.push_back(id);
             self.budget.wait();
         }
-        Ok(())
     }
 
     /// Checks the description of a command's data.
     fn check(&self, entry: &Entry, capsule_bytes: usize) -> Status {
         let (bytes, is_fused) = (entry.data_bytes(), entry.0[1] & 3 != 0);
+        let max_bytes = match self.throttle {
+            None if !self.is_admitted => limits::CAPSULE_BYTES,
+            None if entry.sends_data() => limits::ADMIN_DATA_BYTES,
+            _ => limits::TRANSFER_BYTES,
+        };
         match (entry.0[39], capsule_bytes) {
             (_, 0) if bytes == 0 => Status::SUCCESS,
             (IN_CAPSULE, _)
@@ -327,9 +374,7 @@ impl Connection {
                 Status::SUCCESS
             }
             (IN_CAPSULE, _) => Status::SGL_LENGTH_INVALID,
-            (BY_TRANSPORT, 0) if bytes > self.admitted_bytes.unwrap_or(limits::CAPSULE_BYTES) => {
-                Status::INVALID_FIELD
-            }
+            (BY_TRANSPORT, 0) if bytes > max_bytes => Status::INVALID_FIELD,
             (BY_TRANSPORT, 0) if is_fused && bytes > limits::CAPSULE_BYTES => {
                 Status::ATOMIC_WRITE_UNIT_EXCEEDED
             }
@@ -356,7 +401,9 @@ impl Connection {
     }
 
     fn charge(&mut self, id: u16, kind: ChargeKind) -> bool {
-        let bytes = self.task(id).entry.data_bytes();
+        // A long log page takes all of an admin queue's budget, so there is one at a time.
+        let max_bytes = if self.throttle.is_some() { u32::MAX } else { limits::ADMIN_DATA_BYTES };
+        let bytes = self.task(id).entry.data_bytes().min(max_bytes);
         let charge = self.budget.try_charge(bytes.into(), kind);
         self.task(id).charge = charge;
         self.task(id).charge.is_some()
@@ -400,12 +447,13 @@ impl Connection {
             *buffer = Some(filled);
             return;
         }
+        if !*is_solicited {
+            return self.start(id, Some(filled.freeze()), now);
+        }
         // Only a whole transfer counts as progress, so that a trickle cannot hold memory.
-        if *is_solicited {
-            self.solicited -= 1;
-            if self.admitted_bytes.is_some() {
-                self.deadline = (self.solicited > 0).then(|| now.after(limits::DATA_TIMEOUT));
-            }
+        self.solicited -= 1;
+        if self.is_admitted {
+            self.deadline = (self.solicited > 0).then(|| now.after(limits::DATA_TIMEOUT));
         }
         self.deliver(id, filled.freeze());
     }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Controller, ENABLE};
+use super::Controller;
+use super::events::RESERVATIONS;
 use crate::command::{ALL_NAMESPACES, Entry, Reply};
 use crate::queue::Node;
 use crate::status::Status;
@@ -19,22 +20,24 @@ impl<D: BlockDevice + 'static> Controller<D> {
         node: &dyn Node<D>,
         free_queues: &dyn Fn() -> u16,
     ) -> Result<Option<Reply>, Status> {
-        let is_ready =
-            self.configuration.get() & ENABLE != 0 && (self.is_discovery() || self.session().is_some());
         let reply = match entry.opcode() {
             // Nothing revives a controller that has expired. One that is shutting down may still get a Keep Alive.
             _ if self.time_left() == Some(Duration::ZERO) => return Ok(None),
             KEEP_ALIVE => {
-                self.set_keep_alive(self.keep_alive.get().0);
+                self.end_startup();
+                self.restart_timer();
                 Reply::with_result(0)
             }
             _ if !self.is_live() => return Err(Status::INTERNAL_PATH_ERROR),
-            _ if !is_ready => return Err(Status::COMMAND_SEQUENCE_ERROR),
+            _ if !self.is_ready() => return Err(Status::COMMAND_SEQUENCE_ERROR),
             GET_LOG_PAGE => {
+                if entry.0[40] == RESERVATIONS {
+                    self.collect_notifications().await;
+                }
                 self.refresh(node);
                 self.log_page(&entry)?
             }
-            IDENTIFY => self.identify(&entry)?,
+            IDENTIFY => self.identify(&entry).await?,
             ABORT => Reply::with_result((!self.abort(&entry).await).into()),
             SET_FEATURES => Reply::with_result(self.set_feature(&entry, free_queues)?.into()),
             GET_FEATURES => self.feature(&entry).await?,

@@ -35,6 +35,8 @@ pub(super) struct State {
     /// New namespaces, with the time until they are announced again. If Linux finds another volume at a known identifier, it
     /// removes the old one, and adds the new one only in its next scan.
     repeats: BTreeMap<u32, Duration>,
+    /// Namespaces that Identify could not describe. Linux asks again only after a notice.
+    pub(super) withheld: BTreeSet<u32>,
     pub(super) records: Vec<Record>,
     /// Counts the changes of the ANA states, or of the records.
     pub(super) generation: u64,
@@ -80,7 +82,10 @@ impl Events {
         {
             let id = u32::from(lun) + 1;
             let before = former.remove(&id);
-            let (attributes, ana_state) = match session.inventory().find(lun) {
+            let presence = session.inventory().find(lun);
+            let is_due = state.withheld.contains(&id)
+                && matches!(&presence, Presence::Online(_, unit) if unit.is_up_to_date());
+            let (attributes, ana_state) = match presence {
                 Presence::Online(_, unit) => (
                     Some((unit.identity().uuid, unit.geometry().block_count, unit.is_read_only_for(host))),
                     ana_state(unit.access_state(portal_group)),
@@ -90,7 +95,8 @@ impl Events {
             if before.is_none_or(|own| own.attributes.map(|known| known.0) != attributes.map(|now| now.0)) {
                 state.repeats.insert(id, REPEAT_DELAY);
             }
-            if before.is_none_or(|own| own.attributes != attributes) {
+            if is_due || before.is_none_or(|own| own.attributes != attributes) {
+                state.withheld.remove(&id);
                 state.changed_namespaces.insert(id);
                 state.pending.insert(CHANGED_NAMESPACES);
             }
@@ -136,12 +142,7 @@ impl Events {
 
     /// Turns a unit attention into a reservation notification, if it is one.
     pub(crate) fn note_attention(&self, namespace: u32, code: AdditionalSense) {
-        let kind = match code {
-            AdditionalSense::REGISTRATIONS_PREEMPTED => 1,
-            AdditionalSense::RESERVATIONS_RELEASED => 2,
-            AdditionalSense::RESERVATIONS_PREEMPTED => 3,
-            _ => return,
-        };
+        let Some(kind) = notification_type(code) else { return };
         let state = &mut *self.state.borrow_mut();
         if state.notification_masks.get(&namespace).is_none_or(|mask| mask & 1 << kind == 0) {
             state.notified += 1;
@@ -200,6 +201,16 @@ impl State {
             };
             (self.enabled & bit == bit).then_some((*page, kind))
         })
+    }
+}
+
+/// The type of the reservation notification that a unit attention stands for.
+pub(super) fn notification_type(code: AdditionalSense) -> Option<u8> {
+    match code {
+        AdditionalSense::REGISTRATIONS_PREEMPTED => Some(1),
+        AdditionalSense::RESERVATIONS_RELEASED => Some(2),
+        AdditionalSense::RESERVATIONS_PREEMPTED => Some(3),
+        _ => None,
     }
 }
 

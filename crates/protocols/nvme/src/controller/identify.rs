@@ -13,7 +13,7 @@ use gemel_scsi::session::Presence;
 use gemel_volume::device::BlockDevice;
 
 impl<D: BlockDevice + 'static> Controller<D> {
-    pub(super) fn identify(&self, entry: &Entry) -> Result<Reply, Status> {
+    pub(super) async fn identify(&self, entry: &Entry) -> Result<Reply, Status> {
         let (mut data, id) = (vec![0; IDENTIFY_BYTES], entry.namespace());
         match (entry.0[40], self.session().map(|session| session.inventory())) {
             _ if entry.data_bytes() as usize != IDENTIFY_BYTES => return Err(Status::SGL_LENGTH_INVALID),
@@ -24,14 +24,17 @@ impl<D: BlockDevice + 'static> Controller<D> {
                 data.chunks_mut(4).zip(later).for_each(|(field, id)| field.put(0, id.to_le_bytes()));
             }
             (kind @ (NAMESPACE | DESCRIPTORS), Some(inventory)) => match inventory.find(io::lun_of(id)?) {
-                Presence::Online(_, unit) if kind == NAMESPACE => {
+                Presence::Online(_, unit) if kind == NAMESPACE && self.knows_size(entry, &unit).await => {
                     self.describe_namespace(id, &unit, &mut data)
                 }
-                Presence::Online(_, unit) => {
+                Presence::Online(_, unit) if kind == DESCRIPTORS && unit.is_up_to_date() => {
                     data.put(0, [&NGUID_DESCRIPTOR[..], &unit.identity().naa()].concat())
                 }
                 // Hosts remove a namespace whose structure is empty, but not after an error that they may retry.
-                Presence::Offline => return Err(Status::ANA_INACCESSIBLE),
+                Presence::Online(..) | Presence::Offline => {
+                    self.events.state.borrow_mut().withheld.insert(id);
+                    return Err(Status::ANA_INACCESSIBLE);
+                }
                 Presence::Missing if kind == NAMESPACE => {}
                 Presence::Missing => return Err(Status::INVALID_NAMESPACE),
             },
@@ -40,13 +43,19 @@ impl<D: BlockDevice + 'static> Controller<D> {
         Ok(Reply::with_data(entry, data))
     }
 
+    /// Linux gives a disk the size that any path has reported last, and stops using the paths that reported another.
+    async fn knows_size(&self, entry: &Entry, unit: &LogicalUnit<D>) -> bool {
+        let Ok(namespace) = io::Namespace::new(self, 0, entry) else { return false };
+        unit.serves()
+            || unit.is_up_to_date() && namespace.served_blocks().await == Some(unit.geometry().block_count)
+    }
+
     fn describe(&self, data: &mut [u8]) {
         let (subsystem, is_discovery) = (&self.association.subsystem, self.is_discovery());
-        let transfer_bytes = if is_discovery { limits::GUEST_TRANSFER_BYTES } else { limits::TRANSFER_BYTES };
         data.put_text(4, 20, &hex::encode(Sha256::digest(subsystem))); // SN
         data.put_text(24, 40, "gemel"); // MN
         data.put_text(64, 8, FIRMWARE);
-        data[77] = (transfer_bytes / 4096).ilog2() as u8; // MDTS
+        data[77] = (limits::TRANSFER_BYTES / 4096).ilog2() as u8; // MDTS
         data.put(78, self.id.to_le_bytes());
         data.put(80, VERSION.to_le_bytes());
         data.put(

@@ -14,9 +14,18 @@ impl<D: BlockDevice + 'static> Controller<D> {
         if 4 * (u64::from(entry.0.u32_at(42)) + 1) != u64::from(entry.data_bytes()) {
             return Err(Status::SGL_LENGTH_INVALID);
         }
+        let mut offset = usize::try_from(offset)
+            .ok()
+            .filter(|offset| offset.is_multiple_of(4))
+            .ok_or(Status::INVALID_FIELD)?;
         let mut state = self.events.state.borrow_mut();
         let mut page = match (id, self.is_discovery()) {
-            (DISCOVERY, true) => discovery::log_page(state.generation, &state.records),
+            (DISCOVERY, true) => discovery::log_page(
+                state.generation,
+                &state.records,
+                std::mem::take(&mut offset),
+                entry.data_bytes() as usize,
+            ),
             (_, true) => return Err(Status::INVALID_LOG_PAGE),
             (ERRORS, _) => vec![0; 64],
             // All spare capacity is left.
@@ -32,13 +41,11 @@ impl<D: BlockDevice + 'static> Controller<D> {
             _ => return Err(Status::INVALID_LOG_PAGE),
         };
         drop(state);
-        if !offset.is_multiple_of(4) {
-            return Err(Status::INVALID_FIELD);
-        }
+
         if !is_retained {
             self.events.acknowledge(id);
         }
-        page.drain(..offset.min(page.len() as u64) as usize);
+        page.drain(..offset.min(page.len()));
         Ok(Reply::with_data(entry, page))
     }
 }

@@ -92,9 +92,6 @@ fn a_reservation_belongs_to_all_controllers_of_a_host_until_it_is_preempted() {
     let ((mut admin, mut first), (_admin, mut second)) = (bench.connect(), bench.connect());
     let (_other, mut other) =
         bench.connect_as(Association { host: "nqn.2026-11.io.gemel:other", ..ASSOCIATION }, 0);
-    let with_keys = |opcode, word, keys: [u64; 2]| {
-        Request::new(opcode, 1, &[word]).sending(keys.map(u64::to_le_bytes).concat().into())
-    };
     first.good(with_keys(REGISTER, 0, [0, 11]));
     assert_eq!(second.status(with_keys(REGISTER, 0, [0, 12])), Status::RESERVATION_CONFLICT);
     other.good(with_keys(REGISTER, 0, [0, 22]));

@@ -208,3 +208,88 @@ fn a_host_has_a_limited_number_of_controllers() {
     assert_eq!(admin.status(Request::enable(true)), Status::CONNECT_CONTROLLER_BUSY);
     assert_eq!(bench.node.refusals.take(), [Refusal::Limit]);
 }
+
+#[test]
+fn the_keep_alive_timer_spares_a_host_that_is_still_connecting() {
+    let bench = Bench::new();
+    let mut admin = bench.wire();
+    let controller = admin.good(ASSOCIATION.connect_admin(1000)).result as u16;
+    bench.pass(3000);
+    admin.good(Request::enable(true));
+    admin.good(Request::new(0x09, 0, &[0x07, 0x1_0001]));
+    let [mut io, _second] = [1, 2].map(|id| {
+        bench.pass(3000);
+        let mut io = bench.wire();
+        io.good(ASSOCIATION.connect_io(controller, id));
+        io
+    });
+    io.good(write(0, 1));
+    bench.pass(1000);
+    assert!(admin.has_ended.get());
+}
+
+#[test]
+fn a_controller_is_enabled_again_without_its_old_queues_and_commands() {
+    let bench = Bench::new();
+    let (mut admin, mut old) = bench.connect_as(ASSOCIATION, 1000);
+    let controller = admin.data(Request::identify(0, 1)).u16_at(78);
+    let status = |admin: &mut Wire| admin.good(Request::new(0x7f, 4, &[0, 0x1c])).result;
+    // More rounds than the admin queue has entries for abandoned event requests.
+    for round in 1..40 {
+        admin.begin(Request::new(0x0c, 0, &[]));
+        admin.good(Request::enable(false));
+        bench.pass(10_000);
+        assert_eq!(status(&mut admin), 0);
+        admin.good(Request::enable(true));
+        assert_eq!((status(&mut admin), admin.has_ended.get()), (1, false));
+        let mut io = bench.wire();
+        io.good(ASSOCIATION.connect_io(controller, 1));
+        assert_eq!(old.send(write(0, 0)), None);
+        drop(old.link.queue.close());
+        io.good(write(0, round));
+        old = io;
+    }
+    admin.good(Request::enable(false));
+    bench.pass(limits::DISABLED_TIMEOUT.as_millis() as u64);
+    assert!(admin.has_ended.get());
+}
+
+#[test]
+fn a_long_discovery_log_is_read_in_pieces_of_any_size() {
+    let bench = Bench::new();
+    let record =
+        |port_id| Record { subsystem: format!("nqn.{port_id}"), address: "::1".into(), port: 1, port_id };
+    bench.node.records.replace((0..1500).map(record).collect());
+    let mut admin = bench.wire();
+    admin.good(Association { subsystem: DISCOVERY_NAME, ..ASSOCIATION }.connect_admin(0));
+    admin.good(Request::enable(true));
+    for bytes in [1 << 20, 100_004, 4096] {
+        let words = bytes / 4 - 1;
+        let piece =
+            |offset| Request::new(0x02, 0, &[0x70 | words << 16, words >> 16, offset]).receiving(bytes);
+        let page = Vec::from_iter(
+            (0..1501 << 10).step_by(bytes as usize).flat_map(|offset| admin.data(piece(offset))),
+        );
+        assert_eq!(page.u64_at(8), 1500);
+        (0..1500)
+            .for_each(|index| assert_eq!(page.name_at(1280 + 1024 * index).unwrap(), format!("nqn.{index}")));
+    }
+}
+
+#[test]
+fn a_namespace_whose_size_was_unknown_is_announced_when_it_is_known() {
+    let bench = Bench::new();
+    let ((mut admin, _io), unit) = (bench.connect(), bench.node.luns.0.borrow()[&0].clone());
+    admin.good(Request::new(0x09, 0, &[0x0b, 1 << 8]));
+    unit.detach_device().now_or_never().unwrap();
+    assert_eq!(admin.status(Request::identify(1, 0)), Status::ANA_INACCESSIBLE);
+    bench.pass(5000);
+    admin.log(0x04, 8);
+    let event = admin.begin(Request::new(0x0c, 0, &[]));
+    bench.pass(1000);
+    assert_eq!(admin.reply(event), None);
+    unit.attach_device(bench.disk.clone(), &Default::default()).unwrap();
+    bench.pass(300);
+    assert_eq!(admin.reply(event).unwrap().result, 0x04_0002);
+    assert_eq!(admin.data(Request::identify(1, 0)).u64_at(0), BLOCKS);
+}

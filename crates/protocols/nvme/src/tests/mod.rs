@@ -2,6 +2,9 @@
 
 mod commands;
 mod controllers;
+mod keys;
+mod limited;
+mod reservations;
 mod wire;
 
 use std::cell::{Cell, RefCell};
@@ -23,6 +26,7 @@ use gemel_testkit::executor::Executor;
 use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 
 const BLOCKS: u64 = 1 << 26;
+const OTHER_HOST: Association = Association { host: "nqn.2026-11.io.gemel:other", ..ASSOCIATION };
 
 /// A device in memory, whose writes can be held or refused.
 #[derive(Clone, Default)]
@@ -107,6 +111,11 @@ fn filled(byte: u8, blocks: usize) -> Bytes {
 
 fn write(address: u64, byte: u8) -> Request {
     Request::write(1, (address, 1), filled(byte, 1))
+}
+
+/// A reservation command.
+fn with_keys(opcode: u8, word: u32, keys: [u64; 2]) -> Request {
+    Request::new(opcode, 1, &[word]).sending(keys.map(u64::to_le_bytes).concat().into())
 }
 
 /// A node whose namespace 1 is `disk`.

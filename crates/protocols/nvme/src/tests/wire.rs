@@ -26,6 +26,23 @@ fn damaged_data_is_not_written_and_a_damaged_header_ends_the_connection() {
     assert!(bench.disk.0.blocks.borrow().is_empty());
 }
 
+/// A host that hears of the fault repeats the write on another path, and goes on to newer data (I16).
+#[test]
+fn a_transport_fault_is_not_announced_while_a_write_is_running() {
+    let bench = Bench::new();
+    let (_admin, mut io) = bench.connect();
+    bench.disk.hold(true);
+    io.begin(write(0, 1));
+    io.link.receive(&[0xff; 128]);
+    assert!(matches!(io.link.connection.closing(), Some(CloseReason::Fault(_))));
+    let mut closed = io.link.queue.close();
+    io.link.run();
+    assert_eq!((io.link.take_output(), closed.as_mut().now_or_never()), (Vec::new(), None));
+    bench.disk.hold(false);
+    io.link.run();
+    assert_eq!((closed.now_or_never(), bench.disk.block(0)), (Some(()), filled(1, 1)));
+}
+
 #[test]
 fn before_admission_a_connection_has_a_deadline_and_two_small_commands() {
     let bench = Bench::new();

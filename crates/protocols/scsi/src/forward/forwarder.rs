@@ -439,6 +439,10 @@ impl ForwardPath for Path {
         self.shared.send(&ToServing::Detach(self.place(id)));
     }
 
+    fn pending_attentions(&self, id: NexusId) -> Vec<AdditionalSense> {
+        self.channel.attentions.borrow().get(&id.0).cloned().unwrap_or_default()
+    }
+
     fn execute(
         &self,
         nexus: NexusId,

@@ -11,6 +11,7 @@ use toml::{Table, Value};
 const LAYERS: &[&[&str]] = &[
     &["message"],
     &["base", "service", "admission", "threads", "protocol-model"],
+    &["throttle"],
     &["store-api", "disk", "iscsi", "test-support", "client"],
     &["array", "volume", "testkit", "initiator", "counterparts"],
     &["map"],

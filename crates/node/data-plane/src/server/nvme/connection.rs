@@ -199,16 +199,19 @@ impl<P: Pool> QueueTask<P> {
         let View { server, id, peer, .. } = &*self.view;
         self.is_admitted = true;
         server.logged_in(*id);
-        if purpose == Purpose::Discovery {
-            server.add_to(&server.discovering, *id, *peer);
+        match purpose {
+            Purpose::Discovery => server.add_discovery(*id, *peer),
+            Purpose::Admin => {
+                drop(server.admin_queues.borrow_mut().insert(*id, (peer.ip(), self.queue.clone())))
+            }
+            Purpose::Io => self.attachment = self.session(),
         }
-        self.attachment = self.session();
-        self.transport.apply(Instruction::Admit(purpose.transfer_bytes()));
+        self.transport.apply(Instruction::Admit(self.queue.throttle()));
     }
 
     fn session(&self) -> Option<Rc<Attachment<P>>> {
         let session = self.queue.session()?;
-        self.view.server.attachments.borrow().values().find(|own| Rc::ptr_eq(&own.session, session)).cloned()
+        self.view.server.attachments.borrow().values().find(|own| Rc::ptr_eq(&own.session, &session)).cloned()
     }
 
     fn close(&mut self, reason: CloseReason) {

@@ -8,11 +8,12 @@ use crate::server::transport::Machine;
 use gemel_base::runtime::Instant;
 use gemel_nvme::command::Reply;
 use gemel_nvme::connection::{CloseReason, Connection, Event};
+use gemel_throttle::Throttle;
 
 /// What the session half tells the transport half.
 pub enum Instruction {
-    /// Allow transfers up to this size.
-    Admit(u32),
+    /// The host is admitted. An I/O queue has a throttle.
+    Admit(Option<Throttle>),
     /// A command has ended, with a reply or without.
     Complete(u16, Option<Reply>),
     /// Close immediately.
@@ -32,10 +33,9 @@ impl Machine for Connection {
 
     fn apply(&mut self, instruction: Instruction, now: Instant) {
         match instruction {
-            Instruction::Admit(transfer_bytes) => self.admit(transfer_bytes),
-            Instruction::Complete(task, reply) => {
-                reply.into_iter().for_each(|reply| self.complete(task, reply))
-            }
+            Instruction::Admit(throttle) => self.admit(throttle),
+            Instruction::Complete(task, Some(reply)) => self.complete(task, reply),
+            Instruction::Complete(task, None) => self.abandon(task),
             Instruction::Drop => self.close(CloseReason::Dropped, now),
         }
     }

@@ -3,11 +3,12 @@
 mod connection;
 mod machine;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 use socket2::{SockRef, TcpKeepalive};
 
+use super::credentials::for_nvme;
 use super::placement::Placement;
 use super::portals::OtherNode;
 use super::refusals::Cause;
@@ -15,12 +16,11 @@ use super::targets::Device;
 use super::transport::Transport;
 use super::{Accepted, Server, fill_random};
 use crate::data::pool::Pool;
-use gemel_base::dhchap_key::DhchapKey;
 use gemel_iscsi::sessions::ConnectionId;
 use gemel_nvme::authentication::{Failure, Keys};
 use gemel_nvme::connection::Connection;
 use gemel_nvme::discovery::Record;
-use gemel_nvme::queue::{Node, Refusal};
+use gemel_nvme::queue::{Node, Queue, Refusal};
 use gemel_scsi::identity::Nexus;
 use gemel_scsi::session::Session;
 
@@ -39,9 +39,20 @@ struct View<P: Pool> {
     local: SocketAddr,
 }
 
+/// The address of a controller's host, and its admin queue.
+pub(super) type AdminQueue<P> = (IpAddr, Rc<Queue<Device<P>>>);
+
+/// Whether the controllers of the hosts at `address` have granted more queues than those hosts have opened.
+pub(super) fn expects_queue<P: Pool>(server: &Server<P>, address: IpAddr) -> bool {
+    let queues = server.admin_queues.borrow();
+    let awaited = queues.values().filter(|(own, _)| *own == address).map(|(_, queue)| queue.awaited_queues());
+    awaited.sum::<usize>() > server.logins.expected_from(address)
+}
+
 /// Starts the task of a connection.
 pub(super) fn begin<P: Pool>(server: &Rc<Server<P>>, accepted: Accepted, discovery: Rc<Discovery>) {
-    let Accepted { id, stream, peer, local, mailbox } = accepted;
+    let Accepted { id, stream, peer, local, mailbox, is_expected } = accepted;
+    let timeout = server.settings.login_timeout * if is_expected { QUEUE_TIMEOUT_FACTOR } else { 1 };
     // A host may turn its keep-alive off, and the controller sends nothing by itself.
     if let Err(error) = SockRef::from(&stream)
         .set_tcp_keepalive(&TcpKeepalive::new().with_time(server.settings.ping_interval))
@@ -50,11 +61,7 @@ pub(super) fn begin<P: Pool>(server: &Rc<Server<P>>, accepted: Accepted, discove
     }
     let transport =
         Transport::new(stream, server.buffers.clone(), server.counters.traffic.clone(), |now, waker| {
-            Connection::new(
-                server.buffers.clone(),
-                (&server.budget, waker),
-                now.after(server.settings.login_timeout),
-            )
+            Connection::new(server.buffers.clone(), (&server.budget, waker), now.after(timeout))
         });
     let view = Rc::new(View { server: server.clone(), discovery, id, peer, local });
     tokio::task::spawn_local(connection::run(
@@ -71,12 +78,15 @@ impl<P: Pool> Node<Device<P>> for View<P> {
         let Some(rule) = access.chap(host) else {
             return if access.requires_chap() { Err(Refusal::NoKey) } else { Ok(None) };
         };
-        let secrets = rule.secrets.ok_or(Refusal::NoKey)?;
-        let parse = |(_, secret): (String, Vec<u8>)| DhchapKey::parse(&secret).ok_or(Refusal::NoKey);
-        Ok(Some(Keys {
-            host: parse(secrets.incoming)?,
-            controller: secrets.outgoing.map(parse).transpose()?,
-        }))
+        rule.secrets.and_then(for_nvme).map(Some).ok_or(Refusal::NoKey)
+    }
+
+    fn former_keys(&self, host: &str) -> Vec<Keys> {
+        self.server.targets.access.former_chap(host).into_iter().filter_map(for_nvme).collect()
+    }
+
+    fn may_be_outdated(&self) -> bool {
+        self.server.targets.access.may_be_outdated.get()
     }
 
     fn attach(&self, host: &str, subsystem: &str, nexus: Nexus) -> Option<Rc<Session<Device<P>>>> {
@@ -139,5 +149,8 @@ impl<P: Pool> Node<Device<P>> for View<P> {
         fill_random(bytes);
     }
 }
+
+/// A host's last queue has to wait until all its others have authenticated.
+const QUEUE_TIMEOUT_FACTOR: u32 = 4;
 
 const _: () = assert!(gemel_nvme::limits::NAMESPACES == gemel_cluster::state::nvme::NAMESPACES as u32);

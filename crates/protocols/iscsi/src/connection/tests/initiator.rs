@@ -74,6 +74,7 @@ pub(crate) struct Setup {
     pub status_sn: u32,
     pub command_sn: u32,
     pub has_luns: bool,
+    pub throttle: gemel_throttle::Throttle,
 }
 
 impl Default for Setup {
@@ -91,6 +92,7 @@ impl Default for Setup {
             status_sn: u32::MAX - 1,
             command_sn: u32::MAX - 2,
             has_luns: false,
+            throttle: Default::default(),
         }
     }
 }
@@ -162,6 +164,7 @@ impl Wire {
         let Some(Event::SessionRequested(session)) = wire.event() else { panic!("no session requested") };
         assert_eq!(session.initiator.as_str(), HOST);
         assert!(wire.answers().is_empty(), "nothing is said before the session is admitted");
+        wire.connection.set_throttle(setup.throttle, |lun, _| Some(lun[1].into()));
         let admit =
             if setup.has_luns { Connection::admit_session_with_luns } else { Connection::admit_session };
         admit(&mut wire.connection, Tsih(7), wire.now);

@@ -8,6 +8,8 @@ use crate::connection::full_feature::FullFeature;
 use crate::connection::{Connection, Event, ScsiResult};
 use crate::pdu::*;
 use crate::settings::TargetSettings;
+use gemel_base::units::VolumeId;
+use gemel_throttle::Throttles;
 
 const SESSIONS: usize = 50;
 const COMMANDS: u32 = 24;
@@ -104,6 +106,68 @@ fn luns_that_complete_nothing_leave_the_window_and_memory_to_the_others() {
             assert_eq!(turn(&mut wire, &DataBudget::new(0, 0)).0, 1, "{stuck} x {length}");
         }
         assert!(budget.used_bytes() <= 32 << 20);
+    }
+}
+
+/// A session whose LUN 0 is limited to one command at a time.
+fn limited(budget: &DataBudget) -> Wire {
+    let throttles = Throttles::default();
+    let throttle = throttles.session();
+    throttles.set(VolumeId(1), 2, 0);
+    throttle.set_luns(&[(0, VolumeId(1))]);
+    Wire::logged_in(Setup { budget: budget.clone(), throttle, ..Setup::default() })
+}
+
+#[test]
+fn the_backlog_of_a_limited_volume_leaves_the_memory_to_other_sessions() {
+    for (writes, immediate) in [(false, 0), (true, 0), (true, 256 << 10)] {
+        let budget = DataBudget::new(32 << 20, 16 << 10);
+        let mut busy = limited(&budget);
+        for tag in 0..100 {
+            let command = busy.command(tag, if writes { Kind::Write(1 << 20) } else { Kind::Read(1 << 20) });
+            busy.send_command(&command, &vec![0; immediate]);
+        }
+        assert!(budget.used_bytes() < 10 << 20, "{budget:?}");
+        assert_eq!((0..2000).map(|_| turn(&mut busy, &DataBudget::new(0, 0)).0).sum::<u32>(), 100);
+        assert_eq!(budget.used_bytes(), 0);
+    }
+}
+
+#[test]
+fn a_write_that_was_held_back_keeps_its_unsolicited_data() {
+    let data = Vec::from_iter((0..300u32 << 10).map(|index| (index % 251) as u8));
+    for (unsolicited, is_released_early) in [(512, false), (8192, false), (8192, true), (256 << 10, false)] {
+        let mut wire = limited(&Setup::default().budget);
+        let first = wire.command(1, Kind::NoData);
+        wire.send_command(&first, &[]);
+        let first = wire.next_delivered().task;
+        let release = |wire: &mut Wire| {
+            assert!(wire.answers().is_empty() && wire.event().is_none());
+            wire.connection.abandon_command(first, wire.now);
+            wire.connection.handle_wake(wire.now);
+        };
+        let write =
+            ScsiCommand { is_final: unsolicited == 512, ..wire.command(2, Kind::Write(data.len() as u32)) };
+        wire.send_command(&write, &data[..512]);
+        if is_released_early {
+            release(&mut wire);
+        }
+        if !write.is_final {
+            let pdu = wire.data_out(2, TargetTransferTag::RESERVED.0, 0, 512);
+            wire.send(&pdu.emit(), &[], &data[512..unsolicited]);
+        }
+        if !is_released_early {
+            release(&mut wire);
+        }
+        while let Some(Answer { pdu: TargetPdu::ReadyToTransfer(r2t), .. }) = wire.answers().pop() {
+            let pdu = wire.data_out(2, r2t.target_transfer_tag.0, 0, r2t.buffer_offset);
+            wire.send(
+                &pdu.emit(),
+                &[],
+                &data[r2t.buffer_offset as usize..][..r2t.desired_data_transfer_length as usize],
+            );
+        }
+        assert!(wire.next_delivered().data_out.concat() == data, "{unsolicited}");
     }
 }
 

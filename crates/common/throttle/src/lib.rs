@@ -1,0 +1,269 @@
+//! Keeps the backlog of a rate-limited volume in the transports, where a command has not taken memory for its data yet.
+//!
+//! A limited volume has a window of half a second of its allowance, which its busy sessions share. A command needs a
+//! [`Permit`] to enter it.
+//!
+//! Guarantees: a session's permits for a volume are granted in order. A session that holds none gets one at once, so no host
+//! waits for another. While no volume has a limit, no lock is taken.
+//!
+//! Left to others: the rate itself, which the logical unit enforces on the primary.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::Waker;
+
+use gemel_base::units::VolumeId;
+
+/// The windows of a node's volumes. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Throttles(Arc<Shared>);
+
+/// One session's access to them. Clones belong to the same session.
+#[derive(Clone, Debug, Default)]
+pub struct Throttle {
+    shared: Arc<Shared>,
+    session: u64,
+    /// Ascending. A lock, because the ordering thread changes what the session's transports read.
+    luns: Arc<Mutex<Vec<(u16, VolumeId)>>>,
+}
+
+/// A command's place in a window, or in the queue for it, until it is dropped.
+#[derive(Debug)]
+pub struct Permit {
+    shared: Arc<Shared>,
+    lane: (VolumeId, u64),
+    number: u64,
+    bytes: u64,
+    buffered_bytes: u64,
+    decision: Arc<OnceLock<Decision>>,
+}
+
+/// How the wait for a permit has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// The command may proceed.
+    Granted,
+    /// The command must fail with a status on which the host repeats it.
+    Refused,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// A lock, because transports run on several threads.
+    state: Mutex<State>,
+    has_limits: AtomicBool,
+    next_number: AtomicU64,
+    buffered_bytes: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    windows: BTreeMap<VolumeId, Load>,
+    /// By volume and session. None is empty.
+    lanes: BTreeMap<(VolumeId, u64), Lane>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Load {
+    commands: u64,
+    bytes: u64,
+}
+
+#[derive(Debug, Default)]
+struct Lane {
+    granted: Load,
+    waiting: BTreeMap<u64, Waiter>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    bytes: u64,
+    decision: Arc<OnceLock<Decision>>,
+    waker: Waker,
+}
+
+impl Throttles {
+    /// Sets a volume's limits. Zero means unlimited.
+    pub fn set(&self, volume: VolumeId, operations_per_second: u64, bytes_per_second: u64) {
+        let half = |rate: u64| if rate == 0 { u64::MAX } else { rate.div_ceil(2) };
+        let mut state = lock(&self.0.state);
+        if (operations_per_second, bytes_per_second) == (0, 0) {
+            state.windows.remove(&volume);
+        } else {
+            let commands = half(operations_per_second).min(MAX_WINDOW.commands);
+            state
+                .windows
+                .insert(volume, Load { commands, bytes: half(bytes_per_second).min(MAX_WINDOW.bytes) });
+        }
+        self.0.has_limits.store(!state.windows.is_empty(), Relaxed);
+    }
+
+    /// The throttle of a new session, which has no LUNs yet.
+    #[must_use]
+    pub fn session(&self) -> Throttle {
+        Throttle {
+            shared: self.0.clone(),
+            session: self.0.next_number.fetch_add(1, Relaxed),
+            luns: Arc::default(),
+        }
+    }
+}
+
+impl Throttle {
+    /// Sets the volumes by LUN, ascending. Commands that wait for a LUN that has gone must not reach its next volume.
+    pub fn set_luns(&self, luns: &[(u16, VolumeId)]) {
+        let former = std::mem::replace(&mut *lock(&self.luns), luns.to_vec());
+        for (_, volume) in former.iter().filter(|entry| luns.binary_search(entry).is_err()) {
+            self.refuse_waiting(*volume);
+        }
+    }
+
+    /// The permit for a command that transfers `bytes`, or `None` if it needs none. `lun` returns its LUN if limits count
+    /// such a command. `waker` tells of a later decision, and must not call back.
+    pub fn request(&self, lun: impl FnOnce() -> Option<u16>, bytes: u64, waker: &Waker) -> Option<Permit> {
+        let lun = self.shared.has_limits.load(Relaxed).then(lun)??;
+        let luns = lock(&self.luns);
+        let volume = luns[luns.binary_search_by_key(&lun, |(own, _)| *own).ok()?].1;
+        let mut state = lock(&self.shared.state);
+        let (share, key) = (state.share(volume)?, (volume, self.session));
+        let (lane, number) =
+            (state.lanes.entry(key).or_default(), self.shared.next_number.fetch_add(1, Relaxed));
+        let decision = Arc::new(OnceLock::new());
+        if lane.waiting.is_empty() && lane.is_below(share) {
+            lane.grant(bytes, &decision);
+        } else {
+            lane.waiting.insert(number, Waiter { bytes, decision: decision.clone(), waker: waker.clone() });
+        }
+        Some(Permit { shared: self.shared.clone(), lane: key, number, bytes, buffered_bytes: 0, decision })
+    }
+
+    /// Refuses the session's commands that wait for a volume.
+    pub fn refuse_waiting(&self, volume: VolumeId) {
+        let mut state = lock(&self.shared.state);
+        let Some(lane) = state.lanes.get_mut(&(volume, self.session)) else { return };
+        for waiter in std::mem::take(&mut lane.waiting).into_values() {
+            waiter.decision.get_or_init(|| Decision::Refused);
+            waiter.waker.wake();
+        }
+    }
+}
+
+impl Permit {
+    /// `None` while the command must wait.
+    #[must_use]
+    pub fn decision(&self) -> Option<Decision> {
+        self.decision.get().copied()
+    }
+
+    /// Counts data that arrives for a waiting command without being asked for. Returns false if all such data of the node
+    /// would exceed `max_bytes`.
+    pub fn try_buffer(&mut self, bytes: u64, max_bytes: u64) -> bool {
+        let add = |sum: u64| Some(sum + bytes).filter(|sum| *sum <= max_bytes);
+        let fits = self.shared.buffered_bytes.fetch_update(Relaxed, Relaxed, add).is_ok();
+        self.buffered_bytes += if fits { bytes } else { 0 };
+        fits
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.shared.buffered_bytes.fetch_sub(self.buffered_bytes, Relaxed);
+        let mut state = lock(&self.shared.state);
+        let share = state.share(self.lane.0);
+        let Some(lane) = state.lanes.get_mut(&self.lane) else { return };
+        lane.waiting.remove(&self.number);
+        if self.decision() == Some(Decision::Granted) {
+            lane.granted.commands -= 1;
+            lane.granted.bytes -= self.bytes;
+        }
+        while share.is_none_or(|share| lane.is_below(share))
+            && let Some((_, next)) = lane.waiting.pop_first()
+        {
+            lane.grant(next.bytes, &next.decision);
+            next.waker.wake();
+        }
+        if lane.granted.commands == 0 {
+            state.lanes.remove(&self.lane);
+        }
+    }
+}
+
+impl State {
+    /// One session's part of a volume's window. It is never zero.
+    fn share(&self, volume: VolumeId) -> Option<Load> {
+        let window = self.windows.get(&volume)?;
+        let sessions = self.lanes.range((volume, 0)..=(volume, u64::MAX)).count().max(1) as u64;
+        Some(Load { commands: window.commands.div_ceil(sessions), bytes: window.bytes.div_ceil(sessions) })
+    }
+}
+
+impl Lane {
+    fn is_below(&self, share: Load) -> bool {
+        self.granted.commands < share.commands && self.granted.bytes < share.bytes
+    }
+
+    fn grant(&mut self, bytes: u64, decision: &OnceLock<Decision>) {
+        self.granted.commands += 1;
+        self.granted.bytes += bytes;
+        decision.get_or_init(|| Decision::Granted);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A small part of a node's command memory, and of what it may forward.
+const MAX_WINDOW: Load = Load { commands: 256, bytes: 8 << 20 };
+
+#[cfg(test)]
+mod tests {
+    use super::Decision::{Granted, Refused};
+    use super::*;
+
+    const VOLUME: VolumeId = VolumeId(7);
+
+    fn session(throttles: &Throttles, commands: usize) -> (Throttle, Vec<Permit>) {
+        let throttle = throttles.session();
+        throttle.set_luns(&[(0, VolumeId(1)), (3, VOLUME)]);
+        assert!(throttle.request(|| Some(0), 100, Waker::noop()).is_none());
+        let permits =
+            (0..commands).map(|_| throttle.request(|| Some(3), 100, Waker::noop()).unwrap()).collect();
+        (throttle, permits)
+    }
+
+    fn decisions(permits: &[Permit]) -> Vec<Option<Decision>> {
+        permits.iter().map(Permit::decision).collect()
+    }
+
+    #[test]
+    fn sessions_share_a_window_until_its_limit_is_lifted() {
+        for (operations, bytes) in [(4, 0), (0, 400)] {
+            let throttles = Throttles::default();
+            throttles.set(VOLUME, operations, bytes);
+            let ((_, mut first), (_, second)) = (session(&throttles, 5), session(&throttles, 2));
+            assert_eq!(decisions(&first), [Some(Granted), Some(Granted), None, None, None]);
+            assert_eq!(decisions(&second), [Some(Granted), None]);
+            first.drain(..2);
+            assert_eq!(decisions(&first), [Some(Granted), None, None]);
+            throttles.set(VOLUME, 0, 0);
+            first.remove(0);
+            assert_eq!(decisions(&first), [Some(Granted); 2]);
+            drop((first, second));
+            assert!(lock(&throttles.0.state).lanes.is_empty());
+        }
+    }
+
+    #[test]
+    fn waiting_commands_do_not_reach_the_next_volume_of_their_lun() {
+        let throttles = Throttles::default();
+        throttles.set(VOLUME, 2, 0);
+        let (throttle, permits) = session(&throttles, 2);
+        throttle.set_luns(&[(3, VOLUME)]);
+        assert_eq!(decisions(&permits), [Some(Granted), None]);
+        throttle.set_luns(&[(3, VolumeId(8))]);
+        assert_eq!(decisions(&permits), [Some(Granted), Some(Refused)]);
+    }
+}

@@ -1,0 +1,79 @@
+//! A volume with a rate limit, and a host that sends far more.
+
+use super::*;
+use crate::io::{ACQUIRE, REGISTER};
+use gemel_base::units::VolumeId;
+use gemel_scsi::rate_limit::RateLimits;
+
+fn limit(bench: &Bench, operations_per_second: u64, bytes_per_second: u64) {
+    bench.node.luns.0.borrow()[&0].rate_limiter().set(RateLimits { operations_per_second, bytes_per_second });
+    bench.node.throttles.set(VolumeId(0), operations_per_second, bytes_per_second);
+}
+
+/// Sends a hundred writes, without the data that has to be asked for.
+fn flood(io: &mut Wire, blocks: u32) {
+    let data = filled(1, blocks as usize);
+    (0..100).for_each(|_| _ = io.host.submit(Request::write(1, (0, blocks), data.clone())));
+    io.link.receive_from(&mut io.host);
+}
+
+#[test]
+fn the_backlog_holds_up_no_other_namespace() {
+    let bench = Bench::new();
+    bench.node.luns.0.borrow_mut().insert(1, unit_on(Disk::default(), bench.node.runtime.clone()));
+    let (_admin, mut io) = bench.connect();
+    limit(&bench, 0, 1 << 20);
+    flood(&mut io, 2048);
+    io.good(Request::read(2, (0, 2048), 512));
+    assert_eq!(bench.node.budget.used_bytes(), 0);
+}
+
+#[test]
+fn every_command_is_answered_before_linux_would_reset_the_controller() {
+    for (blocks, operations, bytes, is_set_later) in
+        [(1, 1, 0, false), (128, 0, 64 << 10, false), (128, 0, 64 << 10, true)]
+    {
+        let bench = Bench::new();
+        let (_admin, mut io) = bench.connect();
+        if is_set_later {
+            flood(&mut io, blocks);
+        }
+        limit(&bench, operations, bytes);
+        if !is_set_later {
+            flood(&mut io, blocks);
+        }
+        for _ in 0..290 {
+            io.exchange();
+            bench.pass(92);
+        }
+        let count = |status| io.replies.values().filter(|reply| reply.status == status).count();
+        let (done, repeatable) = (count(Status::SUCCESS), count(Status::INTERNAL_PATH_ERROR));
+        assert!((18..30).contains(&done) && done + repeatable == 100, "{blocks}: {done} and {repeatable}");
+    }
+}
+
+#[test]
+fn preempt_and_abort_ends_the_backlog_too() {
+    let bench = Bench::new();
+    let ((_admin, mut io), (_other, mut other)) = (bench.connect(), bench.connect_as(OTHER_HOST, 0));
+    io.good(with_keys(REGISTER, 0, [0, 11]));
+    other.good(with_keys(REGISTER, 0, [0, 22]));
+    limit(&bench, 2, 0);
+    flood(&mut io, 1);
+    io.exchange();
+    let preempt = other.begin(with_keys(ACQUIRE, 0x102, [22, 11]));
+    io.exchange();
+    assert_eq!(other.reply(preempt).unwrap().status, Status::SUCCESS);
+    assert_eq!(io.replies.len(), 100);
+}
+
+#[test]
+fn the_admin_queue_does_not_wait_for_the_shared_memory() {
+    let bench = Bench::new();
+    let (mut admin, mut io) = bench.connect();
+    flood(&mut io, 2048);
+    let log = || Request::new(0x02, 0, &[0x0c | 0xffff << 16, 3]).receiving(1 << 20);
+    for id in [(); 3].map(|()| admin.host.submit(log())) {
+        assert_eq!(admin.reply(id).unwrap().data.concat().len(), 1 << 20);
+    }
+}
