@@ -65,5 +65,7 @@ safe-last-path = all data. The hosts wait, or report I/O errors, until the node 
 safe-replication-behind = all data at the source, and the recovery points that have arrived.
 safe-replication-failed = all data at the source, and the recovery points that have arrived.
 safe-replication-diverged = both copies. Neither is overwritten until you choose one.
+safe-host-key = No data is affected. The host keeps the sessions that it has.
+safe-duplicate-namespace = No data is affected while both mappings stay.
 safe-host-limit = No data is affected. Hosts that are logged in keep their sessions.
 safe-policy-failed = The volumes and their earlier snapshots are unaffected.

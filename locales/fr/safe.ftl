@@ -65,5 +65,7 @@ safe-last-path = toutes les données. Les hôtes attendent, ou signalent des err
 safe-replication-behind = toutes les données de la source, et les points de reprise déjà arrivés.
 safe-replication-failed = toutes les données de la source, et les points de reprise déjà arrivés.
 safe-replication-diverged = les deux copies. Aucune n'est écrasée avant votre choix.
+safe-host-key = Aucune donnée n’est touchée. L’hôte garde ses sessions en cours.
+safe-duplicate-namespace = Aucune donnée n’est touchée tant que les deux accès restent en place.
 safe-host-limit = Aucune donnée n’est touchée. Les hôtes connectés gardent leurs sessions.
 safe-policy-failed = Les volumes et leurs instantanés antérieurs ne sont pas touchés.

@@ -32,6 +32,7 @@ mod encryption;
 mod failover;
 mod floating_address;
 mod guided_setup;
+mod host_paths;
 mod hostile_input;
 mod hosts;
 mod identity;

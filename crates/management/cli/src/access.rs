@@ -10,11 +10,12 @@ use super::selection;
 use super::show::table;
 use super::{client, host, volume};
 use gemel_cluster::state::format::SITE_FORMAT;
+use gemel_cluster::state::former_chap::FORMER_PREFIX;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     AccessEntry, AllowAccessRequest, AllowAccessResponse, ChangeHostGroupRequest, ChapCredential,
-    ClearChapRequest, DenyAccessRequest, HostGroup, ListAccessRequest, ListHostGroupsRequest,
-    RemoveHostGroupRequest, SetChapRequest,
+    ClearChapRequest, DenyAccessRequest, GetStatusRequest, HostGroup, ListAccessRequest,
+    ListHostGroupsRequest, ListHostsRequest, RemoveHostGroupRequest, SetChapRequest,
 };
 use gemel_service::terminal;
 
@@ -61,7 +62,11 @@ pub async fn run(
                 let result = json!({ "result": "allowed", "name": shown, "volume": volume, "target": target, "lun": lun, "wwid": wwid });
                 output.one(&result, |_| text.clone())
             };
-            selection::each(volumes, allow).await
+            selection::each(volumes, allow).await?;
+            if force {
+                show_alerts(client, "duplicate-namespace").await;
+            }
+            Ok(())
         }
         AccessVerb::Deny { volume, initiator, release_lun } => {
             let volumes = selection::names(client, &[volume], false).await?;
@@ -102,8 +107,10 @@ pub async fn run(
             client.remove_host_group(RemoveHostGroupRequest { name: name.clone() }).await?;
             output.done("removed", &name)
         }
-        AccessVerb::Chap(ChapVerb::Clear { initiator }) => {
-            client.clear_chap(ClearChapRequest { initiator: initiator.clone() }).await?;
+        AccessVerb::Chap(ChapVerb::Clear { initiator, former }) => {
+            let prefix = if former { FORMER_PREFIX } else { "" };
+            client.clear_chap(ClearChapRequest { initiator: format!("{prefix}{initiator}") }).await?;
+            warn_of_outdated_keys(client).await;
             output.done("cleared", &initiator)
         }
         AccessVerb::Chap(ChapVerb::Set { initiator, user, secret_file, mutual_user, mutual_secret_file }) => {
@@ -122,8 +129,25 @@ pub async fn run(
             };
             let request = SetChapRequest { initiator: initiator.clone(), incoming: Some(incoming), outgoing };
             client.set_chap(request).await?;
+            warn_of_outdated_keys(client).await;
             output.done("set", &initiator)
         }
+    }
+}
+
+async fn warn_of_outdated_keys(client: &mut ManagementClient<Channel>) {
+    // This also makes both nodes look at their sessions again.
+    let listed = client.list_hosts(ListHostsRequest::default()).await;
+    if listed.is_ok_and(|listed| listed.get_ref().hosts.iter().any(|host| !host.paths.is_empty())) {
+        show_alerts(client, "host-key").await;
+    }
+}
+
+/// Prints the active alerts of a kind that the command may have raised. The command has succeeded even if this fails.
+async fn show_alerts(client: &mut ManagementClient<Channel>, kind: &str) {
+    let Ok(status) = client.get_status(GetStatusRequest::default()).await else { return };
+    for alert in status.get_ref().attention.iter().filter(|alert| alert.kind == kind) {
+        terminal::notice(&format!("warning: {}. {}", alert.message, alert.action));
     }
 }
 

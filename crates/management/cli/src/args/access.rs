@@ -20,7 +20,8 @@ pub enum AccessVerb {
         /// Present the volume in the target of the host or group, as this LUN. 'none' goes back to the volume's own target.
         #[arg(long, value_name = "auto|N|none")]
         lun: Option<String>,
-        /// Take a LUN that hosts may still know as another volume. Remove the old disk on every host first.
+        /// Take a LUN that hosts may still know as another volume. Remove the old disk on every host first. Also map a volume
+        /// that an NVMe host has in another subsystem.
         #[arg(long, requires = "lun")]
         force: bool,
     },
@@ -79,7 +80,7 @@ pub enum ChapVerb {
     /// Set a CHAP secret, read from a file or standard input.
     ///
     /// An initiator uses its own secret, else its host's, else its group's. For an NVMe host, the secret is a key from
-    /// `nvme gen-dhchap-key`.
+    /// `nvme gen-dhchap-key`. A connected host may use its former secret until it uses the new one on every path.
     Set {
         /// iSCSI name of the initiator, 'host:NAME' or 'group:NAME'.
         #[arg(value_name = "IQN")]
@@ -102,5 +103,8 @@ pub enum ChapVerb {
         /// iSCSI name of the initiator, 'host:NAME' or 'group:NAME'.
         #[arg(value_name = "IQN")]
         initiator: String,
+        /// Keep the present secrets, and revoke only those that they have replaced.
+        #[arg(long)]
+        former: bool,
     },
 }

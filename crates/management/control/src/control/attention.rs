@@ -159,12 +159,18 @@ pub const TOKEN_EXPIRES: &str = "token-expires";
 pub const NODES_DIFFER: &str = "nodes-differ";
 /// A limit has turned a host away.
 pub const HOST_LIMIT: &str = "host-limit";
+/// A host has not moved to its present credentials.
+pub const HOST_KEY: &str = "host-key";
+/// An NVMe host has a volume in two subsystems.
+pub const DUPLICATE_NAMESPACE: &str = "duplicate-namespace";
 /// A snapshot or the replication of a policy has failed.
 pub const POLICY_FAILED: &str = "policy-failed";
 
 /// The kinds that [`Kind`] lacks, because the library has frozen it.
-pub const OTHER_KINDS: [&str; 7] = [
+pub const OTHER_KINDS: [&str; 9] = [
     HOST_LIMIT,
+    HOST_KEY,
+    DUPLICATE_NAMESPACE,
     POLICY_FAILED,
     FEATURE_UNAVAILABLE,
     START_BLOCKED,

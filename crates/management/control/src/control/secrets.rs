@@ -14,7 +14,7 @@ use super::core::{Core, changed};
 use super::refusal::random_failed;
 use gemel_cluster::name::InitiatorName;
 use gemel_cluster::sealing::{SealingKey, UnsealError};
-use gemel_cluster::state::access::{ChapCredentials, InitiatorChap};
+use gemel_cluster::state::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
 use gemel_cluster::state::secret::{SEALING_FORMAT, SecretWithContext};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_message::{Message, message};
@@ -77,7 +77,20 @@ impl Secrets {
 
     /// Applies a command that sets secrets, and seals them if the cluster supports it. The command is not checked
     /// against one that the other node receives at the same time.
-    pub(super) async fn apply_secret(&self, mut command: Command) -> Result<Vec<Outcome>, Refusal> {
+    pub(super) async fn apply_secret(&self, command: Command) -> Result<Vec<Outcome>, Refusal> {
+        self.apply_secret_after(None, command).await
+    }
+
+    /// Like [`Self::apply_secret`], in one batch with `first`, which has no secret.
+    pub(super) async fn apply_secret_after(
+        &self,
+        first: Option<Command>,
+        mut command: Command,
+    ) -> Result<Vec<Outcome>, Refusal> {
+        let batch = |command| match first.clone() {
+            Some(first) => Command::Batch(vec![first, command]),
+            None => command,
+        };
         let format = self.core.look(ControlState::format);
         if self.core.quorum().is_some() && format >= SEALING_FORMAT {
             // Sealed secrets cannot be compared, so validate the command here, on a copy of the state with all secrets
@@ -87,12 +100,12 @@ impl Secrets {
                 let _ = self.open(placed);
             };
             let mut opened = self.core.look(|state| state.with_secrets(open));
-            if opened.apply(opened.applied_index() + 1, command.clone())? == Outcome::Unchanged {
+            if opened.apply(opened.applied_index() + 1, batch(command.clone()))? == Outcome::Unchanged {
                 return Ok(vec![Outcome::Unchanged]);
             }
             command.seal_secrets(format, |placed| self.seal(placed))?;
         }
-        self.core.apply(vec![command]).await
+        self.core.apply(vec![batch(command)]).await
     }
 
     /// Seals the secrets that an older release left in clear text. If the other node does so at the same time, the
@@ -121,14 +134,25 @@ impl Secrets {
         }
     }
 
-    /// The CHAP credentials of all initiators, opened for use in logins.
+    /// The CHAP credentials of all initiators, opened for use in logins. Former ones come first.
     pub(super) fn chap_rules(&self, state: &ControlState) -> Vec<ChapRule> {
-        let rules = state.chap_in_force().into_iter().map(|(initiator, (owner, chap))| {
-            let mut chap = chap.clone();
-            let opened = chap.secrets_of(&owner).into_iter().try_for_each(|placed| self.open(placed));
-            ChapRule { initiator: initiator.to_string(), secrets: opened.ok().and_then(|()| secrets(&chap)) }
+        let rule = |initiator: &InitiatorName, owner: &AllowedInitiator, chap: &InitiatorChap| ChapRule {
+            initiator: initiator.to_string(),
+            secrets: self.open_chap(owner, chap),
+        };
+        let former = state.former_chap().iter().flat_map(|(initiator, former)| {
+            former.credentials.iter().map(move |(owner, chap)| rule(initiator, owner, chap))
         });
-        rules.collect()
+        let present =
+            state.chap_in_force().into_iter().map(|(initiator, (owner, chap))| rule(initiator, &owner, chap));
+        former.filter(|rule| rule.secrets.is_some()).chain(present).collect()
+    }
+
+    /// The credentials of `owner`, if they can be opened.
+    pub(super) fn open_chap(&self, owner: &AllowedInitiator, chap: &InitiatorChap) -> Option<ChapSecrets> {
+        let mut chap = chap.clone();
+        chap.secrets_of(owner).into_iter().try_for_each(|placed| self.open(placed)).ok()?;
+        secrets(&chap)
     }
 
     /// Warns at startup if this node cannot open secrets, so that the problem is known before a failover needs them.

@@ -1,6 +1,7 @@
 //! The calls for hosts: their sessions, load, reservations and access.
 
 use super::*;
+use gemel_cluster::state::former_chap::FORMER_PREFIX;
 
 impl Call for messages::ListHostsRequest {
     const ROUTES: &[Route] = &[
@@ -514,6 +515,7 @@ impl Call for messages::SetChapRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::SetChapResponse> {
+        service.refresh_hosts().await;
         let set = service.control.hosts.set_chap(request.into_inner()).await;
         service.confirmed(set.map(|()| messages::SetChapResponse {})).await
     }
@@ -546,10 +548,11 @@ impl Call for messages::ClearChapRequest {
     }
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        tenant.own_host(&self.initiator)
+        tenant.own_host(self.initiator.strip_prefix(FORMER_PREFIX).unwrap_or(&self.initiator))
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::ClearChapResponse> {
+        service.refresh_hosts().await;
         let cleared = service.control.hosts.clear_chap(request.into_inner()).await;
         service.confirmed(cleared.map(|()| messages::ClearChapResponse {})).await
     }
@@ -558,10 +561,22 @@ impl Call for messages::ClearChapRequest {
 impl ManagementService {
     /// Keeps this node's copy of both nodes' sessions current, until the task is cancelled.
     pub async fn watch_hosts(self: Arc<Self>) {
-        loop {
-            self.refresh_hosts().await;
-            tokio::time::sleep(WATCH_INTERVAL).await;
-        }
+        let sessions = async {
+            loop {
+                self.refresh_hosts().await;
+                tokio::time::sleep(WATCH_INTERVAL).await;
+            }
+        };
+        // Apart, because it may wait for the quorum.
+        let keys = async {
+            loop {
+                if let Err(refusal) = self.control.hosts.confirm_key_changes().await {
+                    tracing::debug!(%refusal, "changes of keys are not confirmed yet");
+                }
+                tokio::time::sleep(WATCH_INTERVAL).await;
+            }
+        };
+        futures::future::join(sessions, keys).await;
     }
 
     pub(super) async fn refresh_hosts(&self) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Hosts;
+use super::{Hosts, duplicates};
 use crate::control::Refusal;
 use crate::control::core::changed;
 use gemel_base::nqn::is_nqn;
@@ -53,7 +53,10 @@ impl Hosts {
                 .then(|| HostCommand::CheckReleased { volume: volume.clone(), owner: initiator.clone() }),
         ];
         let commands = Vec::from_iter(conditions.into_iter().flatten().map(Command::Hosts).chain([command]));
-        self.core.check_all(commands.clone())?;
+        let after = self.core.state_after(commands.clone())?;
+        if !request.force {
+            duplicates::check(&self.core.state(), &after)?;
+        }
         let is_changed = self.core.apply_together(commands).await?;
         // Also without a change: this may repeat a request that was interrupted.
         self.data_plane.catch_up().await?;

@@ -5,6 +5,8 @@
 //! return to a restarted node. It becomes a warning if that lasts.
 
 pub(super) mod access;
+pub(super) mod duplicates;
+mod key_change;
 mod load;
 mod luns;
 mod names;
@@ -29,7 +31,7 @@ use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, message};
 use gemel_node::engine::Request;
-use gemel_node::sessions::SessionReport;
+use gemel_node::sessions::{SessionReport, SessionsReport, Validity};
 use gemel_node::volume_names::list;
 use gemel_rpc::management::{self as messages, Attention, GetSessionsResponse, HostPath, Severity};
 
@@ -60,6 +62,8 @@ pub(super) struct KnownHosts {
     single_path_since: BTreeMap<String, Instant>,
     /// The initiators that a limit has turned away on this node.
     turned_away: Vec<String>,
+    /// The initiators that have a session on this node with other credentials than their present ones.
+    outdated: BTreeMap<String, Validity>,
 }
 
 impl Hosts {
@@ -76,8 +80,10 @@ impl Hosts {
 
     /// This node's sessions, fresh from the data plane.
     pub(crate) async fn own_sessions(&self) -> Result<GetSessionsResponse, Refusal> {
-        let asked = tokio::time::timeout(REPORT_TIMEOUT, self.data_plane.ask(Request::Sessions)).await;
-        let report = asked.map_err(|_| Refusal::Silent(self.core.not_responding_message().into()))??;
+        let report = self.session_report().await?;
+        let outdated = report.sessions.iter().filter(|own| own.credentials != Validity::Current);
+        // Sorted, so that the worst of an initiator's sessions counts.
+        let outdated = BTreeSet::from_iter(outdated.map(|own| (own.initiator.clone(), own.credentials)));
         let name = |id: VolumeId| self.core.look(|state| Some(state.volume_by_id(id)?.name.to_string()));
         let path = |session: SessionReport| {
             Some(HostPath {
@@ -98,9 +104,15 @@ impl Hosts {
         let mut known = self.known_hosts();
         known.own.clone_from(&paths);
         known.turned_away = report.turned_away;
+        known.outdated = outdated.into_iter().collect();
         known.redirected.extend(redirected.into_iter().map(|attachment| (attachment, Instant::now())));
         let login = |(initiator, volume): Attachment| HostPath { initiator, volume, ..HostPath::default() };
         Ok(GetSessionsResponse { paths, redirected: known.redirected.keys().cloned().map(login).collect() })
+    }
+
+    async fn session_report(&self) -> Result<SessionsReport, Refusal> {
+        let asked = tokio::time::timeout(REPORT_TIMEOUT, self.data_plane.ask(Request::Sessions)).await;
+        Ok(asked.map_err(|_| Refusal::Silent(self.core.not_responding_message().into()))??)
     }
 
     /// Records the other node's sessions, or that they are unknown.
@@ -161,14 +173,13 @@ impl Hosts {
     pub(super) fn limit_alerts(&self, state: &ControlState) -> Vec<Attention> {
         let node = &self.core.node;
         let alert = |initiator: &String| {
-            let name = initiator.parse().ok().and_then(|initiator| state.host_of(&initiator));
-            let host = name.map_or_else(|| initiator.clone(), |name| format!("{name} ({initiator})"));
+            let host = shown_name(state, initiator);
             let (message, action) =
                 (message!("status-host-limit", host, node), message!("action-host-limit"));
             let item = attention::item(attention::HOST_LIMIT, Severity::Warning, initiator, message, action);
             Attention { node: node.to_string(), ..item }
         };
-        self.known_hosts().turned_away.iter().take(MAX_LIMIT_ALERTS).map(alert).collect()
+        self.known_hosts().turned_away.iter().take(MAX_HOST_ALERTS).map(alert).collect()
     }
 
     /// Turns the alert about a host that reaches only one node off or on.
@@ -305,6 +316,12 @@ impl KnownHosts {
     }
 }
 
+/// An initiator's name, after that of its host if it has one.
+fn shown_name(state: &ControlState, initiator: &str) -> String {
+    let name = initiator.parse().ok().and_then(|initiator| state.host_of(&initiator));
+    name.map_or_else(|| initiator.to_owned(), |name| format!("{name} ({initiator})"))
+}
+
 fn attachment(path: &HostPath) -> Attachment {
     (path.initiator.clone(), reach::name(path).clone())
 }
@@ -353,8 +370,8 @@ fn host(
     }
 }
 
-/// The most hosts that alerts name as turned away.
-const MAX_LIMIT_ALERTS: usize = 16;
+/// The most alerts of one kind about hosts.
+const MAX_HOST_ALERTS: usize = 16;
 /// How long a host must depend on one node before the status says so, and before that is a warning.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
 const WARNING_DELAY: Duration = Duration::from_secs(300);

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::str::FromStr;
 
-use super::Hosts;
+use super::{Hosts, duplicates};
 use crate::control::Refusal;
 use crate::control::core::changed;
 use gemel_cluster::name::{HostGroupName, HostName, InitiatorName, NameError};
 use gemel_cluster::state::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
+use gemel_cluster::state::former_chap::FORMER_PREFIX;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::secret::Secret;
 use gemel_cluster::state::{Command, ControlState, Rejection};
@@ -167,7 +168,8 @@ impl Hosts {
                 Command::Hosts(HostCommand::SetChap { owner, chap: Some(InitiatorChap { incoming, mutual }) })
             }
         };
-        if changed(&self.secrets.apply_secret(command).await?) {
+        let keep = self.keep_credentials(&command)?;
+        if changed(&self.secrets.apply_secret_after(keep, command).await?) {
             self.data_plane.catch_up().await?;
             self.core.events.log_info("chap-set", message!("chap-secrets-set", initiator), &[]);
         }
@@ -191,13 +193,16 @@ impl Hosts {
 
     /// Removes the CHAP credentials of an initiator, a host or a group.
     pub(crate) async fn clear_chap(&self, request: messages::ClearChapRequest) -> Result<(), Refusal> {
+        if let Some(owner) = request.initiator.strip_prefix(FORMER_PREFIX) {
+            return self.revoke_former_chap(chap_owner(owner)?).await;
+        }
         let initiator = chap_owner(&request.initiator)?;
         let _change_lock = self.core.change_lock().await;
         let command = match initiator.clone() {
             AllowedInitiator::Named(initiator) => Command::ClearChap { initiator },
             owner => Command::Hosts(HostCommand::SetChap { owner, chap: None }),
         };
-        if !changed(&self.core.apply(vec![command]).await?) {
+        if !self.apply_keeping_credentials(command).await? {
             return Err(Refusal::NotFound(message!("chap-secrets-not-found", initiator).into()));
         }
         self.data_plane.catch_up().await?;
@@ -212,7 +217,8 @@ impl Hosts {
         if let Some((initiator, volume)) = loses_chap(&before, &after) {
             return Err(Refusal::Impossible(message!("chap-would-end", initiator, volume).into()));
         }
-        let is_changed = changed(&self.core.apply(vec![command]).await?);
+        duplicates::check(&before, &after)?;
+        let is_changed = self.apply_keeping_credentials(command).await?;
         self.data_plane.catch_up().await?;
         Ok(is_changed)
     }

@@ -16,7 +16,7 @@ use super::data_plane::DataPlane;
 use super::disks::Disks;
 use super::disks::pool::pool_state;
 use super::disks::pool_alerts::pool_alerts;
-use super::hosts::Hosts;
+use super::hosts::{Hosts, duplicates};
 use super::imports::Imports;
 use super::inventory::PoolInventory;
 use super::members::{Members, room};
@@ -122,6 +122,8 @@ impl Monitor {
                     items.extend(self.hosts.limit_alerts(state));
                     items.extend(self.fault_alerts(state, report));
                     items.extend(self.difference_alerts());
+                    items.extend(self.hosts.key_alerts(state));
+                    items.extend(duplicates::alerts(state));
                     items.extend(self.power_alert());
                     items.extend(pool_alerts(
                         state,

@@ -7,6 +7,7 @@ use super::Volumes;
 use crate::control::Refusal;
 use crate::control::core::changed;
 use crate::control::hosts::access::set_protocol;
+use crate::control::hosts::duplicates;
 use crate::control::retention::describe_window;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
@@ -42,7 +43,8 @@ impl Volumes {
             size_bytes,
             may_shrink: false,
         });
-        self.core.check_all(commands.iter().cloned().chain(resize).collect())?;
+        let after = self.core.state_after(commands.iter().cloned().chain(resize).collect())?;
+        duplicates::check(&self.core.state(), &after)?;
         for command in commands {
             if changed(&self.core.apply(vec![command.clone()]).await?)
                 && let Some((kind, message)) = describe(&name, &command)
