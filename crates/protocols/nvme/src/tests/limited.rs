@@ -68,12 +68,14 @@ fn preempt_and_abort_ends_the_backlog_too() {
 }
 
 #[test]
-fn the_admin_queue_does_not_wait_for_the_shared_memory() {
+fn the_admin_queue_needs_none_of_the_shared_memory() {
     let bench = Bench::new();
-    let (mut admin, mut io) = bench.connect();
-    flood(&mut io, 2048);
+    let (mut admin, _io) = bench.connect();
     let log = || Request::new(0x02, 0, &[0x0c | 0xffff << 16, 3]).receiving(1 << 20);
-    for id in [(); 3].map(|()| admin.host.submit(log())) {
+    let ids = [(); 3].map(|()| admin.host.submit(log()));
+    admin.link.receive_from(&mut admin.host);
+    assert_eq!(bench.node.budget.used_bytes(), 0);
+    for id in ids {
         assert_eq!(admin.reply(id).unwrap().data.concat().len(), 1 << 20);
     }
 }
