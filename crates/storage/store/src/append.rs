@@ -238,6 +238,7 @@ impl Store {
                     (entry.address, entry.content) = (address, Content::Hole { count });
                 }
                 BlockWrite::Unreadable { address, .. } => {
+                    self.shared().repair.known.note(volume, address);
                     (entry.address, entry.content) = (address, Content::Unreadable);
                 }
                 BlockWrite::Shared { address, blocks } => {

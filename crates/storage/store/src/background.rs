@@ -109,7 +109,7 @@ pub(super) async fn find(
 }
 
 /// Reads and verifies blocks, each disk's in the order of their locations. Returns their moves, in the order of `blocks`.
-/// Unreadable and corrupt blocks are left to the scrub and the rebuild.
+/// Unreadable and corrupt blocks are left out, and their segments are noted for a scrub.
 pub(super) async fn read(shared: &Shared, blocks: &[Block], found_at: LookupTime) -> Vec<Item> {
     let array = &shared.array;
     let of_disk = async |slot: Slot| {
@@ -160,7 +160,22 @@ pub(super) async fn read(shared: &Shared, blocks: &[Block], found_at: LookupTime
         let verify = move || Vec::from_iter(copies.into_iter().filter_map(moved));
         moves.extend(if bytes == 0 { verify() } else { compute(&*shared.runtime, bytes, verify).await });
     }
+    note_left_out(shared, blocks, &moves, found_at);
     moves
+}
+
+fn note_left_out(shared: &Shared, blocks: &[Block], moves: &[Item], found_at: LookupTime) {
+    let mut moved =
+        moves.iter().map(|item| (item.entry.volume, item.entry.address, item.entry.version)).peekable();
+    for Block { identity, place, .. } in blocks {
+        if moved.next_if_eq(&(identity.volume, identity.address, identity.version)).is_none()
+            && place.is_within(&shared.array.geometry())
+            && found_at.is_valid(shared, *place)
+            && !shared.array.lacks_column(place.slot(), place.segment())
+        {
+            shared.repair.known.note_segment(place.segment());
+        }
+    }
 }
 
 /// The move of a plain block version, from wherever it is now and if necessary from parity. `None` if it is gone, compressed or
@@ -175,6 +190,9 @@ pub(super) async fn read_again(shared: &Shared, identity: BlockIdentity) -> Resu
     let (_pin, members) =
         (shared.segments.pin(block.place.segment()), shared.segments.get(block.place.segment()).members);
     let data = read_verified(&shared.array, members, block.place, block.plain_checksum()).await;
+    if data.is_none() && !block.place.is_packed() {
+        shared.repair.known.note(volume, address);
+    }
     Ok(data.map(|data| Item { entry: block.as_move(), payload: Some(data), new_blocks: 0 }))
 }
 

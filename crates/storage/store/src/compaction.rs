@@ -73,6 +73,11 @@ impl Compaction {
         self.was_reported.set(false);
     }
 
+    /// Records that the map needs none of the blocks that scrubs have found unrecoverable.
+    pub(super) fn note_no_lost_rows(&self) {
+        self.beyond_parity.take();
+    }
+
     /// Records whether a scrub has found unrecoverable blocks in an SSTable's segment.
     pub(super) fn note_scrubbed(&self, segment: SegmentIndex, is_damaged: bool) {
         let mut beyond_parity = self.beyond_parity.borrow_mut();

@@ -98,6 +98,11 @@ impl SegmentImage {
         self.columns.iter().flatten().any(|column| !column.unreadable.is_empty())
     }
 
+    /// Whether a disk had its part of the segment: it was neither missing nor waiting to be rebuilt.
+    pub(super) fn has_column(&self, slot: Slot) -> bool {
+        self.columns.get(slot.index()).is_some_and(Option::is_some)
+    }
+
     /// A block as read from the disk.
     pub(super) fn raw(&self, slot: Slot, row: u32) -> Option<Bytes> {
         let column = self.columns.get(slot.index())?.as_ref()?;
@@ -168,6 +173,18 @@ impl SegmentImage {
         self.search.header_beside(&self.blocks(), (row, taken), members, &accept)
     }
 
+    /// All headers that begin in `row` and that `accept` accepts, whether or not they are part of the chain.
+    pub(super) fn headers_in(
+        &self,
+        row: u32,
+        members: MemberSet,
+        accept: &dyn Fn(&BatchHeader) -> bool,
+    ) -> Vec<BatchHeader> {
+        let beside =
+            (2..members.width() as u8).filter_map(|taken| self.header_beside((row, taken), members, accept));
+        self.header_at(row, &[members], accept).into_iter().chain(beside).map(|found| found.header).collect()
+    }
+
     /// For each row of the segment that `info` describes: the stripe that has `slot`, or else another.
     pub(super) fn stripes(&self, info: &Segment, slot: Slot) -> Vec<StripeLayout> {
         let mut rows = Vec::from_iter(self.search.full_stripe(info.members)).repeat(self.rows as usize);
@@ -186,10 +203,7 @@ impl SegmentImage {
                 batches.last().map_or((0, 0), |last| (last.first_row, last.incarnation));
             let accept = |header: &BatchHeader| accept(header) && header.incarnation >= incarnation;
             for row in start..self.rows {
-                let beside = |taken| self.header_beside((row, taken), info.members, accept);
-                let beside = (2..info.members.width() as u8).filter_map(beside);
-                let found = self.header_at(row, &[info.members], accept).into_iter().chain(beside);
-                batches.extend(found.map(|found| found.header));
+                batches.extend(self.headers_in(row, info.members, &accept));
             }
         }
         batches.sort_by_key(|header| (header.members.contains(slot), header.incarnation));

@@ -11,6 +11,8 @@
 //! store and the state that each one owns.
 
 pub mod batch;
+#[doc(hidden)]
+pub mod damage;
 pub mod fuzzing;
 pub mod map;
 #[doc(hidden)]

@@ -4,12 +4,13 @@
 //! Until the resync has ended, reading them fails, also after a restart. Rows of a deleted volume are discarded at once.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::select;
+use futures::lock::Mutex;
 
 use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -28,12 +29,23 @@ use super::shared::Shared;
 #[derive(Default)]
 pub(super) struct MapRepair {
     lost: RefCell<Vec<LostRows>>,
+    /// The table blocks at which reads have failed. Each starts one search.
+    failed_reads: RefCell<BTreeSet<(TableId, u32)>>,
     is_locating: Cell<bool>,
+    /// Damage was noted since the last search began.
+    is_outdated: Cell<bool>,
+    /// One search at a time, because each takes the map's list of damaged tables and replaces `lost`.
+    searching: Mutex<()>,
     /// The volumes that are being prepared for a resync, and whether that is done.
     prepared: RefCell<BTreeMap<VolumeId, bool>>,
 }
 
 impl MapRepair {
+    /// The tables that have unreadable rows.
+    pub(super) fn tables(&self) -> BTreeSet<TableId> {
+        self.lost.borrow().iter().map(|rows| rows.table).collect()
+    }
+
     /// Whether merges are about to be able to continue.
     pub(super) fn is_discarding(&self) -> bool {
         self.is_locating.get() || self.prepared.borrow().values().any(|is_done| !is_done)
@@ -47,10 +59,36 @@ impl Store {
     pub fn volumes_with_damaged_map(&self) -> Vec<VolumeId> {
         let mut all =
             self.shared().contents.borrow().tree().map_or(Vec::new(), |map| map.tree().suspect_volumes());
-        all.extend(self.shared().map_repair.lost.borrow().iter().map(|rows| rows.volume));
+        all.extend(replaceable(self.shared()).iter().map(|rows| rows.volume));
         all.sort_unstable();
         all.dedup();
         all
+    }
+}
+
+/// The unreadable rows that may be discarded. Earlier releases cannot read a map with discarded rows.
+fn replaceable(shared: &Shared) -> Vec<LostRows> {
+    if shared.log.allows_dense_format() { shared.map_repair.lost.borrow().clone() } else { Vec::new() }
+}
+
+/// The blocks whose rows are unreadable or were discarded.
+pub(super) fn damaged_rows(shared: &Shared) -> Vec<(VolumeId, Range<u64>)> {
+    let mut all =
+        Vec::from_iter(shared.map_repair.lost.borrow().iter().map(|rows| (rows.volume, rows.blocks.clone())));
+    if let Some(map) = shared.contents.borrow().tree() {
+        for volume in BTreeSet::from_iter(map.tree().suspect_volumes()) {
+            all.extend(map.tree().suspect_blocks(volume).into_iter().map(|blocks| (volume, blocks)));
+        }
+    }
+    all
+}
+
+/// Handles a table block that parity could not repair, whoever has read it.
+pub(super) fn note_unreadable(shared: &Rc<Shared>, table: TableId, block: u32) {
+    let failed = &shared.map_repair.failed_reads;
+    let has_room = failed.borrow().len() < MAX_FAILED_READS;
+    if has_room && !shared.array.is_read_only() && failed.borrow_mut().insert((table, block)) {
+        note_damaged(shared, Some(table));
     }
 }
 
@@ -66,18 +104,21 @@ pub(super) fn note_damaged(shared: &Rc<Shared>, table: Option<TableId>) {
 
 /// Starts to update the list of unreadable rows.
 pub(super) fn look_again(shared: &Rc<Shared>) {
-    // Earlier releases cannot read a map with discarded rows.
-    if shared.log.allows_dense_format() && !shared.map_repair.is_locating.replace(true) {
+    shared.map_repair.is_outdated.set(true);
+    if !shared.map_repair.is_locating.replace(true) {
         let own = shared.clone();
         shared.runtime.spawn(Box::pin(async move {
-            let _ = locate(&own).await;
+            while own.map_repair.is_outdated.take() && locate(&own).await.is_ok() {}
+            let tables = own.map_repair.tables();
+            own.map_repair.failed_reads.borrow_mut().retain(|(table, _)| tables.contains(table));
             own.map_repair.is_locating.set(false);
         }));
     }
 }
 
 /// Updates the list of unreadable rows.
-async fn locate(shared: &Shared) -> Result<(), StoreError> {
+pub(super) async fn locate(shared: &Shared) -> Result<(), StoreError> {
+    let _turn = shared.map_repair.searching.lock().await;
     let Some(locating) = shared.contents.borrow().tree().map(|map| map.tree().locate_damage()) else {
         return Ok(());
     };
@@ -86,8 +127,14 @@ async fn locate(shared: &Shared) -> Result<(), StoreError> {
     if !lost.is_empty() && shared.array.is_silent().await {
         return Err(StoreError::Offline);
     }
+    if lost.is_empty() && !shared.map_repair.is_outdated.get() {
+        shared.compaction.note_no_lost_rows();
+        shared.map_repair.failed_reads.take();
+    }
     shared.map_repair.lost.replace(lost);
-    discard_if(shared, |rows| !shared.contents.borrow().volumes.contains_key(&rows.volume));
+    if shared.log.allows_dense_format() {
+        discard_if(shared, |rows| !shared.contents.borrow().volumes.contains_key(&rows.volume));
+    }
     Ok(())
 }
 
@@ -106,15 +153,7 @@ fn discard_if(shared: &Shared, is_meant: impl Fn(&LostRows) -> bool) {
 /// Implements [`SnapshotStore::suspect_blocks`](gemel_store_api::SnapshotStore::suspect_blocks).
 pub(super) fn suspect_blocks(shared: &Shared, volume: VolumeId) -> Vec<Range<u64>> {
     let mut all = shared.contents.borrow().tree().map_or(Vec::new(), |map| map.tree().suspect_blocks(volume));
-    all.extend(
-        shared
-            .map_repair
-            .lost
-            .borrow()
-            .iter()
-            .filter(|rows| rows.volume == volume)
-            .map(|rows| rows.blocks.clone()),
-    );
+    all.extend(replaceable(shared).into_iter().filter(|rows| rows.volume == volume).map(|rows| rows.blocks));
     all
 }
 
@@ -212,5 +251,6 @@ pub(super) async fn trust(shared: &Rc<Shared>, volume: VolumeId) -> Result<(), S
     Ok(())
 }
 
+const MAX_FAILED_READS: usize = 1 << 16;
 /// The primary waits only a second for a replica.
 const MAX_WAIT: Duration = Duration::from_millis(500);

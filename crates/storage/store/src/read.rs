@@ -201,7 +201,10 @@ pub(super) fn has_checksums(data: &[u8], checksums: &[Crc32]) -> bool {
 async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<RunData, StoreError> {
     let (place, checksums) = match &run.source {
         Source::Zeros => return Ok(RunData::Slices(vec![zero_block(); run.count as usize])),
-        Source::Lost => return Err(StoreError::Medium { volume, address: run.first }),
+        Source::Lost => {
+            shared.repair.known.note(volume, run.first);
+            return Err(StoreError::Medium { volume, address: run.first });
+        }
         Source::Compressed(frames) => {
             return Box::pin(read_compressed(shared, volume, run.first, frames)).await;
         }
@@ -268,6 +271,7 @@ async fn read_compressed(
 }
 
 fn report_lost(shared: &Shared, volume: VolumeId, address: BlockAddress, place: Location) -> StoreError {
+    shared.repair.known.note(volume, address);
     add(&shared.statistics.lost_blocks, 1);
     let lost = shared.statistics.lost_blocks.get();
     if lost > MAX_LOST_BLOCK_EVENTS && !lost.is_power_of_two() {

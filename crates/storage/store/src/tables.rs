@@ -360,13 +360,16 @@ impl PoolTables {
             for (offset, block) in target.chunks_mut(BLOCK_SIZE).enumerate() {
                 let number = blocks.start + (done + offset) as u32;
                 let is_good = move |block: &[u8]| is_intact(table, number, block);
-                if !is_good(block)
-                    && let Some(good) = Box::pin(self.repaired(places[done + offset], is_good)).await
-                {
+                if is_good(block) {
+                    continue;
+                }
+                if let Some(good) = Box::pin(self.repaired(places[done + offset], is_good)).await {
                     block.copy_from_slice(&good);
                     if is_on_disk {
                         array.note_corrupt_block(segment, slot);
                     }
+                } else if let Some(shared) = self.0.shared.borrow().upgrade() {
+                    super::map_repair::note_unreadable(&shared, table, number);
                 }
             }
             done += count;

@@ -24,7 +24,8 @@ pub struct LostRows {
     pub volume: VolumeId,
     /// The blocks that they may be for.
     pub blocks: Range<u64>,
-    table: TableId,
+    /// The table that has them.
+    pub table: TableId,
     /// The keys whose lookups would read them.
     keys: Range<Key>,
 }

@@ -37,6 +37,7 @@ use gemel_store_api::pool::RebuildPriority;
 
 use super::batch::{Content, Entry, HEADS};
 use super::contents::Contents;
+use super::damage::KnownDamage;
 use super::map::{Map, MapEntry, MapValue};
 use super::pool::Store;
 use super::root::Root;
@@ -67,6 +68,7 @@ pub(super) struct Repair {
     runs: RefCell<BTreeMap<Uuid, Run>>,
     /// Blocks found to be unrecoverable from parity, to be fetched from the peer.
     damaged: RefCell<BTreeSet<(VolumeId, BlockAddress)>>,
+    pub(super) known: KnownDamage,
 }
 
 impl Repair {
@@ -80,13 +82,19 @@ impl Repair {
         runtime.sleep(pause.min(MAX_PAUSE)).await;
     }
 
-    /// Queues damaged blocks to be fetched from the peer. The next scrub finds any that exceed the limit again.
+    /// Records damaged blocks, and queues them to be fetched from the peer.
     pub(super) fn note_damaged(&self, blocks: impl IntoIterator<Item = (VolumeId, BlockAddress)>) {
+        for (volume, address) in blocks {
+            self.known.note(volume, address);
+            self.request(volume, address);
+        }
+    }
+
+    /// Queues a block to be fetched from the peer. A later check of the damage queues any that exceed the limit.
+    pub(super) fn request(&self, volume: VolumeId, address: BlockAddress) {
         let mut damaged = self.damaged.borrow_mut();
-        for block in blocks {
-            if damaged.len() < MAX_DAMAGED {
-                damaged.insert(block);
-            }
+        if damaged.len() < MAX_DAMAGED {
+            damaged.insert((volume, address));
         }
     }
 }
@@ -439,7 +447,7 @@ pub(super) async fn is_live(
 /// Queues the blocks that the log marks as lost and that have not been restored. A crash may have occurred before they
 /// were fetched from the peer.
 pub(super) async fn note_lost_blocks(shared: &Shared, entries: &[Entry]) {
-    for entry in entries.iter().filter(|entry| entry.content == Content::Lost) {
+    for entry in entries.iter().filter(|entry| matches!(entry.content, Content::Lost | Content::Unreadable)) {
         let lookup = shared.contents.borrow().map.look_up_version(entry.volume, entry.address, entry.version);
         if matches!(lookup.await, Ok(Some(MapEntry { value: MapValue::Lost, .. }))) {
             shared.repair.note_damaged([(entry.volume, entry.address)]);

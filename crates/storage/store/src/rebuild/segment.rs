@@ -127,7 +127,9 @@ async fn write_columns(
             column.is_verified[place.row() as usize] = true;
         }
     };
-    scope.scrub(&image, &mut report, &on_block).await.ok()?;
+    if !scope.scrub(&image, &mut report, &on_block).await.ok()? {
+        shared.repair.known.note_segment(index);
+    }
     report_damage(shared, index, report.unrecoverable);
     let write = async |mut column: Column| {
         column.reconstruct_the_rest(&image, index, &info);

@@ -6,9 +6,10 @@
 //!
 //! The caller decides when each segment is scrubbed, and what to do about unrecoverable blocks.
 
+mod lost_header;
 mod rows;
 
-use std::cell::LazyCell;
+use std::cell::{Cell, LazyCell};
 use std::rc::Rc;
 
 use gemel_array::mutant::{self, Mutant};
@@ -17,7 +18,7 @@ use gemel_array::{Location, MemberSet, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, BlockIdentity, VolumeId};
 
-use super::background;
+use super::background::{self, Block, LookupTime};
 use super::batch::{BatchHeader, BatchKind};
 use super::compression::read as compressed;
 use super::image::SegmentImage;
@@ -92,11 +93,22 @@ pub(super) async fn scrub_segment(
     let image = SegmentImage::read_paced(&shared.array, index, pace, &|_| ())
         .await
         .map_err(|_| StoreError::Offline)?;
-    if !scope.scrub(&image, &mut report, &|_, _| ()).await? {
+    // By row, the disks whose blocks are in a stripe that was verified.
+    let verified = vec![Cell::new(MemberSet::EMPTY); shared.array.geometry().rows as usize];
+    let row_of = |place: Location| &verified[place.row() as usize];
+    let on_block = |place: Location, _: &[u8]| row_of(place).set(row_of(place).get().with(place.slot()));
+    if !scope.scrub(&image, &mut report, &on_block).await? {
         // Release the lock: scanning a large map takes longer than writes can go without a checkpoint.
-        let _pin = shared.segments.pin(index);
+        let (pin, found_at) = (shared.segments.pin(index), LookupTime::now(shared));
         drop(no_release);
-        scrub_by_map(shared, (&image, scope.through), index, &scope.info, &mut report).await?;
+        let mut intact =
+            scrub_by_map(shared, (&image, scope.through), index, &scope.info, &mut report).await?;
+        intact.retain(|block| !row_of(block.place).get().contains(block.place.slot()));
+        drop(pin);
+        // The image may have caught later batches half written.
+        if !intact.is_empty() && shared.segments.get(index).last_batch <= scope.through {
+            scope.move_unprotected(&image, (intact, found_at), &mut report).await;
+        }
     }
     finish(shared, report).await
 }
@@ -157,7 +169,9 @@ impl<'a> Scope<'a> {
         };
         let (mut live_blocks, mut has_directories) = (0, true);
         let (mut last_batch, mut end, mut taken, mut lost) = (0, 0, 0, Vec::new());
-        for header in image.batches(&[info.members, shared.array.live()], accept) {
+        let chain = image.batches(&[info.members, shared.array.live()], accept);
+        let last = chain.last().cloned();
+        for header in chain {
             (last_batch, end, taken) =
                 (header.number, header.first_row + header.height, taken_after(&header));
             live_blocks += scrub_batch(&rows, &header, report, &mut lost).await;
@@ -183,6 +197,13 @@ impl<'a> Scope<'a> {
             Some(head) => (end, taken) < (head.free_row(), head.taken()),
             None => last_batch < through,
         };
+        if is_missing && !is_checkpoint {
+            for header in self.later_batches(image, last.as_ref()).await {
+                scrub_batch(&rows, &header, report, &mut lost).await;
+                note_lost_blocks(shared, &header.entries).await;
+                shared.runtime.give_way().await;
+            }
+        }
         Ok(is_checkpoint || has_directories && !is_missing)
     }
 }
@@ -234,14 +255,15 @@ async fn scrub_table(rows: &Rows<'_>, table: TableId, stripes: &[TableStripe], r
 }
 
 /// Scrubs a segment with an unrecoverable header. The map still knows its contents. The batches up to `through` were
-/// durable before the image was read.
+/// durable before the image was read. Returns the readable blocks, except those in rows that it has repaired.
 async fn scrub_by_map(
     shared: &Rc<Shared>,
     (image, through): (&SegmentImage, u64),
     index: SegmentIndex,
     info: &Segment,
     report: &mut ScrubReport,
-) -> Result<(), StoreError> {
+) -> Result<Vec<Block>, StoreError> {
+    let (mut intact, mut repaired_rows) = (Vec::new(), Vec::new());
     // The image may lack batches that were in flight when it was read, or were written since.
     let is_being_filled = || shared.segments.get(index).last_batch > through;
     let inside = shared.contents.borrow().map.entries_in(index);
@@ -257,18 +279,24 @@ async fn scrub_by_map(
                 report.found += 1;
                 report.unrecoverable.push((volume, address));
             }
+            intact.extend(Block::of_entry((volume, address, live)).filter(|_| !is_lost));
             continue;
         }
         if image.raw(slot, row).is_some_and(|raw| Crc32::of(&raw) == plain) {
+            intact.extend(Block::of_entry((volume, address, live)));
             continue;
         }
         let is_right_now = async || {
             shared.array.read_rows(index, slot, row, 1).await.is_ok_and(|raw| Crc32::of(&raw) == plain)
         };
         match image.verified(info.members, slot, row, plain) {
-            // Its disk was read before the batch reached it, and the others afterwards.
-            Some(_) if is_being_filled() && is_right_now().await => {}
-            Some(block) => repair(shared, report, place, block).await,
+            Some(_) if !image.has_column(slot) => {}
+            // It was repaired with its batch. Or its disk was read before the batch reached it, and the others afterwards.
+            Some(_) if is_right_now().await => {}
+            Some(block) => {
+                repaired_rows.push(row);
+                repair(shared, report, place, block).await;
+            }
             None if is_being_filled() => {}
             // It may have been written, or repaired, since the segment was read.
             None if read_verified(&shared.array, info.members, place, plain).await.is_some() => {}
@@ -279,7 +307,8 @@ async fn scrub_by_map(
             }
         }
     }
-    Ok(())
+    intact.retain(|block| !repaired_rows.contains(&block.place.row()));
+    Ok(intact)
 }
 
 /// Scrubs a batch, and adds unrecoverable locations to `lost`. With an in-memory map, returns how many of the header's blocks

@@ -41,7 +41,8 @@ impl Rows<'_> {
         let mut right = match self.data((layout, row), is_right) {
             Ok(data) => with_parity(layout, data),
             Err(bad) => {
-                report.found += bad.len() as u64;
+                // If only missing disks have lost blocks, the error is in the parity.
+                report.found += bad.iter().filter(|slot| self.image.has_column(**slot)).count().max(1) as u64;
                 return lost.extend(bad.into_iter().map(at));
             }
         };
