@@ -89,7 +89,10 @@ pub trait Incoming {
     /// The same, and keeps an extent whole.
     #[doc(hidden)]
     fn receive_carried(&self, message: Carried) -> LocalBoxFuture<'_, ()> {
-        self.receive(message.into_message())
+        match message.into_message() {
+            Some(message) => self.receive(message),
+            None => Box::pin(std::future::ready(())),
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::message::{PER_CHANGE_BYTES, StreamId, ToReplica, size_of_writes};
+use super::verify::HashRequest;
 use super::wire::{self, WireError};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
@@ -16,6 +17,8 @@ pub enum Carried {
     Message(ToReplica),
     /// A [`ToReplica::Write`] of an extent.
     Extent(ChainLink, Extent),
+    /// A request of a verification.
+    Hash(HashRequest),
 }
 
 /// The fields of a [`ToReplica::Write`] that place it in its chain.
@@ -38,11 +41,12 @@ impl Carried {
         }
     }
 
-    /// The message, with one change for each block.
+    /// The message, with one change for each block. `None` if [`ToReplica`] has no such message.
     #[must_use]
-    pub fn into_message(self) -> ToReplica {
+    pub fn into_message(self) -> Option<ToReplica> {
         match self {
-            Self::Message(message) => message,
+            Self::Message(message) => Some(message),
+            Self::Hash(_) => None,
             Self::Extent(link, extent) => {
                 Self::write(link, Writes::Extent(extent).into_blocks().into()).into_message()
             }
@@ -55,6 +59,7 @@ impl Carried {
         match self {
             Self::Message(message) => (message.belongs_to().0, message.shares_from()),
             Self::Extent(link, _) => (link.volume, None),
+            Self::Hash(request) => (request.volume, None),
         }
     }
 
@@ -64,6 +69,7 @@ impl Carried {
         match self {
             Self::Message(message) => message.size_bytes(),
             Self::Extent(_, extent) => size_of_extent(extent),
+            Self::Hash(_) => PER_CHANGE_BYTES,
         }
     }
 
@@ -73,6 +79,7 @@ impl Carried {
         match self {
             Self::Message(message) => message.encode(),
             Self::Extent(link, extent) => wire::extent::encode(link, extent),
+            Self::Hash(request) => vec![wire::hashes::encode_request(*request)],
         }
     }
 
@@ -83,6 +90,9 @@ impl Carried {
     pub fn decode_split(header: &Bytes, data: Bytes) -> Result<Self, WireError> {
         match wire::extent::decode(header, &data) {
             Some((link, extent)) => Ok(Self::Extent(link, extent)),
+            None if wire::hashes::is_request(header) && data.is_empty() => {
+                wire::hashes::decode_request(header).map(Self::Hash)
+            }
             None => ToReplica::decode_split(header, data).map(Self::Message),
         }
     }
@@ -92,7 +102,14 @@ impl Carried {
     /// # Errors
     /// If it is not valid.
     pub fn received(message: &ToReplica) -> Result<Self, WireError> {
-        let pieces = message.encode();
+        Self::from_pieces(&message.encode())
+    }
+
+    /// The same for the result of [`Self::encode`].
+    ///
+    /// # Errors
+    /// If it is not valid.
+    pub fn from_pieces(pieces: &[Bytes]) -> Result<Self, WireError> {
         Self::decode_split(&pieces[0], AlignedBuf::copy_of(&pieces[1..].concat()).freeze())
     }
 }

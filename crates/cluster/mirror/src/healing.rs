@@ -16,6 +16,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ use super::message::{FromReplica, Repair, RepairAt, ReplicaFailure, ToReplica, s
 use super::mutant::{self, Mutant};
 use super::primary::{Mirror, Shared};
 use super::replica::{Chain, ReplicaStream, Replicas};
+use super::verify::hashes::{CHUNK_BLOCKS, mask};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Instant;
@@ -36,7 +38,7 @@ use gemel_store_api::{BlockStore, BlockWrite, ChangeLog, ChangedRun, SnapshotSto
 #[derive(Default)]
 pub(super) struct Healing {
     next: Cell<u64>,
-    /// Blocks under repair, by request number.
+    /// Blocks under repair or verification, by request number.
     watched: RefCell<BTreeMap<u64, PendingRepair>>,
     /// Blocks fetched from the replica since the mirror started.
     fetched: Cell<u64>,
@@ -45,19 +47,23 @@ pub(super) struct Healing {
 }
 
 struct PendingRepair {
-    address: BlockAddress,
-    /// An append has changed the block since the repair started.
-    is_changed: bool,
-    since: Instant,
+    blocks: Range<u64>,
+    /// A mask of those that appends have changed since the start.
+    changed: u64,
+    /// The start, if the reply has a deadline.
+    since: Option<Instant>,
     answer: Option<oneshot::Sender<Option<Bytes>>>,
 }
 
 impl Healing {
     /// Records that appends to these blocks have started.
     pub(super) fn changed(&self, writes: &Writes) {
-        for watched in self.watched.borrow_mut().values_mut() {
-            let block = watched.address.0..watched.address.0 + 1;
-            watched.is_changed |= writes.touches(&block);
+        for watched in
+            self.watched.borrow_mut().values_mut().filter(|watched| writes.touches(&watched.blocks))
+        {
+            let Range { start, end } = watched.blocks;
+            watched.changed |=
+                mask(|offset| offset < end - start && writes.touches(&(start + offset..start + offset + 1)));
         }
     }
 
@@ -69,7 +75,7 @@ impl Healing {
     /// Start time of the oldest fetch that the replica has not answered.
     pub(super) fn waits_since(&self) -> Option<Instant> {
         let watched = self.watched.borrow();
-        watched.values().filter(|watched| watched.answer.is_some()).map(|watched| watched.since).min()
+        watched.values().filter(|watched| watched.answer.is_some()).filter_map(|watched| watched.since).min()
     }
 
     /// Fails the pending fetches, because the stream has ended.
@@ -88,10 +94,10 @@ impl Healing {
     }
 }
 
-/// Guard that watches a block for appends until it is dropped.
-struct Watch<'a, S> {
+/// Guard that watches blocks for appends until it is dropped.
+pub(super) struct Watch<'a, S> {
     shared: &'a Shared<S>,
-    number: u64,
+    pub(super) number: u64,
 }
 
 impl<'a, S> Watch<'a, S> {
@@ -100,19 +106,34 @@ impl<'a, S> Watch<'a, S> {
         address: BlockAddress,
         answer: Option<oneshot::Sender<Option<Bytes>>>,
     ) -> Self {
+        let (blocks, since) = (address.0..address.0.saturating_add(1), Some(shared.runtime.now()));
+        Self::of(shared, PendingRepair { blocks, changed: 0, since, answer })
+    }
+
+    /// Watches a chunk of a verification. No host waits for the reply, so a slow one does not suspend mirroring.
+    pub(super) fn of_chunk(
+        shared: &'a Shared<S>,
+        first: BlockAddress,
+        answer: oneshot::Sender<Option<Bytes>>,
+    ) -> Self {
+        let blocks = first.0..first.0 + CHUNK_BLOCKS;
+        Self::of(shared, PendingRepair { blocks, changed: 0, since: None, answer: Some(answer) })
+    }
+
+    fn of(shared: &'a Shared<S>, pending: PendingRepair) -> Self {
         let healing = &shared.healing;
         let number = healing.next.replace(healing.next.get() + 1);
-        let since = shared.runtime.now();
-        healing
-            .watched
-            .borrow_mut()
-            .insert(number, PendingRepair { address, is_changed: false, since, answer });
+        healing.watched.borrow_mut().insert(number, pending);
         Self { shared, number }
     }
 
+    /// A mask of the blocks that have changed.
+    pub(super) fn changed(&self) -> u64 {
+        self.shared.healing.watched.borrow().get(&self.number).map_or(u64::MAX, |watched| watched.changed)
+    }
+
     fn is_changed(&self) -> bool {
-        let watched = self.shared.healing.watched.borrow();
-        watched.get(&self.number).is_none_or(|watched| watched.is_changed) && !mutant::is(Mutant::HealStale)
+        self.changed() != 0 && !mutant::is(Mutant::HealStale)
     }
 }
 

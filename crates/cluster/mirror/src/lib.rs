@@ -8,6 +8,7 @@
 //!   `aside` preserves protected snapshots.
 //! - `resync` copies the data that a replica lacks ([`Resync`]). [`ResyncTarget`] sends the copies, `stages` decides what to
 //!   copy, and `coverage` records how far the replica is.
+//! - `healing` repairs unreadable blocks from the other node, and `verify` compares the two copies.
 //!
 //! A replica is *complete* if it has every write up to its latest version. An append is *settled* once it is durable on
 //! every node that it requires. A *view* is a volume's content, either current or in a snapshot.
@@ -34,6 +35,8 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod throttle;
+#[doc(hidden)]
+pub mod verify;
 mod window;
 mod wire;
 

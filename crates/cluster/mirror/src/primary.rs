@@ -58,7 +58,7 @@ pub trait ReplicaLink {
     /// The same, and keeps an extent whole.
     #[doc(hidden)]
     fn carry(&self, message: Carried) {
-        self.send(message.into_message());
+        message.into_message().into_iter().for_each(|message| self.send(message));
     }
     /// Whether the replica supports every [`BlockWrite`]. An older release supports neither [`BlockWrite::Shared`] nor
     /// [`BlockWrite::Unreadable`].

@@ -229,7 +229,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
         let chain = self.shared.volumes.borrow().get(&volume).and_then(|replica| replica.chain.clone());
         let is_due =
             self.coverage(volume) == Coverage::Whole && !self.shared.store.suspect_blocks(volume).is_empty();
-        chain.filter(|_| is_due).inspect(|chain| chain.fail(ReplicaFailure::Records)).is_some()
+        let Some(chain) = chain.filter(|_| is_due) else { return false };
+        // Otherwise the next stream would resume without a resync, unless a host has written in between.
+        if let Some(replica) = self.shared.volumes.borrow_mut().get_mut(&volume) {
+            (replica.coverage, replica.is_recorded) = (Coverage::through(chain.last.get()), false);
+        }
+        chain.fail(ReplicaFailure::Records);
+        true
     }
 
     /// Discards the damaged rows of a replica that is out of sync. Its resync would do that too, but not if appends already wait
@@ -324,6 +330,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         let (ChainLink { volume, stream, version, previous }, writes) = match message {
             Carried::Message(message) => return self.receive(message).await,
             Carried::Extent(link, extent) => (link, Writes::Extent(extent)),
+            Carried::Hash(request) => {
+                let Some(chain) = self.shared.chain(request.volume, request.stream) else { return };
+                return self.answer_hashes(chain, request);
+            }
         };
         let _prepared = match mutant::is(Mutant::ReplicaUnprepared) {
             true => Prepared::NOTHING,

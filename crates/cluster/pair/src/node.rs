@@ -18,6 +18,7 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord, Watermark};
 use gemel_message::Message;
+use gemel_mirror::verify::Verified;
 use gemel_mirror::{
     Fence, FromReplica, ReplicaLink, ReplicaMetadata, ReplicaStream, Replicas, ResyncThrottle, StoredVersions,
 };
@@ -306,6 +307,21 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
             Some(mirror) => mirror.heal(address).await,
             None => self.shared.replicas.heal(volume, address).await,
         }
+    }
+
+    /// Compares the next part of a volume with the peer's copy. `None` unless this node serves it, and it is in sync throughout, as are
+    /// the volumes that it inherits from. The caller ensures that the peer's release can verify.
+    #[doc(hidden)]
+    pub async fn verify(&self, volume: VolumeId, from: BlockAddress) -> Option<Verified> {
+        let replica = |id: VolumeId| self.shared.local_replicas.borrow().get(&id).cloned();
+        let epochs_in_sync = || {
+            let record = |id| replica(id).map(|replica| replica.record.borrow().clone());
+            let lineage = std::iter::successors(record(volume), |own| record(own.inherited_origin()?.volume));
+            lineage.map(|own| (own.in_sync.len() == 2).then_some(own.epoch)).collect::<Option<Vec<_>>>()
+        };
+        let (before, mirror) = (epochs_in_sync()?, replica(volume)?.mirror()?);
+        let verified = mirror.verify(from).await?;
+        (epochs_in_sync()? == before).then_some(verified)
     }
 
     /// For each volume, the number of repair blocks received from and sent to the peer since this node started serving

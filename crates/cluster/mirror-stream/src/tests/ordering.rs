@@ -49,7 +49,7 @@ impl Session {
         }
         while let Poll::Ready(message) = self.merger.poll_next(&Context::from_waker(Waker::noop())) {
             let Some(ToReplica::Write { volume, previous, .. }) =
-                message.map(|message| message.into_message())
+                message.and_then(|message| message.into_message())
             else {
                 unreachable!()
             };

@@ -62,7 +62,7 @@ mod tests {
         let link =
             ChainLink { volume: VolumeId(5), stream: StreamId { epoch: 2, number: 1 }, version, previous };
         let extent = Carried::Extent(link, Extent::new(BlockAddress(7), vec![data.clone()]));
-        let (pieces, message) = (extent.encode(), extent.clone().into_message());
+        let (pieces, message) = (extent.encode(), extent.clone().into_message().unwrap());
         assert_eq!((pieces.concat(), extent.size_bytes()), (message.encode().concat(), message.size_bytes()));
         assert!(matches!(Carried::received(&message), Ok(Carried::Extent(..))));
 

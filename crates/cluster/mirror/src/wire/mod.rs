@@ -11,6 +11,7 @@
 
 pub(super) mod extent;
 mod fields;
+pub(super) mod hashes;
 #[cfg(test)]
 mod tests;
 

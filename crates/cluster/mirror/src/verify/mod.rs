@@ -1,0 +1,261 @@
+//! Online verification: compares the data of the two replicas, in the current view and in the snapshots that administrators see.
+//!
+//! Both nodes read and hash a chunk by themselves (`hashes`). The views are compared from the newest to the oldest, each in the
+//! blocks that either node has changed since. So every stored block is read once, however many snapshots show it.
+//!
+//! Guarantees: no lock is taken, so hosts never wait. Two digests are compared only if the replica was complete on one stream, and no
+//! append to the block was in flight, from before either node read it until both had. Other blocks are read again. A block that
+//! hosts overwrite during every attempt is skipped, because both nodes have just received the same data for it.
+//!
+//! The stores report and repair what they cannot read. The caller paces the steps, and ensures that the replica's release knows the
+//! request, and that a clone's origins are in sync.
+
+pub(crate) mod hashes;
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use futures::channel::oneshot;
+use futures::future::try_join_all;
+
+use self::hashes::{CHUNK_BLOCKS, END, Hashes, LocalCopy, Query, ZEROS, mask};
+use super::carried::Carried;
+use super::healing::Watch;
+use super::message::{FromReplica, StreamId};
+use super::primary::{Mirror, Shared};
+use super::replica::{Chain, ReplicaStream};
+use super::wire;
+use gemel_base::runtime::Runtime;
+use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_store_api::{ChangeLog, SnapshotEntry, SnapshotStore, overlay_of, rollback_of};
+use gemel_volume::snapshot::SnapshotRecord;
+
+/// The result of a step.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verified {
+    /// Where the next step starts; `None` at the end.
+    pub next: Option<BlockAddress>,
+    /// The blocks other than zeros that were compared.
+    pub compared_blocks: u64,
+    /// The blocks that a node cannot read in some view.
+    pub unreadable_blocks: u64,
+    /// The blocks that differ in some view.
+    pub different_blocks: BTreeSet<u64>,
+    /// The views that differ: the name of a snapshot, or `None` for the current data.
+    pub different_views: BTreeSet<Option<String>>,
+}
+
+impl Verified {
+    /// Adds the result for the blocks that follow.
+    pub fn append(&mut self, later: Self) {
+        self.next = later.next;
+        self.compared_blocks += later.compared_blocks;
+        self.unreadable_blocks += later.unreadable_blocks;
+        self.different_blocks.extend(later.different_blocks);
+        self.different_views.extend(later.different_views);
+    }
+}
+
+/// Asks the replica for hashes. They arrive as the block of a [`FromReplica::Fetched`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HashRequest {
+    pub(super) volume: VolumeId,
+    pub(super) stream: StreamId,
+    pub(super) number: u64,
+    pub(super) query: Query,
+}
+
+impl<S: SnapshotStore + ChangeLog + 'static> Mirror<S> {
+    /// Verifies the next 2 MiB. `None` unless the replica is complete and both stores work throughout.
+    #[doc(hidden)]
+    pub async fn verify(&self, from: BlockAddress) -> Option<Verified> {
+        let shared = &*self.shared;
+        let local = LocalCopy { store: &*shared.local, runtime: &*shared.runtime, volume: shared.volume };
+        Step { local, mirror: Some(shared) }.run(from).await
+    }
+}
+
+/// The same for a volume with one copy, which is only read.
+pub async fn read_through<S: SnapshotStore + ChangeLog>(
+    store: &S,
+    runtime: &dyn Runtime,
+    volume: VolumeId,
+    from: BlockAddress,
+) -> Option<Verified> {
+    Step { local: LocalCopy { store, runtime, volume }, mirror: None }.run(from).await
+}
+
+impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
+    pub(super) fn answer_hashes(
+        &self,
+        chain: Rc<Chain>,
+        HashRequest { volume, stream, number, query }: HashRequest,
+    ) {
+        let shared = self.shared.clone();
+        self.shared.runtime.spawn(Box::pin(async move {
+            let local = LocalCopy { store: &*shared.store, runtime: &*shared.runtime, volume };
+            // A reply is a sign of life, which a store whose writes hang must not give.
+            let hashes = if shared.store.flush().await.is_ok() { local.hash(query).await.ok() } else { None };
+            if !chain.has_ended.get() {
+                let block = hashes.as_ref().map(wire::hashes::encode);
+                (chain.answer)(FromReplica::Fetched { volume, stream, number, block });
+            }
+        }));
+    }
+}
+
+struct Step<'a, S> {
+    local: LocalCopy<'a, S>,
+    mirror: Option<&'a Shared<S>>,
+}
+
+/// The comparison of a chunk in one view.
+#[derive(Default)]
+struct Comparison {
+    compared: u64,
+    different: u64,
+    unreadable: u64,
+    /// Blocks that say nothing about older views.
+    open: u64,
+    last_change: Version,
+    next_data: u64,
+}
+
+impl<S: SnapshotStore + ChangeLog> Step<'_, S> {
+    async fn run(&self, from: BlockAddress) -> Option<Verified> {
+        let snapshots = self.local.snapshots().ok()?;
+        let is_rolling_back = self
+            .local
+            .store
+            .snapshots(self.local.volume)
+            .ok()?
+            .iter()
+            .any(|entry| rollback_of(&entry.record).is_some());
+        let starts = (from.0..END).step_by(CHUNK_BLOCKS as usize).zip(1..=CHUNKS_PER_STEP);
+        let chunks = starts.map(async |(first, count): (u64, u32)| {
+            let query = Query {
+                first,
+                at: None,
+                blocks: u64::MAX,
+                changed_through: Version::GREATEST,
+                seeks_data: count == CHUNKS_PER_STEP,
+            };
+            self.chunk(query, &snapshots, is_rolling_back).await.ok_or(())
+        });
+        let mut all = Verified::default();
+        try_join_all(chunks).await.ok()?.into_iter().for_each(|chunk| all.append(chunk));
+        Some(all)
+    }
+
+    /// Compares a chunk in all views. The changes do not tell how a view that shows a rollback differs from its neighbours.
+    async fn chunk(
+        &self,
+        current: Query,
+        snapshots: &[SnapshotEntry],
+        is_rolling_back: bool,
+    ) -> Option<Verified> {
+        let mut newer = self.compare(current).await?;
+        let next =
+            Some(BlockAddress(newer.next_data.max(current.first + CHUNK_BLOCKS))).filter(|next| next.0 < END);
+        let (mut verified, mut unreadable) = (Verified { next, ..Verified::default() }, 0_u64);
+        let mut add = |view: &Comparison, name: Option<String>| {
+            unreadable |= view.unreadable;
+            verified.compared_blocks += u64::from(view.compared.count_ones());
+            let different = (0..CHUNK_BLOCKS).filter(|offset| view.different >> offset & 1 == 1);
+            verified.different_blocks.extend(different.map(|offset| current.first + offset));
+            verified.different_views.extend((view.different != 0).then_some(name));
+        };
+        add(&newer, None);
+        let (mut changed_through, mut follows_rollback) = (Version::GREATEST, is_rolling_back);
+        for SnapshotEntry { version, record } in snapshots.iter().rev() {
+            let shows_rollback = overlay_of(record).is_some();
+            let blocks =
+                if shows_rollback || follows_rollback { u64::MAX } else { newer.open | newer.different };
+            if blocks != 0 || *version < newer.last_change {
+                newer = self
+                    .compare(Query {
+                        at: Some(*version),
+                        blocks,
+                        changed_through,
+                        seeks_data: false,
+                        ..current
+                    })
+                    .await?;
+                add(
+                    &newer,
+                    Some(SnapshotRecord::decode(record).map(|record| record.name).unwrap_or_default()),
+                );
+                (changed_through, follows_rollback) = (*version, shows_rollback);
+            }
+        }
+        Some(Verified { unreadable_blocks: unreadable.count_ones().into(), ..verified })
+    }
+
+    async fn compare(&self, mut query: Query) -> Option<Comparison> {
+        let mut result = Comparison::default();
+        for _ in 0..MAX_ATTEMPTS {
+            let (here, there, overwritten) = self.hash_both(query).await?;
+            if here.digests.is_empty() || there.digests.is_empty() {
+                // Unless it was deleted meanwhile, only one node has the snapshot.
+                let different =
+                    if self.has_snapshot(query.at?).await? { here.blocks | there.blocks } else { 0 };
+                return Some(Comparison { different, open: u64::MAX, ..result });
+            }
+            let (done, unreadable) =
+                (here.blocks & there.blocks & !overwritten, here.unreadable | there.unreadable);
+            let digests = |offset: u64| [&here, &there].map(|node| node.digests[offset as usize]);
+            result.unreadable |= done & unreadable;
+            result.compared |= done & !unreadable & mask(|offset| digests(offset) != [ZEROS; 2]);
+            result.different |= done & !unreadable & mask(|offset| digests(offset)[0] != digests(offset)[1]);
+            result.last_change = result.last_change.max(here.last_change).max(there.last_change);
+            result.next_data = result.next_data.max(here.next_data.min(there.next_data));
+            result.open = (here.blocks | there.blocks) & !done;
+            if result.open == 0 {
+                break;
+            }
+            query = Query {
+                blocks: result.open,
+                changed_through: Version::default(),
+                seeks_data: false,
+                ..query
+            };
+        }
+        Some(result)
+    }
+
+    /// The hashes of this node and of the replica, and the blocks that appends may have changed in between.
+    async fn hash_both(&self, query: Query) -> Option<(Hashes, Hashes, u64)> {
+        let Some(mirror) = self.mirror else {
+            return self.local.hash(query).await.ok().map(|hashes| (hashes.clone(), hashes, 0));
+        };
+        let ((sender, answer), first, volume) =
+            (oneshot::channel(), BlockAddress(query.first), mirror.volume);
+        let (link, stream) = mirror.stream.borrow().carrying()?;
+        let watch = Watch::of_chunk(mirror, first, sender);
+        match query.at {
+            None => mirror.until_settled(first, CHUNK_BLOCKS).await.ok()?,
+            Some(at) => mirror.until_settled_through(at).await.ok()?,
+        }
+        if !mirror.chain.borrow().is_replica_whole() {
+            return None;
+        }
+        link.carry(Carried::Hash(HashRequest { volume, stream, number: watch.number, query }));
+        let here = self.local.hash(query).await.ok()?;
+        let there = wire::hashes::decode(&answer.await.ok()??).ok()?;
+        let overwritten = if query.at.is_none() { watch.changed() } else { 0 };
+        mirror.is_present(volume, stream).then_some((here, there, overwritten))
+    }
+
+    /// Whether a snapshot exists once the appends in flight have settled.
+    async fn has_snapshot(&self, at: Version) -> Option<bool> {
+        if let Some(mirror) = self.mirror {
+            let last = mirror.chain.borrow().last();
+            mirror.until_settled_through(last).await.ok()?;
+        }
+        Some(self.local.store.snapshot_versions(self.local.volume).ok()?.binary_search(&at).is_ok())
+    }
+}
+
+/// Chunks that are verified concurrently.
+const CHUNKS_PER_STEP: u32 = 8;
+const MAX_ATTEMPTS: u32 = 4;
