@@ -234,12 +234,22 @@ status-resync-does-not-fit = node { $node } cannot resync: mirrored volumes use 
 status-resync-outgrown = node { $node } cannot resync: mirrored volumes use { $used }, but its pool can hold only { $capacity } for them. The resync reserve is off, so they keep growing, without redundancy
 action-make-room-for-resync = delete unneeded snapshots or data of mirrored volumes, or add disks with `gemel pool expand DISK… --node { $node }`
 action-or-lift-resync-reserve = { $action }. To let the volumes grow without redundancy instead, run `gemel cluster set --resync-reserve off`
-status-blocks-unrecoverable =
-    { $count ->
-        [one] the last scrub on node { $node } found 1 block that cannot be reconstructed from parity
-       *[other] the last scrub on node { $node } found { $count } blocks that cannot be reconstructed from parity
-    }
-action-recover-blocks = `gemel pool scrub status --node { $node }` lists the first affected blocks. Blocks of mirrored volumes are fetched from the other node; rewrite the others or restore them from a backup. Then run `gemel pool scrub start --node { $node }`
+status-data-unreadable = node { $node } cannot read { $data }
+status-copies-differ = the two nodes have different data in { $data }
+damage-ranges = bytes { $ranges } of { $views }
+damage-in-map = { $data } (damaged block map)
+damage-volume = volume { $volume }
+damage-snapshot = snapshot { $volume }@{ $snapshot }
+damage-recovery-points = recovery points of { $volume }
+damage-more = and { $count } more
+action-await-repair = keep the other node running: the data is repaired from it automatically. Check the errors in `gemel disk list`. If this alert stays, `gemel volume verify { $volume } --wait` shows what each node lacks; restore what both lack from a backup
+action-restore-unreadable = if the volume is mirrored, bring the other node back. Otherwise overwrite the ranges from a backup, and delete the affected snapshots; `gemel volume verify { $volume } --status` lists them. If its block map is damaged, restore into a new volume, and delete and purge this one
+action-rewrite-differences = do not move the volume. Check the ranges from a host, write them again or restore them from a backup, and delete the affected snapshots; `gemel volume verify { $volume } --status` lists them
+verify-not-in-sync = volume { $volume } can be verified only while it is served and in sync, as is any volume that it is a clone of; see `gemel status`
+verify-slow-disks = the disks of a node are slow to read the data
+verify-node-unreachable = node { $node } is unreachable
+verify-found-nothing = volume { $volume } is verified: no problems in { $size } of data
+verify-found-unreadable = the verification of volume { $volume } found unreadable data; `gemel status` lists what is not repaired yet
 status-disk-out = disk { $disk } on node { $node } is out of service: { $reason }; { $next }
 action-replace-disk = check the disk and its cable, or install a new disk; then run `gemel disk replace { $disk } PATH`
 status-disk-rebuilding = disk { $disk } on node { $node } is being rebuilt; { $next }

@@ -33,6 +33,7 @@ safe-disk-not-encrypted = all data. However, anyone who takes these disks can re
 safe-disk-no-space = all data, and reads continue. Writes wait, and those that need new space are refused.
 safe-spare-unusable = all data. However, this spare cannot replace a disk that fails.
 safe-fast-tier-suspended = all data, as long as the node's other disks are healthy. New writes go to the capacity tier, so they may be slower.
+safe-copies-differ = all data outside the listed ranges. Hosts read the copy of the primary node, so a move or a failover changes what they see in those ranges.
 safe-data-unrecoverable = all other blocks. Blocks of mirrored volumes are fetched from the other node if it has them. Reading an unrecoverable block returns an error, never wrong data.
 safe-block-lost = all other blocks. In a pair, this block is fetched from the other node if it has it.
 safe-rebuild-damage = all other blocks. In a pair, these blocks are fetched from the other node if it has them.

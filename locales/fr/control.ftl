@@ -233,12 +233,22 @@ status-resync-does-not-fit = le nœud { $node } ne peut pas se resynchroniser : 
 status-resync-outgrown = le nœud { $node } ne peut pas se resynchroniser : les volumes en miroir occupent { $used }, mais son pool ne peut contenir que { $capacity } pour eux. La réserve de resynchronisation est désactivée : ils continuent de grossir, sans redondance
 action-make-room-for-resync = supprimer les instantanés ou données inutiles des volumes en miroir, ou ajouter des disques avec `gemel pool expand DISK… --node { $node }`
 action-or-lift-resync-reserve = { $action }. Pour laisser plutôt les volumes grossir sans redondance, lancer `gemel cluster set --resync-reserve off`
-status-blocks-unrecoverable =
-    { $count ->
-        [one] la dernière vérification du nœud { $node } a trouvé { $count } bloc que la parité ne peut pas reconstituer
-       *[other] la dernière vérification du nœud { $node } a trouvé { $count } blocs que la parité ne peut pas reconstituer
-    }
-action-recover-blocks = `gemel pool scrub status --node { $node }` liste les premiers blocs touchés. Ceux des volumes en miroir sont récupérés sur l’autre nœud ; réécrire les autres ou les restaurer depuis une sauvegarde. Lancer ensuite `gemel pool scrub start --node { $node }`
+status-data-unreadable = le nœud { $node } ne peut pas lire { $data }
+status-copies-differ = les deux nœuds ont des données différentes dans { $data }
+damage-ranges = les octets { $ranges } ({ $views })
+damage-in-map = { $data } (index des blocs endommagé)
+damage-volume = volume { $volume }
+damage-snapshot = instantané { $volume }@{ $snapshot }
+damage-recovery-points = points de restauration de { $volume }
+damage-more = et { $count } de plus
+action-await-repair = laisser l’autre nœud en marche : les données sont réparées automatiquement à partir de sa copie. Consulter les erreurs dans `gemel disk list`. Si cette alerte persiste, `gemel volume verify { $volume } --wait` indique ce qui manque à chaque nœud ; restaurer depuis une sauvegarde ce qui manque aux deux
+action-restore-unreadable = si le volume est en miroir, remettre l’autre nœud en service. Sinon, réécrire les plages depuis une sauvegarde et supprimer les instantanés touchés ; `gemel volume verify { $volume } --status` les liste. Si son index des blocs est endommagé, restaurer dans un nouveau volume, puis supprimer et purger celui-ci
+action-rewrite-differences = ne pas déplacer le volume. Contrôler les plages depuis un hôte, les réécrire ou les restaurer depuis une sauvegarde, et supprimer les instantanés touchés ; `gemel volume verify { $volume } --status` les liste
+verify-not-in-sync = le volume { $volume } ne peut être vérifié que s’il est servi et synchronisé, de même que tout volume dont il est un clone ; voir `gemel status`
+verify-slow-disks = les disques d’un nœud sont lents à lire les données
+verify-node-unreachable = le nœud { $node } est injoignable
+verify-found-nothing = le volume { $volume } est vérifié : aucun problème dans { $size } de données
+verify-found-unreadable = la vérification du volume { $volume } a trouvé des données illisibles ; `gemel status` liste celles qui ne sont pas encore réparées
 status-disk-out = le disque { $disk } du nœud { $node } est hors service : { $reason } ; { $next }
 action-replace-disk = vérifier le disque et son câble, ou installer un disque neuf ; puis lancer `gemel disk replace { $disk } PATH`
 status-disk-rebuilding = le disque { $disk } du nœud { $node } est en reconstruction ; { $next }

@@ -33,6 +33,7 @@ safe-disk-not-encrypted = toutes les données. Mais quiconque emporte ces disque
 safe-disk-no-space = toutes les données, et les lectures continuent. Les écritures attendent, et celles qui demandent un nouvel espace sont refusées.
 safe-spare-unusable = toutes les données. Mais ce disque de secours ne peut pas remplacer un disque en panne.
 safe-fast-tier-suspended = toutes les données, tant que les autres disques du nœud sont sains. Les nouvelles écritures vont sur le niveau capacitif, et peuvent donc être plus lentes.
+safe-copies-differ = toutes les données hors des plages indiquées. Les hôtes lisent la copie du nœud primaire : un déplacement ou un basculement change donc ce qu’ils voient dans ces plages.
 safe-data-unrecoverable = tous les autres blocs. Ceux des volumes en miroir sont récupérés sur l’autre nœud, s’il les a. Lire un bloc irrécupérable donne une erreur, jamais des données fausses.
 safe-block-lost = tous les autres blocs. Dans une paire, ce bloc est récupéré sur l’autre nœud, s’il l’a.
 safe-rebuild-damage = tous les autres blocs. Dans une paire, ces blocs sont récupérés sur l’autre nœud, s’il les a.

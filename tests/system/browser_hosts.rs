@@ -120,6 +120,7 @@ fn changes(pair: &Pair, visit: &Visit) {
     visit.done(page, export, &[("initiator", "iqn.2026-01.org:backup")], "may now read vms@night");
     assert!(visit.browser.text().contains("snapshot, read-only"));
     visit.done(page, ("clone_volume", Some(("snapshot", "night"))), &[("name", "copy")], "Created copy");
+    visit.done(page, ("verify_volume", None), &[], "is being verified");
     visit.done("/volumes/copy", ("detach_clone", None), &[], "is being made independent");
     wait_until("it is independent", || volume(pair, "copy")["origin"] == "");
     visit.done(

@@ -69,6 +69,7 @@ mod pair_paths;
 mod pair_reservations;
 mod pair_slow_link;
 mod pair_soak;
+mod pair_verify;
 mod persistent_reservations;
 mod platform;
 mod pool_expansion;

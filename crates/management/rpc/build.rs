@@ -18,6 +18,9 @@ const NOT_SERIALIZED: &str = "Backup";
 const NESTED_IN_REQUESTS: [&str; 6] =
     ["ChapCredential", "Alert", "MailAlert", "WebhookAlert", "SnapshotSchedule", "PolicySchedule"];
 
+/// Calls that are newer than the frozen library. Its users implement the service trait, which must gain no required method.
+const OPTIONAL_CALLS: [&str; 3] = ["VerifyVolume", "GetVerification", "VerifyPart"];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../../../proto/management.proto");
     let descriptors = protox::compile(["management.proto"], ["../../../proto"])?;
@@ -68,9 +71,31 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     );
     builder.compile_fds(descriptors)?;
     let directory = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
+    let service = directory.join(format!("{}.rs", &PACKAGE[1..]));
+    std::fs::write(&service, with_default_bodies(std::fs::read_to_string(&service)?)?)?;
     std::fs::write(directory.join("schema.rs"), schema(&management)?)?;
     std::fs::write(directory.join("calls.rs"), unary_calls(&management)?)?;
     Ok(())
+}
+
+/// Makes the trait's [`OPTIONAL_CALLS`] answer UNIMPLEMENTED by default. The generator's own option for that would remove the trait's
+/// stream types.
+fn with_default_bodies(mut code: String) -> Result<String, String> {
+    for call in OPTIONAL_CALLS {
+        let find = |from: usize, text: &str| {
+            code[from..]
+                .find(text)
+                .map(|at| from + at)
+                .ok_or_else(|| format!("the trait has no method for {call}"))
+        };
+        let method = find(find(0, "pub trait Management")?, &format!("async fn {}(", snake_case(call)))?;
+        let end = find(method, ";")?;
+        code.replace_range(
+            end..=end,
+            &format!(" {{ drop(request); Err(tonic::Status::unimplemented({call:?})) }}"),
+        );
+    }
+    Ok(code)
 }
 
 /// The macro from which the node derives its service.

@@ -44,6 +44,7 @@ mod tests;
 mod top;
 mod upgrade;
 mod user;
+mod verify;
 mod volume;
 
 use std::process::ExitCode;

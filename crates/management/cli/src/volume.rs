@@ -102,6 +102,7 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
             let started = client.detach_clone(DetachCloneRequest { name, cancel }).await?;
             if wait { until_detached(client, started).await? } else { started }
         }
+        VolumeVerb::Verify(arguments) => return super::verify::run(client, output, arguments).await,
         VolumeVerb::Rename { name, new_name } => {
             client.rename_volume(RenameVolumeRequest { name, new_name }).await?
         }

@@ -40,6 +40,7 @@ mod status_page;
 mod success;
 mod top_page;
 mod user_pages;
+mod verification_part;
 pub mod visitor;
 mod volume_list;
 mod volume_page;

@@ -57,6 +57,8 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
         "clone_volume" => message!("console-done-clone", name, volume),
         "detach_clone" if is_set("cancel") => message!("console-done-detach-cancel", name),
         "detach_clone" => message!("console-done-detach", name),
+        "verify_volume" if is_set("cancel") => message!("console-done"),
+        "verify_volume" => message!("console-done-verify", name),
         "create_snapshot" => message!("console-done-snapshot", volume, name = answered("name")),
         "delete_snapshot" => message!("console-done-delete-snapshot", volume, name),
         "roll_back_snapshot" if is_set("discard") => message!("console-done"),

@@ -13,11 +13,13 @@ use super::layout::{Content, Page};
 use super::replication_page;
 use super::snapshot_part::{clone_dialog, create_dialog, snapshot_parts, snapshots_of};
 use super::top_page::throughput;
+use super::verification_part::verification_part;
 use super::widgets::{badge, card, facts, meter, node_name, row_actions, volume_link};
 use super::{host_commands, present};
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{
-    AccessEntry, GetVolumeRequest, ListAccessRequest, ListHostsRequest, Node, NodeState, Volume, VolumeState,
+    AccessEntry, GetVerificationRequest, GetVolumeRequest, ListAccessRequest, ListHostsRequest, Node,
+    NodeState, Volume, VolumeState,
 };
 use gemel_rpc::size::show as size;
 use gemel_rpc::time::show_duration;
@@ -34,10 +36,11 @@ pub async fn volume(Path(name): Path<String>, page: Page) -> Response {
         }
     };
     let name = &volume.name;
-    let (snapshots, access, hosts) = tokio::join!(
+    let (snapshots, access, hosts, verification) = tokio::join!(
         snapshots_of(&page.console, name),
         calls.list_access(Request::new(ListAccessRequest { volume: name.clone() })),
         calls.list_hosts(Request::new(ListHostsRequest { volume: name.clone() })),
+        calls.get_verification(Request::new(GetVerificationRequest { name: name.clone() })),
     );
     let access = access.map(|listed| listed.into_inner().entries).unwrap_or_default();
     let hosts = hosts.map(|listed| listed.into_inner().hosts).unwrap_or_default();
@@ -56,6 +59,7 @@ pub async fn volume(Path(name): Path<String>, page: Page) -> Response {
         }
         @if !hosts.is_empty() { (card(page.label("console-connected-hosts"), "", connected_part(&page, hosts.iter().collect()))) }
         (snapshot_parts(&page, &volume, &snapshots.unwrap_or_default()))
+        @if let Ok(own) = &verification { (verification_part(&page, own.get_ref())) }
         (card(page.label("console-manage-volume"), "", row_actions(settings(&page, &volume))))
     };
     let actions = html! {

@@ -19,6 +19,7 @@ mod policies;
 mod rebalance;
 mod replication;
 mod snapshots;
+mod verification;
 mod volume_lifecycle;
 mod volumes;
 

@@ -22,8 +22,9 @@ use gemel_message::{ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::engine::PoolReport;
 use gemel_node::event_log::EventReporter;
-use gemel_node::peer_clients::PeerClients;
+use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_node::pool_recreation::{check_disks, check_peer, check_scrubbed, report_postponed};
+use gemel_rpc::management::GetVerificationRequest;
 use gemel_store_api::pool::MapDamage;
 
 /// Completes when the process should restart to recreate its pool. Returns the pool's ID.
@@ -72,21 +73,27 @@ pub async fn wait_until_needed(
     }
 }
 
-/// Starts the repair of these volumes' maps, unless the other node's map is damaged too: it would be the only copy in sync.
+/// Starts the repair of these volumes' maps, except where the other node's is damaged too: it would be the only copy in sync.
 async fn repair(control: &Control, others: &PeerClients, volumes: &[VolumeId]) {
     let Some(peer) = others.names().next().filter(|_| !volumes.is_empty()) else { return };
     let Ok(theirs) = others.status(peer).await else { return };
-    if theirs.pools.iter().any(|pool| pool.node == peer.as_str() && !pool.map_damaged) {
-        // A resync cannot replace the rows of a snapshot that only this node has.
-        let aside = control.snapshots.set_aside("").await.unwrap_or_default();
-        let has_aside = |id| {
-            control.look(|state| {
-                state
-                    .volume_by_id(id)
-                    .is_none_or(|record| aside.iter().any(|own| own.volume == record.name.as_str()))
-            })
-        };
-        for volume in volumes.iter().filter(|id| !has_aside(**id)) {
+    let Some(pool) = theirs.pools.iter().find(|pool| pool.node == peer.as_str()) else { return };
+    let has_intact_map = async |name: String| {
+        let answer = others
+            .client(peer)
+            .await
+            .ok()?
+            .get_verification(forwarded(GetVerificationRequest { name }))
+            .await
+            .ok()?;
+        Some(answer.get_ref().problems.iter().all(|problem| problem.kind != "map"))
+    };
+    // A resync cannot replace the rows of a snapshot that only this node has.
+    let aside = control.snapshots.set_aside("").await.unwrap_or_default();
+    for volume in volumes {
+        let name = control.look(|state| state.volume_by_id(*volume).map(|record| record.name.to_string()));
+        let Some(name) = name.filter(|name| aside.iter().all(|own| own.volume != *name)) else { continue };
+        if !pool.map_damaged || has_intact_map(name).await == Some(true) {
             control.data_plane.repair_map(*volume).await;
         }
     }

@@ -305,6 +305,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         tokio::task::spawn_local(control.clone().expire_clone_snapshots()),
     ];
     let services = Services::start(&config, &control, log, &events, &late)?;
+    let verifying = tokio::task::spawn_local(control.clone().verify_volumes(services.others.clone()));
     announce(&config, &events);
     notify::notify(notify::READY);
 
@@ -327,7 +328,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if renewal.is_none() {
         notify::notify(notify::STOPPING);
     }
-    tasks.iter().for_each(tokio::task::JoinHandle::abort);
+    tasks.iter().chain([&verifying]).for_each(tokio::task::JoinHandle::abort);
     control.begin_stop();
     let stopped = engine.ask(gemel_node::engine::Request::Stop).await;
     events.log_info("node-stopped", message!("node-service-stopping", node = config.node), &[]);

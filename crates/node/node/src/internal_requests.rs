@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::damage::{VerifiedPart, VolumeDamage};
 use crate::engine::{ChapRule, EngineReport, ExpandRequest, ExpansionPlan, Reply, VolumeReport};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
@@ -35,6 +36,8 @@ pub enum InternalRequest {
     /// Have the other node replace the damaged parts of this node's map of a volume, after moving the volume there. Returns
     /// whether the resync has started.
     RepairMap(VolumeId, Reply<bool>),
+    /// Verify a volume that this node serves, from this block on and for a moment. `None` if that is not possible now.
+    Verify(VolumeId, u64, Reply<Option<VerifiedPart>>),
     /// Report whether a write to a volume that this node serves is waiting for space, or has failed for lack of it since
     /// the last such request.
     PollStarved(VolumeId, Reply<bool>),
@@ -67,6 +70,8 @@ pub struct PoolOutlook {
     pub compression: CompressionUsage,
     /// The space that it has freed, for each volume that has any.
     pub saved_bytes: BTreeMap<VolumeId, u64>,
+    /// The data that is known to be unreadable.
+    pub damage: Vec<VolumeDamage>,
     /// The volumes whose map a resync would repair.
     pub damaged_maps: Vec<VolumeId>,
 }

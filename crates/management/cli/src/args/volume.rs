@@ -60,6 +60,11 @@ pub enum VolumeVerb {
         #[arg(long, conflicts_with = "wait")]
         cancel: bool,
     },
+    /// Read a volume and its snapshots on both nodes, and compare the data.
+    ///
+    /// It runs in the background while hosts keep working. A local volume is only read. Unreadable data is repaired from the
+    /// other node.
+    Verify(crate::verify::VerifyArguments),
     /// Rename a volume. Its target name and WWID stay, so hosts are not affected.
     Rename {
         /// Volume name.

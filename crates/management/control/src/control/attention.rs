@@ -32,7 +32,7 @@ pub enum Kind {
     DiskFailing,
     /// Encryption is configured, but some disks are unencrypted.
     DiskNotEncrypted,
-    /// A scrub found blocks that cannot be reconstructed from parity.
+    /// A node cannot read some data, or reconstruct it from parity.
     DataUnrecoverable,
     /// The data plane is not responding.
     DataServiceSilent,
@@ -157,6 +157,8 @@ pub const CERTIFICATE_EXPIRES: &str = "certificate-expires";
 pub const TOKEN_EXPIRES: &str = "token-expires";
 /// The nodes differ in something that matters after a failover.
 pub const NODES_DIFFER: &str = "nodes-differ";
+/// The two copies of a volume differ.
+pub const COPIES_DIFFER: &str = "copies-differ";
 /// A limit has turned a host away.
 pub const HOST_LIMIT: &str = "host-limit";
 /// A host has not moved to its present credentials.
@@ -167,7 +169,8 @@ pub const DUPLICATE_NAMESPACE: &str = "duplicate-namespace";
 pub const POLICY_FAILED: &str = "policy-failed";
 
 /// The kinds that [`Kind`] lacks, because the library has frozen it.
-pub const OTHER_KINDS: [&str; 9] = [
+pub const OTHER_KINDS: [&str; 10] = [
+    COPIES_DIFFER,
     HOST_LIMIT,
     HOST_KEY,
     DUPLICATE_NAMESPACE,

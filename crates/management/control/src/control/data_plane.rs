@@ -137,6 +137,17 @@ impl DataPlane {
         self.ask(|reply| Request::Internal(InternalRequest::Outlook(reply))).await
     }
 
+    /// The current outlook, or the last one if the data plane hangs.
+    pub(super) async fn outlook_in_time(&self) -> Arc<PoolOutlook> {
+        let asked = tokio::time::timeout(REPORT_TIMEOUT, self.ask_outlook()).await;
+        asked.ok().and_then(Result::ok).map_or_else(|| self.outlook(), Arc::new)
+    }
+
+    /// When the last complete scrub finished, as of the last report.
+    pub(super) fn scrub_finished_unix_ms(&self) -> Option<u64> {
+        self.pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner).scrub.finished_unix_ms
+    }
+
     /// Starts the resync that repairs this node's map of a volume. Returns whether it did.
     pub(crate) async fn repair_map(&self, volume: VolumeId) -> bool {
         self.ask(|reply| Request::Internal(InternalRequest::RepairMap(volume, reply))).await.unwrap_or(false)

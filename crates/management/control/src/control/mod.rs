@@ -32,6 +32,7 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 mod users;
+mod verification;
 mod volumes;
 
 use std::sync::Arc;
@@ -72,6 +73,7 @@ use self::scopes::Scopes;
 use self::secrets::Secrets;
 use self::snapshots::Snapshots;
 use self::users::Users;
+use self::verification::Verifications;
 use self::volumes::Volumes;
 use crate::snapshot_commands::SnapshotCommands;
 use gemel_node::config::Config;
@@ -96,6 +98,7 @@ pub struct Control {
     pub(crate) scopes: Scopes,
     pub(crate) hosts: Arc<Hosts>,
     pub(crate) disks: Arc<Disks>,
+    pub(crate) verifications: Arc<Verifications>,
     pub(crate) remotes: Arc<Remotes>,
     pub(crate) recipients: Arc<Recipients>,
     pub(crate) users: Arc<Users>,
@@ -135,6 +138,7 @@ impl Control {
         let recipients = Arc::new(Recipients::new(&core, &secrets));
         let hosts = Arc::new(Hosts::new(&core, &data_plane, &secrets));
         let disks = Arc::new(Disks::new(&core, &data_plane));
+        let verifications = Arc::new(Verifications::new(&core, &data_plane));
         let inventory = Arc::new(PoolInventory::new(&core, &data_plane));
         let snapshots = Arc::new(Snapshots::new(&core, &data_plane, clock, commands));
         let volumes =
@@ -162,6 +166,7 @@ impl Control {
             &imports,
             &hosts,
             &disks,
+            &verifications,
             &remotes,
             &policies,
             log,
@@ -181,6 +186,7 @@ impl Control {
             scopes,
             hosts,
             disks,
+            verifications,
             remotes,
             recipients,
             users,

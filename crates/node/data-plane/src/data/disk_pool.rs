@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 
+use super::damage_watch::DamageWatch;
 use super::departures::Departures;
 use super::discovery::{Discovery, Found};
 use super::disk_changes::{new_uuid, tier_for_spare};
@@ -57,6 +58,7 @@ pub struct DiskPool {
     pub(super) configured: Vec<PathBuf>,
     pub(super) registry: Rc<DiskRegistry>,
     departures: Rc<Departures>,
+    damage: Rc<DamageWatch>,
     pub(super) scrubber: Rc<Scrubber>,
     pub(super) encryption: Rc<Encryption>,
     /// Whether blocks may be shared or marked unreadable. Older releases cannot open a pool that has such blocks.
@@ -192,6 +194,7 @@ impl DiskPool {
             events: events.clone(),
             configured: [&config.disks[..], &config.fast_disks].concat(),
             scrubber: Scrubber::new(store.clone(), registry.clone(), events.clone(), interval),
+            damage: DamageWatch::load(store.clone(), registry.clone(), &node.state_dir),
             registry,
             departures: Rc::new(Departures::load(&node.state_dir)),
             encryption,
@@ -247,6 +250,7 @@ impl DiskPool {
             configured.clone(),
         ));
         tokio::task::spawn_local(self.scrubber.clone().run());
+        tokio::task::spawn_local(self.damage.clone().run(self.scrubber.clone()));
         tokio::task::spawn_local(self.encryption.clone().follow(events.clone()));
     }
 }
@@ -552,6 +556,7 @@ impl Pool for DiskPool {
     }
 
     async fn close(&self) -> Result<(), PoolError> {
+        self.damage.save().await;
         self.store.close().await;
         // A failure here loses no data. A very recent copy of the pool would just not be detected as stale.
         let _ = self.registry.change(|pages| ownership::note_generation(self.store.array(), pages)).await;

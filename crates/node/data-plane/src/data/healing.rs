@@ -1,4 +1,4 @@
-//! Repairs unreadable blocks from the other node. Requests the blocks that a scrub or rebuild found damaged, and
+//! Repairs unreadable blocks from the other node. Requests the blocks that the store has found damaged, and
 //! reports repairs in both directions as events.
 //!
 //! `mirror` ensures that a repair never exposes or writes stale or unsettled data. It also repairs the blocks that
@@ -24,6 +24,7 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
     // and when to retry those.
     let (mut damaged, mut left, mut again) = (BTreeSet::new(), pool.awaited(), Instant::now());
     let (mut pause, mut noted, mut is_reported) = (MIN_PAUSE, None::<Instant>, false);
+    let mut epochs = BTreeMap::new();
     while pool.health() != StoreHealth::Gone {
         let found = pool.take_damaged();
         if !found.is_empty() {
@@ -60,6 +61,14 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
             continue;
         }
         tokio::time::sleep(PERIOD).await;
+        // After a new epoch, the other node may be back in sync.
+        let volumes = BTreeSet::from_iter(left.iter().map(|(volume, _)| *volume));
+        let now = BTreeMap::from_iter(
+            volumes.into_iter().map(|id| (id, mirrored.node().report(id).map(|own| own.epoch))),
+        );
+        if now != epochs {
+            (epochs, again, pause) = (now, Instant::now() + PERIOD, MIN_PAUSE);
+        }
         let healed = mirrored.node().healed();
         for (volume, (came, went)) in &healed {
             // The counters restart with each new mirror.

@@ -86,6 +86,9 @@ impl<P: Pool> DataThread<P> {
                     tokio::time::timeout(timeout, started).map(|started| Ok(started.is_ok())),
                 );
             }
+            InternalRequest::Verify(id, from, reply) => {
+                self.spawn_request(reply, self.verify(id, from).map(Ok))
+            }
             InternalRequest::PollStarved(id, reply) => {
                 answer(reply, self.device(id).map(|volume| volume.poll_starved()))
             }

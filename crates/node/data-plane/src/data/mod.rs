@@ -6,6 +6,7 @@
 pub mod access;
 pub(crate) mod access_follower;
 mod cluster_context;
+mod damage_watch;
 mod departures;
 mod discovery;
 pub mod disk_changes;
@@ -37,6 +38,7 @@ pub mod scrubber;
 mod snapshot_space;
 mod snapshots;
 mod thread_times;
+mod verification;
 pub mod volume_records;
 pub mod volumes;
 
@@ -261,6 +263,7 @@ struct DataThread<P: Pool> {
     /// Serializes taking and dropping snapshots.
     snapshot_lock: tokio::sync::Mutex<()>,
     snapshot_space: snapshot_space::SnapshotSpace,
+    slow_parts: verification::SlowParts,
     thread_times: ThreadTimes,
 }
 
@@ -370,6 +373,7 @@ impl<P: Pool> DataThread<P> {
                 runtime,
                 snapshot_lock: tokio::sync::Mutex::default(),
                 snapshot_space: Default::default(),
+                slow_parts: Default::default(),
                 thread_times,
             }),
             requests,

@@ -44,11 +44,6 @@ pub(crate) fn pool_alerts(
         let message = message!("status-disk-slow", disk = id, path, node, duration);
         Some(item(Kind::DiskSlow, Severity::Warning, id, message, message!("action-check-slow-disk")))
     }));
-    if pool.scrub.unrecoverable > 0 {
-        let message = message!("status-blocks-unrecoverable", node, count = pool.scrub.unrecoverable);
-        let action = message!("action-recover-blocks", node);
-        items.push(item(Kind::DataUnrecoverable, Severity::Warning, "", message, action));
-    }
     if let Some((percent, severity)) = passed_threshold(state, pool.used_bytes, pool.capacity_bytes) {
         let (message, action) = describe_full_pool(state, node, pool, percent);
         items.push(item(Kind::PoolFilling, severity, "", message, action));

@@ -23,6 +23,7 @@ use super::members::{Members, room};
 use super::policies::Policies;
 use super::remotes::Remotes;
 use super::snapshots::Snapshots;
+use super::verification::Verifications;
 use super::volumes::Volumes;
 use super::{NextLoss, Refusal};
 use crate::opaque::Opaque;
@@ -48,6 +49,7 @@ pub(crate) struct Monitor {
     imports: Arc<Imports>,
     hosts: Arc<Hosts>,
     disks: Arc<Disks>,
+    verifications: Arc<Verifications>,
     remotes: Arc<Remotes>,
     policies: Arc<Policies>,
     /// Explains active alerts.
@@ -70,6 +72,7 @@ impl Monitor {
         imports: &Arc<Imports>,
         hosts: &Arc<Hosts>,
         disks: &Arc<Disks>,
+        verifications: &Arc<Verifications>,
         remotes: &Arc<Remotes>,
         policies: &Arc<Policies>,
         log: EventLog,
@@ -84,6 +87,7 @@ impl Monitor {
             imports: imports.clone(),
             hosts: hosts.clone(),
             disks: disks.clone(),
+            verifications: verifications.clone(),
             remotes: remotes.clone(),
             policies: policies.clone(),
             log: log.into(),
@@ -131,6 +135,7 @@ impl Monitor {
                         (&report.pool, &self.data_plane.outlook().next_failure),
                         self.rebuild_stall().is_some(),
                     ));
+                    items.extend(self.verifications.damage_alerts(state));
                     items.extend(self.disks.resync_reserve_alert(state, &report.pool));
                     items.extend(self.disks.savings_alert(state, &report.pool));
                     items.extend(self.disks.failing_disk_alerts(&report.pool));

@@ -65,6 +65,7 @@ impl DiskPool {
             disks_with_spare: ids(&|slot| array.has_spare_for(slot)),
             compression: self.store.compression(),
             saved_bytes: self.store.saved_bytes_by_volume(),
+            damage: self.damage.report(),
             damaged_maps: self.store.volumes_with_damaged_map(),
         }
     }

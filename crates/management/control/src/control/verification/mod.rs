@@ -1,0 +1,233 @@
+//! The verifications of volumes: their progress and results, which are saved in the state directory.
+//!
+//! A verification is *coordinated* by one node, whichever node serves the volume: the first node by name for a mirrored volume, and its
+//! own node for a local one. It therefore continues across moves and restarts. `worker` carries it out, and `report` describes
+//! unreadable and differing data.
+
+mod report;
+mod worker;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use serde::{Deserialize, Serialize};
+
+use super::core::Core;
+use super::data_plane::DataPlane;
+use super::{Refusal, now_ms};
+use crate::opaque::Opaque;
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_message::{Message, message};
+use gemel_node::damage::{AffectedData, VerifiedPart};
+use gemel_node::engine::Request;
+use gemel_node::internal_requests::InternalRequest;
+use gemel_peer::authority::write_secret;
+use gemel_rpc::management as messages;
+
+/// The verifications that this node coordinates.
+pub(crate) struct Verifications {
+    core: Arc<Core>,
+    data_plane: Arc<DataPlane>,
+    records: Mutex<Records>,
+    /// The contents of the file. The lock keeps older contents from being written last.
+    saved: Opaque<tokio::sync::Mutex<Records>>,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Records {
+    /// The end of the last scrub after which all volumes were queued.
+    scrub_unix_ms: Option<u64>,
+    volumes: BTreeMap<VolumeId, Verification>,
+}
+
+/// The current or last verification of a volume.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Verification {
+    started_unix_ms: u64,
+    /// Zero unless it has completed.
+    finished_unix_ms: u64,
+    is_background: bool,
+    /// It is running while this has a next block.
+    done: VerifiedPart,
+    /// Why the last part failed.
+    waiting: Message,
+    /// What earlier verifications have found, and has not been seen equal since.
+    different: AffectedData,
+}
+
+impl Verification {
+    fn differences(&self) -> Option<&AffectedData> {
+        [&self.done.different, &self.different].into_iter().find(|data| !data.ranges.is_empty())
+    }
+
+    /// Ends it. Earlier differences stay, except in blocks that it has compared.
+    fn end(&mut self) {
+        let compared_until =
+            if self.done.unreadable_blocks > 0 { 0 } else { self.done.next.unwrap_or(u64::MAX) };
+        self.forget_differences_before(compared_until);
+        self.different.append(AffectedData { ranges: Vec::new(), ..self.done.different.clone() });
+        let mut ranges = std::mem::take(&mut self.done.different).ranges;
+        ranges.append(&mut self.different.ranges);
+        ranges.sort_by_key(|blocks| blocks.start);
+        ranges.into_iter().for_each(|blocks| self.different.push(blocks));
+        (self.done.next, self.waiting) = Default::default();
+    }
+
+    fn forget_differences_before(&mut self, block: u64) {
+        self.different.ranges.retain(|blocks| blocks.end > block);
+        match self.different.ranges.first_mut() {
+            Some(first) => first.start = first.start.max(block),
+            None => self.different = AffectedData::default(),
+        }
+    }
+}
+
+impl Verifications {
+    /// Loads the records. If the file is invalid, the volumes are verified again as after a scrub.
+    pub(super) fn new(core: &Arc<Core>, data_plane: &Arc<DataPlane>) -> Self {
+        let bytes = std::fs::read(core.records.path().join(NAME)).unwrap_or_default();
+        let records: Records = serde_json::from_slice(&bytes).unwrap_or_default();
+        let saved = tokio::sync::Mutex::new(records.clone()).into();
+        Self { core: core.clone(), data_plane: data_plane.clone(), records: Mutex::new(records), saved }
+    }
+
+    /// The node that coordinates the verification of a volume.
+    pub(crate) fn coordinator_of(&self, name: &str) -> Result<NodeName, Refusal> {
+        let record = self.core.record_of(&name.parse()?)?;
+        Ok(self.core.look(|state| coordinator(state, &record).clone()))
+    }
+
+    /// Whether a node has a copy of a volume.
+    pub(crate) fn is_stored_on(&self, name: &str, node: &NodeName) -> bool {
+        let record = name.parse().ok().and_then(|name| self.core.record_of(&name).ok());
+        record.is_some_and(|record| has_copy(&record, node))
+    }
+
+    /// Starts or cancels a verification. Only one in the background may have to wait from the start.
+    pub(crate) async fn control(&self, request: &messages::VerifyVolumeRequest) -> Result<(), Refusal> {
+        let record = self.core.record_of(&request.name.parse()?)?;
+        if request.cancel {
+            let mut records = self.records();
+            records
+                .volumes
+                .get_mut(&record.id)
+                .filter(|own| own.done.next.is_some())
+                .into_iter()
+                .for_each(Verification::end);
+        } else if request.background {
+            self.start(record.id, true);
+            return Ok(()); // the worker saves it, with the many that follow
+        } else {
+            self.check_comparable(&record)?;
+            self.start(record.id, false);
+        }
+        self.save().await;
+        Ok(())
+    }
+
+    /// Starts a verification, unless one is running. One in the background starts over if an administrator asks, who expects a
+    /// result about the present.
+    fn start(&self, volume: VolumeId, is_background: bool) {
+        let mut records = self.records();
+        let own = records.volumes.entry(volume).or_default();
+        if own.done.next.is_some() && own.is_background && !is_background {
+            own.end();
+        }
+        if own.done.next.is_none() {
+            (own.started_unix_ms, own.finished_unix_ms, own.is_background) = (now_ms(), 0, is_background);
+            own.done = VerifiedPart { next: Some(0), ..VerifiedPart::default() };
+        }
+    }
+
+    /// Verifies the next part of a volume that this node serves.
+    pub(crate) async fn verify_part(&self, volume: VolumeId, from: u64) -> Result<VerifiedPart, Refusal> {
+        let record = self.record(volume)?;
+        self.check_comparable(&record)?;
+        let part = self
+            .data_plane
+            .ask(|reply| Request::Internal(InternalRequest::Verify(volume, from, reply)))
+            .await?;
+        part.ok_or_else(|| not_in_sync(&record))
+    }
+
+    fn check_comparable(&self, record: &VolumeRecord) -> Result<(), Refusal> {
+        match record.redundancy {
+            Redundancy::Local => Ok(()),
+            Redundancy::Mirrored if record.in_sync.len() < 2 => Err(not_in_sync(record)),
+            // An earlier release closes the mirror connection on a request for hashes.
+            Redundancy::Mirrored => self.core.check_format(INTEGRITY_FORMAT),
+        }
+    }
+
+    fn record(&self, volume: VolumeId) -> Result<VolumeRecord, Refusal> {
+        let record = self.core.look(|state| state.volume_by_id(volume).cloned());
+        Ok(record.ok_or(gemel_cluster::state::Rejection::NoSuchVolumeId(volume))?)
+    }
+
+    /// Saves any change. A failed attempt is repeated by the next call; an unwritable state directory has its own alert.
+    async fn save(&self) {
+        let mut saved = self.saved.lock().await;
+        let now = self.records().clone();
+        if now == *saved {
+            return;
+        }
+        let (path, text) = (
+            self.core.records.path().join(NAME),
+            serde_json::to_string(&now).expect("plain values always encode"),
+        );
+        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || write_secret(&path, &text)).await {
+            *saved = now;
+        }
+    }
+
+    fn records(&self) -> MutexGuard<'_, Records> {
+        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn coordinator<'a>(state: &'a ControlState, record: &'a VolumeRecord) -> &'a NodeName {
+    let first = state.nodes().map(|(name, _)| name).min();
+    first.filter(|_| record.redundancy == Redundancy::Mirrored).unwrap_or(&record.primary)
+}
+
+fn has_copy(record: &VolumeRecord, node: &NodeName) -> bool {
+    record.redundancy == Redundancy::Mirrored || record.primary == *node
+}
+
+fn not_in_sync(record: &VolumeRecord) -> Refusal {
+    Refusal::Impossible(message!("verify-not-in-sync", volume = record.name).into())
+}
+
+/// Name of the file.
+const NAME: &str = "verifications.json";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_difference_is_forgotten_only_where_the_copies_were_compared_again() {
+        let after = |next, unreadable_blocks| {
+            let data = |ranges| AffectedData { ranges, ..AffectedData::default() };
+            let done = VerifiedPart {
+                next,
+                unreadable_blocks,
+                different: data(vec![1..2, 11..12]),
+                ..VerifiedPart::default()
+            };
+            let mut own =
+                Verification { done, different: data(vec![10..20, 30..40]), ..Verification::default() };
+            own.end();
+            own.differences().unwrap().ranges.clone()
+        };
+        assert_eq!(after(None, 0), [1..2, 11..12]);
+        assert_eq!(after(Some(35), 0), [1..2, 11..12, 35..40]);
+        assert_eq!(after(None, 1), [1..2, 10..20, 30..40]);
+    }
+}

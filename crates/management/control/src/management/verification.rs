@@ -1,0 +1,93 @@
+//! The calls that verify volumes.
+
+use super::*;
+
+impl Call for messages::VerifyVolumeRequest {
+    const ROUTES: &[Route] = &[post("/volumes/{name}/verify")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Operator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("volume verify {}{}", self.name, flag(self.cancel, "cancel")))
+    }
+
+    fn restrict(&mut self, tenant: &Tenant) -> Allowed {
+        tenant.own(&self.name)
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Verification> {
+        let (verifications, was_forwarded, request) =
+            (&service.control.verifications, is_forwarded(&request), request.into_inner());
+        let coordinator = verifications.coordinator_of(&request.name).map_err(status)?;
+        match service.forwarding_client(Some(coordinator), was_forwarded).await? {
+            Some(mut other) => drop(other.verify_volume(forwarded(request.clone())).await?),
+            None => verifications.control(&request).await.map_err(status)?,
+        }
+        service.verification(request.name, was_forwarded).await
+    }
+}
+
+impl Call for messages::GetVerificationRequest {
+    const ROUTES: &[Route] = &[get("/volumes/{name}/verify")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    fn restrict(&mut self, tenant: &Tenant) -> Allowed {
+        tenant.visible(&self.name).map(|_| None)
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Verification> {
+        let was_forwarded = is_forwarded(&request);
+        service.verification(request.into_inner().name, was_forwarded).await
+    }
+}
+
+impl Call for messages::VerifyPartRequest {
+    const ROUTES: &[Route] = &[];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::VerifyPartResponse> {
+        let Self { volume_id, first_block } = request.into_inner();
+        let part = service
+            .control
+            .verifications
+            .verify_part(VolumeId(volume_id), first_block)
+            .await
+            .map_err(status)?;
+        let result = serde_json::to_vec(&part).map_err(|error| internal(Message::plain(error)))?;
+        Ok(Response::new(messages::VerifyPartResponse { result }))
+    }
+}
+
+impl ManagementService {
+    /// The coordinator's progress, with the problems that either node knows. The other node gets only this node's part.
+    async fn verification(&self, name: String, was_forwarded: bool) -> Answer<messages::Verification> {
+        let verifications = &self.control.verifications;
+        let mut own = verifications.message(&name).await.map_err(status)?;
+        let other =
+            self.names_of_others().find(|node| !was_forwarded && verifications.is_stored_on(&name, node));
+        let Some(other) = other else { return Ok(Response::new(own)) };
+        let is_theirs = verifications.coordinator_of(&name).map_err(status)? == other;
+        let request = forwarded(messages::GetVerificationRequest { name });
+        match self.ask_other(|mut client| async move { client.get_verification(request).await }).await {
+            Some(mut theirs) => {
+                if is_theirs {
+                    std::mem::swap(&mut own, &mut theirs);
+                }
+                own.problems.append(&mut theirs.problems);
+            }
+            None => own.unreachable_node = other.to_string(),
+        }
+        Ok(Response::new(own))
+    }
+}
