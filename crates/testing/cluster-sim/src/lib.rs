@@ -43,6 +43,7 @@ mod snapshots;
 mod transport;
 mod unit;
 mod upgrade;
+mod verification;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

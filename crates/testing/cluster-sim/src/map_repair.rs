@@ -3,10 +3,13 @@
 use std::rc::Rc;
 
 use super::hosts::Hosts;
+use super::room::Incarnation;
 use super::runs::{CoverageCounts, finish, run_seeds, run_with};
-use super::{Cluster, NAMES, VOLUMES, micros, planned, snapshots};
+use super::{Cluster, NAMES, VOLUMES, micros, planned, snapshots, verification};
 use gemel_base::runtime::Runtime;
-use gemel_base::units::BLOCK_SIZE;
+use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
+use gemel_mirror::Coverage;
+use gemel_store::Store;
 use gemel_store::segments::SegmentState;
 use gemel_store_api::SnapshotStore;
 use gemel_store_sim::{LARGE_SEEDS, TREE_SEEDS};
@@ -21,6 +24,7 @@ fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
         cluster.bootstrap().await?;
         let (hosts, node) = (Hosts::start(&cluster), cluster.random.index(2));
         hosts.spawn_alongside(|is_ending, working| snapshots::run_workload(&cluster, is_ending, working));
+        hosts.spawn_alongside(|is_ending, _| verification::run_workload(&cluster, is_ending));
         cluster.clock.sleep(micros(50_000 + cluster.random.below(200_000))).await;
         // The daemon hands the volumes over too.
         planned::set_maintenance(&cluster, node, true);
@@ -83,6 +87,23 @@ async fn repair(cluster: &Rc<Cluster>, node: usize) -> Result<(), String> {
         }
     }
     Err("the map stays damaged".to_owned())
+}
+
+/// Delays the save of `coverage` on a node that `has_blocked_merges`.
+pub(super) async fn wait_for_merges(
+    node: Option<Rc<Incarnation>>,
+    store: &Store,
+    volume: VolumeId,
+    coverage: &Coverage,
+) {
+    let Some(node) = node.filter(|node| node.cluster.rooms[node.index].has_blocked_merges.get()) else {
+        return;
+    };
+    let is_lowered = coverage.complete_through(Version::GREATEST) == Version::default();
+    while is_lowered && store.check_changes(volume, Version::default(), 0..u64::MAX).is_ok() {
+        node.cluster.count_event("saves that wait for merges");
+        node.world.sleep(micros(500)).await;
+    }
 }
 
 const CI_SEEDS: u64 = 12;

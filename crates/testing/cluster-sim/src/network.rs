@@ -219,7 +219,7 @@ async fn until_arrived(incarnation: &Incarnation, from: usize, at: Instant, is_o
 /// A mirror connection from one node to the other.
 pub(super) struct MirrorConnection {
     ends: [Rc<Incarnation>; 2],
-    to_replica: UnboundedSender<(Instant, ToReplica)>,
+    to_replica: UnboundedSender<(Instant, Carried)>,
     /// When the latest message that involves each volume arrives.
     arrivals: RefCell<BTreeMap<VolumeId, Instant>>,
     /// Nothing more is sent.
@@ -232,11 +232,16 @@ pub(super) struct MirrorConnection {
 
 impl ReplicaLink for MirrorConnection {
     fn send(&self, message: ToReplica) {
-        if let ToReplica::Begin { volume, stream } = message {
+        self.carry(message.into());
+    }
+
+    fn carry(&self, message: Carried) {
+        if let Carried::Message(ToReplica::Begin { volume, stream }) = message {
             self.ends[0].cluster.check_epoch(&self.ends[0], volume, stream.epoch);
         }
         if !self.is_broken.get() {
-            let volumes = [message.belongs_to().0].into_iter().chain(message.shares_from());
+            let (own, source) = message.volumes();
+            let volumes = [own].into_iter().chain(source);
             let mut arrivals = self.arrivals.borrow_mut();
             let earlier = volumes.clone().filter_map(|volume| arrivals.get(&volume).copied());
             let at = earlier.fold(earliest_arrival(&self.ends[0]), Instant::max);
@@ -334,7 +339,7 @@ fn connect(
             if carried.is_broken.get() {
                 at.cluster.count_event("late mirror messages");
             }
-            stream.receive_carried(Carried::received(&message).unwrap()).await;
+            stream.receive_carried(Carried::from_pieces(&message.encode()).unwrap()).await;
         }
     }));
     let (carried, at, data) = (wire.clone(), incarnation.clone(), data.clone());

@@ -51,6 +51,8 @@ pub(super) struct Room {
     pub pool_seen: Cell<Option<(Uuid, u64)>>,
     /// Whether an older copy has ever replaced its pool.
     pub was_rolled_back: Cell<bool>,
+    /// The save that begins a map repair waits until rows are discarded, as if they blocked merges.
+    pub has_blocked_merges: Cell<bool>,
     incarnation: RefCell<Option<Rc<Incarnation>>>,
 }
 
@@ -112,6 +114,7 @@ impl Room {
             promised: RefCell::default(),
             pool_seen: Cell::default(),
             was_rolled_back: Cell::default(),
+            has_blocked_merges: Cell::default(),
             incarnation: RefCell::default(),
         }
     }
@@ -552,7 +555,9 @@ impl ReplicaMetadata for ReplicaRecords {
 
     fn save_coverage(&self, volume: VolumeId, coverage: Coverage) -> LocalBoxFuture<'static, bool> {
         let (store, known) = (self.store.clone(), self.store.volume_record(volume));
+        let incarnation = self.incarnation.upgrade();
         Box::pin(async move {
+            super::map_repair::wait_for_merges(incarnation, &store, volume, &coverage).await;
             let Some((_, before)) = known else { return false };
             let version = Version { sequence: before.sequence + 1, ..before };
             store.put_volume(volume, version, &coverage.encode()).await.is_ok()

@@ -18,6 +18,7 @@ use super::hosts::{HOSTS, Host, Hosts, USED};
 use super::room::Incarnation;
 use super::{
     Cluster, NAMES, VOLUMES, WITNESS, growth, identity, micros, name, network, planned, snapshots, upgrade,
+    verification,
 };
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::{BlockAddress, VolumeId};
@@ -75,6 +76,7 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
     cluster.bootstrap().await?;
     let hosts = Hosts::start(&cluster);
     hosts.spawn_alongside(|is_ending, working| snapshots::run_workload(&cluster, is_ending, working));
+    hosts.spawn_alongside(|is_ending, _| verification::run_workload(&cluster, is_ending));
     let random = &cluster.random;
     // In a third of the runs, one disk of one node may fail. In the others, all disks of a node may disappear.
     let failing = (random.below(3) == 0).then(|| random.index(2));
@@ -427,7 +429,8 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// The situations that a full set of seeds must reach at least once.
-const REQUIRED_COVERAGE: [&str; 58] = [
+const REQUIRED_COVERAGE: [&str; 59] = [
+    "volumes verified",
     "snapshots taken during a rollback",
     "changes between snapshots checked",
     "foreign pools refused",

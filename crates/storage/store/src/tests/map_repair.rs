@@ -4,9 +4,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::pool::{OTHER, Pool, VOLUME, options_with_tree};
+use crate::StoreOptions;
+use crate::cleaner::Round;
 use crate::segments::SegmentState;
+use gemel_array::SegmentIndex;
 use gemel_base::units::{BlockAddress, Version};
-use gemel_store_api::{BlockStore, SnapshotStore, StoreError};
+use gemel_store_api::{BlockStore, ChangeLog, SnapshotStore, StoreError};
 
 #[test]
 fn lost_rows_are_replaced_by_range() {
@@ -49,11 +52,93 @@ fn deleting_the_volume_repairs_the_map() {
     assert_eq!((pool.store.volumes_with_damaged_map(), pool.store.map_damage()), (Vec::new(), None));
 }
 
-/// A pool whose scrub has found an unrecoverable row of a table, and the blocks that it was for.
-fn with_lost_rows() -> (Pool, Vec<Range<u64>>) {
+#[test]
+fn a_read_finds_lost_rows_and_they_are_known_again_after_a_restart() {
+    let mut pool = Pool::new(4, 32, 400, uncached());
+    pool.write(VOLUME, 0..2000).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    destroy_rows(&pool, tables(&pool)[0], 1);
+    assert!(pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 1)).is_err());
+    pool.wait(Duration::from_secs(1));
+    assert_eq!(pool.store.volumes_with_damaged_map(), [VOLUME]);
+    let (known, record) = (pool.store.unreadable_map(), pool.store.damage_record());
+    assert!(known[&VOLUME].blocks.contains(0));
+    pool.restart();
+    pool.store.recall_damage(record);
+    pool.block_on(pool.store.check_damage(true)).unwrap();
+    assert_eq!(pool.store.unreadable_map(), known);
+}
+
+#[test]
+fn a_scrub_does_not_report_rows_that_were_replaced() {
+    let (pool, lost) = with_lost_rows();
+    while !pool.block_on(pool.store.discard_damaged_map(VOLUME, lost.clone())) {}
+    pool.block_on(pool.store.trust_map(VOLUME)).unwrap();
+    scrub_tables(&pool);
+    assert_eq!((pool.store.unreadable_map().len(), pool.store.map_damage()), (0, None));
+}
+
+/// The discarded rows have hidden older entries, whose blocks the cleaner has therefore left behind.
+#[test]
+fn no_entry_points_into_a_segment_that_is_cleaned_during_the_repair() {
+    let pool = Pool::new(4, 32, 400, uncached());
+    pool.write(VOLUME, 0..300).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    let (victims, older) = (pool.full_segments(), tables(&pool));
+    pool.write(VOLUME, (0..300).step_by(2)).unwrap();
+    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    let round = pool.block_on(Round::collect(pool.store.shared(), victims, None)).unwrap();
+    tables(&pool)
+        .into_iter()
+        .filter(|table| !older.contains(table))
+        .for_each(|table| destroy_rows(&pool, table, 1));
+    scrub_tables(&pool);
+    assert_eq!(pool.store.volumes_with_damaged_map(), [VOLUME]);
+    while !pool.block_on(pool.store.discard_damaged_map(VOLUME, pool.store.suspect_blocks(VOLUME))) {}
+    assert!(pool.block_on(round.finish()));
+    pool.block_on(pool.store.trust_map(VOLUME)).unwrap();
+    pool.fill(OTHER, 0);
+    // A resync replaces a hole. It keeps an entry that has the source's version.
+    assert_eq!(pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 300)).map(drop), Ok(()));
+}
+
+#[test]
+fn lost_rows_of_the_next_volume_do_not_block_a_repair() {
+    let pool = Pool::new(1, 32, 400, uncached());
+    [VOLUME, OTHER].into_iter().for_each(|volume| pool.write(volume, 0..100).unwrap());
+    pool.block_on(pool.store.merge_map()).unwrap();
+    destroy_rows(&pool, tables(&pool)[0], 2);
+    scrub_tables(&pool);
+    assert_eq!(pool.store.volumes_with_damaged_map(), [VOLUME, OTHER]);
+    let lost = pool.store.suspect_blocks(VOLUME);
+    assert!((0..10).any(|_| pool.block_on(pool.store.discard_damaged_map(VOLUME, lost.clone()))));
+    pool.block_on(pool.store.changed_since(VOLUME, Version::default(), BlockAddress(0), 10)).unwrap();
+}
+
+fn uncached() -> StoreOptions {
     let mut options = options_with_tree();
     (options.tree.cache_bytes, options.tree.index_bytes) = (0, 0);
-    let pool = Pool::new(4, 32, 400, options);
+    options
+}
+
+fn tables(pool: &Pool) -> Vec<SegmentIndex> {
+    let all = pool.store.segments().into_iter();
+    all.filter(|(_, segment)| segment.state == SegmentState::Table).map(|(index, _)| index).collect()
+}
+
+fn destroy_rows(pool: &Pool, table: SegmentIndex, count: u32) {
+    let array = pool.store.array();
+    pool.media.iter().for_each(|medium| medium.rot(array.offset(table, 0)..array.offset(table, count)));
+}
+
+fn scrub_tables(pool: &Pool) {
+    tables(pool).into_iter().for_each(|table| drop(pool.block_on(pool.store.scrub_segment(table)).unwrap()));
+    pool.wait(Duration::from_secs(1));
+}
+
+/// A pool whose scrub has found an unrecoverable row of a table, and the blocks that it was for.
+fn with_lost_rows() -> (Pool, Vec<Range<u64>>) {
+    let pool = Pool::new(4, 32, 400, uncached());
     pool.write(VOLUME, 0..BLOCKS).unwrap();
     pool.block_on(pool.store.merge_map()).unwrap();
     let (table, _) =

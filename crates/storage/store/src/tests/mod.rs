@@ -3,6 +3,7 @@
 mod cache;
 mod compaction;
 mod compression;
+mod damage;
 mod dense;
 mod double_parity;
 mod forged_rows;
@@ -18,6 +19,7 @@ mod pool;
 mod read_errors;
 mod recovery;
 mod restore;
+mod scrub;
 pub(crate) mod space;
 mod stale_headers;
 mod stuck;

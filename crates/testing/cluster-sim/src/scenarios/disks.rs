@@ -99,7 +99,7 @@ fn scenario_20_snapshot_blocks_are_repaired_from_the_other_node() {
 }
 
 /// Fails one disk of a node and corrupts all data on another.
-async fn lose_disk_and_rot(cluster: &Cluster, node: usize) {
+pub(super) async fn lose_disk_and_rot(cluster: &Cluster, node: usize) {
     let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data()).unwrap();
     data.store.array().fail(Slot(0), "the disk is dead").await.unwrap();
     let medium = &cluster.rooms[node].media[1];

@@ -4,10 +4,12 @@ use super::rooms::force_stale_node;
 use super::snapshots::limit_resync;
 use super::*;
 use crate::hosts::USED;
+use crate::room::DataPlane;
 use gemel_base::units::Version;
 use gemel_store::segments::SegmentState;
-use gemel_store_api::SnapshotStore;
+use gemel_store_api::{SnapshotStore, StoreError};
 use gemel_store_sim::TREE_SEEDS;
+use gemel_volume::SnapshotError;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 #[test]
@@ -70,6 +72,76 @@ fn a_protected_snapshot_is_set_aside_although_the_map_is_damaged() {
         .await;
     });
     outcome.unwrap_or_else(|problem| panic!("{problem}"));
+}
+
+#[test]
+fn the_map_of_an_idle_volume_is_repaired() {
+    with_damaged_map(S, async |cluster, data, _| {
+        assert!(data.node.resync_damaged_map(VOLUME));
+        until_repaired(&cluster, &data).await;
+    });
+}
+
+#[test]
+fn a_repair_whose_save_waits_for_merges_does_not_stall() {
+    with_damaged_map(S, async |cluster, data, _| {
+        cluster.rooms[S].has_blocked_merges.set(true);
+        assert!(data.node.resync_damaged_map(VOLUME));
+        let is_waiting = || cluster.coverage_counts.borrow().contains_key("saves that wait for merges");
+        until(&cluster, "the save waits", is_waiting).await;
+        // The daemon asks again until the map is repaired.
+        until(&cluster, "it is asked again", || data.node.resync_damaged_map(VOLUME)).await;
+        until_repaired(&cluster, &data).await;
+    });
+}
+
+#[test]
+fn a_resync_from_discarded_rows_does_not_complete() {
+    with_damaged_map(P, async |cluster, data, _| {
+        while !data.store.discard_damaged_map(VOLUME, data.store.suspect_blocks(VOLUME)).await {}
+        cluster.start(S).unwrap();
+        until(&cluster, "the other volume is in sync", || cluster.in_sync(VOLUMES[1]) == 2).await;
+        pass(&cluster, 1000).await;
+        assert_eq!(cluster.in_sync(VOLUME), 1, "the replica has zeros for those blocks");
+    });
+}
+
+#[test]
+fn a_rollback_from_discarded_rows_is_refused() {
+    with_damaged_map(P, async |cluster, data, snapshot| {
+        while !data.store.discard_damaged_map(VOLUME, data.store.suspect_blocks(VOLUME)).await {}
+        let own = SnapshotRecord::decode(&data.store.snapshots(VOLUME).unwrap()[0].record).unwrap();
+        let before = SnapshotRecord { id: own.id + 1, name: "before".to_owned(), ..own };
+        let outcome = cluster.served(VOLUME).unwrap().volume.roll_back(snapshot, &before).await;
+        assert!(matches!(outcome, Err(SnapshotError::Store(StoreError::Medium { .. }))), "{outcome:?}");
+        assert_eq!(data.store.snapshots(VOLUME).unwrap().len(), 1, "it has begun");
+    });
+}
+
+/// Takes a snapshot, writes, and damages a node's map. If that is the primary, the replica has missed the writes and is down.
+fn with_damaged_map(node: usize, test: impl AsyncFnOnce(Rc<Cluster>, Rc<DataPlane>, Version)) {
+    let outcome = try_scenario(TREE_SEEDS + 1, |cluster| async move {
+        let (host, data) = (host(&cluster, 0), cluster.incarnation(node).unwrap().data().unwrap());
+        let snapshot = cluster.take_snapshot(VOLUME).await.unwrap();
+        if node == P {
+            lose_replica(&cluster).await;
+        }
+        for block in 0..8 {
+            assert!(host.write(P, sectors(block)).await);
+        }
+        data.store.renew_checkpoint().await.unwrap();
+        damage_tables(&cluster, node).await;
+        test(cluster, data, snapshot).await;
+    });
+    outcome.unwrap_or_else(|problem| panic!("{problem}"));
+}
+
+async fn until_repaired(cluster: &Rc<Cluster>, data: &DataPlane) {
+    cluster
+        .until("the map is repaired", 3000, || !data.store.unreadable_map().contains_key(&VOLUME))
+        .await
+        .unwrap();
+    heals(cluster).await;
 }
 
 /// Destroys the first row of each table of a node's map, and has a scrub find that.

@@ -15,6 +15,7 @@ mod rollback;
 mod rooms;
 mod schedules;
 mod snapshots;
+mod verification;
 mod versions;
 
 use std::cell::Cell;
