@@ -52,7 +52,7 @@ fn problems(status: &Status) -> impl Iterator<Item = &Attention> {
 }
 
 /// The alerts about a missing copy, vote or path, other than those that the states of volumes and pools show.
-const REDUCE_REDUNDANCY: [&str; 9] = [
+const REDUCE_REDUNDANCY: [&str; 8] = [
     "not-redundant",
     "member-unreachable",
     "link-lost",
@@ -60,7 +60,6 @@ const REDUCE_REDUNDANCY: [&str; 9] = [
     "no-vote",
     "vote-lost",
     "single-path",
-    "data-unrecoverable",
     "data-service-silent",
 ];
 
