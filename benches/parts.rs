@@ -14,12 +14,15 @@ use gemel::iscsi::pdu::framing::append_pdu;
 use gemel::iscsi::pdu::{Cdb, Digests, InitiatorTaskTag, RawPdu, ScsiCommand, SerialNumber, TaskAttribute};
 use gemel::store::batch::{BatchHeader, BatchKind, Content, Entry, SegmentUse};
 use gemel::store::map::{Lineage, Map, MapEntry, MapValue, MemoryMap, References};
+use gemel_base::block_key::BlockKey;
 
 fn checksums(criterion: &mut Criterion) {
     let block = vec![0x5au8; BLOCK_SIZE];
     let mut group = criterion.benchmark_group("checksum of 4 KiB");
     group.throughput(Throughput::Bytes(BLOCK_SIZE as u64));
     group.bench_function("CRC-32", |bencher| bencher.iter(|| Crc32::of(black_box(&block))));
+    let key = BlockKey::new([7; 32]);
+    group.bench_function("tag", |bencher| bencher.iter(|| key.tag(black_box(&block))));
     group.bench_function("CRC-32C", |bencher| bencher.iter(|| Crc32c::of(black_box(&block))));
 }
 

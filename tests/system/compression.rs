@@ -23,7 +23,7 @@ fn a_chosen_volume_is_compressed_with_its_snapshots_and_clones() {
 
     let (pool, shown) = (pool_of(&service), service.succeed(&["volume", "show", "data"]));
     assert_eq!(number(&pool, "used_bytes") + number(&pool["compression"], "saved_bytes"), before);
-    assert!(shown.contains("off: 6.") && format_of(&service.disks[0]) == 7, "{shown}");
+    assert!(shown.contains("off: 6.") && format_of(&service.disks[0]) == 8, "{shown}");
     assert!(service.page("/metrics").1.contains("gemel_volume_compression_saved_bytes{volume=\"data\"} 3"));
     assert_eq!(
         ["copy", "plain"].map(|name| service.json(&["volume", "show", name])[0]["compress"] == true),

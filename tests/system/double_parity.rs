@@ -57,7 +57,7 @@ fn convert_a_full_pool(program: Option<PathBuf>) {
     node.restart();
     node.administer(&["pool", "rebuild-priority", "high"]);
     wait_until("the conversion has ended", || pool(&node)["redundancy"] == 2);
-    assert_eq!((number(&pool(&node), "capacity_bytes"), format_of(&node.disk_path(0))), (capacity, 7));
+    assert_eq!((number(&pool(&node), "capacity_bytes"), format_of(&node.disk_path(0))), (capacity, 8));
 
     // Reads of such a file fail, or return zeros once a write has extended it again.
     for disk in [0, 2] {

@@ -230,6 +230,12 @@ fn upgrade_from(older: &Release) {
     site.cluster.wait_until("the format is raised", || site.cluster.has_event("b", "format-raised", &newest));
     assert!(set("b").status.success());
     site.cluster.wait_until("node a uses the new format", || set("a").status.success());
+    for node in NODES {
+        site.cluster.wait_until("the pool is converted", || {
+            site.cluster.has_event(node, "pool-checksums-converted", "")
+        });
+    }
+    site.assert_io_continues("the pools have keyed checksums");
     // Only the witness is downgraded: it exits and says what to do.
     site.install("w", older.clone());
     assert!(site.cluster.wait_ended("w").contains("use the newer program"));

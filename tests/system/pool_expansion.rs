@@ -85,9 +85,11 @@ fn an_unfit_disk_is_refused_and_nothing_changes() {
     assert_eq!(pool_of(&service)["capacity_bytes"], before["capacity_bytes"]);
     assert!(head_of(Path::new(&good)).iter().all(|byte| *byte == 0));
     assert!(head_of(Path::new(&used)).starts_with(b"somebody's data"));
-    assert_eq!(format_of(&service.disks[0]), 3);
+    let disks = || pool_of(&service)["disks"].as_array().unwrap().len();
+    let count = before["disks"].as_array().unwrap().len();
+    assert_eq!(disks(), count);
     service.succeed(&["pool", "expand", &used, "--force"]);
-    assert_eq!(format_of(&service.disks[0]), 5);
+    assert_eq!(disks(), count + 1);
 }
 
 #[test]
@@ -292,6 +294,7 @@ fn stored_pools_of_each_format_open_and_grow() {
         ("pool-5", 7, 5),
         ("pool-6", 7, 6),
         ("pool-7", 10, 7),
+        ("pool-8", 10, 8),
         ("pool-3-forged", 4, 3),
         ("pool-3-macs", 4, 3),
     ] {
@@ -299,6 +302,7 @@ fn stored_pools_of_each_format_open_and_grow() {
         let archive = format!("{}/tests/system/fixtures/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         let unpacked = Command::new("tar").args(["-xzf", &archive, "-C"]).arg(service.folder.path()).status();
         assert!(unpacked.unwrap().success());
+        assert_eq!(format_of(&service.disks[0]), format);
         service.start();
         let check = |service: &Service| {
             assert!(
@@ -307,7 +311,11 @@ fn stored_pools_of_each_format_open_and_grow() {
             );
         };
         check(&service);
-        assert_eq!(format_of(&service.disks[0]), format);
+        wait_until("all checksums are keyed", || {
+            format == 8 || service.succeed(&["event", "list"]).contains("pool-checksums-converted")
+        });
+        check(&service);
+        assert_eq!(format_of(&service.disks[0]), 8);
         service.succeed(&["pool", "expand", &new_disk(service.folder.path(), "new", 40 << 20)]);
         wait_until("restriping has ended", || pool_of(&service)["restripe"].is_null());
         service.end("-KILL");

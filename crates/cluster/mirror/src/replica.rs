@@ -495,9 +495,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
             // Copies of older streams may not have settled. If the flush fails, the append will end this stream.
             is_flushed = is_flushed || self.store.flush().await.is_ok();
             let block = block_at(&*self.store, volume, at, address).await;
-            if let Some(block) = block.filter(|block| Crc32::of(block) == checksum) {
+            if let Some(block) = block.filter(|block| self.store.is_peer_block(block, checksum)) {
                 let data = AlignedBuf::copy_of(&block).freeze();
-                *write = BlockWrite::Data { address, checksum, data };
+                *write = BlockWrite::Data { address, checksum: Crc32::of(&data), data };
             }
         }
         message

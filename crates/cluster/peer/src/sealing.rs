@@ -3,6 +3,7 @@
 use super::authority::{Authority, AuthorityError};
 use gemel_cluster::sealing::{NONCE_BYTES, SealingKey};
 use gemel_cluster::state::secret::SecretWithContext;
+use ring::hmac;
 
 impl Authority {
     /// The key with which the nodes seal secrets.
@@ -11,6 +12,14 @@ impl Authority {
     /// [`AuthorityError::NoKey`] if the key is not of the type that [`Self::create`] generates.
     pub fn sealing_key(&self) -> Result<SealingKey, AuthorityError> {
         private_key(&self.key_der()).map(SealingKey::derive).ok_or(AuthorityError::NoKey)
+    }
+
+    /// The secret of the keyed checksums in both nodes' pools.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn block_secret(&self) -> Option<[u8; 32]> {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, private_key(&self.key_der())?);
+        hmac::sign(&key, b"gemel block checksums 1").as_ref().try_into().ok()
     }
 }
 

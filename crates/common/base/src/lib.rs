@@ -1,6 +1,7 @@
 //! Types shared by every layer: units, versions, checksums, buffers, and the runtime trait that keeps clocks,
 //! randomness and task scheduling out of the layers above. This crate does no I/O.
 
+pub mod block_key;
 pub mod budget;
 pub mod buffer;
 pub mod checksum;

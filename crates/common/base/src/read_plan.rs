@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{LocalBoxFuture, try_join_all};
 
+use super::block_key::BlockKey;
 use super::buffer::{AlignedBuf, BufferPool};
 use super::checksum::Crc32;
 use super::units::BLOCK_SIZE;
@@ -42,7 +43,7 @@ pub enum Part {
     /// Verified data.
     InMemory(Bytes),
     /// A read from one disk, and the checksum of each of its blocks.
-    OnDisk(PortableRead, Vec<Crc32>),
+    OnDisk(PortableRead, BlockKey, Vec<Crc32>),
     /// A read of this many blocks from one disk, which hold the data in another form.
     Encoded(PortableRead, usize, Decode),
 }
@@ -111,9 +112,9 @@ impl Transfer {
 
 impl Part {
     async fn fetch(self, index: usize, buffers: &BufferPool) -> Result<Bytes, Failure> {
-        let (read, checksums) = match self {
+        let (read, key, checksums) = match self {
             Self::InMemory(data) => return Ok(data),
-            Self::OnDisk(read, checksums) => (read, checksums),
+            Self::OnDisk(read, key, checksums) => (read, key, checksums),
             Self::Encoded(read, blocks, decode) => {
                 let stored =
                     read(buffers.get(blocks * BLOCK_SIZE)).await.ok_or(Failure::Unreadable(index))?;
@@ -121,8 +122,7 @@ impl Part {
             }
         };
         let data = read(buffers.get(checksums.len() * BLOCK_SIZE)).await.ok_or(Failure::Unreadable(index))?;
-        let is_good = data.chunks(BLOCK_SIZE).map(Crc32::of).eq(checksums);
-        is_good.then(|| data.freeze()).ok_or(Failure::Corrupt)
+        key.matches_all(&data, &checksums).then(|| data.freeze()).ok_or(Failure::Corrupt)
     }
 }
 
@@ -151,7 +151,8 @@ mod tests {
             buffer.fill(7);
             Box::pin(async move { last.map(|last| buffer[2 * BLOCK_SIZE - 1] = last).map(|()| buffer) })
         };
-        Part::OnDisk(Box::new(read), vec![Crc32::of(&[7; BLOCK_SIZE]); 2])
+        let key = BlockKey::new([1; 32]);
+        Part::OnDisk(Box::new(read), key.clone(), vec![key.checksum(&[7; BLOCK_SIZE]); 2])
     }
 
     #[test]

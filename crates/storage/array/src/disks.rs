@@ -11,6 +11,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 
 use crate::mutant::{self, Mutant};
+use gemel_base::block_key::BlockKey;
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
@@ -37,6 +38,7 @@ struct Shared {
     membership: Membership,
     runtime: RuntimeHandle,
     buffers: BufferPool,
+    block_key: BlockKey,
     counters: Counters,
     replacement: Replacement,
     stall_limit: Cell<Duration>,
@@ -154,10 +156,18 @@ impl Array {
         buffers: BufferPool,
         is_read_only: bool,
     ) -> Self {
-        let (counters, replacement) = Default::default();
+        let (block_key, counters, replacement) = Default::default();
         let stall_limit = Cell::new(STALL_LIMIT);
-        let shared =
-            Shared { membership, runtime, buffers, counters, replacement, stall_limit, is_read_only };
+        let shared = Shared {
+            membership,
+            runtime,
+            buffers,
+            block_key,
+            counters,
+            replacement,
+            stall_limit,
+            is_read_only,
+        };
         Self { shared: Rc::new(shared) }
     }
 
@@ -355,6 +365,13 @@ impl Array {
     /// Makes a new superblock generation with `root` durable on every live member.
     pub async fn commit(&self, root: Vec<u8>) -> Result<(), ArrayError> {
         self.shared.membership.commit_confirmed(|record| record.root.clone_from(&root)).await
+    }
+
+    /// The key of the blocks' checksums. The store sets it from its root.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn block_key(&self) -> &BlockKey {
+        &self.shared.block_key
     }
 
     /// Returns once the superblocks lock out releases that do not support `format`. Await it before writing anything in

@@ -21,7 +21,7 @@ pub const SUPERBLOCK_BYTES: usize = 8192;
 ///
 /// Version 1 has no [`LogKey`]; such pools use a key of zeros. Version 2 has no rebuild record; such pools have no disk
 /// that is being rebuilt.
-pub const FORMAT_VERSION: u32 = 7;
+pub const FORMAT_VERSION: u32 = 8;
 
 /// The version that a pool moves to with its first entry for shared or unreadable blocks.
 pub const SHARING_FORMAT: u32 = 4;
@@ -34,6 +34,9 @@ pub const DENSE_FORMAT: u32 = 6;
 
 /// The version that a pool moves to with double parity.
 pub const LARGE_FORMAT: u32 = 7;
+
+/// The first format version with keyed checksums.
+pub const KEYED_FORMAT: u32 = 8;
 
 /// Format version of a new pool. It moves to a later one only when it first uses a feature of that version.
 pub const MIN_FORMAT: u32 = 3;

@@ -19,6 +19,7 @@
 //! - A checkpoint saves the map's own records in pieces, and passes them back when it is loaded.
 
 mod bits;
+mod keyed_since;
 pub mod lsm;
 mod memory;
 #[doc(hidden)]
@@ -40,6 +41,7 @@ use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
 use gemel_store_api::{ChangedRun, Changes, StoreError};
+pub use keyed_since::KeyedSince;
 pub use memory::MemoryMap;
 
 /// The same allocator as in `gemeld`: random histories allocate heavily.

@@ -144,13 +144,9 @@ impl<'p> View<'p> {
         let blocks = blocks.start..blocks.end.min(blocks.start + LOOKUP_BLOCKS);
         let count = blocks.end - blocks.start;
         let found =
-            complete(self.store.checksums(self.volume.id, self.at, BlockAddress(blocks.start), count))
+            complete(self.store.blocks_with_data(self.volume.id, self.at, BlockAddress(blocks.start), count))
                 .ok()?;
-        let runs = found.chunk_by(|(one, _), (next, _)| one.offset(1) == *next);
-        Some((
-            blocks.end,
-            runs.map(|run| Extent::Mapped(run[0].0.0..run[0].0.0 + run.len() as u64)).collect(),
-        ))
+        Some((blocks.end, found.into_iter().map(Extent::Mapped).collect()))
     }
 
     /// The first block of `blocks` that can be looked up again. A lost table may span billions of blocks, so the probes

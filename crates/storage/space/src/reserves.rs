@@ -73,6 +73,11 @@ impl<P: PoolState> Space<P> {
         self.pool.free_segments() > self.keep_free()[head]
     }
 
+    /// Whether the cleaner can move a full segment, and would still have space for another round.
+    pub fn has_cleaner_reserve(&self) -> bool {
+        self.pool.free_segments() >= self.keep_free()[CLEANING] + CLEANER_SEGMENTS
+    }
+
     /// Reserves the segments for moving `blocks` blocks; `None` if too few are free.
     pub fn reserve_for_moves(&self, blocks: usize) -> Option<MoveReservation<'_>> {
         let (reserve, work) = (&self.move_reserve, &self.work);

@@ -232,8 +232,8 @@ pub trait SnapshotStore: BlockStore {
         from: BlockAddress,
         limit: usize,
     ) -> Result<Changes, StoreError>;
-    /// `Crc32::of` each block in a range, at a snapshot or in the current state. Holes may be omitted. A store that
-    /// keeps checksums does not read the data.
+    /// `Crc32::of` each block in a range, at a snapshot or in the current state. Holes may be omitted. Equal CRCs
+    /// do not prove that the data is equal.
     ///
     /// # Errors
     /// As [`SnapshotStore::read_at`].
@@ -256,8 +256,8 @@ pub trait SnapshotStore: BlockStore {
         }
         Ok(all)
     }
-    /// `Crc32::of` a block's data, at a snapshot or in the current state, even if the data itself is unreadable. `None`
-    /// for a hole, or if the checksum is no longer known.
+    /// The checksum of a block's data, at a snapshot or in the current state, even if the data itself is unreadable. `None`
+    /// for a hole, or if the checksum is no longer known. It is `Crc32::of` the data unless the pool has keyed checksums.
     ///
     /// # Errors
     /// As [`SnapshotStore::read_at`], except that an unreadable block is not an error.
@@ -269,6 +269,11 @@ pub trait SnapshotStore: BlockStore {
     ) -> Result<Option<Crc32>, StoreError> {
         let _ = (volume, at, address);
         Ok(None)
+    }
+    /// Whether `block` is the data for which the other node's store has returned this [`SnapshotStore::checksum`].
+    #[doc(hidden)]
+    fn is_peer_block(&self, block: &[u8], checksum: Crc32) -> bool {
+        Crc32::of(block) == checksum
     }
     /// Repairs a lost block in the view at a snapshot. The data keeps its version, so every view that includes this
     /// version is repaired and nothing else changes. Data that does not match the block's checksum is rejected. If the
@@ -597,7 +602,8 @@ pub struct SharedBlocks {
     pub count: u64,
     /// The source volume's newest version. None of the blocks is newer.
     pub through: Version,
-    /// Checksum over the blocks' checksums (4 bytes each, little-endian). A hole counts as a block of zeros.
+    /// Checksum over the blocks' checksums (4 bytes each, little-endian). A hole counts as a block of zeros. A pool with
+    /// keyed checksums uses the key of its pair.
     pub digest: Crc32,
 }
 
@@ -635,7 +641,7 @@ pub enum BlockWrite {
     Unreadable {
         /// The block.
         address: BlockAddress,
-        /// `Crc32::of` its data, if known: a replica that has matching data keeps it. Stores ignore this field.
+        /// Its [`SnapshotStore::checksum`], if known: a replica that has matching data keeps it. Stores ignore this field.
         checksum: Option<Crc32>,
     },
     /// Takes a snapshot: the view at the append's version is retained.

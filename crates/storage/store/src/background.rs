@@ -1,8 +1,8 @@
 //! The steps that background work shares: reading without delaying hosts, and moving blocks that were found by address.
 //!
 //! A move keeps the block's version and checksum, and takes effect only if the block is unchanged. The segments are not
-//! pinned, because a move may wait for the cleaner. A host can choose data with a given checksum, so a block also counts as read
-//! only if its segment has not been freed since the lookup.
+//! pinned, because a move may wait for the cleaner. A host can choose data with a given CRC, so a block also counts as read
+//! only if its segment has not been freed since the lookup. [Unconverted](super::keying) blocks are left to the cleaner.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,6 +14,7 @@ use futures::future::{join_all, select};
 use futures::{StreamExt, stream};
 
 use gemel_array::{Location, SegmentIndex, Slot, Tier};
+use gemel_base::block_key::BlockKey;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, VolumeId};
 use gemel_store_api::StoreError;
@@ -52,7 +53,7 @@ impl Block {
         self.item(Content::Moved { checksum: self.checksum }, None).entry
     }
 
-    /// The `Crc32::of` its plain data.
+    /// The checksum of its plain data.
     pub(super) fn plain_checksum(&self) -> Crc32 {
         self.checksum.bind(&self.identity)
     }
@@ -63,19 +64,32 @@ impl Block {
     }
 }
 
-/// The instant before a lookup, as the generation of the next segment.
+/// The instant before a lookup.
 #[derive(Clone, Copy)]
-pub(super) struct LookupTime(u64);
+pub(super) struct LookupTime {
+    /// The generation of the next segment.
+    generation: u64,
+    is_keyed: bool,
+}
 
 impl LookupTime {
     pub(super) fn now(shared: &Shared) -> Self {
-        Self(shared.segments.table().next_generation())
+        Self {
+            generation: shared.segments.table().next_generation(),
+            is_keyed: shared.array.block_key().is_set(),
+        }
+    }
+
+    /// Whether the pool has got its key since. The moves of what the lookup found must then be dropped.
+    pub(super) fn is_outdated(self, shared: &Shared) -> bool {
+        self.is_keyed != shared.array.block_key().is_set()
     }
 
     /// Whether a location that the lookup has found still holds the same block.
     fn is_valid(self, shared: &Shared, place: Location) -> bool {
         let segment = shared.segments.get(place.segment());
-        matches!(segment.state, SegmentState::Open | SegmentState::Sealed) && segment.generation < self.0
+        matches!(segment.state, SegmentState::Open | SegmentState::Sealed)
+            && segment.generation < self.generation
     }
 }
 
@@ -112,6 +126,9 @@ pub(super) async fn find(
 /// Unreadable and corrupt blocks are left out, and their segments are noted for a scrub.
 pub(super) async fn read(shared: &Shared, blocks: &[Block], found_at: LookupTime) -> Vec<Item> {
     let array = &shared.array;
+    let blocks = &Vec::from_iter(
+        blocks.iter().copied().filter(|block| !shared.segments.table().is_unconverted(block.place)),
+    );
     let of_disk = async |slot: Slot| {
         let is_slow = is_on_hard_disks(shared, array.tier_of_slot(slot));
         let own = blocks
@@ -144,10 +161,10 @@ pub(super) async fn read(shared: &Shared, blocks: &[Block], found_at: LookupTime
             },
         ))
     };
-    let moved = |(block, data): (Block, Bytes)| {
+    let moved = |key: &BlockKey, (block, data): (Block, Bytes)| {
         let is_intact = match block.place.is_packed() {
-            true => frame::is_intact(&data, block.plain_checksum()),
-            false => Crc32::of(&data) == block.plain_checksum(),
+            true => frame::is_intact(&data, (key, block.plain_checksum())),
+            false => key.matches(&data, block.plain_checksum()),
         };
         is_intact.then(|| Item { entry: block.as_move(), payload: Some(data), new_blocks: 0 })
     };
@@ -157,7 +174,8 @@ pub(super) async fn read(shared: &Shared, blocks: &[Block], found_at: LookupTime
         let bytes = copies.iter().filter(|(block, _)| block.place.is_packed()).count()
             * BLOCK_SIZE
             * DECOMPRESSION_COST;
-        let verify = move || Vec::from_iter(copies.into_iter().filter_map(moved));
+        let key = array.block_key().clone();
+        let verify = move || Vec::from_iter(copies.into_iter().filter_map(|copy| moved(&key, copy)));
         moves.extend(if bytes == 0 { verify() } else { compute(&*shared.runtime, bytes, verify).await });
     }
     note_left_out(shared, blocks, &moves, found_at);
@@ -184,7 +202,10 @@ pub(super) async fn read_again(shared: &Shared, identity: BlockIdentity) -> Resu
     let BlockIdentity { volume, address, version } = identity;
     let lookup = shared.contents.borrow().map.look_up_version(volume, address, version);
     let block = lookup.await?.and_then(|entry| Block::of_entry((volume, address, entry)));
-    let Some(block) = block.filter(|block| block.place.is_within(&shared.array.geometry())) else {
+    let is_movable = |place: Location| {
+        place.is_within(&shared.array.geometry()) && !shared.segments.table().is_unconverted(place)
+    };
+    let Some(block) = block.filter(|block| is_movable(block.place)) else {
         return Ok(None);
     };
     let (_pin, members) =
@@ -196,15 +217,20 @@ pub(super) async fn read_again(shared: &Shared, identity: BlockIdentity) -> Resu
     Ok(data.map(|data| Item { entry: block.as_move(), payload: Some(data), new_blocks: 0 }))
 }
 
-/// Writes moves to the capacity tier, if it has space to spare.
-pub(super) async fn move_down(shared: &Shared, items: Vec<Item>) -> Result<(), StoreError> {
-    let _reservation = shared.space.reserve_for_moves(items.len()).ok_or(StoreError::OutOfSpace)?;
+/// Writes moves to the capacity tier, if it has space to spare and they are not outdated.
+pub(super) async fn move_down(
+    shared: &Shared,
+    items: Vec<Item>,
+    found_at: LookupTime,
+) -> Result<(), StoreError> {
+    let reservation = shared.space.reserve_for_moves(items.len()).filter(|_| !found_at.is_outdated(shared));
+    let _reservation = reservation.ok_or(StoreError::OutOfSpace)?;
     append_moves(shared, CLEANING, items).await
 }
 
 /// Writes moves to the fast tier. Returns whether all of them are durable.
-pub(super) async fn move_up(shared: &Shared, items: Vec<Item>) -> bool {
-    items.is_empty() || append_moves(shared, PROMOTION, items).await.is_ok()
+pub(super) async fn move_up(shared: &Shared, items: Vec<Item>, found_at: LookupTime) -> bool {
+    items.is_empty() || !found_at.is_outdated(shared) && append_moves(shared, PROMOTION, items).await.is_ok()
 }
 
 async fn append_moves(shared: &Shared, queue: usize, items: Vec<Item>) -> Result<(), StoreError> {

@@ -14,6 +14,7 @@ use super::shape::Shape;
 use gemel_array::geometry::{MAX_ROWS, StripeLayout};
 use gemel_array::superblock::{LogKey, MIN_FORMAT, SHARING_FORMAT, Uuid};
 use gemel_array::{Geometry, Location, MemberSet, SegmentIndex};
+use gemel_base::block_key::BlockKey;
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
@@ -211,7 +212,7 @@ impl Entry {
         self.stored_checksum().is_some()
     }
 
-    /// The expected `Crc32::of` the payload.
+    /// The checksum of the payload: its `Crc32::of`, unless the pool has keyed checksums.
     #[must_use]
     pub fn payload_checksum(&self) -> Option<Crc32> {
         let stored = self.stored_checksum()?;
@@ -496,6 +497,27 @@ pub(super) fn put_data_entries(bytes: &mut Vec<u8>, first: &Entry, checksums: &[
         entry[56..].copy_from_slice(&address);
         bytes.extend_from_slice(&entry);
     }
+}
+
+/// Makes the checksums in an encoded header keyed, given its payload. A move keeps the one that it has. Returns the tags of the
+/// data entries.
+pub(super) fn add_tags<'a>(
+    header: &mut [u8],
+    payload: impl Iterator<Item = &'a [u8]>,
+    key: Option<&BlockKey>,
+) -> Vec<u32> {
+    let used = used_bytes(header);
+    let entries = header[FIXED_BYTES..used].as_chunks_mut::<ENTRY_BYTES>().0;
+    let mut tags = Vec::with_capacity(entries.len());
+    let is_bare = |kind| {
+        matches!(kind, TAG_HOLE | TAG_LOST | TAG_UNREADABLE | TAG_VOLUME_DROPPED | TAG_SNAPSHOT_DROPPED)
+    };
+    for (block, entry) in payload.zip(entries.iter_mut().filter(|entry| !is_bare(entry[0]))) {
+        let tag = key.filter(|_| entry[0] != TAG_MOVED).map_or(0, |key| key.tag(block));
+        entry[4..8].iter_mut().zip(tag.to_le_bytes()).for_each(|(byte, tag)| *byte ^= tag);
+        tags.extend((entry[0] == TAG_DATA).then_some(tag));
+    }
+    tags
 }
 
 pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry) {

@@ -119,7 +119,7 @@ impl CheckpointWriter {
         };
         let authenticator = self.shared.log.authenticator();
         let (stripe, checksum) = NewStripe::new(authenticator, &header, payloads);
-        let stripe = stripe.into_columns(&*self.shared.runtime).await;
+        let (stripe, _) = stripe.into_columns(&*self.shared.runtime).await;
 
         add(&self.shared.statistics.checkpoint_blocks, u64::from(batch_height) * columns as u64);
         let written = self.shared.array.write_stripe(place.segment, first_row, layout, stripe).await;
@@ -256,7 +256,7 @@ impl<'a> CheckpointReader<'a> {
                 break;
             }
             blocks.extend(
-                StoredStripe::new(&header, &image.blocks())
+                StoredStripe::new(&header, &image.blocks(), image.key())
                     .payload(image.authenticator())
                     .ok_or(self.damaged())?,
             );

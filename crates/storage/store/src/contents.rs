@@ -11,7 +11,9 @@ use super::batch::{Content, Entry};
 use super::compression::Backlog;
 use super::map::lsm::{MergeStep, TreeOptions};
 use super::map::savings;
-use super::map::{HoleContext, Map, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View};
+use super::map::{
+    HoleContext, KeyedSince, Map, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View,
+};
 use super::segments::{SegmentTable, SharedRange};
 use super::sharing;
 use super::snapshots::Snapshots;
@@ -79,6 +81,12 @@ impl Contents {
     /// The map's LSM tree, if it has one.
     pub(super) fn tree(&self) -> Option<&TreeMap> {
         self.map.tree()
+    }
+
+    /// Records the point from which blocks have keyed checksums.
+    pub(super) fn set_keyed_since(&self, since: KeyedSince, segments: &mut SegmentTable) {
+        segments.keyed_since = since;
+        self.tree().into_iter().for_each(|map| map.tree().set_keyed_since(since));
     }
 
     /// Whether writes must stall until flushes and compaction have caught up.
@@ -384,7 +392,7 @@ impl Contents {
                 map.apply(volume, address, at(MapValue::Data { place, checksum }), snapshots, segments);
             }
             (Content::Moved { checksum }, Some(place)) => {
-                map.apply_move(volume, address, at(MapValue::Data { place, checksum }), segments);
+                map.move_data(volume, address, at(MapValue::Data { place, checksum }), segments);
             }
             (Content::Lost, _) => map.apply_move(volume, address, at(MapValue::Lost), segments),
             (Content::Unreadable, _) => map.apply(volume, address, at(MapValue::Lost), snapshots, segments),

@@ -244,7 +244,7 @@ async fn defragment_window(
     if items.len() < entries.len() {
         return Ok(Outcome::Unchanged);
     }
-    match background::move_down(shared, items).await {
+    match background::move_down(shared, items, found_at).await {
         Ok(()) => Ok(Outcome::Moved),
         Err(StoreError::OutOfSpace) => Ok(Outcome::NoSpace),
         Err(error) => Err(error),

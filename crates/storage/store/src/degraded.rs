@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::narrow;
-use super::read::has_checksums;
 use super::runs::{Run, Source};
 use super::shared::Shared;
 use super::statistics::add;
@@ -18,6 +17,7 @@ use gemel_array::geometry::{MAX_SLOTS, StripeLayout};
 use gemel_array::parity::{self, Reconstruction};
 use gemel_array::superblock::LogKey;
 use gemel_array::{Array, Location, MemberSet, SegmentIndex, Slot};
+use gemel_base::block_key::BlockKey;
 use gemel_base::buffer::BufferPool;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::compute;
@@ -58,8 +58,9 @@ pub(super) async fn read(shared: &Shared, runs: &[Run]) -> Vec<Option<Bytes>> {
     let reconstructed: Vec<bool> =
         wanted.iter().map(|run| run.as_ref().is_some_and(Wanted::is_reconstructed)).collect();
     let (bytes, buffers) = (fetched.values().flatten().map(Bytes::len).sum(), array.buffers().clone());
+    let key = array.block_key().clone();
     let assemble =
-        move || Vec::from_iter(wanted.iter().map(|run| run.as_ref()?.assemble(&fetched, &buffers)));
+        move || Vec::from_iter(wanted.iter().map(|run| run.as_ref()?.assemble(&fetched, &key, &buffers)));
     let data = compute(&*shared.runtime, bytes, assemble).await;
     for (data, _) in data.iter().zip(reconstructed).filter(|(_, is_reconstructed)| *is_reconstructed) {
         let blocks = data.as_ref().map_or(0, |data| (data.len() / BLOCK_SIZE) as u64);
@@ -89,7 +90,7 @@ impl Wanted {
         !self.inputs.contains(self.place.slot())
     }
 
-    fn assemble(&self, fetched: &Fetched, buffers: &BufferPool) -> Option<Bytes> {
+    fn assemble(&self, fetched: &Fetched, key: &BlockKey, buffers: &BufferPool) -> Option<Bytes> {
         let (own, length) = (self.place.slot(), self.checksums.len() * BLOCK_SIZE);
         let input = |slot| {
             let ((_, first), data) =
@@ -97,7 +98,7 @@ impl Wanted {
             let start = (self.place.row() - first) as usize * BLOCK_SIZE;
             Some(data.as_ref()?.slice(start..start + length))
         };
-        let is_good = |data: &[u8]| has_checksums(data, &self.checksums);
+        let is_good = |data: &[u8]| key.matches_all(data, &self.checksums);
         if !self.is_reconstructed() {
             return input(own).filter(|data| is_good(data));
         }

@@ -229,6 +229,7 @@ impl Conversion {
         // Use large memtables: each SSTable takes whole segments, however little of them it fills.
         let memtable_entries = options.table_blocks as usize * ROWS_PER_BLOCK;
         let mut tree = TreeMap::new(PoolTables::new(array.clone()), options, segments.uses());
+        tree.tree().set_keyed_since(segments.keyed_since);
         for (volume, state) in contents.volumes.iter() {
             tree.set_snapshots(*volume, state.snapshots.versions());
         }

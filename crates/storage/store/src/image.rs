@@ -11,6 +11,7 @@ use futures::future::join_all;
 use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, ArrayError, Location, MemberSet, SegmentIndex, Slot, parity};
+use gemel_base::block_key::BlockKey;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
@@ -93,6 +94,11 @@ impl SegmentImage {
         self.search.authenticator()
     }
 
+    /// The key of the blocks' checksums.
+    pub(super) fn key(&self) -> &BlockKey {
+        self.search.key()
+    }
+
     /// Whether a disk that is present had read errors. A retry may succeed.
     pub(super) fn is_partial(&self) -> bool {
         self.columns.iter().flatten().any(|column| !column.unreadable.is_empty())
@@ -133,9 +139,19 @@ impl SegmentImage {
         checksum: Crc32,
     ) -> Option<Bytes> {
         let (matches, place) =
-            (|block: &[u8]| Crc32::of(block) == checksum, Location::of_row(self.segment, slot, row));
+            (|block: &[u8]| self.key().matches(block, checksum), Location::of_row(self.segment, slot, row));
         let read = self.raw(slot, row).filter(|block| matches(block));
-        read.or_else(|| self.search.payload_at(&self.blocks(), members, place, matches))
+        read.or_else(|| self.reconstructed(members, place, matches))
+    }
+
+    /// The payload block at `place` as parity gives it, if `is_good` accepts it.
+    pub(super) fn reconstructed(
+        &self,
+        members: MemberSet,
+        place: Location,
+        is_good: impl Fn(&[u8]) -> bool,
+    ) -> Option<Bytes> {
+        self.search.payload_at(&self.blocks(), members, place, is_good)
     }
 
     /// The frame of a compressed block whose plain data has `checksum`: as read, or else reconstructed.

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - An append is acknowledged when its batch and all earlier batches are durable.
 //! - Recovery restores every acknowledged append, or refuses to open the pool.
-//! - Every block that is read has passed a checksum bound to (volume, address, version).
+//! - Every block that is read has passed a keyed checksum bound to (volume, address, version).
 //! - Host data is never taken for the store's own structures, also not through parity or in a reused segment.
 //! - A segment is reused only when a durable checkpoint references nothing in it.
 //!
@@ -41,6 +41,7 @@ mod elevator;
 mod expansion;
 mod headers;
 mod image;
+mod keying;
 mod liveness;
 mod log;
 mod mac;

@@ -11,7 +11,7 @@
 //! docs/internals/on-disk-format.md has the layout and the algorithms.
 
 use std::ops::Range;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 
 use aes::Aes256;
 use aes::cipher::{BlockCipherEncrypt, KeyInit};
@@ -22,20 +22,23 @@ use polyval::universal_hash::UniversalHash;
 use gemel_array::Array;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::LogKey;
+use gemel_base::block_key::{BlockKey, BlockSecret, Nh};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{Reader, Writer};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
 use super::batch::{
-    BatchHeader, BatchKind, COUNTER_END, Content, ENTRY_BYTES, Entry, FIXED_BYTES, used_bytes,
+    BatchHeader, BatchKind, COUNTER_END, Content, ENTRY_BYTES, Entry, FIXED_BYTES, MAX_ENTRIES, add_tags,
+    used_bytes,
 };
+use super::map::KeyedSince;
 use super::root::{HeadPosition, LogPosition, Root, put_position, read_position};
 
 /// The entries that the MACs take in each header.
 pub(super) const MAC_ENTRIES: usize = 1;
 
-/// A pool's MAC key, and the point from which its batches have MACs.
+/// A pool's keys, and the point from which its batches have MACs.
 pub(super) struct Authenticator {
     secret: [u8; 16],
     /// The position of the log when the key was created.
@@ -47,7 +50,39 @@ pub(super) struct Authenticator {
     hash: Polyval,
     cipher: Aes256,
     /// Derived on first use, because most readers verify only headers.
-    nh_key: OnceLock<Box<[u32]>>,
+    nh: OnceLock<Nh>,
+    /// The key of the blocks' checksums, if the pool has one.
+    keyed: Option<(KeyRecord, BlockKey)>,
+}
+
+/// The key of the blocks' checksums, as the root stores it.
+#[derive(Clone, Copy)]
+pub(super) struct KeyRecord {
+    pub(super) secret: BlockSecret,
+    /// The last batch without keyed checksums.
+    pub(super) last_number: u64,
+    pub(super) since: KeyedSince,
+}
+
+impl KeyRecord {
+    /// The record in the pool's superblock, where it follows the MAC key.
+    pub(super) fn of(array: &Array) -> Option<Self> {
+        let root = array.root();
+        let mut reader = Reader::new(root.get(Root::decode(&root)?.encode().len() + MAC_KEY_BYTES..)?);
+        let (secret, last_number) = (reader.array().ok()?, reader.u64().ok()?);
+        let mut since = KeyedSince { generation: reader.u32().ok()?, ..KeyedSince::default() };
+        for head in &mut since.heads {
+            *head = (reader.u32().ok()?, reader.u32().ok()?);
+        }
+        Some(Self { secret, last_number, since })
+    }
+
+    fn put(&self, bytes: &mut Vec<u8>) {
+        bytes.put(&self.secret);
+        bytes.put_u64(self.last_number);
+        bytes.put_u32(self.since.generation);
+        self.since.heads.into_iter().flat_map(<[u32; 2]>::from).for_each(|field| bytes.put_u32(field));
+    }
 }
 
 impl Authenticator {
@@ -74,22 +109,29 @@ impl Authenticator {
         let master = aes_with(log_key.0, secret);
         let derive = |number: u128| encrypt(&master, number.to_le_bytes());
         let (hash, cipher) = (Polyval::new(&derive(0).into()), aes_with(derive(1), derive(2)));
-        Self { secret, since, first_generation, master, hash, cipher, nh_key: OnceLock::new() }
+        Self { secret, since, first_generation, master, hash, cipher, nh: OnceLock::new(), keyed: None }
     }
 
-    /// Encodes `root`, followed by the key.
+    /// The same for a log that writes keyed checksums.
+    pub(super) fn with_block_key(&self, log_key: LogKey, record: KeyRecord) -> Self {
+        let keyed = Some((record, BlockKey::new(record.secret)));
+        Self { keyed, ..Self::new(log_key, self.secret, self.since, self.first_generation) }
+    }
+
+    /// Encodes `root`, followed by the keys.
     pub(super) fn encode_root(&self, root: &Root) -> Vec<u8> {
         let mut bytes = root.encode();
         bytes.put_u8(VERSION);
         bytes.put(&self.secret);
         bytes.put_u64(self.first_generation);
         put_position(&mut bytes, &self.since);
+        self.keyed.iter().for_each(|(record, _)| record.put(&mut bytes));
         bytes
     }
 
-    /// Segments from this generation on have MACs throughout. No lower one may be allocated again.
+    /// Segments from this generation on have MACs throughout, and keyed checksums if any have. No lower one may be allocated again.
     pub(super) fn first_generation(&self) -> u64 {
-        self.first_generation
+        self.first_generation.max(self.keyed.as_ref().map_or(0, |(record, _)| record.since.generation.into()))
     }
 
     /// Whether batches without MACs follow `position`.
@@ -109,18 +151,21 @@ impl Authenticator {
         is_older || mutant::is(Mutant::MacOptional)
     }
 
-    /// Stores the MACs in an encoded header that begins with [`blank_entry`].
-    pub(super) fn authenticate(&self, header: &mut [u8], payload: &[Bytes]) {
-        header[PAYLOAD_MAC].copy_from_slice(&self.payload_mac(payload)[..PAYLOAD_MAC.len()]);
+    /// Stores the MACs in an encoded header that begins with [`blank_entry`], and makes the checksums of its new blocks keyed.
+    /// Returns the tags that it has added to those of [`Content::Data`].
+    pub(super) fn authenticate(&self, header: &mut [u8], payload: &[Bytes]) -> Vec<u32> {
+        let changed = FIXED_BYTES..used_bytes(header);
+        let (before, nh) = (Crc32::of(&header[changed.clone()]), self.nh());
+        let mut hashes = Vec::with_capacity(8 * changed.len() / ENTRY_BYTES);
+        // Each block is hashed twice while it is in the processor's cache.
+        let blocks = blocks_of(payload).inspect(|block| hashes.put_u64(nh.of(block)));
+        let tags = add_tags(header, blocks, self.keyed.as_ref().map(|(_, key)| key));
+        header[PAYLOAD_MAC].copy_from_slice(&self.mac([PAYLOAD_LABEL, &hashes])[..PAYLOAD_MAC.len()]);
         let mac = self.header_mac(header);
         header[HEADER_MAC].copy_from_slice(&mac[..HEADER_MAC.len()]);
-        // A change followed by its own remainder is a multiple of the CRC's polynomial.
-        let mut change = [0; FILLER.start - HEADER_MAC.start];
-        let zeros = Crc32::of(&change);
-        for field in [HEADER_MAC, PAYLOAD_MAC] {
-            change[field.start - HEADER_MAC.start..][..field.len()].copy_from_slice(&header[field]);
-        }
-        header[FILLER].copy_from_slice(&(Crc32::of(&change).0 ^ zeros.0).to_le_bytes());
+        let difference = before.0 ^ Crc32::of(&header[changed.clone()]).0;
+        header[FILLER].copy_from_slice(&filler(difference, changed.len() / ENTRY_BYTES).to_le_bytes());
+        tags
     }
 
     /// Whether this pool wrote the header. Its checksum must have been verified.
@@ -147,17 +192,12 @@ impl Authenticator {
     }
 
     fn payload_mac(&self, payload: &[Bytes]) -> [u8; 16] {
-        let key = self.nh_key.get_or_init(|| {
-            let blocks = (3..).map(|number: u128| encrypt(&self.master, number.to_le_bytes()));
-            let bytes: Vec<u8> = blocks.flatten().take(BLOCK_SIZE).collect();
-            bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()
-        });
-        let mut hashes = Vec::with_capacity(8 * payload.iter().map(Bytes::len).sum::<usize>() / BLOCK_SIZE);
-        payload
-            .iter()
-            .flat_map(|piece| piece.chunks(BLOCK_SIZE))
-            .for_each(|block| hashes.put_u64(nh(key, block)));
+        let hashes = Vec::from_iter(blocks_of(payload).flat_map(|block| self.nh().of(block).to_le_bytes()));
         self.mac([PAYLOAD_LABEL, &hashes])
+    }
+
+    fn nh(&self) -> &Nh {
+        self.nh.get_or_init(|| Nh::derive(&self.master, 3))
     }
 
     /// POLYVAL (RFC 8452), encrypted.
@@ -174,34 +214,25 @@ pub(super) fn blank_entry() -> Entry {
     Entry { volume: VolumeId(u32::MAX), address: BlockAddress(0), version: Version::default(), content }
 }
 
-/// The NH hash of UMAC (RFC 4418, section 5.2.2). It is several times as fast as POLYVAL.
-fn nh(key: &[u32], block: &[u8]) -> u64 {
-    #[cfg(target_arch = "x86_64")]
-    if is_x86_feature_detected!("avx2") {
-        /// The same code, which is twice as fast with these instructions.
-        #[target_feature(enable = "avx2")]
-        fn with_avx2(key: &[u32], block: &[u8]) -> u64 {
-            portable_nh(key, block)
-        }
-        // SAFETY: the processor has AVX2.
-        return unsafe { with_avx2(key, block) };
-    }
-    portable_nh(key, block)
+fn blocks_of(payload: &[Bytes]) -> impl Iterator<Item = &[u8]> {
+    payload.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE))
 }
 
-#[inline(always)]
-fn portable_nh(key: &[u32], block: &[u8]) -> u64 {
-    let mut sums = [0u64; 4];
-    for (words, key) in block.as_chunks::<4>().0.as_chunks::<8>().0.iter().zip(key.as_chunks::<8>().0) {
-        let word = |index: usize| u64::from(u32::from_le_bytes(words[index]).wrapping_add(key[index]));
-        sums = [
-            sums[0].wrapping_add(word(0).wrapping_mul(word(4))),
-            sums[1].wrapping_add(word(1).wrapping_mul(word(5))),
-            sums[2].wrapping_add(word(2).wrapping_mul(word(6))),
-            sums[3].wrapping_add(word(3).wrapping_mul(word(7))),
-        ];
-    }
-    sums.into_iter().fold(0, u64::wrapping_add)
+/// The value of [`FILLER`] that changes the CRC of a header's `entries` entries by `difference`.
+///
+/// A CRC is a polynomial, in which the highest bit is 1 and the next is x. Each bit from the filler on multiplies it by x.
+fn filler(difference: u32, entries: usize) -> u32 {
+    const POLYNOMIAL: u32 = 0xedb8_8320;
+    static INVERSES: LazyLock<Vec<u32>> = LazyLock::new(|| {
+        let by_x = |value: u32, _| if value >> 31 == 1 { (value ^ POLYNOMIAL) << 1 | 1 } else { value << 1 };
+        let first = (0..8 * (MAC_ENTRY.end - FILLER.start)).fold(1 << 31, by_x);
+        std::iter::successors(Some(first), |last| Some((0..8 * ENTRY_BYTES).fold(*last, by_x)))
+            .take(MAX_ENTRIES)
+            .collect()
+    });
+    let inverse = INVERSES[entries - 1];
+    let times_x = |value: u32| (value >> 1) ^ ((value & 1) * POLYNOMIAL);
+    (0..32).fold(0, |product, bit| times_x(product) ^ ((difference >> bit & 1) * inverse))
 }
 
 fn aes_with(first: [u8; 16], second: [u8; 16]) -> Aes256 {
@@ -216,7 +247,8 @@ fn encrypt(cipher: &Aes256, block: [u8; 16]) -> [u8; 16] {
 }
 
 /// The bytes that follow the root.
-pub(super) const KEY_RECORD_BYTES: usize = 1 + 16 + 8 + super::root::POSITION_BYTES;
+pub(super) const KEY_RECORD_BYTES: usize = MAC_KEY_BYTES + 32 + 8 + 4 + 32;
+const MAC_KEY_BYTES: usize = 1 + 16 + 8 + super::root::POSITION_BYTES;
 const VERSION: u8 = 1;
 /// Keeps the two MACs apart: a header begins with its magic number.
 const PAYLOAD_LABEL: &[u8; 16] = b"gemel payload 1\0";
@@ -225,7 +257,7 @@ const MAC_ENTRY: Range<usize> = FIXED_BYTES..FIXED_BYTES + ENTRY_BYTES;
 const HEADER_MAC: Range<usize> = FIXED_BYTES + 12..FIXED_BYTES + 24;
 /// With [`FILLER`], in place of the deleted snapshot's version.
 const PAYLOAD_MAC: Range<usize> = FIXED_BYTES + 44..FIXED_BYTES + 52;
-/// Cancels the effect of the MACs on the header's checksum.
+/// Cancels the effect of the MACs and tags on the header's checksum.
 const FILLER: Range<usize> = FIXED_BYTES + 52..FIXED_BYTES + 56;
 
 #[cfg(test)]
@@ -342,7 +374,7 @@ mod tests {
     fn the_key_follows_the_root_where_earlier_releases_ignore_it() {
         let root = Root { replay: Some(authenticator(1).since), ..Root::default() };
         let bytes = authenticator(1).encode_root(&root);
-        assert_eq!(bytes.len(), root.encode().len() + KEY_RECORD_BYTES);
+        assert_eq!(bytes.len(), root.encode().len() + MAC_KEY_BYTES);
         assert_eq!(Root::decode(&bytes).as_ref(), Some(&root));
         let decoded = Authenticator::decode(LogKey([5; 16]), &bytes).unwrap();
         assert!(decoded.is_authentic(&authenticated(&[])));

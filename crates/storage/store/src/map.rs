@@ -214,6 +214,26 @@ impl StoreMap {
         }
     }
 
+    /// Applies the move of a block's data, which may [convert](KeyedSince::converts) its checksum.
+    pub(crate) fn move_data(
+        &mut self,
+        volume: VolumeId,
+        address: BlockAddress,
+        entry: MapEntry,
+        segments: &mut SegmentTable,
+    ) {
+        if let Self::Memory(map) = self
+            && segments.keyed_since != KeyedSince::default()
+            && let Some(Ok(Some(old))) = map.look_up_version(volume, address, entry.version).now_or_never()
+            && let [old, new] = [old, entry].map(|entry| segments.uses().name_entry(entry).value)
+            && segments.keyed_since.converts(&old, &new)
+        {
+            // This map knows no generations, but any move applies to a lost block.
+            map.apply_move(volume, address, MapEntry { value: MapValue::Lost, ..entry }, segments);
+        }
+        self.apply_move(volume, address, entry, segments);
+    }
+
     /// The tree, if it is one.
     pub(crate) fn tree(&self) -> Option<&TreeMap> {
         match self {

@@ -10,6 +10,12 @@ seeded_bugs! {
         LostHeaderInRowUnnoticed,
         /// A stripe that a recovery discarded counts as part of its row.
         DiscardedStripeInRowKept,
+        /// The cleaner takes such a stripe for its segment's last batch, which has the same number.
+        DiscardedStripeEndsSegment,
+        /// Only the first recovery removes a discarded batch from the checkpoint's segment table.
+        DiscardedBatchReturns,
+        /// Restriping and conversion wait for more free segments than a full pool has.
+        RewriteNeedsSpareSegments,
         /// A staged batch joins the chain before its payload is written.
         ChainedBeforeStaged,
         /// With two disks missing, a narrow stripe whose header is on one of them is reconstructed as a full stripe.
@@ -18,6 +24,10 @@ seeded_bugs! {
         RebuildIgnoresSpareParity,
         /// A conversion ends although the map's tables still have single parity.
         TablesNotConverted,
+        /// A block gets a keyed checksum without a check of its batch's payload MAC.
+        ConvertedWithoutMac,
+        /// A block without a payload MAC gets a keyed checksum although parity contradicts it.
+        ConvertedWithoutParity,
         /// Replay skips the moves that compress blocks.
         DirectoryNotReplayed,
         /// The cleaner empties a segment although a directory of its compressed blocks is lost.

@@ -27,7 +27,6 @@ use gemel_base::units::BLOCK_SIZE;
 use super::batch::BatchHeader;
 use super::headers::HeaderSearch;
 use super::mutant::{Mutant as OwnMutant, is as is_own};
-use super::read::has_checksums;
 use super::shape::Shape;
 use super::statistics::add;
 
@@ -144,8 +143,9 @@ pub(super) async fn reconstruct(
     }
     let (full, is_unverified) =
         (array.parity().stripe(segment, members, 0), mutant::is(Mutant::ReconstructUnverified));
+    let key = array.block_key().clone();
     if !are_possible(array, members) {
-        let is_good = move |rows: &[u8]| has_checksums(rows, &checksums) || is_unverified;
+        let is_good = move |rows: &[u8]| key.matches_all(rows, &checksums) || is_unverified;
         return array.reconstruct_verified((full, MemberSet::EMPTY), (first, count), is_good).await;
     }
     let columns = array.read_columns(members.without(own), (first, count)).await?;
@@ -161,7 +161,7 @@ pub(super) async fn reconstruct(
         };
         for ((offset, checksum), target) in (0..).zip(checksums).zip(rows.chunks_mut(BLOCK_SIZE)) {
             let (place, is_good) =
-                (first.down(offset), |block: &[u8]| Crc32::of(block) == checksum || is_unverified);
+                (first.down(offset), |block: &[u8]| key.matches(block, checksum) || is_unverified);
             let block: Bytes = match &search {
                 Some(search) => search.payload_at(&blocks, members, place, is_good),
                 None => super::stripe::reconstruct(&blocks, full, place, is_good),

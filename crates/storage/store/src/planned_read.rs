@@ -41,16 +41,17 @@ pub(super) async fn plan(
             continue;
         }
         let read = array.portable_read(place)?;
+        let key = array.block_key().clone();
         parts.push(match &run.source {
             Source::Compressed(frames) => {
                 let frames = frames.clone();
                 Part::Encoded(
                     read,
                     rows as usize,
-                    Box::new(move |stored, buffers| frames.decode(stored, buffers)),
+                    Box::new(move |stored, buffers| frames.decode(stored, &key, buffers)),
                 )
             }
-            source => Part::OnDisk(read, source.checksums().to_vec()),
+            source => Part::OnDisk(read, key, source.checksums().to_vec()),
         });
         let pin =
             (!mutant::is(Mutant::ReleaseUnderReaders)).then(|| shared.segments.pin_owned(place.segment()));

@@ -22,7 +22,7 @@ use super::cache::ReadCache;
 use super::checkpoint::Checkpoints;
 use super::defragment;
 use super::log::{Item, Log};
-use super::mac::Authenticator;
+use super::mac::{Authenticator, KeyRecord};
 use super::map::Map;
 use super::map::lsm::TreeUsage;
 use super::options::StoreOptions;
@@ -34,7 +34,8 @@ use super::shared::Shared;
 use super::sharing;
 use super::statistics::Statistics;
 use super::{
-    checkpoint, checkpointer, cleaner, compaction, liveness, log, planned_read, rebuild, restripe, tiering,
+    checkpoint, checkpointer, cleaner, compaction, keying, liveness, log, planned_read, rebuild, restripe,
+    tiering,
 };
 use gemel_store_api::extent::Writes;
 use gemel_store_api::outlook::CacheUsage;
@@ -83,7 +84,16 @@ impl Store {
         let segments = &mut recovered.segments;
         let create =
             || Authenticator::create(&array, &*runtime, recovered.position, segments.next_generation());
-        let authenticator = Arc::new(Authenticator::of(&array).unwrap_or_else(create));
+        let mut authenticator = Authenticator::of(&array).unwrap_or_else(create);
+        if let Some(mut record) = KeyRecord::of(&array) {
+            // Recovery has discarded batches from before the key, so their places get keyed checksums too.
+            if recovered.position.last_number < record.last_number {
+                record = keying::record_at(record.secret, &recovered.position, segments);
+                recovered.contents.set_keyed_since(record.since, segments);
+            }
+            authenticator = authenticator.with_block_key(array.log_key(), record);
+        }
+        let authenticator = Arc::new(authenticator);
         segments.skip_to_generation(authenticator.first_generation());
         let log = Log::new(&array, authenticator.clone(), &recovered.position, segments);
         let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES;
@@ -136,6 +146,7 @@ impl Store {
         rebuild::start(&shared);
         defragment::start(&shared);
         restripe::start(&shared);
+        keying::start(&shared);
         tiering::start(&shared);
         Ok((store, report))
     }
@@ -205,6 +216,18 @@ impl Store {
     pub fn volumes(&self) -> Vec<(VolumeId, Bytes, Version)> {
         let contents = self.shared.contents.borrow();
         contents.volumes.iter().map(|(id, state)| (*id, state.record.clone(), state.newest)).collect()
+    }
+
+    /// Those of `count` blocks that hold data. Unlike [`BlockStore::allocation`], it reads the map for no other blocks.
+    #[doc(hidden)]
+    pub async fn blocks_with_data(
+        &self,
+        volume: VolumeId,
+        at: Option<Version>,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<std::ops::Range<u64>>, StoreError> {
+        read::blocks_with_data(&self.shared, volume, at, address, count).await
     }
 
     /// The version of the newest change to a volume; `None` if there is no such volume.

@@ -1,5 +1,6 @@
 //! The read path: map lookup, the cache, coalesced disk reads, checksum verification and repair.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use gemel_message::message;
 
 use super::cache::Rows;
 use super::compression::read::{self as compressed, Frames};
-use super::runs::{Run, Source};
+use super::runs::{MAX_RUN_BLOCKS, Run, Source};
 use super::segments::{SegmentPin, Segments};
 use super::shared::Shared;
 use super::statistics::add;
@@ -127,7 +128,7 @@ pub(super) fn cached_rows<'a>(shared: &Shared, run: &'a Run) -> Option<Rows<'a>>
     })
 }
 
-/// The `Crc32::of` a block's data, according to the map.
+/// The checksum of a block's data, according to the map.
 pub(super) async fn checksum(
     shared: &Shared,
     volume: VolumeId,
@@ -138,22 +139,54 @@ pub(super) async fn checksum(
     Ok(runs.first().and_then(|run| run.source.checksums().first().copied()))
 }
 
-/// The checksums of those blocks in a range that hold data.
-pub(super) async fn checksums(
+/// Those blocks in a range that hold data. Fails if one is lost.
+pub(super) async fn blocks_with_data(
     shared: &Shared,
+    volume: VolumeId,
+    at: Option<Version>,
+    address: BlockAddress,
+    count: u64,
+) -> Result<Vec<Range<u64>>, StoreError> {
+    let mut all: Vec<Range<u64>> = Vec::new();
+    for run in plan(shared, volume, at, address, count).await? {
+        let end = run.first.0 + u64::from(run.count);
+        match (&run.source, all.last_mut()) {
+            (Source::Lost, _) => return Err(StoreError::Medium { volume, address: run.first }),
+            (Source::Zeros, _) => {}
+            (_, Some(last)) if last.end == run.first.0 => last.end = end,
+            _ => all.push(run.first.0..end),
+        }
+    }
+    Ok(all)
+}
+
+/// `Crc32::of` those blocks in a range that hold data. The map does not have them, so the data is read.
+pub(super) async fn checksums(
+    shared: &Rc<Shared>,
     volume: VolumeId,
     at: Option<Version>,
     address: BlockAddress,
     count: u64,
 ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
     let mut all = Vec::new();
-    for run in plan(shared, volume, at, address, count).await? {
-        if matches!(run.source, Source::Lost) {
-            return Err(StoreError::Medium { volume, address: run.first });
+    for blocks in blocks_with_data(shared, volume, at, address, count).await? {
+        for first in blocks.clone().step_by(MAX_RUN_BLOCKS) {
+            let count = (blocks.end - first).min(MAX_RUN_BLOCKS as u64);
+            let pieces = read(shared, volume, View::Stored(at), BlockAddress(first), count).await?;
+            let data = pieces.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE));
+            all.extend((first..).map(BlockAddress).zip(data.map(Crc32::of)));
         }
-        all.extend((run.first.0..).map(BlockAddress).zip(run.source.checksums().iter().copied()));
     }
     Ok(all)
+}
+
+/// The verified data of a run, whose segment must be pinned.
+pub(super) async fn read_pinned(
+    shared: &Rc<Shared>,
+    volume: VolumeId,
+    run: &Run,
+) -> Result<Bytes, StoreError> {
+    Ok(read_run(shared, volume, run).await?.to_buffer(&shared.array))
 }
 
 /// Looks up the blocks and coalesces adjacent ones.
@@ -193,11 +226,6 @@ async fn read_degraded(
     join_all(runs.iter().zip(degraded::read(shared, runs).await).map(or_alone)).await
 }
 
-/// Whether each block of `data` has its checksum.
-pub(super) fn has_checksums(data: &[u8], checksums: &[Crc32]) -> bool {
-    data.chunks(BLOCK_SIZE).zip(checksums).all(|(block, checksum)| Crc32::of(block) == *checksum)
-}
-
 async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<RunData, StoreError> {
     let (place, checksums) = match &run.source {
         Source::Zeros => return Ok(RunData::Slices(vec![zero_block(); run.count as usize])),
@@ -218,7 +246,8 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ru
     let array = &shared.array;
     let members = || shared.segments.get(place.segment()).members;
     let expected: Arc<[Crc32]> = checksums[..].into();
-    let is_good = move |rows: &[u8]| has_checksums(rows, &expected);
+    let key = array.block_key().clone();
+    let is_good = move |rows: &[u8]| key.matches_all(rows, &expected);
     let column = (place.segment(), place.slot());
     let from_parity = async || {
         narrow::reconstruct(array, Some(&*shared.runtime), members(), (place, checksums.to_vec()))
@@ -296,7 +325,7 @@ pub(super) async fn read_verified(
 ) -> Option<Bytes> {
     let (segment, slot, row) = (place.segment(), place.slot(), place.row());
     if let Ok(block) = array.read_rows(segment, slot, row, 1).await {
-        if Crc32::of(&block) == checksum {
+        if array.block_key().matches(&block, checksum) {
             return Some(block.freeze());
         }
         array.note_corrupt_block(segment, slot);
@@ -306,7 +335,7 @@ pub(super) async fn read_verified(
         // Since the first read, this column may have been rebuilt and another disk may have failed.
         Err(_) => {
             let block = array.read_rows(segment, slot, row, 1).await.ok()?;
-            return (Crc32::of(&block) == checksum).then(|| block.freeze());
+            return array.block_key().matches(&block, checksum).then(|| block.freeze());
         }
     };
     array.repair_rows(segment, slot, row, block.clone()).await;

@@ -20,7 +20,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
 use super::elevator::{self, Elevator};
-use super::read::{cached_rows, has_checksums, plan};
+use super::read::{cached_rows, plan};
 use super::runs::{Run, pieces};
 use super::shared::Shared;
 
@@ -262,9 +262,10 @@ async fn request(shared: Rc<Shared>, ((volume, at), began): (View, u64), blocks:
 /// The verified data of consecutive blocks, if they have been requested ahead.
 pub(super) async fn take(shared: &Shared, place: Location, checksums: &[Crc32]) -> Option<Vec<Bytes>> {
     let (pieces, mut rest) = (take_rows(shared, (place, checksums.len() as u32), false).await?, checksums);
-    let are_good = pieces
-        .iter()
-        .all(|piece| rest.split_off(..piece.len() / BLOCK_SIZE).is_some_and(|own| has_checksums(piece, own)));
+    let are_good = pieces.iter().all(|piece| {
+        rest.split_off(..piece.len() / BLOCK_SIZE)
+            .is_some_and(|own| shared.array.block_key().matches_all(piece, own))
+    });
     are_good.then_some(pieces)
 }
 

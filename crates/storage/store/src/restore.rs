@@ -18,8 +18,9 @@ use super::log::Item;
 use super::map::{Lineage, Map, MapEntry, MapValue, StoreMap};
 use super::pool::Store;
 use super::views;
+use gemel_array::Location;
 use gemel_array::mutant::{self, Mutant};
-use gemel_base::checksum::Crc32;
+
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_store_api::StoreError;
 
@@ -33,13 +34,15 @@ impl Store {
         data: Bytes,
     ) -> Result<bool, StoreError> {
         let shared = self.shared();
-        let (plain, data) = (Crc32::of(&data), aligned(&shared.array, data));
+        let (key, data) = (shared.array.block_key(), aligned(&shared.array, data));
         loop {
             let Some((owner, shown)) = self.shown(volume, at, address).await? else { return Ok(false) };
             let identity = BlockIdentity { volume: owner, address, version: shown.version };
-            let checksum = plain.bind(&identity);
+            let (checksum, is_keyed) = (key.checksum(&data).bind(&identity), key.is_set());
             let place = match shown.value {
-                MapValue::Data { place, checksum: known } if known == checksum => Some(place),
+                MapValue::Data { place, checksum: known } if key.matches(&data, known.bind(&identity)) => {
+                    Some(place)
+                }
                 // Only for the volume's own blocks: a clone's origin may still be resyncing to the node that supplied
                 // the data.
                 MapValue::Lost if owner == volume => None,
@@ -47,19 +50,23 @@ impl Store {
             };
             let content = Content::Moved { checksum };
             let entry = Entry { volume: owner, address, version: shown.version, content };
-            // A plain move does not apply to a compressed block, but does to a lost one.
+            // A plain move does not apply to a compressed block or one with another checksum, but does to a lost one.
             let lost = Item {
                 entry: Entry { content: Content::Lost, ..entry.clone() },
                 payload: None,
                 new_blocks: 0,
             };
-            let lost = place.filter(|place| place.is_packed()).map(|_| lost);
+            let is_same = |place: Location| shown.value == MapValue::Data { place, checksum };
+            let lost = place.filter(|place| place.is_packed() || !is_same(*place)).map(|_| lost);
             self.submit(
                 lost.into_iter()
                     .chain([Item { entry, payload: Some(data.clone()), new_blocks: 0 }])
                     .collect(),
             )
             .await?;
+            if is_keyed != key.is_set() {
+                continue;
+            }
             let Some(place) = place.filter(|_| !mutant::is(Mutant::RestoredGivenUp)) else { return Ok(true) };
             // A cleaner that read the segment earlier will mark the block as lost after this move.
             while shared.segments.victims().contains(&place.segment()) {

@@ -52,6 +52,10 @@ impl Restripe {
     pub(super) fn take_victim(&self) -> Option<SegmentIndex> {
         self.victim.take()
     }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.run.get().is_some()
+    }
 }
 
 impl Store {
@@ -59,15 +63,22 @@ impl Store {
     #[must_use]
     pub fn restripe_progress(&self) -> Option<RestripeProgress> {
         let shared = self.shared();
-        let (since, total) = shared.restripe.run.get()?;
-        let left = due_blocks(shared).min(total);
-        let (done, elapsed) = (total - left, shared.runtime.now().since(since).as_secs_f64().max(0.001));
-        Some(RestripeProgress {
+        let run = shared.restripe.run.get()?;
+        Some(RestripeProgress::of(run, due_blocks(shared), shared.runtime.now()))
+    }
+}
+
+impl RestripeProgress {
+    /// The progress of work that began at `since` with `total` blocks, and has `left` of them to do.
+    pub(super) fn of((since, total): (Instant, u64), left: u64, now: Instant) -> Self {
+        let left = left.min(total);
+        let (done, elapsed) = (total - left, now.since(since).as_secs_f64().max(0.001));
+        Self {
             total_bytes: total * BLOCK_SIZE as u64,
             done_bytes: done * BLOCK_SIZE as u64,
             bytes_per_second: ((done * BLOCK_SIZE as u64) as f64 / elapsed) as u64,
             remaining: (done > 0).then(|| Duration::from_secs_f64(elapsed * left as f64 / done as f64)),
-        })
+        }
     }
 }
 
@@ -95,14 +106,23 @@ pub(super) fn is_outgrown(shared: &Shared, members: MemberSet) -> bool {
 }
 
 fn is_due(restripe: &Restripe, segment: &Segment) -> bool {
-    let has_data = segment.state == SegmentState::Sealed && !segment.is_empty()
-        || segment.state == SegmentState::Open && segment.last_batch > 0;
-    has_data && !segment.is_unknown && segment.members.is_within(restripe.former.get())
+    has_data(segment) && !segment.is_unknown && segment.members.is_within(restripe.former.get())
+}
+
+/// Whether a segment may have live blocks.
+pub(super) fn has_data(segment: &Segment) -> bool {
+    segment.state == SegmentState::Sealed && !segment.is_empty()
+        || segment.state == SegmentState::Open && segment.last_batch > 0
 }
 
 fn due_blocks(shared: &Shared) -> u64 {
+    live_blocks(shared, |segment| is_due(&shared.restripe, segment))
+}
+
+/// The space of the live blocks in the segments that `is_due` selects.
+pub(super) fn live_blocks(shared: &Shared, is_due: impl Fn(&Segment) -> bool) -> u64 {
     let segments = shared.segments.table();
-    let due = segments.iter().filter(|(_, segment)| is_due(&shared.restripe, segment));
+    let due = segments.iter().filter(|(_, segment)| is_due(segment));
     due.map(|(index, _)| u64::from(segments.live_space(index))).sum()
 }
 
@@ -113,8 +133,11 @@ async fn run(shared: Rc<Shared>) {
             return;
         }
         let former = shared.restripe.former.get();
-        leave_narrow_segments(&shared).await;
-        if !pass(&shared).await && protect(&shared).await && former == shared.restripe.former.get() {
+        leave(&shared, |segment| is_outgrown(&shared, segment.members)).await;
+        if !pass(&shared, |segment| is_due(&shared.restripe, segment)).await
+            && protect(&shared).await
+            && former == shared.restripe.former.get()
+        {
             break;
         }
         shared.runtime.sleep(RETRY).await;
@@ -127,24 +150,24 @@ async fn run(shared: Rc<Shared>) {
     });
 }
 
-async fn leave_narrow_segments(shared: &Shared) {
+/// Makes the log's heads leave the segments that `is_due` selects.
+pub(super) async fn leave(shared: &Shared, is_due: impl Fn(&Segment) -> bool) {
     for head in 0..HEADS {
         let current = shared.log.position().heads[head].current;
-        let members = current.map(|open| shared.segments.get(open.segment).members);
-        if members.is_some_and(|members| is_outgrown(shared, members)) {
+        if current.is_some_and(|open| is_due(&shared.segments.get(open.segment))) {
             background::advance_head(shared, head).await;
         }
     }
 }
 
 /// Offers each segment that is due to the cleaner once. Returns whether there were any.
-async fn pass(shared: &Shared) -> bool {
+pub(super) async fn pass(shared: &Shared, is_due: impl Fn(&Segment) -> bool) -> bool {
     let (mut is_any, count) = (false, shared.segments.table().count() as u32);
     for index in (0..count).map(SegmentIndex) {
         if index.0 % SEGMENTS_PER_SLICE == SEGMENTS_PER_SLICE - 1 {
             shared.runtime.give_way().await;
         }
-        if !is_due(&shared.restripe, &shared.segments.get(index)) {
+        if !is_due(&shared.segments.get(index)) {
             continue;
         }
         is_any = true;
@@ -213,6 +236,6 @@ async fn rewrite(shared: &Rc<Shared>, is_former: impl Fn(MemberSet) -> bool) -> 
     is_written && !is_any(|state| state != SegmentState::Free)
 }
 
-const RETRY: Duration = Duration::from_millis(200);
+pub(super) const RETRY: Duration = Duration::from_millis(200);
 /// Segments examined before yielding to other tasks.
 const SEGMENTS_PER_SLICE: u32 = 4096;

@@ -173,7 +173,7 @@ pub(super) fn pieces(mut ranges: Vec<(Location, u32)>, is_on_hard_disks: bool) -
 }
 
 /// Maximum blocks per disk read: 1 MiB.
-const MAX_RUN_BLOCKS: usize = 256;
+pub(super) const MAX_RUN_BLOCKS: usize = 256;
 /// Other I/O waits while a run is decompressed, for about a millisecond.
 const MAX_COMPRESSED_RUN_BLOCKS: usize = 64;
 

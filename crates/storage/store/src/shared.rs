@@ -14,7 +14,7 @@
 //! | [`Sharing`] | The copies in flight, and the pruning of shared ranges |
 //! | [`Repair`] | The rebuild's progress and priority, and the damaged blocks |
 //! | [`ReadCache`] | Data that hosts have read |
-//! | [`Restripe`], [`Tiering`], [`ReadAhead`], [`Scans`] | The state of these tasks |
+//! | [`Keying`], [`Restripe`], [`Tiering`], [`ReadAhead`], [`Scans`] | The state of these tasks |
 //!
 //! The map and the volumes ([`Contents`]) are plain data that every part may read. All of this belongs to one thread,
 //! and no borrow is held across an await.
@@ -34,6 +34,7 @@ use super::cleaner::Scans;
 use super::compaction::Compaction;
 use super::compression::{Compressor, RowLocks};
 use super::contents::Contents;
+use super::keying::Keying;
 use super::log::Log;
 use super::map_repair::MapRepair;
 use super::options::StoreOptions;
@@ -72,6 +73,7 @@ pub(super) struct Shared {
     pub(super) holes: HoleRetention,
     pub(super) sharing: Sharing,
     pub(super) repair: Repair,
+    pub(super) keying: Keying,
     pub(super) restripe: Restripe,
     pub(super) tiering: Tiering,
     pub(super) read_ahead: ReadAhead,
@@ -115,6 +117,7 @@ impl Shared {
             scans: Scans::default(),
             sharing: Sharing::default(),
             repair: Repair::default(),
+            keying: Keying::default(),
             restripe: Restripe::default(),
             tiering: Tiering::default(),
             read_ahead: ReadAhead::default(),

@@ -27,12 +27,14 @@ use super::append::record_block;
 use super::batch::{Content, Entry};
 use super::map::{Map, MapEntry, MapExtent, MapValue};
 use super::pool::Store;
+use super::read;
 use super::runs::{Run, Runs, Source};
 use super::segments::{CopyPin, SharedRange};
 use super::shared::Shared;
 use super::views;
 use gemel_array::geometry::MAX_ROWS;
 use gemel_array::{Array, Location, SegmentIndex};
+use gemel_base::block_key::BlockKey;
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::codec::{Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
@@ -67,7 +69,6 @@ pub(super) struct PinnedBlocks {
 struct SourceLookup {
     runs: Vec<Run>,
     segments: BTreeSet<SegmentIndex>,
-    digest: Crc32,
     /// The newest version of any of the blocks.
     newest: Version,
 }
@@ -96,10 +97,10 @@ async fn look_up(
     let is_shareable = !runs.iter().any(|run| matches!(run.source, Source::Lost | Source::Compressed(_)));
     let segment = |run: &Run| Some(run.source.rows()?.0.segment());
     let segments = runs.iter().filter_map(segment).collect();
-    Ok(is_shareable.then(|| SourceLookup { digest: digest(&runs), runs, segments, newest }))
+    Ok(is_shareable.then(|| SourceLookup { runs, segments, newest }))
 }
 
-/// Looks up blocks, and waits until their segments may be pinned. A lookup that exceeds the limit on pins must be the
+/// Looks up blocks, and waits until their segments may be pinned, which the caller does without yielding. A lookup that exceeds the limit on pins must be the
 /// only one. Returns `None` immediately if `is_wanted` rejects them.
 async fn look_up_when_pinnable(
     shared: &Rc<Shared>,
@@ -123,29 +124,43 @@ async fn look_up_when_pinnable(
     }
 }
 
-/// A checksum of the checksums of all blocks.
-fn digest(runs: &[Run]) -> Crc32 {
-    let zeros = Crc32::of(&[0; BLOCK_SIZE]);
-    let mut hasher = crc32fast::Hasher::new();
+/// A checksum of the checksums that pinned blocks have with `key`. It reads only the blocks that are stored with other checksums.
+async fn digest(
+    shared: &Rc<Shared>,
+    source: VolumeId,
+    runs: &[Run],
+    key: &BlockKey,
+) -> Result<Crc32, StoreError> {
+    let (zeros, mut checksums) = (key.checksum(&[0; BLOCK_SIZE]), Vec::new());
+    let has_key = |place: Location| match shared.segments.table().is_unconverted(place) {
+        true => !key.is_set(),
+        false => key.is_same(shared.array.block_key()),
+    };
     for run in runs {
-        match &run.source {
-            Source::Rows { checksums, .. } => {
-                let bytes: Vec<[u8; 4]> = checksums.iter().map(|checksum| checksum.0.to_le_bytes()).collect();
-                hasher.update(bytes.as_flattened());
+        match run.source.rows() {
+            None => checksums.extend((0..run.count).map(|_| zeros)),
+            Some((place, rows)) if has_key(place) && has_key(place.down(rows - 1)) => {
+                checksums.extend(run.source.checksums())
             }
-            Source::Zeros | Source::Lost | Source::Compressed(_) => {
-                (0..run.count).for_each(|_| hasher.update(&zeros.0.to_le_bytes()));
+            Some(_) => {
+                let data = read::read_pinned(shared, source, run).await?;
+                checksums.extend(data.chunks(BLOCK_SIZE).map(|block| key.checksum(block)));
             }
         }
     }
-    Crc32(hasher.finalize())
+    Ok(Crc32::of(&Vec::from_iter(checksums.into_iter().flat_map(|checksum: Crc32| checksum.0.to_le_bytes()))))
 }
 
-/// Pins the result of a lookup. Call it right after the lookup, without yielding.
-fn pin(shared: &Shared, lookup: SourceLookup, blocks: SharedBlocks) -> Rc<PinnedBlocks> {
-    let pin = shared.segments.pin_for_copy(lookup.segments);
-    let found = Rc::new(PinnedBlocks { blocks, runs: lookup.runs, pin });
-    let mut all = shared.sharing.found.borrow_mut();
+/// The keys of digests: the one that this node uses, and the one that the other node may use around an upgrade.
+fn digest_keys(shared: &Shared) -> [BlockKey; 2] {
+    let own = shared.array.block_key();
+    let keyed = shared.keying.pair_key().unwrap_or(own).clone();
+    if own.is_set() { [keyed, BlockKey::default()] } else { [BlockKey::default(), keyed] }
+}
+
+/// Makes pinned blocks available to an append.
+fn offer(shared: &Shared, found: PinnedBlocks) -> Rc<PinnedBlocks> {
+    let (found, mut all) = (Rc::new(found), shared.sharing.found.borrow_mut());
     all.retain(|found| found.strong_count() > 0);
     all.push(Rc::downgrade(&found));
     found
@@ -177,8 +192,12 @@ pub(super) async fn find(
     let lookup = look_up_when_pinnable(shared, source, from, count, is_contiguous).await?;
     let Some(lookup) = lookup else { return Ok(None) };
     let through = shared.contents.borrow().volumes.get(&source).map_or(lookup.newest, |state| state.newest);
-    let blocks = SharedBlocks { source, from, count, through, digest: lookup.digest };
-    let found = pin(shared, lookup, blocks);
+    let (runs, pin) = (lookup.runs, shared.segments.pin_for_copy(lookup.segments));
+    let digest = digest(shared, source, &runs, &digest_keys(shared)[0]).await?;
+    let found = offer(
+        shared,
+        PinnedBlocks { blocks: SharedBlocks { source, from, count, through, digest }, runs, pin },
+    );
     Ok(can_add_ranges(shared, found.pin.segments()).await?.then_some(found))
 }
 
@@ -191,17 +210,20 @@ impl Store {
 
     /// Looks up and pins the blocks that another store found ([`find`]), if they are identical here.
     pub(super) async fn find_again(&self, blocks: &SharedBlocks) -> Prepared {
-        let is_same =
-            |lookup: &SourceLookup| lookup.digest == blocks.digest && lookup.newest <= blocks.through;
-        for is_again in [false, true] {
+        let is_unchanged = |lookup: &SourceLookup| lookup.newest <= blocks.through;
+        let [own, other] = digest_keys(self.shared());
+        for (is_again, key) in [(false, &own), (true, &own), (false, &other)] {
             // Earlier writes may not have settled.
             if is_again && self.flush().await.is_err() {
                 break;
             }
             let lookup =
-                look_up_when_pinnable(self.shared(), blocks.source, blocks.from, blocks.count, is_same).await;
-            if let Ok(Some(lookup)) = lookup {
-                let found = pin(self.shared(), lookup, *blocks);
+                look_up_when_pinnable(self.shared(), blocks.source, blocks.from, blocks.count, is_unchanged)
+                    .await;
+            let Ok(Some(SourceLookup { runs, segments, .. })) = lookup else { continue };
+            let pin = self.shared().segments.pin_for_copy(segments);
+            if digest(self.shared(), blocks.source, &runs, key).await == Ok(blocks.digest) {
+                let found = offer(self.shared(), PinnedBlocks { blocks: *blocks, runs, pin });
                 // The primary has already decided to share. Here, exceeding the limit only triggers pruning of dead
                 // ranges.
                 let many = |segment: &SegmentIndex| {

@@ -11,6 +11,7 @@ use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::parity::{self, Reconstruction};
 use gemel_array::{Location, MemberSet, Slot};
+use gemel_base::block_key::BlockKey;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::{Runtime, compute};
@@ -53,12 +54,12 @@ impl NewStripe {
         Self { authenticator, header: encoded, payload, columns, height }
     }
 
-    /// Computes the MACs, and returns the data columns.
-    pub(super) async fn into_columns(mut self, runtime: &dyn Runtime) -> Vec<Vec<Bytes>> {
+    /// Computes the MACs. Returns the data columns, and the tags that were added to the checksums of the data entries.
+    pub(super) async fn into_columns(mut self, runtime: &dyn Runtime) -> (Vec<Vec<Bytes>>, Vec<u32>) {
         let blocks = self.payload.iter().map(Bytes::len).sum::<usize>() / BLOCK_SIZE;
         let finish = move || {
-            self.authenticator.authenticate(&mut self.header, &self.payload);
-            lay_out(&self.header, self.payload, self.columns, self.height)
+            let tags = self.authenticator.authenticate(&mut self.header, &self.payload);
+            (lay_out(&self.header, self.payload, self.columns, self.height), tags)
         };
         if blocks < MIN_OFFLOAD_BLOCKS {
             finish()
@@ -73,22 +74,28 @@ pub(super) struct StoredStripe<'a> {
     header: &'a BatchHeader,
     layout: StripeLayout,
     blocks: Blocks<'a>,
+    key: &'a BlockKey,
     header_bytes: Vec<u8>,
     /// Of the payload blocks.
     checksums: Vec<Crc32>,
 }
 
 impl<'a> StoredStripe<'a> {
-    pub(super) fn new(header: &'a BatchHeader, blocks: Blocks<'a>) -> Self {
+    pub(super) fn new(header: &'a BatchHeader, blocks: Blocks<'a>, key: &'a BlockKey) -> Self {
         let checksums = header.entries.iter().filter_map(Entry::payload_checksum).collect();
-        Self { header, layout: header.layout(), blocks, header_bytes: header.encode().0, checksums }
+        Self { header, layout: header.layout(), blocks, key, header_bytes: header.encode().0, checksums }
+    }
+
+    /// Whether its payload has a MAC.
+    pub(super) fn has_mac(&self, authenticator: Option<&Authenticator>) -> bool {
+        authenticator.is_some_and(|own| own.is_authentic(&self.header_bytes))
     }
 
     /// Whether `block` can be block `index` of the stripe, counting the header blocks first.
     pub(super) fn matches(&self, index: usize, block: &[u8]) -> bool {
         match index.checked_sub(self.header.header_blocks()).map(|payload| self.checksums.get(payload)) {
             None => *block == self.header_bytes[index * BLOCK_SIZE..][..BLOCK_SIZE],
-            Some(Some(checksum)) => Crc32::of(block) == *checksum,
+            Some(Some(checksum)) => self.key.matches(block, *checksum),
             Some(None) => *block == zero_block(),
         }
     }
@@ -109,7 +116,7 @@ impl<'a> StoredStripe<'a> {
             indexes.map(|index| self.block(index, suspects)).collect()
         };
         let payload = without(MemberSet::EMPTY)?;
-        let Some(authenticator) = authenticator.filter(|own| own.is_authentic(&self.header_bytes)) else {
+        let Some(authenticator) = authenticator.filter(|_| self.has_mac(authenticator)) else {
             return Some(payload);
         };
         // A disk that dropped a write may still have a host's block with the same checksum.

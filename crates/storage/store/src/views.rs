@@ -83,6 +83,10 @@ impl SnapshotStore for Store {
         super::read::checksums(self.shared(), volume, at, address, count).await
     }
 
+    fn is_peer_block(&self, block: &[u8], checksum: Crc32) -> bool {
+        self.has_peer_checksum(block, checksum)
+    }
+
     async fn checksum(
         &self,
         volume: VolumeId,

@@ -217,6 +217,18 @@ impl Room {
         // Small, so that most reads still meet the disks' faults.
         store.set_cache_bytes(48 << 10);
         let cluster = &incarnation.cluster;
+        store.set_pair_secret(BLOCK_SECRET);
+        if cluster.setting.is_upgraded {
+            // Each node gets its key at another time, and converts its pool while it serves.
+            let (delay, store) =
+                (world.sleep(Duration::from_millis(cluster.random.below(5000))), store.clone());
+            world.spawn(Box::pin(async move {
+                delay.await;
+                store.use_keyed_checksums(BLOCK_SECRET).await;
+            }));
+        } else {
+            store.use_keyed_checksums(BLOCK_SECRET).await;
+        }
         if cluster.setting.is_large {
             store.set_nominal_size(1 << 40);
         }
@@ -586,3 +598,4 @@ impl ReplicaMetadata for ReplicaRecords {
         Some(of.has_given_up(snapshot))
     }
 }
+const BLOCK_SECRET: [u8; 32] = [7; 32];

@@ -68,6 +68,7 @@ impl Writer {
             Store::open(array, world.clone(), options, event::discard()).await.unwrap().0
         };
         let store = executor.block_on(opening).unwrap();
+        executor.block_on(store.use_keyed_checksums([8; 32])).unwrap();
         Self { store, executor, world, media, node, sequence: 0, expected: BTreeMap::new() }
     }
 

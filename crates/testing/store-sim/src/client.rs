@@ -131,6 +131,16 @@ pub(super) enum End {
 }
 
 impl Client {
+    /// The data of a write. Most pages end in their own CRC-32, once the pool can tell them apart.
+    pub(super) fn page(&self, volume: u32, address: u64, sequence: u64) -> Bytes {
+        let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
+        Oracle::stamp(&mut data, volume, address, sequence);
+        if self.store.array().block_key().is_set() && !sequence.is_multiple_of(8) {
+            super::keying::end_in_own_crc(&mut data);
+        }
+        data.freeze()
+    }
+
     /// Runs a random number of operations on the permanent volumes.
     pub(super) async fn work(self) {
         let share = 20 + self.random.below(if self.site.theme == Theme::FullPool { 800 } else { 400 });
@@ -276,9 +286,7 @@ impl Client {
         let takes_no_space = self.site.oracle.borrow_mut().is_mapped(extent) && !self.site.compresses;
         let sequence = self.site.oracle.borrow_mut().submit(extent, false);
         let block = |n: u64| {
-            let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
-            Oracle::stamp(&mut data, extent.volume, extent.address + n, sequence);
-            let data: Bytes = data.freeze();
+            let data = self.page(extent.volume, extent.address + n, sequence);
             let address = self.site.block_address(extent.address + n);
             BlockWrite::Data { address, checksum: Crc32::of(&data), data }
         };

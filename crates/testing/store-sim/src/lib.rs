@@ -12,6 +12,7 @@ mod faults;
 mod forger;
 mod growth;
 mod healing;
+mod keying;
 mod lost_batch;
 mod media;
 #[cfg(test)]
@@ -99,6 +100,11 @@ pub fn run_theme(seed: u64, theme: Theme) -> Result<Report, String> {
     plan.is_large = seed & LARGE_SEEDS != 0;
     // A release without MACs cannot open their format.
     plan.upgrades &= !plan.compresses && !plan.is_large;
+    // A conversion reads from the disks.
+    if plan.upgrades || seed % 7 < 2 {
+        plan.keyed_from =
+            if theme == Theme::WritesOnly { u32::MAX } else { 1 + (seed / 7) as u32 % plan.incarnations };
+    }
     let pool = PoolUnderTest::new(plan, &random);
     let limit = executor_sleep(&executor, RUN_TIMEOUT);
     let result = executor.block_on(async {
@@ -198,6 +204,7 @@ impl PoolUnderTest {
                 self.phase.set("completing repairs");
                 self.heal_completely(executor, random, &world, &store).await?;
                 self.finish_restriping(executor, &store).await?;
+                self.finish_conversion(executor, &store).await?;
                 self.merge_map(&store).await?;
                 self.phase.set("closing the pool");
                 store.close().await;
@@ -306,7 +313,7 @@ impl PoolUnderTest {
         });
         let buffers = BufferPool::new(1 << 20);
         let (array, found) = Array::open(disks, world.clone(), buffers, sink.clone()).await?;
-        if self.plan.upgrades && self.endings.coin() {
+        if self.plan.upgrades && incarnation <= self.plan.keyed_from && self.endings.coin() {
             drop_mac_key(&array).await?;
         }
         let discard = self.plan.discards;
@@ -326,6 +333,9 @@ impl PoolUnderTest {
         let (store, recovery) = Store::open(array, world.clone(), options, sink).await?;
         // A release without MACs cannot open that format.
         store.allow_dense_format(!self.plan.upgrades);
+        if self.plan.keyed_from == 0 {
+            store.use_keyed_checksums(keying::SECRET).await;
+        }
         if self.plan.is_large {
             store.set_nominal_size(1 << 40);
         }
@@ -474,6 +484,7 @@ impl PoolUnderTest {
         let errors_before = self.write_and_flush_errors();
         let clients = self.start_clients(world, store, random, incarnation);
         let lifetime = Duration::from_micros(1000 + random.below(self.plan.lifetime.as_micros() as u64));
+        self.set_key_later(world, store, incarnation, lifetime);
         let trouble = self.inject_pool_fault(executor, random, lifetime);
         let end = match self.plan.aims && random.coin() {
             true => {

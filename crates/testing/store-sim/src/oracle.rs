@@ -332,6 +332,9 @@ impl Oracle {
         let written = Written { volume: field(8) as u32, address: field(16), sequence: field(24) };
         let mut expected = vec![0; BLOCK_SIZE];
         Self::stamp(&mut expected, written.volume, written.address, written.sequence);
+        if expected != data {
+            super::keying::end_in_own_crc(&mut expected);
+        }
         let number = self.number(volume, address, written).filter(|_| expected == data);
         number.ok_or_else(|| {
             format!("block {volume}/{address} holds data that was never written there: {:?}", &data[..48])

@@ -99,6 +99,8 @@ pub(super) struct Plan {
     pub(super) forges: bool,
     /// Some incarnations find the pool as a release without MACs leaves it.
     pub(super) upgrades: bool,
+    /// The incarnation during which the pool gets keyed checksums; 0 if it has them from the start.
+    pub(super) keyed_from: u32,
     /// Discard free segments. The disks lose their contents at once.
     pub(super) discards: bool,
     /// Defragment when the write load is low.
@@ -200,6 +202,7 @@ impl Plan {
             has_room_for_tenants: theme != Theme::WritesOnly && tenths < 8,
             rolls_back: false,
             upgrades: false,
+            keyed_from: 0,
             retires: false,
             encrypts: false,
             tree: None,

@@ -5,7 +5,7 @@ use super::PoolUnderTest;
 use super::media::{HeaderReader, block_at};
 use gemel_array::geometry::StripeLayout;
 use gemel_array::{SegmentIndex, Slot};
-use gemel_base::checksum::Crc32;
+
 use gemel_base::units::BLOCK_SIZE;
 use gemel_store::Store;
 use gemel_store::batch::{BatchHeader, Content};
@@ -40,9 +40,12 @@ impl PoolUnderTest {
         let offset = |row: u32| store.array().offset(index, row);
         let block = |slot: Slot, row: u32| block_at(&self.media()[slot.index()], offset(row));
         let (mut row, mut stripes) = (0, Vec::<BatchHeader>::new());
-        // What follows the last batch was discarded by a recovery, whatever its number.
+        // What follows the last batch was discarded by a recovery, whatever its number. But a discarded stripe in a shared row
+        // may have the number of a last batch in the next row.
         while row < store.array().geometry().rows
-            && stripes.last().is_none_or(|last| last.number < segment.last_batch)
+            && stripes
+                .last()
+                .is_none_or(|last| last.number < segment.last_batch || start_beside(last).is_some())
         {
             let incarnation = stripes.last().map_or(0, |last| last.incarnation);
             let here = |header: &BatchHeader| {
@@ -78,7 +81,7 @@ impl PoolUnderTest {
             }
             for (entry, place) in header.entries_with_places() {
                 let (Some(place), Some(checksum)) = (place, entry.payload_checksum()) else { continue };
-                if Crc32::of(&block(place.slot(), place.row())) != checksum {
+                if !store.array().block_key().matches(&block(place.slot(), place.row()), checksum) {
                     return Err(format!("scrub of {index:?}: {entry:?} does not match its checksum"));
                 }
                 // A page holds up to eight compressed blocks.

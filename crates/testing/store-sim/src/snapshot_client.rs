@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::client::{Client, End};
-use super::oracle::{Extent, Link, Oracle};
+use super::oracle::{Extent, Link};
 use super::snapshot_oracle::{self, SnapshotState};
-use gemel_base::buffer::AlignedBuf;
+
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
@@ -152,9 +152,7 @@ impl Client {
         let write = if is_hole {
             BlockWrite::Hole { address: block, count: 1 }
         } else {
-            let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
-            Oracle::stamp(&mut data, volume, address, stamp);
-            let data: Bytes = data.freeze();
+            let data = self.page(volume, address, stamp);
             BlockWrite::Data { address: block, checksum: Crc32::of(&data), data }
         };
         let pending = &self.site.pending_blocks;

@@ -27,13 +27,16 @@ use super::scrubber::Scrubber;
 use super::volume_records::VolumeRecords;
 use crate::memory;
 use gemel_array::{Array, Tier};
+use gemel_base::block_key::BlockSecret;
 use gemel_base::buffer::BufferPool;
 use gemel_base::event::{Event, EventSink, Severity};
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::{PACKING_FORMAT, SHARING_FORMAT, SITE_FORMAT, TIERING_FORMAT};
+use gemel_cluster::state::format::{
+    INTEGRITY_FORMAT, PACKING_FORMAT, SHARING_FORMAT, SITE_FORMAT, TIERING_FORMAT,
+};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_disk::{Disk, Engine};
 use gemel_message::{Message, ToMessage, message};
@@ -43,6 +46,7 @@ use gemel_node::disks::DiskChange;
 use gemel_node::engine::{ExpandRequest, ExpansionPlan, PerformanceReport, PoolReport};
 use gemel_node::event_log::EventReporter;
 use gemel_node::internal_requests::PoolOutlook;
+use gemel_peer::authority::Authority;
 use gemel_store::{IdleThreshold, Store, StoreOptions};
 use gemel_store_api::outlook::Compression;
 use gemel_store_api::pool::TierPolicy;
@@ -63,6 +67,8 @@ pub struct DiskPool {
     pub(super) encryption: Rc<Encryption>,
     /// Whether blocks may be shared or marked unreadable. Older releases cannot open a pool that has such blocks.
     may_share: Cell<bool>,
+    /// For the keyed checksums, until the cluster's format allows them.
+    block_secret: Cell<Option<BlockSecret>>,
     records: VolumeRecords,
     /// Whether the pool is an older copy of itself.
     is_rolled_back: bool,
@@ -200,6 +206,7 @@ impl DiskPool {
             encryption,
             // In a pair, the cluster's format decides.
             may_share: Cell::new(!has_peer),
+            block_secret: Cell::new(prepare_block_key(&store, node).await?),
             records: VolumeRecords::new(store.clone()),
             is_rolled_back: verified.staleness.is_some(),
             is_rotational: paths.any(|path| gemel_disk::is_rotational(Path::new(&path))),
@@ -330,6 +337,20 @@ fn sink(events: EventReporter) -> EventSink {
     })
 }
 
+/// Gives a single node's pool keyed checksums. In a pair, returns the secret for when all members can read them. It is the same on
+/// both nodes, unless the key of the certificate authority is missing.
+async fn prepare_block_key(store: &Store, node: &Config) -> Result<Option<BlockSecret>, Message> {
+    let mut own = BlockSecret::default();
+    getrandom::fill(&mut own).map_err(|error| message!("pool-no-random-bytes", error))?;
+    let Some(pair) = &node.pair else {
+        store.use_keyed_checksums(own).await;
+        return Ok(None);
+    };
+    let common =
+        Authority::load(&pair.tls_dir, pair.cluster_uuid).ok().and_then(|authority| authority.block_secret());
+    Ok(common.inspect(|secret| store.set_pair_secret(*secret)).or(Some(own)))
+}
+
 impl Pool for DiskPool {
     fn report(&self) -> PoolReport {
         self.pool_report()
@@ -455,6 +476,12 @@ impl Pool for DiskPool {
         self.store.allow_packing(format >= PACKING_FORMAT);
         self.store.allow_narrow_stripes(format >= TIERING_FORMAT);
         self.store.allow_dense_format(format >= SITE_FORMAT);
+        if format >= INTEGRITY_FORMAT
+            && let Some(secret) = self.block_secret.take()
+        {
+            let store = self.store.clone();
+            tokio::task::spawn_local(async move { store.use_keyed_checksums(secret).await });
+        }
     }
 
     fn set_tier_policy(&self, volume: VolumeId, policy: TierPolicy) {

@@ -262,7 +262,11 @@ mod tests {
     #[test]
     fn repeated_records_take_bounded_memory() {
         let (blocks, version) = (0..256, |sequence| Version { epoch: 1, sequence });
-        let history = History { snapshots: (1..=2000).map(version).collect(), newest: version(2000) };
+        let history = History {
+            snapshots: (1..=2000).map(version).collect(),
+            newest: version(2000),
+            ..History::default()
+        };
         for (at, shown) in [(Version::GREATEST, 2000), (version(1), 1), (version(1000), 1000)] {
             for is_newest_first in [false, true] {
                 let mut collector = Collector::new(blocks.clone(), Wanted::ShownAt(at));

@@ -177,7 +177,7 @@ fn load_volume(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutSh
     snapshots.sort_unstable();
     let known = state.volumes.get_or_default(volume);
     known.in_tables = in_tables;
-    known.history = History { snapshots, newest };
+    known.history = History { snapshots, newest, ..History::default() };
     Ok(true)
 }
 

@@ -43,6 +43,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::{HoleContext, Lineage, Map, MapEntry, MapExtent, References, SavePosition};
+use crate::KeyedSince;
 pub use block::is_intact;
 use cache::Cache;
 #[doc(hidden)]
@@ -135,6 +136,14 @@ impl<S: TableStorage> LsmMap<S> {
     pub fn has_merges(&self) -> bool {
         merge::begin(&mut self.tree.state.borrow_mut());
         !self.tree.state.borrow().jobs.is_empty()
+    }
+
+    /// Sets which moves convert a checksum. Call it after loading the tree, before any other use.
+    #[doc(hidden)]
+    pub fn set_keyed_since(&self, since: KeyedSince) {
+        let mut state = self.tree.state.borrow_mut();
+        state.keyed_since = since;
+        state.volumes.for_each_mut(|_, volume| volume.history.keyed_since = since);
     }
 
     /// Sets [`TreeOptions::table_blocks`] for future tables.
@@ -564,6 +573,7 @@ impl<S: TableStorage> Map for LsmMap<S> {
         references: &mut impl References,
     ) {
         let mut state = self.tree.state.borrow_mut();
+        state.volumes.get_or_default(volume).history.keyed_since = state.keyed_since;
         state.apply(
             (volume, address.0),
             [LogRecord { is_move: true, ..LogRecord::of(entry) }],

@@ -14,7 +14,7 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 
 use super::super::older::is_kept;
-use super::super::{MapEntry, MapValue};
+use super::super::{KeyedSince, MapEntry, MapValue};
 
 /// A log record for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,13 +96,15 @@ pub(super) fn keys_of(volume: VolumeId) -> std::ops::Range<Key> {
 /// Greater than every key.
 pub(super) const END_OF_KEYS: Key = (VolumeId(u32::MAX), u64::MAX);
 
-/// The snapshots of one volume.
+/// What decides which records of one volume survive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
     /// Ascending, as set by the store.
     pub(super) snapshots: Vec<Version>,
     /// The version of the newest change to the volume.
     pub(super) newest: Version,
+    /// The pool's, if the volume has any moves.
+    pub(super) keyed_since: KeyedSince,
 }
 
 impl History {
@@ -167,7 +169,7 @@ fn resolve_several(records: &mut [LogRecord], history: &History, is_all: bool, f
     let mut rest = &*records;
     while let Some(first) = rest.first() {
         let same = rest.iter().take_while(|other| other.version == first.version).count();
-        fold_version(&rest[..same], is_all, found);
+        fold_version(&rest[..same], &history.keyed_since, is_all, found);
         rest = &rest[same..];
     }
     release_unshown(history, found);
@@ -182,7 +184,7 @@ fn resolve_several(records: &mut [LogRecord], history: &History, is_all: bool, f
 }
 
 /// Resolves records of the same version: the last one wins, together with any moves of it.
-fn fold_version(records: &[LogRecord], is_all: bool, found: &mut Resolved) {
+fn fold_version(records: &[LogRecord], keyed_since: &KeyedSince, is_all: bool, found: &mut Resolved) {
     let first = found.kept.len();
     for record in records {
         let lose = |found: &mut Resolved, from: usize| {
@@ -190,12 +192,14 @@ fn fold_version(records: &[LogRecord], is_all: bool, found: &mut Resolved) {
             found.lost.extend(lost);
         };
         let last = found.kept[first..].last().copied();
+        let applies_to =
+            |base: &MapValue| base.may_move_as(&record.value) || keyed_since.converts(base, &record.value);
         match last {
             _ if !record.is_move => {
                 lose(found, first);
                 found.kept.push(*record);
             }
-            Some(base) if !base.is_move && base.value.may_move_as(&record.value) => {
+            Some(base) if !base.is_move && applies_to(&base.value) => {
                 lose(found, first);
                 found.kept.push(LogRecord { value: record.value, ..base });
             }

@@ -12,6 +12,7 @@ use super::record::{History, Key, LogRecord, Resolved, Row};
 use super::run::Run;
 use super::space::{AllocationCache, FULL_REGION_BYTES, REGION_BLOCKS, REGION_BYTES};
 use super::table::{Retired, Table};
+use crate::KeyedSince;
 use crate::volume_map::{Summed, VolumeMap};
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
@@ -188,6 +189,7 @@ impl VolumeState {
 
 /// The state of the tree.
 pub(super) struct State {
+    pub(super) keyed_since: KeyedSince,
     pub(super) options: TreeOptions,
     pub(super) volumes: VolumeMap<VolumeState, 5>,
     /// Deleted volumes that may still have records.
@@ -225,6 +227,7 @@ pub(super) struct State {
 impl State {
     pub(super) fn new(options: TreeOptions) -> Self {
         Self {
+            keyed_since: KeyedSince::default(),
             options,
             volumes: VolumeMap::default(),
             dropped: BTreeSet::new(),

@@ -1,6 +1,6 @@
 //! Reads a victim, finds its live blocks, and verifies and copies them for moving.
 //!
-//! A move keeps the block's version and checksum. The checksum is verified during the move, and is never recomputed
+//! A move keeps the block's version, and its checksum unless it converts that. The checksum is verified during the move, and is never recomputed
 //! from unverified data. An unrecoverable block is moved as *lost*, so that reading it stays an error and never
 //! silently returns other data. Only a block that a lookup has found live is moved as lost.
 
@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::convert::Verdicts;
 use super::is_mostly_live;
-use super::sparse::{self, Victim};
+use super::sparse::{self, End, Victim};
 use crate::background::{self, Block};
 use crate::batch::{BatchHeader, Content};
 use crate::compression::frame::DECOMPRESSION_COST;
@@ -26,7 +27,7 @@ use crate::statistics::add;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::buffer::BufferPool;
-use gemel_base::checksum::Crc32;
+
 use gemel_base::runtime::compute;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_store_api::StoreError;
@@ -52,13 +53,16 @@ pub(super) async fn collect(
     liveness::rebuild_for(shared, segment);
     let (array, info) = (&shared.array, shared.segments.get(segment));
     let victim = Victim { array, segment, info, on_progress };
+    let end = End { last_batch: info.last_batch, incarnation: shared.log.position().incarnation };
     let read_whole = async || {
         let pace = background::pace(shared, segment, shared.log.is_cleaning_urgent());
         let image = SegmentImage::read_paced(array, segment, pace, on_progress).await;
         image.map(Arc::new).map_err(|_| StoreError::Offline)
     };
     let header_bytes = array.data_blocks(info.members) as usize * ENTRY_COST_BYTES;
-    let is_sparse = shared.segments.table().live_space(segment) == info.live_blocks
+    let has_unconverted = shared.segments.table().has_unconverted(&info);
+    let is_sparse = !has_unconverted
+        && shared.segments.table().live_space(segment) == info.live_blocks
         && !background::is_on_hard_disks(shared, array.tier_of(segment))
         && info.members.iter().all(|slot| !array.lacks_column(slot, segment));
     let mut listed = None;
@@ -67,7 +71,7 @@ pub(super) async fn collect(
         let is_plain = |batches: &Vec<BatchHeader>| {
             batches.iter().all(|header| !header.entries.iter().any(pack::is_directory))
         };
-        let list = move || Some(blocks_of(&headers.batches(&info).filter(is_plain)?, Vec::new()));
+        let list = move || Some(blocks_of(&headers.batches(&info, end).filter(is_plain)?, Vec::new()));
         listed = compute(&*shared.runtime, header_bytes, list).await;
     }
     let ((listed, has_all_headers), image) = match listed {
@@ -75,7 +79,10 @@ pub(super) async fn collect(
         None => {
             let image = read_whole().await?;
             let (listing, live) = (image.clone(), array.live());
-            (compute(&*shared.runtime, header_bytes, move || list(&listing, &info, live)).await, Some(image))
+            (
+                compute(&*shared.runtime, header_bytes, move || list(&listing, &info, end, live)).await,
+                Some(image),
+            )
         }
     };
     let (mut referenced, unknown) = drop_dead(shared, segment, listed);
@@ -120,7 +127,15 @@ pub(super) async fn collect(
             None => read_whole().await?,
         },
     };
+    let unconverted =
+        Vec::from_iter(live.extract_if(.., |block| shared.segments.table().is_unconverted(block.place)));
     let (mut moves, mut lost) = copy_out(shared, &image, info.members, &live).await;
+    for (block, moved) in unconverted.iter().zip(convert(shared, &image, info, &unconverted).await) {
+        match moved {
+            Some(item) => moves.push(item),
+            None => lost.push(*block),
+        }
+    }
     let (more, unverified) = copy_out(shared, &image, info.members, &referenced).await;
     lost.extend(look_up(shared, &unverified).await?.0);
     moves.extend(more.into_iter().chain(lost.iter().map(|block| block.item(Content::Lost, None))));
@@ -128,11 +143,11 @@ pub(super) async fn collect(
 }
 
 /// The blocks that the segment's headers list, in address order, and whether every header and directory was found.
-fn list(image: &SegmentImage, segment: &Segment, live: MemberSet) -> (Vec<Block>, bool) {
+fn list(image: &SegmentImage, segment: &Segment, end: End, live: MemberSet) -> (Vec<Block>, bool) {
     let batches = image.batches(&[segment.members, live], |header| sparse::is_of(segment, header));
     let compressed =
         Vec::from_iter(batches.iter().map(|header| image.compressed_blocks(segment.members, header)));
-    let is_all = batches.last().is_some_and(|last| last.number >= segment.last_batch)
+    let is_all = end.is_reached(&batches)
         && (compressed.iter().all(Option::is_some) || is_own(OwnMutant::LostDirectoryUnnoticed));
     (blocks_of(&batches, compressed.into_iter().flatten().flatten().collect()), is_all)
 }
@@ -157,7 +172,11 @@ fn drop_dead(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> 
     blocks.retain(|block| bitmap.has(block.place) && contents.volumes.contains_key(&block.identity.volume));
     // A set bit may stand for a copy of the block instead of the block itself. On the fast tier, many blocks have been
     // overwritten too recently for the bitmap to know, and lookups are cheap.
-    if segments.sharers().of(segment).next().is_some() || segments.tier_of(segment) == Tier::Fast {
+    // The move of an unconverted block would replace other data of its version.
+    if segments.sharers().of(segment).next().is_some()
+        || segments.has_unconverted(segments.get(segment))
+        || segments.tier_of(segment) == Tier::Fast
+    {
         return (Vec::new(), blocks);
     }
     blocks
@@ -229,6 +248,40 @@ async fn copy_out(
     (moves, lost)
 }
 
+/// The move of each unconverted block, unless it is lost.
+async fn convert(
+    shared: &Shared,
+    image: &Arc<SegmentImage>,
+    info: Segment,
+    blocks: &[Block],
+) -> Vec<Option<Item>> {
+    if blocks.is_empty() {
+        return Vec::new();
+    }
+    let (runtime, listing) = (&*shared.runtime, image.clone());
+    let list = move || listing.batches(&[info.members], |header| sparse::is_of(&info, header));
+    let mut verdicts = Verdicts::default();
+    for header in compute(runtime, blocks.len() * ENTRY_COST_BYTES, list).await {
+        let (image, bytes) = (image.clone(), header.entries.len() * BLOCK_SIZE);
+        let check = move || {
+            verdicts.add(&image, &header);
+            verdicts
+        };
+        verdicts = compute(runtime, bytes, check).await;
+        runtime.give_way().await;
+    }
+    let (verdicts, mut moves) = (Arc::new(verdicts), Vec::with_capacity(blocks.len()));
+    for some in blocks.chunks(BLOCKS_PER_SLICE).map(<[Block]>::to_vec) {
+        let (image, verdicts, buffers) = (image.clone(), verdicts.clone(), shared.array.buffers().clone());
+        let (bytes, convert) = (some.len() * BLOCK_SIZE, move |block: &Block| {
+            verdicts.convert((&image, info.members), block, &buffers)
+        });
+        moves.extend(compute(runtime, bytes, move || Vec::from_iter(some.iter().map(convert))).await);
+        runtime.give_way().await;
+    }
+    moves
+}
+
 /// Copies into one buffer, so that the image can be dropped and the moves are written from contiguous memory.
 fn copy(
     image: &SegmentImage,
@@ -243,7 +296,7 @@ fn copy(
     for block in &blocks {
         let (slot, row) = (block.place.slot(), block.place.row());
         let raw = mutant::is(Mutant::MoveUnverified).then(|| image.raw(slot, row)).flatten();
-        let checksum = raw.map_or(block.checksum, |raw| Crc32::of(&raw).bind(&block.identity));
+        let checksum = raw.map_or(block.checksum, |raw| image.key().checksum(&raw).bind(&block.identity));
         match image.verified(members, slot, row, checksum.bind(&block.identity)) {
             Some(data) => {
                 buffer[copied.len() * BLOCK_SIZE..][..BLOCK_SIZE].copy_from_slice(&data);

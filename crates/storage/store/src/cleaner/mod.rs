@@ -4,6 +4,7 @@
 //! It works in rounds. While the moves of one round are written, the victims of the next are read.
 
 mod collect;
+mod convert;
 mod round;
 mod scans;
 mod sparse;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
 
+use crate::mutant::{self, Mutant};
 use gemel_array::{SegmentIndex, Tier};
 use gemel_base::event::{Event, Severity};
 use gemel_message::message;
@@ -85,8 +87,13 @@ async fn collect_next<'a>(
     is_none_on_one_disk: &mut bool,
 ) -> Next<'a> {
     let marks = shared.space.watermarks();
-    let to_restripe = marks.can_spare(0).then(|| shared.restripe.take_victim()).flatten();
-    let (victims, gain) = if let Some(segment) = to_restripe.filter(|segment| may_clean(shared, *segment)) {
+    let to_rewrite = |has_room: bool| {
+        has_room
+            .then(|| shared.restripe.take_victim())
+            .flatten()
+            .filter(|segment| may_clean(shared, *segment))
+    };
+    let (victims, gain) = if let Some(segment) = to_rewrite(marks.can_spare(0)) {
         (vec![segment], None)
     } else if marks.missing() == 0 {
         let Some(segment) = victims::on_one_disk(shared, is_none_on_one_disk) else { return Next::Wait };
@@ -101,13 +108,26 @@ async fn collect_next<'a>(
         let (min_gain, min_releasable) =
             if marks.can_spare(0) { (MIN_DEFRAGMENT_GAIN, marks.missing()) } else { (MIN_GAIN, 1) };
         let Some((victims, gain)) = shortlist.choose(shared, min_gain).await else {
-            return Next::NoVictims { min_releasable };
+            return match to_rewrite(may_rewrite_in_full_pool(shared)) {
+                Some(segment) => {
+                    Round::collect(shared, vec![segment], None).await.map_or(Next::Wait, Next::Collected)
+                }
+                None => Next::NoVictims { min_releasable },
+            };
         };
         // The previous round's moves take up to one segment.
         let is_behind = shared.space.is_cleaner_behind(&marks, emptied + moving.saturating_sub(1));
         (victims, is_behind.then_some(gain))
     };
     Round::collect(shared, victims, gain).await.map_or(Next::Wait, Next::Collected)
+}
+
+/// A full pool never has segments to spare. It is rewritten one segment at a time, each after the last one has been freed.
+fn may_rewrite_in_full_pool(shared: &Shared) -> bool {
+    emptied_segments(shared) + victims_in_progress(shared) == 0
+        && !shared.log.is_stalled(FOREGROUND)
+        && shared.space.has_cleaner_reserve()
+        && !mutant::is(Mutant::RewriteNeedsSpareSegments)
 }
 
 fn victims_in_progress(shared: &Shared) -> usize {

@@ -12,7 +12,7 @@ use super::collect::collect;
 use crate::segments::Victims;
 
 use super::report_if_stuck;
-use crate::background;
+use crate::background::{self, LookupTime};
 use crate::batch::{Content, Entry};
 use crate::checkpointer;
 use crate::log::{CLEANING, Completion, Item, Meter};
@@ -35,6 +35,7 @@ pub(crate) struct Round<'a> {
     older: BTreeSet<(VolumeId, BlockAddress, Version)>,
     /// The victims were chosen for moves across these disks.
     members: MemberSet,
+    found_at: LookupTime,
     /// Reading and moving each count for half.
     meter: Meter<'a>,
 }
@@ -52,7 +53,17 @@ impl<'a> Round<'a> {
             Meter::begin(&shared.log, &shared.array, gain, shared.runtime.now()),
         );
         let (collected, moves, not_looked_up, older) = Default::default();
-        let mut round = Self { shared, victims, collected, moves, not_looked_up, older, members, meter };
+        let mut round = Self {
+            shared,
+            victims,
+            collected,
+            moves,
+            not_looked_up,
+            older,
+            members,
+            found_at: LookupTime::now(shared),
+            meter,
+        };
         // Pin the victims: the data read and the map lookups must refer to the same generation, however slow the disks
         // are.
         let _pins: Vec<_> = segments.iter().map(|victim| shared.segments.pin(*victim)).collect();
@@ -97,7 +108,8 @@ impl<'a> Round<'a> {
         let (mut kept, others): (Vec<_>, _) = std::mem::take(&mut self.moves).into_iter().partition(is_kept);
         self.moves = others;
         kept.sort_by_key(name);
-        if !background::move_up(self.shared, kept.clone()).await && !mutant::is(Mutant::DemotedBeforePromoted)
+        if !background::move_up(self.shared, kept.clone(), self.found_at).await
+            && !mutant::is(Mutant::DemotedBeforePromoted)
         {
             self.moves.extend(kept);
         }
@@ -129,13 +141,14 @@ impl<'a> Round<'a> {
             add(&shared.statistics.cleaned_segments, self.collected.len() as u64);
             shared.progress.notify(); // a checkpoint can free them
         }
-        is_moved
+        is_moved || self.found_at.is_outdated(shared) && !shared.is_stopped()
     }
 
     /// Whether the round must be abandoned: its moves may no longer fit, or they need lookups after all.
     fn is_outdated(&self) -> bool {
         let is_narrower = self.shared.space.members_for_writing().width() < self.members.width();
         is_narrower
+            || self.found_at.is_outdated(self.shared)
             || !self.shared.segments.table().liveness.with_lost_blocks().is_disjoint(&self.not_looked_up)
     }
 

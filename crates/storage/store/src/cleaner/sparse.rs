@@ -11,10 +11,12 @@ use crate::background::Block;
 use crate::batch::{BatchHeader, BatchKind, Content};
 use crate::headers::HeaderSearch;
 use crate::log::Item;
+use crate::mutant::{self, Mutant};
 use crate::segments::Segment;
+use crate::shape::Shape;
 
 use gemel_array::{Array, MemberSet, SegmentIndex, Slot};
-use gemel_base::checksum::Crc32;
+
 use gemel_base::units::BLOCK_SIZE;
 
 /// A pinned victim.
@@ -44,12 +46,32 @@ struct Walk {
 
 impl HeaderBlocks {
     /// The segment's batches, if every one has an authentic header on its own disk.
-    pub(super) fn batches(&self, info: &Segment) -> Option<Vec<BatchHeader>> {
+    pub(super) fn batches(&self, info: &Segment, end: End) -> Option<Vec<BatchHeader>> {
         let blocks = |slot, row| self.blocks.get(&(row, slot)).cloned();
         let first_in =
             |row, accept: &dyn Fn(&BatchHeader) -> bool| self.search.authentic_at(&blocks, row, accept);
         let batches = self.search.batches(&blocks, first_in, &|header| is_of(info, header));
-        batches.last().is_some_and(|last| last.number >= info.last_batch).then_some(batches)
+        end.is_reached(&batches).then_some(batches)
+    }
+}
+
+/// Recognizes the last batch of a segment.
+#[derive(Clone, Copy)]
+pub(super) struct End {
+    pub(super) last_batch: u64,
+    /// The log's current one.
+    pub(super) incarnation: u64,
+}
+
+impl End {
+    /// Whether no batch follows these. The number alone does not tell: a stripe that a recovery discarded stays in its shared row,
+    /// and the batch in the next row then has its number.
+    pub(super) fn is_reached(self, batches: &[BatchHeader]) -> bool {
+        batches.last().is_some_and(|last| {
+            let may_be_replaced = Shape::of(last).is_beside && last.incarnation < self.incarnation;
+            last.number >= self.last_batch
+                && (!may_be_replaced || mutant::is(Mutant::DiscardedStripeEndsSegment))
+        })
     }
 }
 
@@ -156,10 +178,10 @@ impl Victim<'_> {
         let runs = blocks.chunk_by(|one, next| next.place.row() <= one.place.row() + 1);
         let runs =
             runs.map(|run| (run[0].place.row(), run[run.len() - 1].place.row() + 1 - run[0].place.row()));
-        let expected = blocks.to_vec();
+        let (expected, key) = (blocks.to_vec(), self.array.block_key().clone());
         let is_good = move |data: &mut [u8]| {
             expected.chunk_by(at_place).zip(data.chunks(BLOCK_SIZE)).all(|(sharers, data)| {
-                let plain = Crc32::of(data);
+                let plain = key.checksum(data);
                 sharers.iter().all(|block| plain.bind(&block.identity) == block.checksum)
             })
         };

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use lz4::block::CompressionMode;
 use zstd::zstd_safe::{CCtx, CParameter, DCtx};
 
+use gemel_base::block_key::BlockKey;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 
@@ -34,7 +35,7 @@ fn framed(compressed: &[u8], flag: u16) -> Bytes {
 }
 
 /// Fills `block` from a frame, which may be anything. Returns whether the result has `checksum`.
-pub(crate) fn decompress(frame: &[u8], block: &mut [u8], checksum: Crc32) -> bool {
+pub(crate) fn decompress(frame: &[u8], block: &mut [u8], (key, checksum): (&BlockKey, Crc32)) -> bool {
     let Some((length, rest)) = frame.split_first_chunk() else { return false };
     let length = u16::from_le_bytes(*length);
     let Some(frame) = rest.get(..usize::from(length & !LZ4)) else { return false };
@@ -42,11 +43,11 @@ pub(crate) fn decompress(frame: &[u8], block: &mut [u8], checksum: Crc32) -> boo
         0 => DECOMPRESSOR.with_borrow_mut(|context| context.decompress(block, frame)).ok(),
         _ => lz4::block::decompress_to_buffer(frame, Some(BLOCK_SIZE as i32), block).ok(),
     };
-    filled == Some(BLOCK_SIZE) && Crc32::of(block) == checksum
+    filled == Some(BLOCK_SIZE) && key.matches(block, checksum)
 }
 
 /// Whether a frame gives a block with `checksum`.
-pub(crate) fn is_intact(frame: &[u8], checksum: Crc32) -> bool {
+pub(crate) fn is_intact(frame: &[u8], checksum: (&BlockKey, Crc32)) -> bool {
     decompress(frame, &mut [0; BLOCK_SIZE], checksum)
 }
 
@@ -90,7 +91,7 @@ mod tests {
             );
             let frame = compress(&block);
             assert_eq!(frame.as_ref().map(|frame| frame.len() / SECTOR_BYTES), sectors);
-            assert!(frame.is_none_or(|frame| is_intact(&frame, Crc32::of(&block))));
+            assert!(frame.is_none_or(|frame| is_intact(&frame, (&BlockKey::default(), Crc32::of(&block)))));
         }
     }
 
@@ -101,17 +102,22 @@ mod tests {
         let few_values = Vec::from_iter((0..BLOCK_SIZE).map(|_| random.below(16) as u8));
         for (block, is_lz4) in [(repeating, true), (few_values, false)] {
             let (frame, mut found) = (compress(&block).unwrap(), [0; BLOCK_SIZE]);
-            assert!(is_intact(&frame, Crc32::of(&block)) && (frame[1] >= 0x80) == is_lz4);
+            assert!(
+                is_intact(&frame, (&BlockKey::default(), Crc32::of(&block))) && (frame[1] >= 0x80) == is_lz4
+            );
             for bit in 0..frame.len() * 8 {
                 let mut damaged = frame.to_vec();
                 damaged[bit / 8] ^= 1 << (bit % 8);
-                assert!(!decompress(&damaged, &mut found, Crc32::of(&block)) || found[..] == block);
+                assert!(
+                    !decompress(&damaged, &mut found, (&BlockKey::default(), Crc32::of(&block)))
+                        || found[..] == block
+                );
             }
         }
         let larger = zstd::bulk::compress(&[0; 1 << 20], 1).unwrap();
         assert!(!is_intact(
             &[&(larger.len() as u16).to_le_bytes()[..], &larger].concat(),
-            Crc32::of(&[0; BLOCK_SIZE])
+            (&BlockKey::default(), Crc32::of(&[0; BLOCK_SIZE]))
         ));
     }
 }

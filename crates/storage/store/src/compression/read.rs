@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use gemel_array::{Location, MemberSet, Slot};
+use gemel_base::block_key::BlockKey;
 use gemel_base::buffer::BufferPool;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::compute;
@@ -67,11 +68,12 @@ impl Frames {
     }
 
     /// The verified blocks, given their rows.
-    pub(crate) fn decode(&self, rows: &[u8], buffers: &BufferPool) -> Option<Bytes> {
+    pub(crate) fn decode(&self, rows: &[u8], key: &BlockKey, buffers: &BufferPool) -> Option<Bytes> {
         let (mut plain, first) = (buffers.get(self.places.len() * BLOCK_SIZE), self.places[0].row());
         let mut blocks = self.places.iter().zip(&self.checksums).zip(plain.chunks_mut(BLOCK_SIZE));
         let are_good = blocks.all(|((place, checksum), block)| {
-            rows.get(bytes_of(*place, first)).is_some_and(|frame| frame::decompress(frame, block, *checksum))
+            rows.get(bytes_of(*place, first))
+                .is_some_and(|frame| frame::decompress(frame, block, (key, *checksum)))
         });
         are_good.then(|| plain.freeze())
     }
@@ -88,8 +90,9 @@ pub(crate) async fn read(shared: &Rc<Shared>, frames: &Frames) -> Option<Bytes> 
     let (array, (first, rows), plain) = (&shared.array, frames.rows(), Arc::new(OnceLock::new()));
     let (frames, cost) = (Arc::new(frames.clone()), frames.places.len() * BLOCK_SIZE * DECOMPRESSION_COST);
     let shares_last_row = !frames.sectors().end.is_multiple_of(SECTORS as u32);
-    let (buffers, found) = (array.buffers().clone(), plain.clone());
-    let is_good = move |rows: &[u8]| frames.decode(rows, &buffers).map(|data| found.set(data)).is_some();
+    let (key, buffers, found) = (array.block_key().clone(), array.buffers().clone(), plain.clone());
+    let is_good =
+        move |rows: &[u8]| frames.decode(rows, &key, &buffers).map(|data| found.set(data)).is_some();
     if shared.read_ahead.has_any()
         && let Some(pieces) = read_ahead::take_rows(shared, (first, rows), shares_last_row).await
     {
@@ -156,7 +159,7 @@ pub(crate) async fn repair(shared: &Shared, place: Location, checksum: Crc32) ->
     if was_corrupt {
         array.note_corrupt_block(segment, place.slot());
     }
-    Frames::one(place, checksum).decode(&good, array.buffers())
+    Frames::one(place, checksum).decode(&good, array.block_key(), array.buffers())
 }
 
 /// The rows of a compressed block, each as read or as reconstructed, in which its frame is intact.
@@ -166,8 +169,9 @@ pub(crate) fn recover(
     members: MemberSet,
     (place, checksum): (Location, Crc32),
 ) -> Option<Vec<Bytes>> {
-    let is_good =
-        |rows: &Vec<Bytes>| frame::is_intact(&rows.concat()[bytes_of(place, place.row())], checksum);
+    let is_good = |rows: &Vec<Bytes>| {
+        frame::is_intact(&rows.concat()[bytes_of(place, place.row())], (search.key(), checksum))
+    };
     let rows = || (0..place.rows()).map(|offset| place.first_row().down(offset));
     let as_read: Option<Vec<_>> = rows().map(|row| blocks(row.slot(), row.row())).collect();
     as_read.filter(is_good).or_else(|| {

@@ -112,6 +112,14 @@ async fn step(shared: &Rc<Shared>, volume: VolumeId, writes: &Writes) -> Result<
         let is_new = (writes.versions.0..=writes.versions.1).contains(&block.identity.version);
         is_new && writes.blocks.contains(&block.identity.address.0) && !block.place.is_packed()
     });
+    // A later pass examines these.
+    for Block { identity, .. } in
+        blocks.extract_if(.., |block| shared.segments.table().is_unconverted(block.place))
+    {
+        with_backlog(shared, volume, |backlog| {
+            backlog.note_write(identity.address.0..identity.address.0 + 1, identity.version)
+        });
+    }
     let (mut compressed, window) = (0, WINDOW_BLOCKS.min(shared.space.segment_blocks() as usize));
     // The fast tier keeps its blocks, if it has the space.
     let (fast, others): (Vec<Block>, _) =
@@ -121,8 +129,8 @@ async fn step(shared: &Rc<Shared>, volume: VolumeId, writes: &Writes) -> Result<
     {
         let moves = compress(shared, read(shared, some, found_at).await?).await;
         compressed += moves.len() as u64;
-        if !(moves.is_empty() || is_fast && background::move_up(shared, moves.clone()).await) {
-            move_down(shared, moves).await?;
+        if !(moves.is_empty() || is_fast && background::move_up(shared, moves.clone(), found_at).await) {
+            move_down(shared, moves, found_at).await?;
         }
     }
     with_backlog(shared, volume, |backlog| {
@@ -165,9 +173,9 @@ async fn compress(shared: &Shared, plain: Vec<Item>) -> Vec<Item> {
 }
 
 /// Waits for space while the cleaner can free any.
-async fn move_down(shared: &Shared, moves: Vec<Item>) -> Result<(), StoreError> {
-    for _ in 0..MAX_TRIES {
-        match background::move_down(shared, moves.clone()).await {
+async fn move_down(shared: &Shared, moves: Vec<Item>, found_at: LookupTime) -> Result<(), StoreError> {
+    for _ in (0..MAX_TRIES).take_while(|_| !found_at.is_outdated(shared)) {
+        match background::move_down(shared, moves.clone(), found_at).await {
             Err(StoreError::OutOfSpace) => compaction::request_merge(shared, compaction::Effort::Thorough),
             done => return done,
         };

@@ -10,6 +10,7 @@
 use gemel_array::MemberSet;
 use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
+use gemel_base::block_key::BlockKey;
 
 use super::Found;
 use crate::batch::BatchHeader;
@@ -53,7 +54,9 @@ impl<'a> Candidates<'a> {
             return;
         }
         let (layout, row) = (header.layout(), header.first_row);
-        let stripe = StoredStripe::new(header, self.blocks);
+        // A batch without MACs has no keyed checksums either.
+        let key = BlockKey::default();
+        let stripe = StoredStripe::new(header, self.blocks, &key);
         let is_read = (self.blocks)(layout.data_slot(0), row).is_some_and(|block| stripe.matches(0, &block));
         let has_parity = layout.parity_slot().is_some_and(|slot| (self.blocks)(slot, row).is_some());
         let full = (self.members != MemberSet::EMPTY).then(|| StripeLayout::new(self.members, 0));

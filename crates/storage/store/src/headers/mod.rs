@@ -13,6 +13,7 @@ use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{Array, ArrayError, Geometry, MemberSet, Parity, SegmentIndex, Slot};
+use gemel_base::block_key::BlockKey;
 use gemel_base::checksum::Crc32;
 
 use self::legacy::Candidates;
@@ -28,6 +29,7 @@ pub(super) struct HeaderSearch {
     /// The pool's identity and log key, which every valid header contains.
     identity: (Uuid, LogKey),
     authenticator: Option<Authenticator>,
+    key: BlockKey,
     geometry: Geometry,
     parity: Parity,
     /// The slots of the segment's tier.
@@ -58,6 +60,7 @@ impl HeaderSearch {
             segment,
             identity: (array.pool(), array.log_key()),
             authenticator: Authenticator::of(array),
+            key: array.block_key().clone(),
             geometry: array.geometry(),
             parity: array.parity(),
             slots: array.slots(array.tier_of(segment)),
@@ -68,6 +71,10 @@ impl HeaderSearch {
 
     pub(super) fn authenticator(&self) -> Option<&Authenticator> {
         self.authenticator.as_ref()
+    }
+
+    pub(super) fn key(&self) -> &BlockKey {
+        &self.key
     }
 
     pub(super) fn may_have_narrow_stripes(&self) -> bool {

@@ -24,6 +24,16 @@ pub(super) struct Settling {
     pub(super) checksums: Vec<Crc32>,
 }
 
+impl Settling {
+    /// Adds the next of `tags` to the checksum of each data record that it stands for.
+    pub(super) fn add_tags(&mut self, tags: &mut impl Iterator<Item = u32>) {
+        let Content::Data { checksum } = &mut self.entry.content else { return };
+        let own =
+            if self.checksums.is_empty() { std::slice::from_mut(checksum) } else { &mut self.checksums };
+        own.iter_mut().for_each(|checksum| checksum.0 ^= tags.next().expect("each data record has a tag"));
+    }
+}
+
 /// The parts of a batch.
 pub(super) struct Assembly<'a> {
     header: &'a BatchHeader,

@@ -22,7 +22,7 @@ use super::placement::Placement;
 use super::staging::{Staged, StagedPayload};
 use super::{CLEANING, FOREGROUND, MAX_BATCH_BLOCKS, PROMOTION};
 use crate::batch::{BatchHeader, BatchKind, ENTRIES_IN_FIRST_BLOCK, header_blocks, height};
-use crate::mac::{Authenticator, MAC_ENTRIES};
+use crate::mac::{Authenticator, KeyRecord, MAC_ENTRIES};
 
 use crate::queue::{AppendQueue, SMALL_BLOCKS};
 use crate::root::LogPosition;
@@ -169,10 +169,22 @@ impl Chain {
     }
 
     /// Records that a batch has been written, unless all appends have failed in the meantime.
-    pub(super) fn mark_written(&mut self, number: u64) {
+    /// `tags` were added to the checksums of its data records.
+    pub(super) fn mark_written(&mut self, number: u64, tags: Vec<u32>) {
         if let Some(batch) = self.in_flight.iter_mut().find(|batch| batch.number == number) {
             batch.written = true;
+            let mut tags = tags.into_iter();
+            batch.items.iter_mut().for_each(|item| item.add_tags(&mut tags));
         }
+    }
+
+    /// Gives all later batches keyed checksums, from a new row on. Queued moves lack them, and fail.
+    pub(super) fn begin_keyed(&mut self, record: KeyRecord) {
+        assert!(!self.has_batches_in_flight(), "the key is set between batches");
+        self.authenticator = Arc::new(self.authenticator.with_block_key(self.identity.1, record));
+        self.heads.end_shared_rows();
+        let moves = self.moves.drain(..).chain(self.promotions.drain(..));
+        moves.for_each(|pending| pending.tracker.complete(Err(StoreError::OutOfSpace)));
     }
 
     /// Queues records that keep their order with all others of their queue.

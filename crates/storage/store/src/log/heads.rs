@@ -72,6 +72,14 @@ impl Heads {
         })
     }
 
+    /// Makes the next batch of each head a full stripe.
+    pub(super) fn end_shared_rows(&mut self) {
+        self.heads
+            .iter_mut()
+            .filter_map(|head| head.current.as_mut())
+            .for_each(|open| open.has_batch = false);
+    }
+
     /// Records that `head` has appended a batch in `open`, whose header has [`Self::records`].
     pub(super) fn advance(&mut self, head: usize, open: OpenSegment, header: &BatchHeader) {
         let (row, taken, rotation) =

@@ -29,7 +29,7 @@ use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
 
 use super::batch::HEADS;
-use super::mac::Authenticator;
+use super::mac::{Authenticator, KeyRecord};
 use super::root::LogPosition;
 use super::segments::SegmentTable;
 use super::sharing::PinnedBlocks;
@@ -197,6 +197,12 @@ impl Log {
     /// Whether it may.
     pub(crate) fn allows_dense_format(&self) -> bool {
         self.allows_dense_format.get()
+    }
+
+    /// Gives all later batches keyed checksums. None may be in flight.
+    pub(crate) fn begin_keyed(&self, record: KeyRecord) {
+        self.chain.borrow_mut().begin_keyed(record);
+        self.stalled[CLEANING].set(false);
     }
 
     /// The pool's MAC key, which checkpoints use too.

@@ -130,6 +130,7 @@ fn build(shared: &Rc<Shared>, queue: usize) -> bool {
         // A disk that has joined lacks the segment's contents.
         shared.array.is_unproven(segment)
             || restripe::is_outgrown(shared, members)
+            || shared.segments.table().has_unconverted(&shared.segments.get(segment))
             || (head == FOREGROUND && fast.is_misplaced(shared.array.tier_of(segment)))
     };
     // A slower cleaner needs more checkpoints, which are cheap only if the map is on disk.
@@ -189,7 +190,7 @@ async fn write_batch(shared: Rc<Shared>, batch: Batch) {
     add(&shared.statistics.batches, 1);
     add(&shared.statistics.log_blocks, blocks);
     shared.checkpoints.add_log_bytes(blocks * BLOCK_SIZE as u64);
-    let columns = batch.stripe.into_columns(&*shared.runtime).await;
+    let (columns, tags) = batch.stripe.into_columns(&*shared.runtime).await;
     let rows = header_rows(batch.layout, batch.staged_header_blocks.unwrap_or(0));
     let rows = |slot| if batch.staged_header_blocks.is_some() { rows(slot) } else { 0..u32::MAX };
     let write =
@@ -199,7 +200,7 @@ async fn write_batch(shared: Rc<Shared>, batch: Batch) {
         Err(error) => Err(error),
     };
     if written.is_ok() {
-        shared.log.chain.borrow_mut().mark_written(batch.number);
+        shared.log.chain.borrow_mut().mark_written(batch.number, tags);
         shared.log.written.notify();
         shared.log.work.notify();
     }

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::mac::KeyRecord;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, ArrayError, Location, Tier};
 use gemel_base::checksum::Crc32;
@@ -137,6 +138,7 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
         root.is_within(&array.geometry()) && (root.replay.is_some() || root.checkpoint.is_none())
     };
     let root = Root::decode(&array.root()).filter(is_sound).ok_or(RecoveryError::Root)?;
+    let keyed = KeyRecord::of(array).inspect(|record| array.block_key().set(record.secret));
     let (mut contents, mut segments) = match &root.checkpoint {
         Some(reference) => {
             let mut rereads = 0;
@@ -158,6 +160,7 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
         None => (Contents::blank(), SegmentTable::new(&array.geometry())),
     };
     segments.grow(array.geometry().segment_count as usize, array.layout());
+    contents.set_keyed_since(keyed.map(|record| record.since).unwrap_or_default(), &mut segments);
     if contents.tree().is_some() {
         segments.go_on_counting();
     }

@@ -19,6 +19,7 @@ use crate::batch::{BatchHeader, BatchKind, SegmentUse};
 use crate::headers::{Found, memberships, unverified_first_headers};
 use crate::image::SegmentImage;
 use crate::mac::Authenticator;
+use crate::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::narrow;
 use crate::root::{HeadPosition, LogPosition};
 use crate::segments::{Segment, SegmentState, SegmentTable};
@@ -102,6 +103,10 @@ impl<'a> Walk<'a> {
             {
                 if boundary.last_checksum != self.position().last_checksum {
                     return Err(RecoveryError::AcknowledgedBatchLost { number: boundary.last_number });
+                }
+                // The checkpoint may list batches that this recovery discarded. Their numbers were used again.
+                if !is_own(OwnMutant::DiscardedBatchReturns) {
+                    segments.end_at(boundary.last_number);
                 }
                 self.observe_heads(segments, boundary);
                 let behind = self.positions.len() - 1;
@@ -302,7 +307,9 @@ impl<'a> Walk<'a> {
             let start = (row - first_row) as usize * BLOCK_SIZE;
             Some(column.slice(start..start + BLOCK_SIZE))
         };
-        let Some(columns) = StoredStripe::new(header, &blocks).columns(self.authenticator.as_ref()) else {
+        let Some(columns) =
+            StoredStripe::new(header, &blocks, array.block_key()).columns(self.authenticator.as_ref())
+        else {
             let is_readable =
                 |(slot, found): &(Slot, Option<_>)| found.is_some() || !array.live().contains(*slot);
             return Ok(raw.iter().all(is_readable).then_some(false));

@@ -15,7 +15,6 @@ use std::rc::Rc;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Location, MemberSet, SegmentIndex};
 
-use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, BlockIdentity, VolumeId};
 
 use super::background::{self, Block, LookupTime};
@@ -282,12 +281,16 @@ async fn scrub_by_map(
             intact.extend(Block::of_entry((volume, address, live)).filter(|_| !is_lost));
             continue;
         }
-        if image.raw(slot, row).is_some_and(|raw| Crc32::of(&raw) == plain) {
+        if image.raw(slot, row).is_some_and(|raw| image.key().matches(&raw, plain)) {
             intact.extend(Block::of_entry((volume, address, live)));
             continue;
         }
         let is_right_now = async || {
-            shared.array.read_rows(index, slot, row, 1).await.is_ok_and(|raw| Crc32::of(&raw) == plain)
+            shared
+                .array
+                .read_rows(index, slot, row, 1)
+                .await
+                .is_ok_and(|raw| image.key().matches(&raw, plain))
         };
         match image.verified(info.members, slot, row, plain) {
             Some(_) if !image.has_column(slot) => {}
@@ -321,7 +324,7 @@ async fn scrub_batch(
 ) -> u32 {
     let (shared, layout, height) = (rows.shared, header.layout(), header.height as usize);
     let blocks = rows.image.blocks();
-    let stripe = StoredStripe::new(header, &blocks);
+    let stripe = StoredStripe::new(header, &blocks, rows.image.key());
     let authentic = LazyCell::new(|| stripe.columns(rows.image.authenticator()));
     for row in 0..height {
         let is_right = |column: usize, block: &[u8]| stripe.matches(column * height + row, block);

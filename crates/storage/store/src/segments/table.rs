@@ -13,6 +13,7 @@ use gemel_array::{Geometry, Location, MemberSet, SegmentIndex, Tier};
 use super::sharers::{SharedRange, Sharers};
 use crate::batch::{BatchHeader, SegmentUse};
 use crate::liveness::Liveness;
+use crate::map::KeyedSince;
 use crate::map::{References, SegmentGenerations, savings};
 
 /// What a segment is used for.
@@ -110,6 +111,7 @@ pub struct SegmentTable {
     savings: u64,
     sharers: Sharers,
     pub(crate) liveness: Liveness,
+    pub(crate) keyed_since: KeyedSince,
 }
 
 /// The free segments of a tier. They are allocated in ascending order, wrapping around, so that recovery knows where to
@@ -171,6 +173,7 @@ impl SegmentTable {
             savings: 0,
             sharers: Sharers::default(),
             liveness: Liveness::default(),
+            keyed_since: KeyedSince::default(),
         };
         table.find_free();
         table
@@ -194,6 +197,16 @@ impl SegmentTable {
         free.into_iter().for_each(|segment| self.may_be_taken(segment));
         let tables = |tier| self.of(tier).filter(|(_, segment)| segment.state == SegmentState::Table).count();
         self.tables = Tier::ALL.map(tables);
+    }
+
+    /// Whether the pool has keyed checksums, but not the block at `place`.
+    pub(crate) fn is_unconverted(&self, place: Location) -> bool {
+        self.keyed_since.is_before(self.get(place.segment()).generation as u32, place.row())
+    }
+
+    /// Whether that holds for the first rows of a segment.
+    pub(crate) fn has_unconverted(&self, segment: &Segment) -> bool {
+        self.keyed_since.is_before(segment.generation as u32, 0)
     }
 
     /// The tier of a segment.

@@ -221,7 +221,7 @@ fn a_late_move_of_the_plain_block_does_not_undo_compression() {
         let moves = pool.block_on(background::read(shared, &blocks, LookupTime::now(shared)));
         compress(&pool);
         let used = pool.used_blocks();
-        pool.block_on(background::move_down(shared, moves)).unwrap();
+        pool.block_on(background::move_down(shared, moves, LookupTime::now(shared))).unwrap();
         pool.block_on(pool.store.merge_map()).unwrap();
         assert!(pool.used_blocks() == used && used < 20);
         check(&pool, 0..100, 1..2);
@@ -231,7 +231,7 @@ fn a_late_move_of_the_plain_block_does_not_undo_compression() {
 #[test]
 fn a_block_with_the_same_checksum_in_a_reused_segment_is_not_moved() {
     for options in both_maps() {
-        let pool = Pool::new(4, 32, 150, options);
+        let pool = Pool::with_format((4, 32, 150), options, true);
         write(&pool, VOLUME, 0..1000, MIXED).unwrap();
         let shared = pool.store.shared();
         let found_at = LookupTime::now(shared);

@@ -7,7 +7,7 @@ use futures::future::join;
 
 use super::hostile::{change, invisible_difference, overwrite};
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
-use super::{compression, double_parity, large_pool};
+use super::{compression, discarded, double_parity, keying, large_pool};
 use crate::batch::{BatchHeader, BatchKind, Content, Entry};
 use crate::image::SegmentImage;
 use crate::mutant::{Mutant, with};
@@ -136,7 +136,7 @@ fn an_old_block_beside_a_stripe_is_not_taken_for_the_next_header() {
 /// A disk drops part of the payload that was written ahead of its header, and has a host's block with the same checksum.
 #[test]
 fn an_old_block_in_a_staged_batch_is_repaired_by_recovery() {
-    let mut pool = Pool::new(4, 128, 40, StoreOptions::default());
+    let mut pool = Pool::with_format((4, 128, 40), StoreOptions::default(), true);
     pool.write(VOLUME, 0..400).unwrap();
     let before = pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 400)).unwrap().concat();
     let segment = pool.store.shared().log.position().heads[1].current.unwrap().segment;
@@ -207,10 +207,19 @@ fn longest_write_beside_slow_moves(is_dense: bool) -> Duration {
 
 #[test]
 fn every_own_mutant_is_found() {
-    search::all_are_found("store (pool formats 6 and 7)", &Mutant::ALL, |mutant| {
+    search::all_are_found("store (pool formats 6 to 8)", &Mutant::ALL, |mutant| {
         let scenario: fn() = match mutant {
             Mutant::LostHeaderInRowUnnoticed => the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row,
             Mutant::DiscardedStripeInRowKept => a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery,
+            Mutant::DiscardedStripeEndsSegment => {
+                discarded::the_cleaner_does_not_take_a_discarded_stripe_for_the_last_batch
+            }
+            Mutant::DiscardedBatchReturns => {
+                discarded::a_discarded_stripe_that_a_checkpoint_lists_is_no_damage_after_a_second_recovery
+            }
+            Mutant::RewriteNeedsSpareSegments => {
+                keying::a_pool_without_spare_segments_is_converted_and_restriped
+            }
             Mutant::ChainedBeforeStaged => hosts_do_not_wait_for_the_payload_of_moves,
             Mutant::HiddenNarrowStripeReadAsFull => {
                 double_parity::a_narrow_stripe_without_its_header_is_not_read_as_a_full_one
@@ -221,6 +230,8 @@ fn every_own_mutant_is_found() {
             Mutant::TablesNotConverted => {
                 double_parity::a_full_pool_is_converted_and_then_loses_any_two_disks
             }
+            Mutant::ConvertedWithoutMac => keying::a_conversion_repairs_an_old_page,
+            Mutant::ConvertedWithoutParity => keying::without_a_mac_a_row_that_contradicts_its_parity_is_lost,
             Mutant::DirectoryNotReplayed => compression::compressed_blocks_survive_a_power_cut,
             Mutant::LostDirectoryUnnoticed => compression::the_cleaner_moves_the_blocks_of_a_lost_directory,
             Mutant::BaseFreed | Mutant::ChangedCountNotSaved => {
@@ -240,8 +251,8 @@ pub(super) fn headers(pool: &Pool, segment: SegmentIndex) -> Vec<BatchHeader> {
     image.batches(&[pool.store.array().live()], |header| header.kind == BatchKind::Log)
 }
 
-/// Corrupts the first row of a batch on two disks.
-fn destroy(pool: &Pool, header: &BatchHeader, slots: [Slot; 2]) {
+/// Corrupts the first row of a batch on up to two disks.
+pub(super) fn destroy(pool: &Pool, header: &BatchHeader, slots: impl IntoIterator<Item = Slot>) {
     let offset = pool.store.array().offset(header.place.segment, header.first_row);
     for (slot, start) in slots.into_iter().zip([offset, offset + 512]) {
         pool.media[slot.index()].rot(start..start + 512);

@@ -4,11 +4,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::dense::{headers, scrub, write_alone};
-use super::pool::{OTHER, Pool, VOLUME, options_with_tree};
+use super::pool::{Features, OTHER, Pool, VOLUME, options_with_tree};
 use crate::segments::SegmentState;
 use crate::{PoolError, StoreOptions, cleaner};
 use gemel_array::mutant::own::{Mutant, with};
-use gemel_array::superblock::{LARGE_FORMAT, Uuid};
+use gemel_array::superblock::{KEYED_FORMAT, Uuid};
 use gemel_array::{ExpandError, Geometry, NewDisks, OpenError, Slot, Tier};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
@@ -24,7 +24,7 @@ use gemel_testkit::medium::SimulatedMedium;
 fn any_two_disks_are_lost_and_rebuilt_in_one_pass() {
     for (disks, lost) in [4, 7].into_iter().flat_map(|disks| pairs(disks).map(move |lost| (disks, lost))) {
         let mut pool = filled(disks);
-        assert_eq!((pool.store.array().redundancy(), pool.store.array().format_version()), (2, LARGE_FORMAT));
+        assert_eq!((pool.store.array().redundancy(), pool.store.array().format_version()), (2, KEYED_FORMAT));
         for (slot, left) in lost.into_iter().zip([1, 0]) {
             pool.block_on(pool.store.array().fail(slot, "test")).unwrap();
             assert_eq!(pool.store.array().redundancy(), left);
@@ -183,7 +183,9 @@ fn a_conversion_to_three_disks_is_refused() {
 /// beside it would then be added to the payload.
 #[test]
 pub(super) fn a_narrow_stripe_without_its_header_is_not_read_as_a_full_one() {
-    let pool = Pool::with_double_parity(6, 16, 40, StoreOptions::default());
+    // A keyed checksum would catch it by itself.
+    let features = Features { is_dense: true, is_double: true, is_keyed: false };
+    let pool = Pool::formatted((6, 16, 40), StoreOptions::default(), features);
     let segment = pool.store.shared().log.position().heads[0].current.unwrap().segment;
     let (array, payload) = (pool.store.array(), AlignedBuf::copy_of(&[7; BLOCK_SIZE]).freeze());
     let full = array.parity().stripe(segment, array.live(), 0);

@@ -26,6 +26,7 @@ use gemel_testkit::medium::SimulatedMedium;
 
 pub(super) const VOLUME: VolumeId = VolumeId(1);
 pub(super) const OTHER: VolumeId = VolumeId(2);
+pub(super) const SECRET: [u8; 32] = [3; 32];
 /// Blocks among which some are chosen at random.
 pub(super) const SCATTERED: u64 = 256 * 148;
 
@@ -40,25 +41,40 @@ pub(super) struct Pool {
     sequence: Cell<u64>,
 }
 
+/// What a new pool uses.
+pub(super) struct Features {
+    pub(super) is_dense: bool,
+    pub(super) is_double: bool,
+    pub(super) is_keyed: bool,
+}
+
 impl Pool {
     pub(super) fn new(disks: u64, rows: u64, segments: u64, options: StoreOptions) -> Self {
         let is_dense = options.has_narrow_stripes;
-        Self::with_format((disks, rows, segments), options, is_dense)
+        Self::formatted(
+            (disks, rows, segments),
+            options,
+            Features { is_dense, is_double: false, is_keyed: is_dense },
+        )
     }
 
-    /// Unless it `is_dense`, the pool stays in format 5 until it is reopened.
+    /// A pool without keyed checksums. Unless it `is_dense`, it stays in format 5 until it is reopened.
     pub(super) fn with_format(shape: (u64, u64, u64), options: StoreOptions, is_dense: bool) -> Self {
-        Self::formatted(shape, options, (is_dense, false))
+        Self::formatted(shape, options, Features { is_dense, is_double: false, is_keyed: false })
     }
 
     pub(super) fn with_double_parity(disks: u64, rows: u64, segments: u64, options: StoreOptions) -> Self {
-        Self::formatted((disks, rows, segments), options, (true, true))
+        Self::formatted(
+            (disks, rows, segments),
+            options,
+            Features { is_dense: true, is_double: true, is_keyed: true },
+        )
     }
 
-    fn formatted(
+    pub(super) fn formatted(
         (disks, rows, segments): (u64, u64, u64),
         options: StoreOptions,
-        (is_dense, is_double): (bool, bool),
+        Features { is_dense, is_double, is_keyed }: Features,
     ) -> Self {
         let executor = Executor::new(7);
         let world = executor.world("node");
@@ -80,6 +96,9 @@ impl Pool {
             .unwrap();
             let store = open(&media, &world, &options, &events).await.unwrap();
             store.allow_dense_format(is_dense);
+            if is_keyed {
+                store.use_keyed_checksums(SECRET).await;
+            }
             for volume in [VOLUME, OTHER] {
                 store.put_volume(volume, Version::default(), b"volume").await.unwrap();
             }

@@ -67,11 +67,11 @@ async fn move_to(
     match tier {
         _ if items.is_empty() => {}
         Tier::Fast => {
-            background::move_up(shared, items).await.then_some(()).ok_or(StoreError::OutOfSpace)?;
+            background::move_up(shared, items, found_at).await.then_some(()).ok_or(StoreError::OutOfSpace)?;
             add(&tiering.promoted, count);
         }
         Tier::Capacity => {
-            background::move_down(shared, items).await?;
+            background::move_down(shared, items, found_at).await?;
             add(&tiering.demoted, count);
         }
     }

@@ -78,6 +78,7 @@ impl ThirdSite {
         let (array, _) =
             Array::open(disks(), world.clone(), BufferPool::new(1 << 20), sink.clone()).await.unwrap();
         let (store, _) = Store::open(array, world.clone(), self.options.clone(), sink).await.unwrap();
+        store.use_keyed_checksums([8; 32]).await;
         self.is_formatted.set(true);
         self.store.replace(Some(Rc::new(store)));
         let known: Vec<_> = self.state.borrow().volumes().map(|record| record.id).collect();

@@ -147,6 +147,7 @@ fn measure(full: Full, is_skewed: bool, segments: u64, options: StoreOptions) ->
         let buffers = BufferPool::new(1 << 20);
         let (array, _) = Array::open(disks, world.clone(), buffers, discard()).await.unwrap();
         let (store, _) = Store::open(array, world.clone(), options, discard()).await.unwrap();
+        store.use_keyed_checksums([8; 32]).await;
         store.put_volume(VOLUME, Version::default(), b"volume").await.unwrap();
         let geometry = store.array().geometry();
         let all = match full {

@@ -373,6 +373,7 @@ impl Cluster {
         }
         let opened = Store::open(array, world.clone(), options, sink).await;
         let (store, _) = opened.map_err(|error| format!("open: {error}"))?;
+        store.use_keyed_checksums([8; 32]).await;
         if is_new {
             let created = store.put_volume(VOLUME, Version::default(), &Coverage::Whole.encode()).await;
             created.map_err(|error| error.to_string())?;

@@ -178,6 +178,10 @@ impl SnapshotStore for DiskPool {
         self.store.checksum(volume, at, address).await
     }
 
+    fn is_peer_block(&self, block: &[u8], checksum: Crc32) -> bool {
+        self.store.is_peer_block(block, checksum)
+    }
+
     async fn restore(
         &self,
         volume: VolumeId,
