@@ -20,7 +20,7 @@ use super::{checkpoint, compaction};
 #[derive(Default)]
 pub(super) struct RangeMerges {
     wanted: Cell<Option<Effort>>,
-    /// The greatest effort for which nothing was left, and the number of checkpoints then. Only a later one adds rows.
+    /// The greatest effort for which nothing was left, and the [`changes`] then.
     exhausted: Cell<Option<(Effort, u64)>>,
     /// Volumes that are merged completely, each with the next block.
     volumes: RefCell<BTreeMap<VolumeId, u64>>,
@@ -31,8 +31,7 @@ pub(super) struct RangeMerges {
 impl RangeMerges {
     /// Requests the merges that are worth `effort`. Returns whether there may be any.
     pub(super) fn request(&self, shared: &Shared, effort: Effort) -> bool {
-        let is_known =
-            |(tried, checkpoints)| tried >= effort && checkpoints == shared.statistics.checkpoints.get();
+        let is_known = |(tried, then)| tried >= effort && then == changes(shared);
         let is_new = !self.exhausted.get().is_some_and(is_known)
             || has_replaced_compressed(shared)
             || has_deleted(shared, 0) && self.flush_delay(shared, MIN_INTERVAL).is_zero();
@@ -61,6 +60,12 @@ impl RangeMerges {
             .get()
             .map_or(Duration::ZERO, |then| interval.saturating_sub(shared.runtime.now().since(then)))
     }
+}
+
+/// Counts what can give merges new work. A checkpoint's rows leave the memtables before it is complete.
+fn changes(shared: &Shared) -> u64 {
+    shared.statistics.checkpoints.get()
+        + shared.contents.borrow().tree().map_or(0, |map| map.tree().runs_created())
 }
 
 fn has_deleted(shared: &Shared, max_unmapped: u64) -> bool {
@@ -95,7 +100,7 @@ pub(super) async fn step(shared: &Rc<Shared>) -> Result<bool, StoreError> {
         let Some(map) = contents.tree() else { return Ok(false) };
         let Some(keys) = whole.clone().or_else(|| map.tree().reclaimable(ranges.wanted.get()?)) else {
             if let Some(effort) = ranges.wanted.take() {
-                ranges.exhausted.set(Some((effort, shared.statistics.checkpoints.get())));
+                ranges.exhausted.set(Some((effort, changes(shared))));
                 shared.progress.notify();
             }
             return Ok(false);

@@ -430,6 +430,12 @@ impl<S: TableStorage> LsmMap<S> {
             && state.volumes.values().any(|volume| volume.savings > 0 && volume.in_memory > 0)
     }
 
+    /// A number that grows with each new run.
+    #[doc(hidden)]
+    pub fn runs_created(&self) -> u64 {
+        self.tree.state.borrow().next_run
+    }
+
     /// The keys that are best merged next to release space, if any are worth `effort`. It visits every table's metadata.
     pub fn reclaimable(&self, effort: Effort) -> Option<Range<(VolumeId, u64)>> {
         reclaimable::best(&self.tree.state.borrow(), effort)
