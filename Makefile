@@ -73,8 +73,8 @@ bench:
 ifneq ($(FULL),)
 	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh parity large cleaning copy scrub unmapped stream replication
 	cargo test --locked -p gemel-store-sim amplification -- --nocapture --include-ignored --test-threads 1
-	$(BENCH) parts -- parity
-	for part in 64 16 8; do $(BENCH) map -- $$part || exit 1; done
+	cargo bench -p gemel-benchmarks --bench parts -- parity
+	for part in 64 16 8; do cargo bench -p gemel-benchmarks --bench map -- $$part || exit 1; done
 endif
 
 # The map of a large pool, filled to 1/PART of 16 TiB: inserts, lookups, memory and open time (docs/internals/map.md).
@@ -83,7 +83,7 @@ endif
 # 60 GB in TMPDIR.
 bench-map:
 	scripts/prerequisites.sh bench
-	cargo bench --bench map -- $(or $(PART),512) $(ORDER)
+	cargo bench -p gemel-benchmarks --bench map -- $(or $(PART),512) $(ORDER)
 
 # Kills the nodes alternately under load on a mirrored volume, and prints how long the host waited.
 failovers:

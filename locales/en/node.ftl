@@ -113,3 +113,10 @@ nvme-reliability-degraded = reliability is degraded
 nvme-read-only = the device has become read-only
 nvme-power-loss-protection-failed = power-loss protection has failed
 nvme-persistent-memory-read-only = persistent memory has become read-only
+
+snapshot-command-not-started = cannot run { $program }: { $error }
+snapshot-command-exit-status = { $program } failed with { $status }
+snapshot-command-wait-failed = cannot wait for { $program }: { $error }
+snapshot-command-timed-out = { $program } timed out after { $seconds } s and was killed
+pre-snapshot-command-failed = snapshot { $snapshot } of { $volumes } is only crash-consistent, as after a power failure, because the pre-snapshot command failed: { $reason }
+post-snapshot-command-failed = the post-snapshot command for snapshot { $snapshot } of { $volumes } failed: { $reason }. Hosts may still be quiesced: make sure that they resume

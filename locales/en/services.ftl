@@ -60,13 +60,6 @@ cluster-stop-node-lost = nothing was shut down: contact with node { $node } was 
 alert-test-no-recipients = no alert recipients are configured: add one with `gemel alert add mail` or `gemel alert add webhook`
 alert-delivery-failed = cannot deliver alerts to { $name }: { $error }; delivery will be retried
 alert-delivery-restored = alerts are being delivered to { $name } again
-delivery-address-invalid = "{ $address }" is not a valid email address: { $error }
-delivery-mail-invalid = cannot build the email: { $error }
-delivery-mail-server-failed = mail server { $server }: { $reason }
-delivery-webhook-unreachable = { $host }: { $reason }
-delivery-webhook-refused = { $host } returned HTTP status { $status }
-delivery-secret-unreadable = this node cannot decrypt the recipient's URL, password or token: its ca.key must be the same as on the other node; if it is, add the recipient again
-delivery-timed-out = timed out after { $seconds } s
 
 ## Disk health
 
@@ -110,9 +103,3 @@ power-hosts-command-timed-out = the host shutdown command timed out after { $sec
 
 ## Snapshot commands
 
-snapshot-command-not-started = cannot run { $program }: { $error }
-snapshot-command-exit-status = { $program } failed with { $status }
-snapshot-command-wait-failed = cannot wait for { $program }: { $error }
-snapshot-command-timed-out = { $program } timed out after { $seconds } s and was killed
-pre-snapshot-command-failed = snapshot { $snapshot } of { $volumes } is only crash-consistent, as after a power failure, because the pre-snapshot command failed: { $reason }
-post-snapshot-command-failed = the post-snapshot command for snapshot { $snapshot } of { $volumes } failed: { $reason }. Hosts may still be quiesced: make sure that they resume

@@ -113,3 +113,10 @@ nvme-reliability-degraded = la fiabilité est dégradée
 nvme-read-only = le périphérique est passé en lecture seule
 nvme-power-loss-protection-failed = la protection contre les coupures de courant est en panne
 nvme-persistent-memory-read-only = la mémoire persistante est passée en lecture seule
+
+snapshot-command-not-started = impossible d’exécuter { $program } : { $error }
+snapshot-command-exit-status = { $program } a échoué ({ $status })
+snapshot-command-wait-failed = impossible d’attendre la fin de { $program } : { $error }
+snapshot-command-timed-out = { $program } a dépassé le délai de { $seconds } s et a été interrompu
+pre-snapshot-command-failed = l’instantané { $snapshot } de { $volumes } n’est cohérent que comme après une coupure de courant, car la commande pré-instantané a échoué : { $reason }
+post-snapshot-command-failed = la commande post-instantané a échoué pour l’instantané { $snapshot } de { $volumes } : { $reason }. Des hôtes sont peut-être encore figés : s’assurer qu’ils reprennent leur activité

@@ -60,13 +60,6 @@ cluster-stop-node-lost = rien n’a été arrêté : le contact avec le nœud { 
 alert-test-no-recipients = aucun destinataire d’alertes n’est configuré : en ajouter un avec `gemel alert add mail` ou `gemel alert add webhook`
 alert-delivery-failed = impossible d’envoyer les alertes à { $name } : { $error } ; l’envoi sera retenté
 alert-delivery-restored = les alertes sont de nouveau envoyées à { $name }
-delivery-address-invalid = « { $address } » n’est pas une adresse de courriel valide : { $error }
-delivery-mail-invalid = impossible de composer le courriel : { $error }
-delivery-mail-server-failed = serveur de courriel { $server } : { $reason }
-delivery-webhook-unreachable = { $host } : { $reason }
-delivery-webhook-refused = { $host } a renvoyé le code HTTP { $status }
-delivery-secret-unreadable = ce nœud ne peut pas déchiffrer l’URL, le mot de passe ou le jeton du destinataire : son fichier ca.key doit être identique à celui de l’autre nœud ; si c’est le cas, ajouter de nouveau le destinataire
-delivery-timed-out = délai de { $seconds } s dépassé
 
 ## État des disques
 
@@ -110,9 +103,3 @@ power-hosts-command-timed-out = la commande d’arrêt des hôtes a dépassé le
 
 ## Commandes d’instantané
 
-snapshot-command-not-started = impossible d’exécuter { $program } : { $error }
-snapshot-command-exit-status = { $program } a échoué ({ $status })
-snapshot-command-wait-failed = impossible d’attendre la fin de { $program } : { $error }
-snapshot-command-timed-out = { $program } a dépassé le délai de { $seconds } s et a été interrompu
-pre-snapshot-command-failed = l’instantané { $snapshot } de { $volumes } n’est cohérent que comme après une coupure de courant, car la commande pré-instantané a échoué : { $reason }
-post-snapshot-command-failed = la commande post-instantané a échoué pour l’instantané { $snapshot } de { $volumes } : { $reason }. Des hôtes sont peut-être encore figés : s’assurer qu’ils reprennent leur activité

@@ -3,8 +3,6 @@
 pub mod cluster;
 pub mod demo;
 pub mod guest;
-pub mod host;
-
 pub mod node;
 pub mod pair;
 pub mod platform;

@@ -26,6 +26,7 @@ mod layout;
 mod list;
 pub mod listener;
 mod locale;
+pub mod metrics;
 mod monitoring;
 mod node_page;
 mod picture;

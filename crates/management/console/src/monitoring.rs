@@ -9,7 +9,7 @@ use serde_json::json;
 use super::Console;
 use super::rest::bearer;
 use super::visitor::Visitor;
-use gemel_control::metrics;
+use crate::metrics;
 use gemel_rpc::json::name;
 use gemel_rpc::management::Health;
 

@@ -1,5 +1,4 @@
-//! The control thread of a node: its state ([`control`]), the management service, accounts, alerts, metrics and
-//! monitors.
+//! The control thread of a node: its state ([`control`]), the management service, accounts, alerts and monitors.
 //!
 //! It never accesses a pool disk. It sends requests to the data plane through [`gemel_node::engine`].
 
@@ -12,13 +11,11 @@ pub mod disk_health;
 pub mod history;
 mod images;
 pub mod management;
-pub mod metrics;
 mod opaque;
 pub mod pool_watch;
 pub mod power;
 mod quota_watch;
 pub mod recreation_watch;
 pub mod replication;
-pub mod snapshot_commands;
 
-gemel_message::catalog!("control", "services", "safe");
+gemel_message::catalog!("control", "services");

@@ -279,7 +279,7 @@ pub mod memory {
 }
 
 pub mod metrics {
-    pub use gemel_control::metrics::page;
+    pub use gemel_console::metrics::page;
 }
 
 pub mod notify {
@@ -360,8 +360,8 @@ pub mod services {
 }
 
 pub mod snapshot_commands {
-    pub use gemel_control::snapshot_commands::{SnapshotCommands, SnapshotContext};
     pub use gemel_node::config::snapshots::SnapshotsConfig;
+    pub use gemel_node::snapshot_commands::{SnapshotCommands, SnapshotContext};
 
     #[deprecated(note = "renamed to `SnapshotContext`")]
     pub type Occasion = SnapshotContext;

@@ -20,6 +20,7 @@ pub mod peer_clients;
 pub mod peer_events;
 pub mod pool_recreation;
 pub mod sessions;
+pub mod snapshot_commands;
 pub mod state_directory;
 pub mod steady_clock;
 pub mod syslog;

@@ -215,27 +215,27 @@ mod tests {
         runtime.block_on(async {
             let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let mut buffer = [0; 64];
-            Sender::new(Receiver::Udp(udp.local_addr().unwrap())).send("one").await;
+            Sender::new(Receiver::Udp(udp.local_addr().unwrap())).send("one", &Faults::default()).await;
             let length = udp.recv(&mut buffer).await.unwrap();
             assert_eq!(&buffer[..length], b"one");
 
             let place = tempfile::tempdir().unwrap();
             let local = UnixDatagram::bind(place.path().join("log")).unwrap();
-            Sender::new(Receiver::Local(place.path().join("log"))).send("two").await;
+            Sender::new(Receiver::Local(place.path().join("log"))).send("two", &Faults::default()).await;
             let length = local.recv(&mut buffer).await.unwrap();
             assert_eq!(&buffer[..length], b"two");
 
             let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut sender = Sender::new(Receiver::Tcp(tcp.local_addr().unwrap()));
-            sender.send("three").await;
-            sender.send("four").await;
+            sender.send("three", &Faults::default()).await;
+            sender.send("four", &Faults::default()).await;
             let (mut stream, _) = tcp.accept().await.unwrap();
             let mut text = [0; 13];
             tokio::io::AsyncReadExt::read_exact(&mut stream, &mut text).await.unwrap();
             assert_eq!(&text, b"5 three4 four");
             // An unreachable receiver is harmless.
             let mut lost = Sender::new(Receiver::Local(place.path().join("none")));
-            lost.send("five").await;
+            lost.send("five", &Faults::default()).await;
             assert!(lost.is_lost);
         });
     }

@@ -9,7 +9,7 @@
 //! - the file was synced after that, which opening it does;
 //! - direct I/O works. Otherwise the data may be in the page cache, which only the file's own sync writes out.
 //!
-//! Measured (`benches/disk.rs`; ext4, virtual disk, busy machine; medians): writing 4 KiB to each of four files takes
+//! Measured (`benchmarks/benches/disk.rs`; ext4, virtual disk, busy machine; medians): writing 4 KiB to each of four files takes
 //! 145 us and 80 us of CPU with one flush, and 216 us and 150 us of CPU with four.
 //!
 //! Discards are ignored for a file in a group, so that it stays fully written. The administrator must not defragment or

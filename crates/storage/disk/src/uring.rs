@@ -8,7 +8,7 @@
 //! queue, so it cannot overflow. Linux 5.15 is required; newer setup flags are used if available. `request` defines the
 //! operations, and `open` opens disks.
 //!
-//! Measured (Linux 6.18, virtual disk, 2 busy cores; `benches/disk.rs` and fio, medians of three):
+//! Measured (Linux 6.18, virtual disk, 2 busy cores; `benchmarks/benches/disk.rs` and fio, medians of three):
 //! - Cooperative task running: no difference from the plain setup beyond the noise of 25 % (4 us of CPU for a 4 KiB
 //!   operation at depth 32, 18 to 23 at depth 1). Used, because it avoids interrupting a busy thread.
 //! - Deferred task running: a thread that slept in poll(2) on the ring was not woken. Not used.

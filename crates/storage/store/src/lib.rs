@@ -10,14 +10,12 @@
 //! Versions and locks belong to `volume`, and redundancy and disks to `array`. `shared.rs` lists the parts of an open
 //! store and the state that each one owns.
 
-pub mod batch;
 #[doc(hidden)]
 pub mod damage;
 pub mod fuzzing;
 pub mod map;
 #[doc(hidden)]
 pub mod mutant;
-pub mod root;
 pub mod segments;
 
 mod activity;
@@ -39,14 +37,11 @@ mod degraded;
 mod detach;
 mod elevator;
 mod expansion;
-mod headers;
 mod image;
 mod keying;
 mod liveness;
 mod log;
-mod mac;
 mod map_repair;
-mod narrow;
 mod options;
 mod planned_read;
 mod pool;
@@ -61,20 +56,21 @@ mod restripe;
 mod runs;
 mod saved_table;
 mod scrub;
-mod shape;
 mod shared;
 mod sharing;
 mod snapshots;
 mod space;
 mod statistics;
-mod stripe;
 mod tables;
 mod tiering;
 mod views;
 
+use gemel_format::{headers, mac, narrow, shape, stripe};
+
 pub use activity::Activity;
 pub use defragment::IdleThreshold;
 pub use expansion::Expansion;
+pub use gemel_format::{batch, root};
 pub use options::StoreOptions;
 pub use pool::{PoolError, Store};
 pub use rebuild::RebuildProgress;

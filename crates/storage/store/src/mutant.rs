@@ -6,11 +6,7 @@ use gemel_base::mutant::seeded_bugs;
 seeded_bugs! {
     /// A plausible bug in the store.
     pub enum Mutant {
-        /// A row's stripes count as complete although a header among them is lost.
-        LostHeaderInRowUnnoticed,
-        /// A stripe that a recovery discarded counts as part of its row.
-        DiscardedStripeInRowKept,
-        /// The cleaner takes such a stripe for its segment's last batch, which has the same number.
+        /// The cleaner takes a discarded stripe for its segment's last batch, which has the same number.
         DiscardedStripeEndsSegment,
         /// Only the first recovery removes a discarded batch from the checkpoint's segment table.
         DiscardedBatchReturns,
@@ -18,8 +14,6 @@ seeded_bugs! {
         RewriteNeedsSpareSegments,
         /// A staged batch joins the chain before its payload is written.
         ChainedBeforeStaged,
-        /// With two disks missing, a narrow stripe whose header is on one of them is reconstructed as a full stripe.
-        HiddenNarrowStripeReadAsFull,
         /// A rebuild uses the first reconstruction of a row, although a second parity could correct it.
         RebuildIgnoresSpareParity,
         /// A conversion ends although the map's tables still have single parity.

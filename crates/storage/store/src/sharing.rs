@@ -97,7 +97,7 @@ async fn look_up(
     let is_shareable = !runs.iter().any(|run| matches!(run.source, Source::Lost | Source::Compressed(_)));
     let segment = |run: &Run| Some(run.source.rows()?.0.segment());
     let segments = runs.iter().filter_map(segment).collect();
-    Ok(is_shareable.then(|| SourceLookup { runs, segments, newest }))
+    Ok(is_shareable.then_some(SourceLookup { runs, segments, newest }))
 }
 
 /// Looks up blocks, and waits until their segments may be pinned, which the caller does without yielding. A lookup that exceeds the limit on pins must be the

@@ -7,7 +7,6 @@
 //!
 //! A service's plain mutexes exist because calls are tasks that may move between threads. None is held across a wait.
 
-pub mod attention;
 mod core;
 mod data_plane;
 mod disks;
@@ -75,10 +74,11 @@ use self::snapshots::Snapshots;
 use self::users::Users;
 use self::verification::Verifications;
 use self::volumes::Volumes;
-use crate::snapshot_commands::SnapshotCommands;
+pub use gemel_alerts::attention;
 use gemel_node::config::Config;
 use gemel_node::engine::EngineHandle;
 use gemel_node::event_log::{EventLog, EventReporter};
+use gemel_node::snapshot_commands::SnapshotCommands;
 use gemel_node::state_directory::StateDirectory;
 use gemel_peer::quorum::QuorumHandle;
 use gemel_replication::Activities;

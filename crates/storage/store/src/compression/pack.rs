@@ -17,7 +17,8 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, Volume
 
 use super::frame::SECTOR_BYTES;
 use crate::background::Block;
-use crate::batch::{BatchHeader, Content, Entry, MAX_ADDRESS, block_place, header_blocks, height};
+pub(crate) use crate::batch::is_directory;
+use crate::batch::{BatchHeader, Content, Entry, MAX_ADDRESS, NO_VOLUME, block_place, header_blocks, height};
 use crate::log::Item;
 
 /// The size of a batch.
@@ -105,12 +106,6 @@ pub(crate) fn max_skipped_blocks(columns: usize) -> usize {
     (columns * (SECTORS - 2)).div_ceil(SECTORS)
 }
 
-/// Whether a log record's payload is a directory.
-pub(crate) fn is_directory(entry: &Entry) -> bool {
-    matches!(entry.content, Content::Page { .. })
-        && (entry.volume, entry.address) == (NO_VOLUME, BlockAddress(1))
-}
-
 /// The location and checksum of each directory of a batch.
 pub(crate) fn directories(header: &BatchHeader) -> impl Iterator<Item = (Location, Crc32)> {
     let own = header.entries_with_places().filter(|(entry, _)| is_directory(entry));
@@ -159,4 +154,3 @@ fn sectors_of(item: &Item) -> usize {
 pub(crate) const SECTORS: usize = BLOCK_SIZE / SECTOR_BYTES;
 const ENTRY_BYTES: usize = 32;
 const ENTRIES_PER_DIRECTORY: usize = BLOCK_SIZE / ENTRY_BYTES - 1;
-const NO_VOLUME: VolumeId = VolumeId(u32::MAX);

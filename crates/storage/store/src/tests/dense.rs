@@ -209,8 +209,6 @@ fn longest_write_beside_slow_moves(is_dense: bool) -> Duration {
 fn every_own_mutant_is_found() {
     search::all_are_found("store (pool formats 6 to 8)", &Mutant::ALL, |mutant| {
         let scenario: fn() = match mutant {
-            Mutant::LostHeaderInRowUnnoticed => the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row,
-            Mutant::DiscardedStripeInRowKept => a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery,
             Mutant::DiscardedStripeEndsSegment => {
                 discarded::the_cleaner_does_not_take_a_discarded_stripe_for_the_last_batch
             }
@@ -221,9 +219,6 @@ fn every_own_mutant_is_found() {
                 keying::a_pool_without_spare_segments_is_converted_and_restriped
             }
             Mutant::ChainedBeforeStaged => hosts_do_not_wait_for_the_payload_of_moves,
-            Mutant::HiddenNarrowStripeReadAsFull => {
-                double_parity::a_narrow_stripe_without_its_header_is_not_read_as_a_full_one
-            }
             Mutant::RebuildIgnoresSpareParity => {
                 double_parity::a_rebuild_corrects_bad_blocks_on_the_other_disks
             }
@@ -236,6 +231,21 @@ fn every_own_mutant_is_found() {
             Mutant::LostDirectoryUnnoticed => compression::the_cleaner_moves_the_blocks_of_a_lost_directory,
             Mutant::BaseFreed | Mutant::ChangedCountNotSaved => {
                 large_pool::a_checkpoint_writes_only_what_has_changed
+            }
+        };
+        with(mutant, || Found::by_test(scenario))
+    });
+}
+
+#[test]
+fn every_mutant_of_the_format_is_found() {
+    use gemel_format::mutant::{Mutant, with};
+    search::all_are_found("format", &Mutant::ALL, |mutant| {
+        let scenario: fn() = match mutant {
+            Mutant::LostHeaderInRowUnnoticed => the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row,
+            Mutant::DiscardedStripeInRowKept => a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery,
+            Mutant::HiddenNarrowStripeReadAsFull => {
+                double_parity::a_narrow_stripe_without_its_header_is_not_read_as_a_full_one
             }
         };
         with(mutant, || Found::by_test(scenario))

@@ -16,15 +16,17 @@ const LAYERS: &[&[&str]] = &[
     &["array", "volume", "testkit", "initiator", "counterparts"],
     &["map"],
     &["space"],
+    &["format"],
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "replication", "rpc", "peer", "store-sim", "authentication", "nvme"],
     &["mirror-stream", "witness", "image", "cluster-sim", "csi", "load"],
     &["node"],
+    &["alerts"],
     &["data-plane", "control", "cli"],
     &["console", "rescue"],
     &["daemon", "setup", "rescue-sim", "project-checks"],
     &["library"],
-    &["gemel"],
+    &["gemel", "benchmarks"],
 ];
 
 /// Crates, and what each must not depend on, directly or through others.

@@ -45,6 +45,7 @@ const EDGES: &[&str] = &[
     "image",
     "node",
     "data-plane",
+    "alerts",
     "control",
     "console",
     "rescue",

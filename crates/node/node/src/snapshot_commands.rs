@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinHandle;
 
+use crate::config::snapshots::SnapshotsConfig;
+use crate::event_log::EventReporter;
 use gemel_message::{Message, message};
-use gemel_node::config::snapshots::SnapshotsConfig;
-use gemel_node::event_log::EventReporter;
 
 /// The snapshot that is about to be taken.
 #[derive(Clone, Debug)]
@@ -187,8 +187,8 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use gemel_node::event_log::{self, EventLog};
-    use gemel_node::state_directory::StateDirectory;
+    use crate::event_log::{self, EventLog};
+    use crate::state_directory::StateDirectory;
 
     /// Commands that run these shell scripts, and the log of their events.
     fn commands(place: &Path, before: &str, after: &str) -> (SnapshotCommands, EventLog) {
@@ -196,7 +196,7 @@ mod tests {
         let config = SnapshotsConfig {
             before: shell(before),
             after: shell(after),
-            limit_s: gemel_node::config::Bounded::new(1),
+            limit_s: crate::config::Bounded::new(1),
         };
         let state = Arc::new(StateDirectory::open(&place.join("state")).unwrap());
         let (events, log, writer) = event_log::open(state, 100).unwrap();

@@ -18,7 +18,7 @@ use gemel_base::block_key::BlockKey;
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
-pub(super) use gemel_map::record::{ENCODING_PLAIN, MAX_ADDRESS};
+pub use gemel_map::record::{ENCODING_PLAIN, MAX_ADDRESS};
 
 /// Number of log heads: open segments that are filled concurrently.
 pub const HEADS: usize = gemel_space::HEADS;
@@ -26,7 +26,7 @@ pub const HEADS: usize = gemel_space::HEADS;
 /// Maximum number of entries in a batch.
 pub const MAX_ENTRIES: usize = 4096;
 /// The entries that a header of one block holds.
-pub(super) const ENTRIES_IN_FIRST_BLOCK: usize = (BLOCK_SIZE - FIXED_BYTES) / ENTRY_BYTES;
+pub const ENTRIES_IN_FIRST_BLOCK: usize = (BLOCK_SIZE - FIXED_BYTES) / ENTRY_BYTES;
 
 /// One use of a segment. Each reuse gives the segment a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -157,7 +157,7 @@ pub enum Content {
         /// The origin's snapshot.
         snapshot: Version,
     },
-    /// `blocks` blocks share data that is elsewhere in the log ([`super::sharing`]). A record of `length` bytes in a
+    /// `blocks` blocks share data that is elsewhere in the log (a copy). A record of `length` bytes in a
     /// block of its own lists the locations.
     Shared {
         /// Number of blocks.
@@ -203,7 +203,7 @@ impl Entry {
                 | Content::Snapshot { .. }
                 | Content::Clone { .. }
                 | Content::Shared { .. }
-        ) || super::compression::pack::is_directory(self)
+        ) || is_directory(self)
     }
 
     /// Whether it has a payload block.
@@ -238,6 +238,15 @@ impl Entry {
             | Content::SnapshotDropped { .. } => None,
         }
     }
+}
+
+/// The volume of records that belong to none.
+pub const NO_VOLUME: VolumeId = VolumeId(u32::MAX);
+
+/// Whether a log record's payload is a directory of compressed blocks.
+pub fn is_directory(entry: &Entry) -> bool {
+    matches!(entry.content, Content::Page { .. })
+        && (entry.volume, entry.address) == (NO_VOLUME, BlockAddress(1))
 }
 
 /// Why a header could not be decoded.
@@ -275,11 +284,8 @@ impl BatchHeader {
     }
 
     /// The same with the `count` entries that `put_entries` appends, instead of its own.
-    pub(super) fn encode_with(
-        &self,
-        count: usize,
-        put_entries: impl FnOnce(&mut Vec<u8>),
-    ) -> (Vec<u8>, Crc32) {
+    #[doc(hidden)]
+    pub fn encode_with(&self, count: usize, put_entries: impl FnOnce(&mut Vec<u8>)) -> (Vec<u8>, Crc32) {
         assert!(count <= MAX_ENTRIES);
         let mut bytes = Vec::with_capacity(header_blocks(count) * BLOCK_SIZE);
         bytes.put(match self.kind {
@@ -392,7 +398,8 @@ impl BatchHeader {
     }
 
     /// The number that rotates its parity column.
-    pub(super) fn rotation(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn rotation(&self) -> u64 {
         Shape::of(self).rotation.map_or(self.number, u64::from)
     }
 
@@ -452,7 +459,7 @@ pub fn block_place(
 }
 
 /// Computes and stores the checksum of the header blocks.
-pub(super) fn sign(bytes: &mut [u8]) -> Crc32 {
+pub fn sign(bytes: &mut [u8]) -> Crc32 {
     bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].fill(0);
     let checksum = Crc32::of(bytes);
     bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].copy_from_slice(&checksum.0.to_le_bytes());
@@ -460,7 +467,7 @@ pub(super) fn sign(bytes: &mut [u8]) -> Crc32 {
 }
 
 /// The length of an encoded header without its padding.
-pub(super) fn used_bytes(bytes: &[u8]) -> usize {
+pub fn used_bytes(bytes: &[u8]) -> usize {
     let entries = Reader::new(&bytes[ENTRY_COUNT_OFFSET..]).u32().unwrap_or(0) as usize;
     (FIXED_BYTES + entries * ENTRY_BYTES).min(bytes.len())
 }
@@ -474,19 +481,19 @@ fn kind_of(magic: &[u8; 8]) -> Option<BatchKind> {
 }
 
 /// Appends a segment and its generation. Generation 0 encodes `None`.
-pub(super) fn put_segment_use(bytes: &mut Vec<u8>, value: Option<SegmentUse>) {
+pub fn put_segment_use(bytes: &mut Vec<u8>, value: Option<SegmentUse>) {
     bytes.put_u32(value.map_or(0, |value| value.segment.0));
     bytes.put_u64(value.map_or(0, |value| value.generation));
 }
 
 /// Reads what [`put_segment_use`] wrote.
-pub(super) fn read_segment_use(reader: &mut Reader<'_>) -> Result<Option<SegmentUse>, CutShort> {
+pub fn read_segment_use(reader: &mut Reader<'_>) -> Result<Option<SegmentUse>, CutShort> {
     let (segment, generation) = (SegmentIndex(reader.u32()?), reader.u64()?);
     Ok((generation != 0).then_some(SegmentUse { segment, generation }))
 }
 
 /// Appends the data entry `first` with each of `checksums`, for consecutive blocks.
-pub(super) fn put_data_entries(bytes: &mut Vec<u8>, first: &Entry, checksums: &[Crc32]) {
+pub fn put_data_entries(bytes: &mut Vec<u8>, first: &Entry, checksums: &[Crc32]) {
     let start = bytes.len();
     put_entry(bytes, first);
     let mut entry: [u8; ENTRY_BYTES] = bytes[start..].try_into().expect("one entry");
@@ -501,7 +508,7 @@ pub(super) fn put_data_entries(bytes: &mut Vec<u8>, first: &Entry, checksums: &[
 
 /// Makes the checksums in an encoded header keyed, given its payload. A move keeps the one that it has. Returns the tags of the
 /// data entries.
-pub(super) fn add_tags<'a>(
+pub fn add_tags<'a>(
     header: &mut [u8],
     payload: impl Iterator<Item = &'a [u8]>,
     key: Option<&BlockKey>,
@@ -520,7 +527,8 @@ pub(super) fn add_tags<'a>(
     tags
 }
 
-pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry) {
+/// Appends an entry to an encoded header.
+pub fn put_entry(bytes: &mut Vec<u8>, entry: &Entry) {
     let (tag, count, checksum) = match entry.content {
         Content::Data { checksum } => (TAG_DATA, 1, checksum),
         Content::Moved { checksum } => (TAG_MOVED, 1, checksum),
@@ -605,14 +613,16 @@ fn read_entry(reader: &mut Reader<'_>) -> Result<Result<Entry, HeaderError>, Cut
 }
 
 /// Exclusive limit on batch numbers, incarnations and generations, so that incrementing them never overflows.
-pub(super) const COUNTER_END: u64 = 1 << 63;
+pub const COUNTER_END: u64 = 1 << 63;
 
 const LOG_MAGIC: &[u8; 8] = b"gemelLG1";
 const CHECKPOINT_MAGIC: &[u8; 8] = b"gemelCP1";
 const CHECKSUM_OFFSET: usize = 8;
 const ENTRY_COUNT_OFFSET: usize = 12;
-pub(super) const FIXED_BYTES: usize = 192;
-pub(super) const ENTRY_BYTES: usize = 64;
+/// The part of a header before its entries.
+pub const FIXED_BYTES: usize = 192;
+/// The size of an encoded entry.
+pub const ENTRY_BYTES: usize = 64;
 const TAG_DATA: u8 = 1;
 const TAG_MOVED: u8 = 2;
 const TAG_HOLE: u8 = 3;

@@ -28,29 +28,28 @@ use super::batch::BatchHeader;
 use super::headers::HeaderSearch;
 use super::mutant::{Mutant as OwnMutant, is as is_own};
 use super::shape::Shape;
-use super::statistics::add;
 
 /// Narrower segments have only full stripes. They would save at most one write of a host's block.
 const MIN_SEGMENT_WIDTH: usize = 5;
 
 /// Whether the pool's format has narrow stripes.
-pub(super) fn are_allowed(array: &Array) -> bool {
+pub(crate) fn are_allowed(array: &Array) -> bool {
     array.format_version() >= EXPANSION_FORMAT
 }
 
 /// Whether a segment across `members` can have narrow stripes.
-pub(super) fn are_possible(array: &Array, members: MemberSet) -> bool {
+pub fn are_possible(array: &Array, members: MemberSet) -> bool {
     members.width() >= MIN_SEGMENT_WIDTH && are_allowed(array)
 }
 
 /// The narrow stripe of `blocks` blocks, header included, that begins `row` of a segment whose full stripes are `full`.
-pub(super) fn stripe_for(full: StripeLayout, row: u32, blocks: usize) -> Option<StripeLayout> {
+pub fn stripe_for(full: StripeLayout, row: u32, blocks: usize) -> Option<StripeLayout> {
     let (all, width) = (full.members().width(), blocks + full.parity_columns());
     (all >= MIN_SEGMENT_WIDTH && width < all).then(|| stripe_from(full, row, width))
 }
 
 /// Such a stripe in a shared `row` of which `taken` members are used, if it fits.
-pub(super) fn stripe_beside(full: StripeLayout, row: u32, taken: u8, blocks: usize) -> Option<StripeLayout> {
+pub fn stripe_beside(full: StripeLayout, row: u32, taken: u8, blocks: usize) -> Option<StripeLayout> {
     let width = blocks + full.parity_columns();
     let fits = taken > 0 && usize::from(taken) + width <= full.members().width();
     fits.then(|| stripe_from(full, row + u32::from(taken), width))
@@ -67,26 +66,26 @@ fn stripe_from(full: StripeLayout, start: u32, width: usize) -> StripeLayout {
 }
 
 /// The members that are used in a header's row with its own, if that is a shared row, and otherwise 0.
-pub(super) fn taken_after(header: &BatchHeader) -> u8 {
+pub fn taken_after(header: &BatchHeader) -> u8 {
     let Shape { is_shared, is_beside, taken, .. } = Shape::of(header);
     let before = if is_beside { taken } else { 0 };
     if is_shared { before.saturating_add(header.members.width() as u8) } else { 0 }
 }
 
 /// The narrow stripes that can begin `row` of a segment whose full stripes are `full`.
-pub(super) fn stripes(full: StripeLayout, row: u32) -> impl Iterator<Item = StripeLayout> {
+pub fn stripes(full: StripeLayout, row: u32) -> impl Iterator<Item = StripeLayout> {
     (1..).map_while(move |blocks| stripe_for(full, row, blocks))
 }
 
 /// With double parity: the narrow stripes that can have their header on one of `slots`, in any row.
-pub(super) fn stripes_from(full: StripeLayout, slots: MemberSet) -> impl Iterator<Item = StripeLayout> {
+pub(crate) fn stripes_from(full: StripeLayout, slots: MemberSet) -> impl Iterator<Item = StripeLayout> {
     let is_wanted = move |slot| slots.contains(slot) && full.q_slot().is_some();
     let starts = (0..).zip(full.members().iter()).filter(move |(_, slot)| is_wanted(*slot));
     starts.flat_map(move |(start, _)| stripes(full, start))
 }
 
 /// Whether a reconstruction of the stripe's first block begins like a header. `beginning` gives those of a row's blocks.
-pub(super) fn may_have_header(stripe: StripeLayout, beginning: impl Fn(Slot) -> Option<Beginning>) -> bool {
+pub(crate) fn may_have_header(stripe: StripeLayout, beginning: impl Fn(Slot) -> Option<Beginning>) -> bool {
     let is_header = |bytes: &[u8]| BatchHeader::peek_blocks(bytes).is_some();
     let found =
         parity::reconstruct((stripe, stripe.data_slot(0)), beginning, &mut Beginning::default(), is_header);
@@ -94,10 +93,10 @@ pub(super) fn may_have_header(stripe: StripeLayout, beginning: impl Fn(Slot) -> 
 }
 
 /// The first bytes of a block, which tell whether it can be a header.
-pub(super) type Beginning = [u8; 16];
+pub type Beginning = [u8; 16];
 
 /// Whether the block of `own` may be part of a narrow stripe in any of some rows. `column` gives the other disks' rows.
-pub(super) fn may_be_among<'a>(
+pub fn may_be_among<'a>(
     (full, own): (StripeLayout, Slot),
     key: LogKey,
     column: impl Fn(Slot) -> Option<&'a [u8]>,
@@ -131,7 +130,7 @@ fn has_header(blocks: &[u8], key: LogKey, members: MemberSet) -> bool {
 
 /// Reconstructs the payload blocks from `first` on that have these `checksums`, each from the disks of its own stripe. `None`
 /// if the result is corrupt.
-pub(super) async fn reconstruct(
+pub async fn reconstruct(
     array: &Array,
     runtime: Option<&dyn Runtime>,
     members: MemberSet,
@@ -177,6 +176,6 @@ pub(super) async fn reconstruct(
     if rows.is_none() && is_any_unread {
         return Err(ArrayError::Unreadable);
     }
-    add(&array.counters().reconstructed_rows, u64::from(count));
+    array.counters().reconstructed_rows.update(|rows| rows + u64::from(count));
     Ok(rows)
 }

@@ -15,7 +15,7 @@ type Accept<'a> = &'a dyn Fn(&BatchHeader) -> bool;
 
 impl HeaderSearch {
     /// The consecutive batches whose headers `accept` accepts. `first_in` finds the first header of a row.
-    pub(crate) fn batches(
+    pub fn batches(
         &self,
         blocks: Blocks<'_>,
         first_in: impl Fn(u32, Accept<'_>) -> Option<BatchHeader>,

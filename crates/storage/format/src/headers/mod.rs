@@ -24,7 +24,7 @@ use super::shape::Shape;
 use super::stripe::Blocks;
 
 /// What a header of one segment must satisfy.
-pub(super) struct HeaderSearch {
+pub struct HeaderSearch {
     segment: SegmentIndex,
     /// The pool's identity and log key, which every valid header contains.
     identity: (Uuid, LogKey),
@@ -40,11 +40,13 @@ pub(super) struct HeaderSearch {
 }
 
 /// A header that was found.
-pub(super) struct Found {
-    pub(super) header: BatchHeader,
-    pub(super) checksum: Crc32,
+pub struct Found {
+    /// The header.
+    pub header: BatchHeader,
+    /// What the next header refers to.
+    pub checksum: Crc32,
     /// It has no MAC, and another header explains its row as well.
-    pub(super) is_ambiguous: bool,
+    pub is_ambiguous: bool,
 }
 
 /// A block that decodes as a header of the row that it is in.
@@ -55,7 +57,8 @@ enum Decoded {
 }
 
 impl HeaderSearch {
-    pub(super) fn new(array: &Array, segment: SegmentIndex) -> Self {
+    /// A search in this segment.
+    pub fn new(array: &Array, segment: SegmentIndex) -> Self {
         Self {
             segment,
             identity: (array.pool(), array.log_key()),
@@ -69,21 +72,24 @@ impl HeaderSearch {
         }
     }
 
-    pub(super) fn authenticator(&self) -> Option<&Authenticator> {
+    /// The pool's MAC key, if it has one yet.
+    pub fn authenticator(&self) -> Option<&Authenticator> {
         self.authenticator.as_ref()
     }
 
-    pub(super) fn key(&self) -> &BlockKey {
+    /// The key of the blocks' checksums.
+    pub fn key(&self) -> &BlockKey {
         &self.key
     }
 
-    pub(super) fn may_have_narrow_stripes(&self) -> bool {
+    /// Whether the pool's format has narrow stripes.
+    pub fn may_have_narrow_stripes(&self) -> bool {
         self.may_have_narrow_stripes
     }
 
     /// The first header that begins in `row`, if `accept` accepts one. Tries every disk, and then reconstruction with each of
     /// `memberships`, of which the first is the most likely.
-    pub(super) fn header_at(
+    pub fn header_at(
         &self,
         blocks: Blocks<'_>,
         row: u32,
@@ -107,7 +113,7 @@ impl HeaderSearch {
     }
 
     /// The same, if it has a valid MAC and needs no reconstruction.
-    pub(super) fn authentic_at(
+    pub fn authentic_at(
         &self,
         blocks: Blocks<'_>,
         row: u32,
@@ -120,7 +126,7 @@ impl HeaderSearch {
     }
 
     /// The header that continues a shared `row` of a segment across `members`, after `taken` of them.
-    pub(super) fn header_beside(
+    pub fn header_beside(
         &self,
         blocks: Blocks<'_>,
         (row, taken): (u32, u8),
@@ -144,7 +150,7 @@ impl HeaderSearch {
     }
 
     /// The headers in `row` that count as written by the pool, whether or not they are part of the chain.
-    pub(super) fn strays(&self, blocks: Blocks<'_>, row: u32) -> Vec<BatchHeader> {
+    pub fn strays(&self, blocks: Blocks<'_>, row: u32) -> Vec<BatchHeader> {
         // Any disk will do: the parity of a header and padding is a copy of the header.
         let decoded = self.slots.iter().filter_map(|slot| self.decode(row, |row| blocks(slot, row)));
         // With double parity, a segment has all its full stripes' headers on one disk, which may be missing.
@@ -175,7 +181,7 @@ impl HeaderSearch {
     }
 
     /// The layout of the full stripes if the segment lies across `members`.
-    pub(super) fn full_stripe(&self, members: MemberSet) -> Option<StripeLayout> {
+    pub fn full_stripe(&self, members: MemberSet) -> Option<StripeLayout> {
         (members != MemberSet::EMPTY).then(|| self.parity.stripe(self.segment, members, 0))
     }
 
@@ -236,7 +242,7 @@ fn is_first(header: &BatchHeader) -> bool {
 /// The possible member sets of a segment whose members are unknown: all disks that its tier had at some time, or all
 /// but one that was missing when a segment with single parity was opened. That disk may have returned since, and another
 /// may be missing now.
-pub(super) fn memberships(array: &Array, segment: SegmentIndex) -> Vec<MemberSet> {
+pub fn memberships(array: &Array, segment: SegmentIndex) -> Vec<MemberSet> {
     let with_one_missing = |all: MemberSet| all.iter().map(move |slot| all.without(slot));
     let widths = || array.widths(array.tier_of(segment));
     widths()
@@ -246,7 +252,7 @@ pub(super) fn memberships(array: &Array, segment: SegmentIndex) -> Vec<MemberSet
 
 /// What looks like a header at the top of a segment, on any disk. It is not authenticated, and may only suggest which
 /// segments to search.
-pub(super) async fn unverified_first_headers(
+pub async fn unverified_first_headers(
     array: &Array,
     segment: SegmentIndex,
 ) -> Result<Vec<BatchHeader>, ArrayError> {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::control::attention::safe;
+use crate::attention::safe;
 use gemel_node::event_log::{Event, Severity as EventSeverity};
 use gemel_rpc::management::{Attention, Severity};
 

@@ -67,17 +67,20 @@ pub struct HeadPosition {
 
 impl HeadPosition {
     /// The value of `row` for a first free row, below a [shared row](super::narrow) of which `taken` members are used.
-    pub(crate) fn row_below(row: u32, taken: u8) -> u32 {
+    #[doc(hidden)]
+    pub fn row_below(row: u32, taken: u8) -> u32 {
         row | u32::from(taken) << ROW_BITS
     }
 
     /// The first free row.
-    pub(crate) fn free_row(&self) -> u32 {
+    #[doc(hidden)]
+    pub fn free_row(&self) -> u32 {
         self.row & ((1 << ROW_BITS) - 1)
     }
 
     /// The members that are used in the row above, if that is a shared row, and otherwise 0.
-    pub(crate) fn taken(&self) -> u8 {
+    #[doc(hidden)]
+    pub fn taken(&self) -> u8 {
         (self.row >> ROW_BITS) as u8
     }
 }
@@ -147,7 +150,7 @@ impl Root {
     }
 }
 
-pub(super) fn put_position(bytes: &mut Vec<u8>, position: &LogPosition) {
+pub(crate) fn put_position(bytes: &mut Vec<u8>, position: &LogPosition) {
     bytes.put_u64(position.incarnation);
     bytes.put_u64(position.last_number);
     bytes.put_u32(position.last_checksum.0);
@@ -158,7 +161,7 @@ pub(super) fn put_position(bytes: &mut Vec<u8>, position: &LogPosition) {
     }
 }
 
-pub(super) fn read_position(reader: &mut Reader<'_>) -> Result<LogPosition, CutShort> {
+pub(crate) fn read_position(reader: &mut Reader<'_>) -> Result<LogPosition, CutShort> {
     let (incarnation, last_number) = (reader.u64()?, reader.u64()?);
     let last_checksum = Crc32(reader.u32()?);
     let mut heads = [HeadPosition::default(); HEADS];
@@ -172,7 +175,7 @@ pub(super) fn read_position(reader: &mut Reader<'_>) -> Result<LogPosition, CutS
 
 const VERSION: u32 = 1;
 const ROW_BITS: u32 = 24;
-pub(super) const POSITION_BYTES: usize = 8 + 8 + 4 + HEADS * 28;
+pub(crate) const POSITION_BYTES: usize = 8 + 8 + 4 + HEADS * 28;
 const _: () = assert!(
     4 + 1 + 28 + 1 + POSITION_BYTES * (MAX_RECOVERY_BOUNDARIES + 1) + 2 + super::mac::KEY_RECORD_BYTES
         <= gemel_array::superblock::MAX_ROOT_BYTES

@@ -136,13 +136,8 @@ impl Kind {
 
     /// An active alert of this kind. `about` names the member, disk or volume if there can be several alerts of the
     /// kind. The alert concerns the whole cluster unless [`Attention::node`] is set.
-    pub(super) fn item(
-        self,
-        severity: Severity,
-        about: &str,
-        message: Message,
-        action: Message,
-    ) -> Attention {
+    #[doc(hidden)]
+    pub fn item(self, severity: Severity, about: &str, message: Message, action: Message) -> Attention {
         item(self.name(), severity, about, message, action)
     }
 }
@@ -183,13 +178,7 @@ pub const OTHER_KINDS: [&str; 10] = [
 ];
 
 /// See [`Kind::item`].
-pub(super) fn item(
-    kind: &str,
-    severity: Severity,
-    about: &str,
-    message: Message,
-    action: Message,
-) -> Attention {
+pub fn item(kind: &str, severity: Severity, about: &str, message: Message, action: Message) -> Attention {
     let ((message, message_text), (action, action_text)) = (encode(&message), encode(&action));
     Attention {
         severity: severity.into(),

@@ -4,8 +4,6 @@
 //! the last acknowledged stamp, or a later unacknowledged one. Once a block has been read, it must not change by
 //! itself.
 
-#![allow(dead_code)] // each user of this module takes a part of it
-
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,8 +12,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command, Event, LoginSettings, Outcome};
-use gemel::iscsi::pdu::Isid;
+use gemel_iscsi::initiator::{Command, Event, LoginSettings, Outcome};
+use gemel_iscsi::pdu::Isid;
 
 use super::initiator::{Session, SessionError, read_command, write_command};
 

@@ -6,11 +6,6 @@
 //! cannot reach each other, both report. Recipients are part of the control state. What they have been sent is kept
 //! only in memory, so a restarted node reports active alerts again.
 
-mod deliver;
-mod escalation;
-mod message;
-mod watch;
-
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -19,10 +14,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::message::{Message, Sender};
-use self::watch::{AlertTracker, RecentEvents};
 use super::control::attention::Kind;
 use super::control::{Control, Refusal, now_ms};
+use gemel_alerts::message::{Message, Sender};
+use gemel_alerts::watch::{AlertTracker, RecentEvents};
+use gemel_alerts::{deliver, escalation};
 use gemel_cluster::name::AlertName;
 use gemel_cluster::state::alert::{AlertTarget, Level};
 use gemel_message::{ToMessage, message};

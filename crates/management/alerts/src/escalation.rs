@@ -1,7 +1,7 @@
 //! A recipient of errors only is promised every loss of service or redundancy. The status shows a loss of redundancy as a
 //! warning, because hosts are still served. For such a recipient it is an error.
 
-use crate::control::attention::Kind;
+use crate::attention::Kind;
 use gemel_rpc::management::{Attention, Severity, Status};
 
 /// The active alerts, as a recipient with the minimum severity `least` gets them. A loss of redundancy that it `has_got` lasts

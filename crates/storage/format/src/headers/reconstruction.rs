@@ -17,7 +17,7 @@ impl HeaderSearch {
     /// Reconstructs the payload block at `place` in a segment across `members`, if `is_good` accepts it. It uses only the
     /// disks of the block's own stripe. More would add blocks from the segment's earlier use, which a host may have chosen to
     /// leave the checksum intact.
-    pub(crate) fn payload_at(
+    pub fn payload_at(
         &self,
         blocks: Blocks<'_>,
         members: MemberSet,

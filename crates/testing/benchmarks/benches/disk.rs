@@ -1,5 +1,5 @@
 //! Throughput and CPU cost of the disk engines on the file system under `GEMEL_BENCH_DIR` (default: the temporary
-//! directory): `cargo bench --bench disk`.
+//! directory): `cargo bench -p gemel-benchmarks --bench disk`.
 //!
 //! Measures random 4 KiB reads and writes at depths 1 and 32 for each engine, and how much one shared flush saves over
 //! flushing four files separately. It does not use criterion: each figure is a run of fixed duration, and CPU time
@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
-use gemel::base::buffer::{AlignedBuf, BufferPool};
-use gemel::disk::file::{Allocation, create};
-use gemel::disk::{Disk, Engine, EnginePreference, OpenOptions, open};
-use gemel::sim::random::Random;
+use gemel_library::base::buffer::{AlignedBuf, BufferPool};
+use gemel_library::disk::file::{Allocation, create};
+use gemel_library::disk::{Disk, Engine, EnginePreference, OpenOptions, open};
+use gemel_library::sim::random::Random;
 
 const SIZE: u64 = 512 << 20;
 const DISKS: usize = 4;

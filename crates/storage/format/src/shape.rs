@@ -10,21 +10,22 @@ use super::mac;
 
 /// The shape of a batch's stripe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Shape {
+pub struct Shape {
     /// The position of the parity disk among the members, if the batch number does not determine it.
-    pub(crate) rotation: Option<u8>,
+    pub rotation: Option<u8>,
     /// Whether later stripes may continue its row.
-    pub(crate) is_shared: bool,
+    pub is_shared: bool,
     /// Whether it continues a [shared row](super::narrow).
-    pub(crate) is_beside: bool,
+    pub is_beside: bool,
     /// The members that earlier stripes take in the row that it continues, or else in the shared row above it.
-    pub(crate) taken: u8,
+    pub taken: u8,
     /// Whether it has double parity. It then has a rotation.
-    pub(crate) is_double: bool,
+    pub is_double: bool,
 }
 
 impl Shape {
-    pub(crate) fn of(header: &BatchHeader) -> Self {
+    /// The shape that a header records.
+    pub fn of(header: &BatchHeader) -> Self {
         let own = header.entries.first().filter(|entry| entry.volume == mac::blank_entry().volume);
         let [rotation, taken, flags, ..] = own.map_or(0, |entry| entry.address.0).to_le_bytes();
         Self {
@@ -37,13 +38,13 @@ impl Shape {
     }
 
     /// This shape for a stripe with `layout`. With single parity, the batch number determines the rotation.
-    pub(crate) fn with_layout(self, layout: StripeLayout) -> Self {
+    pub fn with_layout(self, layout: StripeLayout) -> Self {
         let is_double = layout.q_slot().is_some();
         Self { is_double, rotation: is_double.then_some(layout.rotation()), ..self }
     }
 
     /// The layout of batch `number` across `members`.
-    pub(crate) fn layout(self, members: MemberSet, number: u64) -> StripeLayout {
+    pub fn layout(self, members: MemberSet, number: u64) -> StripeLayout {
         let rotation = self.rotation.map_or(number, u64::from);
         if self.is_double {
             StripeLayout::double(members, rotation)
@@ -53,7 +54,7 @@ impl Shape {
     }
 
     /// The first entry of a header with this shape.
-    pub(crate) fn entry(self) -> Entry {
+    pub fn entry(self) -> Entry {
         let flags = u8::from(self.is_shared) | u8::from(self.is_beside) << 1 | u8::from(self.is_double) << 2;
         let bytes = [self.rotation.map_or(0, |rotation| rotation + 1), self.taken, flags, 0];
         Entry { address: BlockAddress(u32::from_le_bytes(bytes).into()), ..mac::blank_entry() }

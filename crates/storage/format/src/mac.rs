@@ -27,19 +27,20 @@ use gemel_base::checksum::Crc32;
 use gemel_base::codec::{Reader, Writer};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_map::KeyedSince;
 
 use super::batch::{
     BatchHeader, BatchKind, COUNTER_END, Content, ENTRY_BYTES, Entry, FIXED_BYTES, MAX_ENTRIES, add_tags,
     used_bytes,
 };
-use super::map::KeyedSince;
+
 use super::root::{HeadPosition, LogPosition, Root, put_position, read_position};
 
 /// The entries that the MACs take in each header.
-pub(super) const MAC_ENTRIES: usize = 1;
+pub const MAC_ENTRIES: usize = 1;
 
 /// A pool's keys, and the point from which its batches have MACs.
-pub(super) struct Authenticator {
+pub struct Authenticator {
     secret: [u8; 16],
     /// The position of the log when the key was created.
     since: LogPosition,
@@ -57,16 +58,18 @@ pub(super) struct Authenticator {
 
 /// The key of the blocks' checksums, as the root stores it.
 #[derive(Clone, Copy)]
-pub(super) struct KeyRecord {
-    pub(super) secret: BlockSecret,
+pub struct KeyRecord {
+    /// What the key is derived from.
+    pub secret: BlockSecret,
     /// The last batch without keyed checksums.
-    pub(super) last_number: u64,
-    pub(super) since: KeyedSince,
+    pub last_number: u64,
+    /// The places that have keyed checksums.
+    pub since: KeyedSince,
 }
 
 impl KeyRecord {
     /// The record in the pool's superblock, where it follows the MAC key.
-    pub(super) fn of(array: &Array) -> Option<Self> {
+    pub fn of(array: &Array) -> Option<Self> {
         let root = array.root();
         let mut reader = Reader::new(root.get(Root::decode(&root)?.encode().len() + MAC_KEY_BYTES..)?);
         let (secret, last_number) = (reader.array().ok()?, reader.u64().ok()?);
@@ -87,13 +90,13 @@ impl KeyRecord {
 
 impl Authenticator {
     /// A new key for a log that continues at `since`.
-    pub(super) fn create(array: &Array, runtime: &dyn Runtime, since: LogPosition, generation: u64) -> Self {
+    pub fn create(array: &Array, runtime: &dyn Runtime, since: LogPosition, generation: u64) -> Self {
         let secret = u128::from(runtime.random()) << 64 | u128::from(runtime.random());
         Self::new(array.log_key(), secret.to_le_bytes(), since, generation)
     }
 
     /// The key in the pool's superblock. There is none if a release without MACs was the last to open the pool.
-    pub(super) fn of(array: &Array) -> Option<Self> {
+    pub fn of(array: &Array) -> Option<Self> {
         Self::decode(array.log_key(), &array.root())
     }
 
@@ -113,13 +116,13 @@ impl Authenticator {
     }
 
     /// The same for a log that writes keyed checksums.
-    pub(super) fn with_block_key(&self, log_key: LogKey, record: KeyRecord) -> Self {
+    pub fn with_block_key(&self, log_key: LogKey, record: KeyRecord) -> Self {
         let keyed = Some((record, BlockKey::new(record.secret)));
         Self { keyed, ..Self::new(log_key, self.secret, self.since, self.first_generation) }
     }
 
     /// Encodes `root`, followed by the keys.
-    pub(super) fn encode_root(&self, root: &Root) -> Vec<u8> {
+    pub fn encode_root(&self, root: &Root) -> Vec<u8> {
         let mut bytes = root.encode();
         bytes.put_u8(VERSION);
         bytes.put(&self.secret);
@@ -130,17 +133,17 @@ impl Authenticator {
     }
 
     /// Segments from this generation on have MACs throughout, and keyed checksums if any have. No lower one may be allocated again.
-    pub(super) fn first_generation(&self) -> u64 {
+    pub fn first_generation(&self) -> u64 {
         self.first_generation.max(self.keyed.as_ref().map_or(0, |(record, _)| record.since.generation.into()))
     }
 
     /// Whether batches without MACs follow `position`.
-    pub(super) fn begins_after(&self, position: &LogPosition) -> bool {
+    pub fn begins_after(&self, position: &LogPosition) -> bool {
         position.last_number < self.since.last_number
     }
 
     /// Whether the place that a header names was written before the key was created, so that it can have no MAC.
-    pub(super) fn is_newer_than(&self, header: &BatchHeader) -> bool {
+    pub fn is_newer_than(&self, header: &BatchHeader) -> bool {
         let place = Some(header.place);
         let is_ahead = |head: &HeadPosition| {
             head.next == place || (head.current == place && header.first_row >= head.free_row())
@@ -153,7 +156,7 @@ impl Authenticator {
 
     /// Stores the MACs in an encoded header that begins with [`blank_entry`], and makes the checksums of its new blocks keyed.
     /// Returns the tags that it has added to those of [`Content::Data`].
-    pub(super) fn authenticate(&self, header: &mut [u8], payload: &[Bytes]) -> Vec<u32> {
+    pub(crate) fn authenticate(&self, header: &mut [u8], payload: &[Bytes]) -> Vec<u32> {
         let changed = FIXED_BYTES..used_bytes(header);
         let (before, nh) = (Crc32::of(&header[changed.clone()]), self.nh());
         let mut hashes = Vec::with_capacity(8 * changed.len() / ENTRY_BYTES);
@@ -169,7 +172,7 @@ impl Authenticator {
     }
 
     /// Whether this pool wrote the header. Its checksum must have been verified.
-    pub(super) fn is_authentic(&self, header: &[u8]) -> bool {
+    pub(crate) fn is_authentic(&self, header: &[u8]) -> bool {
         let used = used_bytes(header);
         used >= MAC_ENTRY.end
             && header[used..].iter().all(|byte| *byte == 0)
@@ -178,7 +181,7 @@ impl Authenticator {
     }
 
     /// Whether `payload` is that of an authentic header.
-    pub(super) fn is_payload_of(&self, header: &[u8], payload: &[Bytes]) -> bool {
+    pub(crate) fn is_payload_of(&self, header: &[u8], payload: &[Bytes]) -> bool {
         header[PAYLOAD_MAC] == self.payload_mac(payload)[..PAYLOAD_MAC.len()]
             || mutant::is(Mutant::PayloadMacNotVerified)
     }
@@ -209,7 +212,7 @@ impl Authenticator {
 }
 
 /// The entry that will hold a header's MACs. It deletes a snapshot of a volume that never exists.
-pub(super) fn blank_entry() -> Entry {
+pub fn blank_entry() -> Entry {
     let content = Content::SnapshotDropped { snapshot: Version::default() };
     Entry { volume: VolumeId(u32::MAX), address: BlockAddress(0), version: Version::default(), content }
 }
@@ -247,7 +250,7 @@ fn encrypt(cipher: &Aes256, block: [u8; 16]) -> [u8; 16] {
 }
 
 /// The bytes that follow the root.
-pub(super) const KEY_RECORD_BYTES: usize = MAC_KEY_BYTES + 32 + 8 + 4 + 32;
+pub(crate) const KEY_RECORD_BYTES: usize = MAC_KEY_BYTES + 32 + 8 + 4 + 32;
 const MAC_KEY_BYTES: usize = 1 + 16 + 8 + super::root::POSITION_BYTES;
 const VERSION: u8 = 1;
 /// Keeps the two MACs apart: a header begins with its magic number.

@@ -21,10 +21,10 @@ use super::batch::{BatchHeader, Entry};
 use super::mac::Authenticator;
 
 /// The block that a disk has in a row of one segment, or `None` if it cannot be read.
-pub(super) type Blocks<'a> = &'a dyn Fn(Slot, u32) -> Option<Bytes>;
+pub type Blocks<'a> = &'a dyn Fn(Slot, u32) -> Option<Bytes>;
 
 /// A batch whose header has no MACs yet.
-pub(super) struct NewStripe {
+pub struct NewStripe {
     authenticator: Arc<Authenticator>,
     header: Vec<u8>,
     payload: Vec<Bytes>,
@@ -34,7 +34,7 @@ pub(super) struct NewStripe {
 
 impl NewStripe {
     /// Also returns the header's checksum, which the next header refers to.
-    pub(super) fn new(
+    pub fn new(
         authenticator: Arc<Authenticator>,
         header: &BatchHeader,
         payload: Vec<Bytes>,
@@ -44,7 +44,7 @@ impl NewStripe {
     }
 
     /// The same for a header that is encoded already. A piece of the payload may have several blocks.
-    pub(super) fn encoded(
+    pub fn encoded(
         authenticator: Arc<Authenticator>,
         header: &BatchHeader,
         encoded: Vec<u8>,
@@ -55,7 +55,7 @@ impl NewStripe {
     }
 
     /// Computes the MACs. Returns the data columns, and the tags that were added to the checksums of the data entries.
-    pub(super) async fn into_columns(mut self, runtime: &dyn Runtime) -> (Vec<Vec<Bytes>>, Vec<u32>) {
+    pub async fn into_columns(mut self, runtime: &dyn Runtime) -> (Vec<Vec<Bytes>>, Vec<u32>) {
         let blocks = self.payload.iter().map(Bytes::len).sum::<usize>() / BLOCK_SIZE;
         let finish = move || {
             let tags = self.authenticator.authenticate(&mut self.header, &self.payload);
@@ -70,7 +70,7 @@ impl NewStripe {
 }
 
 /// A batch as the disks have it.
-pub(super) struct StoredStripe<'a> {
+pub struct StoredStripe<'a> {
     header: &'a BatchHeader,
     layout: StripeLayout,
     blocks: Blocks<'a>,
@@ -81,18 +81,19 @@ pub(super) struct StoredStripe<'a> {
 }
 
 impl<'a> StoredStripe<'a> {
-    pub(super) fn new(header: &'a BatchHeader, blocks: Blocks<'a>, key: &'a BlockKey) -> Self {
+    /// The batch of `header` among `blocks`.
+    pub fn new(header: &'a BatchHeader, blocks: Blocks<'a>, key: &'a BlockKey) -> Self {
         let checksums = header.entries.iter().filter_map(Entry::payload_checksum).collect();
         Self { header, layout: header.layout(), blocks, key, header_bytes: header.encode().0, checksums }
     }
 
     /// Whether its payload has a MAC.
-    pub(super) fn has_mac(&self, authenticator: Option<&Authenticator>) -> bool {
+    pub fn has_mac(&self, authenticator: Option<&Authenticator>) -> bool {
         authenticator.is_some_and(|own| own.is_authentic(&self.header_bytes))
     }
 
     /// Whether `block` can be block `index` of the stripe, counting the header blocks first.
-    pub(super) fn matches(&self, index: usize, block: &[u8]) -> bool {
+    pub fn matches(&self, index: usize, block: &[u8]) -> bool {
         match index.checked_sub(self.header.header_blocks()).map(|payload| self.checksums.get(payload)) {
             None => *block == self.header_bytes[index * BLOCK_SIZE..][..BLOCK_SIZE],
             Some(Some(checksum)) => self.key.matches(block, *checksum),
@@ -101,7 +102,7 @@ impl<'a> StoredStripe<'a> {
     }
 
     /// The data columns, if every block can be verified or reconstructed.
-    pub(super) fn columns(&self, authenticator: Option<&Authenticator>) -> Option<Vec<Vec<Bytes>>> {
+    pub fn columns(&self, authenticator: Option<&Authenticator>) -> Option<Vec<Vec<Bytes>>> {
         let (columns, height) = (self.layout.data_columns(), self.header.height as usize);
         let header_blocks = self.header.header_blocks();
         let mut known = (0..header_blocks).chain(header_blocks + self.checksums.len()..columns * height);
@@ -110,7 +111,7 @@ impl<'a> StoredStripe<'a> {
     }
 
     /// The payload, if it can be verified or reconstructed.
-    pub(super) fn payload(&self, authenticator: Option<&Authenticator>) -> Option<Vec<Bytes>> {
+    pub fn payload(&self, authenticator: Option<&Authenticator>) -> Option<Vec<Bytes>> {
         let without = |suspects: MemberSet| -> Option<Vec<Bytes>> {
             let indexes = (self.header.header_blocks()..).take(self.checksums.len());
             indexes.map(|index| self.block(index, suspects)).collect()
@@ -148,7 +149,7 @@ impl<'a> StoredStripe<'a> {
     }
 
     /// The number of blocks in the header's rows that contradict the header, with single parity. An unreadable block contradicts nothing.
-    pub(super) fn contradictions(&self) -> usize {
+    pub(crate) fn contradictions(&self) -> usize {
         (0..self.header.header_blocks()).map(|row| self.contradictions_in(row)).sum()
     }
 
@@ -180,7 +181,7 @@ impl<'a> StoredStripe<'a> {
 }
 
 /// The block at `place` as the other disks of its stripe give it, if `is_good` accepts it.
-pub(super) fn reconstruct(
+pub fn reconstruct(
     blocks: Blocks<'_>,
     layout: StripeLayout,
     place: Location,
@@ -194,7 +195,7 @@ pub(super) fn reconstruct(
 
 /// Distributes the header and payload across the data columns, padded with zeros. Only the payload has pieces of more
 /// than one block.
-pub(super) fn lay_out(header: &[u8], payload: Vec<Bytes>, columns: usize, height: usize) -> Vec<Vec<Bytes>> {
+pub fn lay_out(header: &[u8], payload: Vec<Bytes>, columns: usize, height: usize) -> Vec<Vec<Bytes>> {
     let header = AlignedBuf::copy_of(header).freeze();
     let header_blocks =
         (0..header.len() / BLOCK_SIZE).map(|n| header.slice(n * BLOCK_SIZE..(n + 1) * BLOCK_SIZE));
@@ -213,7 +214,7 @@ pub(super) fn lay_out(header: &[u8], payload: Vec<Bytes>, columns: usize, height
 }
 
 /// A block of zeros, shared.
-pub(super) fn zero_block() -> Bytes {
+pub fn zero_block() -> Bytes {
     static ZEROS: ZeroBlock = ZeroBlock([0; BLOCK_SIZE]);
     Bytes::from_static(&ZEROS.0)
 }
