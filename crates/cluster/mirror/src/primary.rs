@@ -46,6 +46,7 @@ use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::extent::Writes;
+use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, SnapshotStore, StoreError, WriteScope,
 };
@@ -318,6 +319,10 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
 
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
         self.shared.local.prepare(volume, writes).await
+    }
+
+    async fn pace_copy(&self, volume: VolumeId, blocks: u64, target: CopyTarget) {
+        self.shared.local.pace_copy(volume, blocks, target).await;
     }
 
     async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {

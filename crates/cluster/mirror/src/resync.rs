@@ -48,6 +48,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::runtime::{Instant, RuntimeHandle, yield_now};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
+use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, SnapshotStore, StoreError, WriteScope,
 };
@@ -530,6 +531,10 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             }
             self.copies.push_back((BlockAddress(chunk.start), blocks, copied));
             resync.pace.keep(&resync.runtime, cost_bytes).await;
+            resync
+                .local
+                .pace_copy(resync.volume.id(), cost_bytes / BLOCK_SIZE as u64, CopyTarget::Peer)
+                .await;
         }
         Ok(Some(chunk.end))
     }

@@ -14,6 +14,7 @@ use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_mirror::Mirror;
 use gemel_store_api::extent::Writes;
+use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, Changes, Prepared, SharedBlocks, SnapshotEntry, SnapshotStore,
     StoreError, WriteScope,
@@ -102,6 +103,13 @@ impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
             Self::Local(store) => Either::Left(store.start_writes(volume, version, writes)?),
             Self::Mirrored(mirror, _) => Either::Right(mirror.start_writes(volume, version, writes)?),
         })
+    }
+
+    async fn pace_copy(&self, volume: VolumeId, blocks: u64, target: CopyTarget) {
+        match self {
+            Self::Local(store) => store.pace_copy(volume, blocks, target).await,
+            Self::Mirrored(mirror, _) => mirror.pace_copy(volume, blocks, target).await,
+        }
     }
 
     async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {

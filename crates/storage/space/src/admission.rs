@@ -39,7 +39,8 @@ impl<P: PoolState> Space<P> {
     /// The same for a write of `written` blocks, `new_blocks` of them new here, to a volume that may have compressed blocks.
     ///
     /// The nodes compress at different times, so an overwrite here may need space there. The primary therefore requires the
-    /// peer to have space for all blocks, and the replica may exceed its capacity by a little.
+    /// peer to have space for all blocks, or for all mirrored data in the form that it has here. The replica may exceed its
+    /// capacity by a little.
     pub fn admits_compressible(&self, volume: VolumeId, new_blocks: u64, written: u64) -> bool {
         let usable = self.shape().usable_blocks();
         let fits_nearly =
@@ -50,7 +51,9 @@ impl<P: PoolState> Space<P> {
         let (quotas, pool) = (&self.quotas, &self.pool);
         let is_within_quota = || new_blocks == 0 || quotas.allows_compressible(pool, volume);
         let fits = || {
-            self.peer.free_blocks(volume).is_none_or(|(_, reported)| written <= reported)
+            self.peer
+                .free_blocks(volume)
+                .is_none_or(|(_, reported)| written <= reported || self.fits_peer_as_stored())
                 && (new_blocks == 0 || self.verdict_for(volume, new_blocks, 0) == Verdict::Yes)
         };
         // The old blocks of an overwrite are released only after it.
@@ -76,12 +79,19 @@ impl<P: PoolState> Space<P> {
     }
 
     /// Waits, for a bounded time, while only newer reports can tell whether the peer has space for an append, or while
-    /// it needs the space of deleted volumes. `lacking` gives its new blocks, or 0 once they are admitted. An append
-    /// that follows without yielding sees the same state.
-    pub async fn wait_for(&self, runtime: &RuntimeHandle, volume: VolumeId, lacking: impl Fn() -> u64) {
+    /// it needs space that compression is freeing or that deleted volumes have. `lacking` gives its new blocks, or 0 once they
+    /// are admitted. In a cluster with compression, `free` is as for [`Self::awaits_compression`]. An append that follows
+    /// without yielding sees the same state.
+    pub async fn wait_for(
+        &self,
+        runtime: &RuntimeHandle,
+        volume: VolumeId,
+        lacking: impl Fn() -> u64,
+        free: Option<impl Fn(u64) -> bool>,
+    ) {
         let began = runtime.now();
-        let mut unsure_since = began;
-        while self.peer.is_known(volume) || self.reclaim.is_any() {
+        let (mut unsure_since, mut reclaiming_since) = (began, began);
+        while self.peer.is_known(volume) || self.reclaim.is_any() || free.is_some() {
             let blocks = lacking();
             if blocks == 0 {
                 return;
@@ -91,7 +101,17 @@ impl<P: PoolState> Space<P> {
                     self.peer.next_report(runtime).await;
                 }
                 Verdict::No
-                    if runtime.now().since(began) < MAX_RECLAIM_WAIT && self.may_reclaim(volume, blocks) =>
+                    if runtime.now().since(began) < MAX_COMPRESSION_WAIT
+                        && free
+                            .as_ref()
+                            .is_some_and(|free| self.awaits_compression(volume, blocks, free)) =>
+                {
+                    runtime.sleep(COMPRESSION_POLL).await;
+                    (unsure_since, reclaiming_since) = (runtime.now(), runtime.now());
+                }
+                Verdict::No
+                    if runtime.now().since(reclaiming_since) < MAX_RECLAIM_WAIT
+                        && self.may_reclaim(volume, blocks) =>
                 {
                     self.reclaim.wait(runtime, volume, blocks).await;
                     unsure_since = runtime.now();
@@ -193,12 +213,17 @@ impl<P: PoolState> Space<P> {
         }
     }
 
+    /// Blocks that are reserved for appends.
+    pub fn pending_blocks(&self) -> u64 {
+        self.pending_blocks.get()
+    }
+
     /// Blocks that are used, or reserved for appends.
     pub(super) fn committed_blocks(&self) -> u64 {
         self.pool.used_blocks() + self.pending_blocks.get()
     }
 
-    fn free_blocks(&self) -> u64 {
+    pub(super) fn free_blocks(&self) -> u64 {
         self.shape().usable_blocks().saturating_sub(self.committed_blocks())
     }
 
@@ -221,3 +246,6 @@ const MAX_REPORT_WAIT: Duration = Duration::from_secs(2);
 /// Maximum time that an append waits for deleted volumes to be purged, which needs a quorum. Hosts abort a command after
 /// 30 s.
 const MAX_RECLAIM_WAIT: Duration = Duration::from_secs(10);
+/// Maximum time that it waits for compression before that.
+const MAX_COMPRESSION_WAIT: Duration = Duration::from_secs(10);
+const COMPRESSION_POLL: Duration = Duration::from_millis(10);

@@ -15,6 +15,7 @@
 mod admission;
 
 mod capacity;
+mod compression;
 
 mod peer;
 mod pool_state;
@@ -57,6 +58,8 @@ pub struct Space<P> {
     pub quotas: Quotas,
     /// The other node's pool.
     pub peer: PeerSpace,
+    /// What the peer's reports do not show yet of resyncs and other copies.
+    copies: compression::UnreportedCopies,
     /// The deleted volumes.
     pub reclaim: Reclaim,
     /// A disk has failed, and new segments are striped across the remaining disks only.
@@ -83,6 +86,7 @@ impl<P: PoolState> Space<P> {
             pending_blocks: Cell::new(0),
             quotas: Quotas::default(),
             peer: PeerSpace::default(),
+            copies: Default::default(),
             reclaim: Reclaim::default(),
             is_narrow: Cell::new(false),
             last_checkpoint: Cell::new(checkpoint_segments),

@@ -27,7 +27,11 @@ use gemel_store_api::space::Headroom;
 /// The known state of the peer's pool.
 #[derive(Default)]
 pub struct PeerSpace {
-    last_report: Cell<Option<Headroom>>,
+    pub(super) last_report: Cell<Option<Headroom>>,
+    /// The number of reports so far.
+    pub(super) report_count: Cell<u64>,
+    /// Whether the peer is compressing data because it is short of space.
+    pub is_compressing: Cell<bool>,
     /// Blocks allocated here for mirrored volumes: since the last report, and between the two last reports.
     allocated: [Cell<u64>; 2],
     /// The volumes that are in sync on both nodes.
@@ -49,6 +53,7 @@ impl PeerSpace {
     /// Records the peer's report of its free space; `None` while it sends no reports.
     pub fn note_report(&self, report: Option<Headroom>) {
         self.last_report.set(report);
+        self.report_count.update(|count| count + 1);
         self.reports_due.update(|due| due.saturating_sub(1));
         self.allocated[1].set(self.allocated[0].take());
         self.report_arrived.notify();
@@ -109,12 +114,20 @@ impl PeerSpace {
         self.in_sync.borrow().contains(&volume) || self.out_of_sync.borrow().contains(&volume)
     }
 
+    pub(super) fn is_out_of_sync(&self, volume: VolumeId) -> bool {
+        self.out_of_sync.borrow().contains(&volume)
+    }
+
+    /// Whether the last report may not include all mirrored data.
+    pub(super) fn is_behind(&self) -> bool {
+        self.last_report.get().is_none()
+            || self.reports_due.get() > 0
+            || !self.out_of_sync.borrow().is_empty()
+    }
+
     /// The blocks that all mirrored volumes may use, if the resync reserve limits `volume` now.
     pub(super) fn resync_limit(&self, volume: VolumeId) -> Option<u64> {
-        let is_behind = self.last_report.get().is_none()
-            || self.reports_due.get() > 0
-            || !self.out_of_sync.borrow().is_empty();
-        let applies = self.has_resync_reserve.get() && is_behind && self.is_mirrored(volume);
+        let applies = self.has_resync_reserve.get() && self.is_behind() && self.is_mirrored(volume);
         let capacity_bytes = self.capacity_bytes.get().filter(|_| applies)?;
         let margin_bytes = Headroom { capacity_bytes, free_bytes: 0 }.margin_bytes();
         Some((capacity_bytes - margin_bytes) / BLOCK_SIZE as u64)

@@ -104,10 +104,14 @@ impl Quotas {
 
     /// The unused blocks of the other volumes' reservations.
     pub(super) fn reserved_for_others(&self, pool: &impl PoolState, volume: VolumeId) -> u64 {
+        self.unused_reservations(pool, Some(volume))
+    }
+
+    pub(super) fn unused_reservations(&self, pool: &impl PoolState, except: Option<VolumeId>) -> u64 {
         let unused = |(other, account): (&VolumeId, &Account)| {
             reserved_blocks(account.rule).saturating_sub(account.used_blocks(pool, *other))
         };
-        self.of_volumes.borrow().iter().filter(|(other, _)| **other != volume).map(unused).sum()
+        self.of_volumes.borrow().iter().filter(|(other, _)| Some(**other) != except).map(unused).sum()
     }
 
     /// An upper bound on [`Self::reserved_for_others`] that takes no lookups.

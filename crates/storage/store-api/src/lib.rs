@@ -94,6 +94,10 @@ pub trait BlockStore {
         let _ = (source, from, count);
         Ok(None)
     }
+    /// Counts `blocks` that long work copies, after waiting a bounded time for compression to catch up with the earlier ones.
+    /// Hold no lock meanwhile.
+    #[doc(hidden)]
+    async fn pace_copy(&self, _volume: VolumeId, _blocks: u64, _target: outlook::CopyTarget) {}
     /// Which stores receive the appends to the served volume.
     fn reach(&self) -> WriteScope {
         WriteScope::Here

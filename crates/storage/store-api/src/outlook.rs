@@ -50,8 +50,17 @@ pub enum Compression {
     Never,
     /// They are.
     On,
-    /// They were. The other node may hold some in that form, so a resync that lacks space compresses too.
+    /// They were. Some may still be, here or on the other node, so copies of them are compressed too.
     Formerly,
+}
+
+/// Where long work puts the blocks that it copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyTarget {
+    /// In every pool that has the volume.
+    Volume,
+    /// Only in the other node's pool.
+    Peer,
 }
 
 /// What compression has achieved in a pool.

@@ -12,6 +12,7 @@ use futures::future::join_all;
 
 use super::batch::{Content, Entry};
 use super::compaction;
+use super::compression::pressure;
 use super::contents::VolumeState;
 use super::log::{DataRun, Item, Records};
 use super::map::Map;
@@ -22,6 +23,7 @@ use gemel_array::Array;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::buffer::{AlignedBuf, is_block_aligned};
 use gemel_base::checksum::{Binder, Crc32};
+use gemel_base::runtime::Instant;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_store_api::extent::{Extent, Writes};
 use gemel_store_api::{BlockWrite, MAX_SNAPSHOT_RECORD_BYTES, StoreError};
@@ -110,24 +112,51 @@ impl Store {
     ) {
         let lacking =
             || self.unknown_space(volume, written.clone(), 0).iter().map(|new| new.end - new.start).sum();
-        self.shared().space.wait_for(&self.shared().runtime, volume, lacking).await;
-        if self.shared().compressor.may_have_compressed(volume) {
+        let shared = self.shared();
+        // Overwritten compressed blocks count until a merge.
+        let is_releasing = || {
+            let has_savings = shared.contents.borrow().saved_blocks(None) > 0;
+            has_savings && compaction::request_merge(shared, compaction::Effort::Thorough)
+        };
+        // Writes in flight can be compressed once they have settled.
+        let free = |blocks| pressure::free(shared, blocks) <= shared.space.pending_blocks() || is_releasing();
+        let began = shared.compressor.may_have_compressed(volume).then(|| shared.runtime.now());
+        shared
+            .space
+            .wait_for(&shared.runtime, volume, lacking, shared.compressor.is_in_use().then_some(free))
+            .await;
+        if let Some(began) = began {
             let all = written.clone().map(|blocks| blocks.end - blocks.start).sum();
-            Box::pin(self.wait_for_release(volume, all, lacking)).await;
+            Box::pin(self.wait_for_release(volume, all, lacking, began)).await;
         }
     }
 
     /// Overwritten compressed blocks count until the write has settled, and in an on-disk map until a merge. A quota or a
-    /// reservation must not fail a write for that, so it waits.
-    async fn wait_for_release(&self, volume: VolumeId, written: u64, lacking: impl Fn() -> u64) {
-        let (shared, began) = (self.shared(), self.shared().runtime.now());
-        while let Some(is_allocating) = shared.space.is_allocating(volume)
-            && written > 0
-            && !shared.space.admits_compressible(volume, lacking(), written)
+    /// reservation must not fail a write for that, so it waits. So does an overwrite that needs space only at the peer.
+    async fn wait_for_release(
+        &self,
+        volume: VolumeId,
+        written: u64,
+        lacking: impl Fn() -> u64,
+        began: Instant,
+    ) {
+        let (shared, space) = (self.shared(), &self.shared().space);
+        let awaits_peer = || {
+            space.peer.is_compressing.get()
+                && space.is_mirrored(volume)
+                && !space.is_replica(volume)
+                && lacking() == 0
+        };
+        let awaits_release = |is_allocating: bool| {
+            is_allocating
+                || self.volume_saved_bytes(volume) > 0 && compaction::request_release(shared, volume)
+        };
+        while written > 0
+            && (space.is_allocating(volume).is_some() || awaits_peer())
+            && !space.admits_compressible(volume, lacking(), written)
             && shared.runtime.now().since(began) < MAX_RELEASE_WAIT
             && !self.is_offline()
-            && (is_allocating
-                || self.volume_saved_bytes(volume) > 0 && compaction::request_release(shared, volume))
+            && (awaits_peer() || space.is_allocating(volume).is_some_and(awaits_release))
         {
             shared.runtime.sleep(RELEASE_POLL).await;
         }
@@ -197,6 +226,7 @@ impl Store {
             return Err(StoreError::OutOfSpace);
         }
         self.shared().space.reserve(volume, demand.reserved);
+        pressure::note_write(self.shared(), volume, demand.blocks);
         Ok(())
     }
 

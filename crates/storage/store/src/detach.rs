@@ -13,7 +13,8 @@ use super::{Store, checkpoint};
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
-use gemel_store_api::{BlockWrite, INHERITED, SnapshotStore, StoreError};
+use gemel_store_api::outlook::CopyTarget;
+use gemel_store_api::{BlockStore, BlockWrite, INHERITED, SnapshotStore, StoreError};
 
 impl Store {
     /// Copies the next few MiB that a clone inherits at or after `from`. Returns where to continue, or `None` at the
@@ -55,7 +56,9 @@ impl Store {
             first = first.offset(count);
         }
         if !writes.is_empty() {
+            let count = writes.len() as u64;
             self.start(clone, INHERITED, writes.into())?.await?;
+            self.pace_copy(clone, count, CopyTarget::Volume).await;
         }
         Ok(Some(BlockAddress(window.end)))
     }

@@ -22,6 +22,12 @@ seeded_bugs! {
         DirectoryNotReplayed,
         /// The cleaner empties a segment although a directory of its compressed blocks is lost.
         LostDirectoryUnnoticed,
+        /// The cleaner's estimate of its gain leaves out the sectors that compressed batches skip.
+        SkippedSectorsIgnored,
+        /// Space that compression would free counts as used.
+        CompressionNotAwaited,
+        /// A long copy is written like a host's data.
+        CopyNotPaced,
         /// A checkpoint of changes frees its base.
         BaseFreed,
         /// A checkpoint of changes leaves out segments of which only the live count has changed.

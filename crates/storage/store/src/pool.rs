@@ -20,6 +20,7 @@ use super::append::{blocks_with_data, record_block};
 use super::batch::{Content, Entry};
 use super::cache::ReadCache;
 use super::checkpoint::Checkpoints;
+use super::compression::pressure;
 use super::defragment;
 use super::log::{Item, Log};
 use super::mac::Authenticator;
@@ -38,6 +39,7 @@ use super::{
 };
 use gemel_store_api::extent::Writes;
 use gemel_store_api::outlook::CacheUsage;
+use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, StoreError};
 
 /// An open pool. Cheap to clone; all clones refer to the same pool.
@@ -342,6 +344,10 @@ impl BlockStore for Store {
         writes: Writes,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
         self.start(volume, version, writes)
+    }
+
+    async fn pace_copy(&self, volume: VolumeId, blocks: u64, target: CopyTarget) {
+        pressure::pace_copy(&self.shared, volume, blocks, target).await;
     }
 
     async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {

@@ -88,7 +88,9 @@ impl Shortlist {
         let columns = shared.array.parity().data_columns(ranking.members);
         let has_frames =
             |index: &SegmentIndex| segments.live_space(*index) < segments.get(*index).live_blocks;
-        let skipped = if victims.iter().any(has_frames) { pack::max_skipped_blocks(columns) } else { 0 };
+        let skips = victims.iter().any(has_frames)
+            && !crate::mutant::is(crate::mutant::Mutant::SkippedSectorsIgnored);
+        let skipped = if skips { pack::max_skipped_blocks(columns) } else { 0 };
         let batches = (live_sum as usize).div_ceil(MAX_BATCH_BLOCKS - skipped);
         let is_sure = rows_to_move(live_sum as usize + batches * skipped, columns) < rows;
         let is_worth_it =

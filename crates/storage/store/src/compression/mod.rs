@@ -12,6 +12,7 @@
 mod backlog;
 pub(crate) mod frame;
 pub(crate) mod pack;
+pub(crate) mod pressure;
 pub(crate) mod read;
 mod row_locks;
 mod sweep;
@@ -25,6 +26,7 @@ use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_store_api::StoreError;
 use gemel_store_api::outlook::{Compression, CompressionUsage};
 
+use super::contents::Contents;
 use super::pool::Store;
 use super::shared::Shared;
 
@@ -39,6 +41,9 @@ pub(super) struct Compressor {
     /// The request that no sweep has begun yet.
     requested: Cell<Option<Urgency>>,
     is_sweeping: Cell<bool>,
+    /// Whether the current sweep was requested.
+    is_urgent: Cell<bool>,
+    pressure: pressure::Pressure,
     is_started: Cell<bool>,
     cold_age: Cell<Option<Duration>>,
     wanted: Signal,
@@ -47,7 +52,7 @@ pub(super) struct Compressor {
 /// Why blocks are compressed before they are cold.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Urgency {
-    /// An administrator has asked, or a host's write was refused.
+    /// An administrator has asked, or space is needed.
     Now,
     /// The other node's data was refused.
     ForResync,
@@ -57,6 +62,11 @@ impl Compressor {
     /// Whether a volume may have compressed blocks on either node.
     pub(super) fn may_have_compressed(&self, volume: VolumeId) -> bool {
         self.volumes.borrow().contains_key(&volume)
+    }
+
+    /// Whether any volume of the cluster has been compressed since the pool was opened.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.is_started.get()
     }
 
     /// Records that a write was refused for lack of space.
@@ -114,15 +124,37 @@ impl Store {
         if self.is_offline() { Err(StoreError::Offline) } else { Ok(()) }
     }
 
+    /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.
+    #[must_use]
+    pub fn shortage_bytes(&self, free_bytes: u64) -> u64 {
+        let lacking = free_bytes.saturating_sub(self.shared().space.headroom().free_bytes);
+        lacking.min(pressure::free(self.shared(), lacking.div_ceil(BLOCK_SIZE as u64)) * BLOCK_SIZE as u64)
+    }
+
+    /// Whether the pool is compressing data to free space, or about to.
+    #[must_use]
+    pub fn is_freeing_space(&self) -> bool {
+        pressure::is_about_to_free(self.shared())
+    }
+
+    /// Whether this pool or the peer's is.
+    #[must_use]
+    pub fn is_either_freeing_space(&self) -> bool {
+        self.is_freeing_space() || self.shared().space.peer.is_compressing.get()
+    }
+
+    /// Sets whether the peer's pool is.
+    pub fn set_peer_freeing_space(&self, is_freeing: bool) {
+        self.shared().space.peer.is_compressing.set(is_freeing);
+    }
+
     /// What compression has achieved.
     #[must_use]
     pub fn compression(&self) -> CompressionUsage {
         let (contents, volumes) =
             (self.shared().contents.borrow(), self.shared().compressor.volumes.borrow());
-        let pending = volumes.iter().filter(|(_, own)| **own == Compression::On).filter_map(|(volume, _)| {
-            let backlog = contents.volumes.get(volume)?.backlog.as_ref();
-            Some(backlog.map_or(u64::MAX, Backlog::blocks).min(contents.plain_blocks(*volume)))
-        });
+        let chosen = volumes.iter().filter(|(_, own)| **own == Compression::On);
+        let pending = chosen.map(|(volume, _)| unexamined_blocks(&contents, *volume));
         CompressionUsage {
             saved_bytes: contents.saved_blocks(None) * BLOCK_SIZE as u64,
             pending_bytes: pending.sum::<u64>() * BLOCK_SIZE as u64,
@@ -147,4 +179,11 @@ impl Store {
 
 fn is_sweeping(shared: &Shared) -> bool {
     shared.compressor.is_sweeping.get() || shared.compressor.requested.get().is_some()
+}
+
+/// An upper bound on the blocks of a volume that no sweep has examined.
+fn unexamined_blocks(contents: &Contents, volume: VolumeId) -> u64 {
+    let backlog =
+        contents.volumes.get(&volume).map(|state| state.backlog.as_ref().map_or(u64::MAX, Backlog::blocks));
+    backlog.unwrap_or(0).min(contents.plain_blocks(volume))
 }

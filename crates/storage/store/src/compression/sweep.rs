@@ -2,7 +2,7 @@
 //! snapshots keep.
 //!
 //! It moves blocks as the cleaner does, so a block that is overwritten meanwhile stays overwritten. Incompressible blocks stay
-//! where they are. It takes a third of the time, unless it was asked for or the pool is nearly full.
+//! where they are. It takes a third of the time, unless it was asked for, follows a copy, or space is low (`pressure`).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use gemel_store_api::StoreError;
 use gemel_store_api::outlook::Compression;
 
 use super::backlog::{Backlog, Writes};
-use super::{Urgency, frame};
+use super::{Urgency, frame, pressure};
 use crate::background::{self, Block, LookupTime};
 use crate::compaction;
 use crate::log::Item;
@@ -31,25 +31,46 @@ struct Timing {
 }
 
 pub(super) async fn run(shared: Rc<Shared>) {
-    let (compressor, mut timings, mut unmerged) = (&shared.compressor, BTreeMap::new(), 0);
+    let (compressor, mut timings) = (&shared.compressor, BTreeMap::new());
+    let (counts, used_blocks) = (&compressor.pressure, || shared.contents.borrow().used_blocks());
     while !shared.is_stopped() {
         let (wanted, urgency) = (compressor.wanted.wait(), compressor.requested.take());
         compressor.is_sweeping.set(true);
-        let volumes = Vec::from_iter(compressor.volumes.borrow().keys().copied());
+        compressor.is_urgent.set(urgency.is_some());
+        let (volumes, used_before) =
+            (Vec::from_iter(compressor.volumes.borrow().keys().copied()), used_blocks());
         timings.retain(|volume, _| volumes.binary_search(volume).is_ok());
+        counts.copied.borrow_mut().retain(|volume, _| volumes.binary_search(volume).is_ok());
+        let urgent = match urgency {
+            None => Vec::new(),
+            Some(Urgency::Now) => pressure::candidates(&shared),
+            Some(Urgency::ForResync) => volumes.clone(),
+        };
         for volume in volumes {
             let timing = Timing { closed_at: shared.runtime.now(), last_pass: Duration::ZERO };
-            unmerged += sweep(&shared, volume, timings.entry(volume).or_insert(timing), urgency).await;
+            let is_urgent = urgent.binary_search(&volume).is_ok() || pressure::has_long_copy(&shared, volume);
+            let copied = if is_urgent { counts.copied_blocks(volume) } else { 0 };
+            sweep(&shared, volume, timings.entry(volume).or_insert(timing), is_urgent).await;
+            counts.copied.borrow_mut().entry(volume).and_modify(|blocks| *blocks -= copied);
         }
         let is_needed = urgency.is_some() || shared.space.is_nearly_full();
-        if unmerged > 0 && (is_needed || unmerged > shared.contents.borrow().used_blocks() / MERGE_PART) {
-            // After an error, the savings count when later merges reach them.
-            let _ = compaction::count_savings(&shared).await;
-            unmerged = 0;
-        }
+        count_savings(&shared, if is_needed { 0 } else { used_blocks() / MERGE_PART }).await;
         compressor.is_sweeping.set(false);
+        counts.note_sweep(compressor.is_urgent.take(), [used_before, used_blocks()], shared.runtime.now());
+        pressure::review(&shared);
         shared.progress.notify();
         select(wanted, shared.runtime.sleep(cold_age(&shared) / LOOKS_PER_AGE)).await;
+        shared.runtime.give_way().await;
+    }
+}
+
+/// Merges an on-disk map if that would correct the space of more than `min_blocks`.
+async fn count_savings(shared: &Rc<Shared>, min_blocks: u64) {
+    let unmerged = &shared.compressor.pressure.unmerged;
+    if unmerged.get() > min_blocks {
+        // After an error, the savings count when later merges reach them.
+        let _ = compaction::count_savings(shared).await;
+        unmerged.take();
     }
 }
 
@@ -58,8 +79,8 @@ fn cold_age(shared: &Shared) -> Duration {
     if shared.space.is_nearly_full() { age / 60 } else { age }
 }
 
-fn is_chosen(shared: &Shared, volume: VolumeId, urgency: Option<Urgency>) -> bool {
-    let is_on = |own: &Compression| *own == Compression::On || urgency == Some(Urgency::ForResync);
+fn is_chosen(shared: &Shared, volume: VolumeId, is_urgent: bool) -> bool {
+    let is_on = |own: &Compression| *own == Compression::On || is_urgent;
     shared.compressor.volumes.borrow().get(&volume).is_some_and(is_on)
         && shared.contents.borrow().volumes.get(&volume).is_some_and(|state| !state.is_dropping)
         && shared.log.allows_dense_format()
@@ -73,33 +94,38 @@ fn with_backlog<T>(shared: &Shared, volume: VolumeId, change: impl FnOnce(&mut B
     Some(change(state.backlog.get_or_insert_with(|| Backlog::of_all(state.newest, blocks))))
 }
 
-/// Examines the generations of a volume that are due. Returns the number of blocks whose space a merge would correct.
-async fn sweep(shared: &Rc<Shared>, volume: VolumeId, timing: &mut Timing, urgency: Option<Urgency>) -> u64 {
-    let mut compressed = 0;
-    for _ in (0..2).take_while(|_| is_chosen(shared, volume, urgency)) {
+/// Examines the generations of a volume that are due.
+async fn sweep(shared: &Rc<Shared>, volume: VolumeId, timing: &mut Timing, is_urgent: bool) {
+    for _ in (0..2).take_while(|_| is_chosen(shared, volume, is_urgent)) {
         let began = shared.runtime.now();
         if with_backlog(shared, volume, Backlog::close) == Some(true) {
             timing.closed_at = began;
         }
         // A pass reads the volume's map, however few blocks are new.
         let age = cold_age(shared).max(timing.last_pass * REST_FACTOR).min(MAX_AGE);
-        if urgency.is_none() && began.since(timing.closed_at) < age {
+        if !is_urgent && began.since(timing.closed_at) < age {
             break;
         }
         while let Some(writes) = with_backlog(shared, volume, |backlog| backlog.closed.clone()).flatten() {
-            if !is_chosen(shared, volume, urgency) {
-                return compressed;
+            if !is_chosen(shared, volume, is_urgent) {
+                return;
             }
             let step_began = shared.runtime.now();
-            let Ok(count) = step(shared, volume, &writes).await else { return compressed };
-            let is_urgent =
-                urgency.or(shared.compressor.requested.get()).is_some() || shared.space.is_nearly_full();
+            let Ok(count) = step(shared, volume, &writes).await else { return };
+            let is_hurried =
+                is_urgent || shared.compressor.requested.get().is_some() || shared.space.is_nearly_full();
             let worked = shared.runtime.now().since(step_began);
-            (compressed, timing.last_pass) = (compressed + count, shared.runtime.now().since(began));
-            shared.runtime.sleep(if is_urgent { Duration::ZERO } else { worked * 2 }).await;
+            timing.last_pass = shared.runtime.now().since(began);
+            if shared.has_tree() {
+                shared.compressor.pressure.unmerged.update(|blocks| blocks + count);
+            }
+            if shared.space.is_nearly_full() {
+                // Writes cannot wait for the end of a long pass.
+                count_savings(shared, shared.space.shape().usable_blocks() / MERGE_PART).await;
+            }
+            shared.runtime.sleep(if is_hurried { Duration::ZERO } else { worked * 2 }).await;
         }
     }
-    compressed
 }
 
 /// Examines the first of the blocks that `writes` may have written. Returns how many it has compressed, or may have
@@ -130,6 +156,7 @@ async fn step(shared: &Rc<Shared>, volume: VolumeId, writes: &Writes) -> Result<
         let rest = next.map(|next| next..writes.blocks.end).filter(|rest| !rest.is_empty());
         backlog.closed = rest.map(|blocks| Writes { blocks, count, ..*writes });
     });
+    shared.compressor.pressure.note_examined(blocks.len() as u64, compressed);
     let has_savings = shared.contents.borrow().saved_blocks(Some(volume)) > 0;
     Ok(if has_savings { blocks.len() as u64 } else { compressed })
 }

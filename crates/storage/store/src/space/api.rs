@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gemel_base::units::VolumeId;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_store_api::outlook::SpaceOutlook;
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 
@@ -10,6 +10,7 @@ use gemel_space::{PoolState, bytes};
 
 use super::Space;
 use crate::compaction;
+use crate::compression::pressure;
 use crate::map::Map;
 use crate::pool::Store;
 
@@ -42,10 +43,12 @@ impl Store {
         }
     }
 
-    /// Whether the pool's free space, quotas and reservations allow a volume to grow by `bytes`.
+    /// Whether the pool's free space, quotas and reservations allow a volume to grow by `bytes`, if necessary after waiting.
     #[must_use]
     pub fn has_room(&self, volume: VolumeId, bytes: u64) -> bool {
+        let free = |blocks| pressure::free(self.shared(), blocks) == 0;
         self.space().may_grow(volume, bytes)
+            || self.space().awaits_compression(volume, bytes.div_ceil(BLOCK_SIZE as u64), free)
     }
 
     /// The space limits of a volume that this node serves. The space of deleted volumes counts as free.
@@ -72,6 +75,7 @@ impl Store {
         if self.is_offline() || space.pool.is_starved() {
             return None;
         }
+        pressure::review(self.shared());
         let headroom = space.headroom();
         if space.peer.poll_full_merge(headroom, self.shared().runtime.now()) {
             compaction::request_merge(self.shared(), compaction::Effort::Thorough);

@@ -300,7 +300,7 @@ fn both_maps() -> [StoreOptions; 2] {
 }
 
 /// A pool with its map in memory, on disk, or as in a large pool.
-fn with_map(kind: usize) -> Pool {
+pub(super) fn with_map(kind: usize) -> Pool {
     let pool = compressing(4, both_maps()[kind.min(1)].clone());
     if kind == 2 {
         pool.store.set_nominal_size(1 << 40);
@@ -315,12 +315,12 @@ fn compressing(disks: u64, options: StoreOptions) -> Pool {
     pool
 }
 
-fn compress(pool: &Pool) {
+pub(super) fn compress(pool: &Pool) {
     pool.within(Duration::from_secs(600), pool.store.compress()).expect("the sweep ends").unwrap();
 }
 
 /// Writes new blocks until the pool is full even after compression. Returns their number.
-fn fill(pool: &Pool, sectors: &Range<u64>) -> u64 {
+pub(super) fn fill(pool: &Pool, sectors: &Range<u64>) -> u64 {
     let mut end = 0;
     loop {
         let before = end;
@@ -336,7 +336,12 @@ fn fill(pool: &Pool, sectors: &Range<u64>) -> u64 {
 }
 
 /// Writes blocks that compress to each of these numbers of sectors in turn.
-fn write(pool: &Pool, volume: VolumeId, blocks: Range<u64>, sectors: Range<u64>) -> Result<(), StoreError> {
+pub(super) fn write(
+    pool: &Pool,
+    volume: VolumeId,
+    blocks: Range<u64>,
+    sectors: Range<u64>,
+) -> Result<(), StoreError> {
     Vec::from_iter(blocks).chunks(256).try_for_each(|addresses| {
         let block = |address: &u64| {
             let data: Bytes = AlignedBuf::copy_of(&contents(*address..address + 1, sectors.clone())).freeze();
@@ -346,7 +351,7 @@ fn write(pool: &Pool, volume: VolumeId, blocks: Range<u64>, sectors: Range<u64>)
     })
 }
 
-fn check(pool: &Pool, blocks: Range<u64>, sectors: Range<u64>) {
+pub(super) fn check(pool: &Pool, blocks: Range<u64>, sectors: Range<u64>) {
     for count in [1, 100] {
         for first in blocks.clone().step_by(count as usize) {
             let read = pool.block_on(pool.store.read(VOLUME, BlockAddress(first), count));

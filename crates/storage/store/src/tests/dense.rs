@@ -223,6 +223,13 @@ fn every_own_mutant_is_found() {
             }
             Mutant::DirectoryNotReplayed => compression::compressed_blocks_survive_a_power_cut,
             Mutant::LostDirectoryUnnoticed => compression::the_cleaner_moves_the_blocks_of_a_lost_directory,
+            Mutant::SkippedSectorsIgnored => {
+                super::pressure::the_cleaner_comes_to_rest_on_poorly_compressible_data
+            }
+            Mutant::CompressionNotAwaited => {
+                super::pressure::writes_wait_for_the_space_that_compression_frees
+            }
+            Mutant::CopyNotPaced => super::pressure::a_copy_leaves_room_for_hosts_and_ends_compressed,
             Mutant::BaseFreed | Mutant::ChangedCountNotSaved => {
                 large_pool::a_checkpoint_writes_only_what_has_changed
             }

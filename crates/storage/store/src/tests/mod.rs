@@ -15,6 +15,7 @@ mod map_repair;
 mod mutants;
 mod peer_space;
 mod pool;
+mod pressure;
 mod read_errors;
 mod recovery;
 mod restore;
