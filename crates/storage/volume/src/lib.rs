@@ -29,6 +29,7 @@ pub mod range_lock;
 mod recovery_points;
 mod resize;
 mod rollback;
+mod rollback_cursor;
 mod sharing;
 pub mod snapshot;
 mod snapshot_space;
@@ -53,6 +54,8 @@ pub use self::recovery_points::{
 };
 pub use self::resize::{ResizeError, Shrinking};
 pub use self::rollback::Rollback;
+#[doc(hidden)]
+pub use self::rollback_cursor::RollbackStatus;
 
 use self::blocks::BLOCK_BYTES;
 use self::device::DeviceGeometry;
@@ -108,6 +111,7 @@ impl<S: BlockStore + 'static> Volume<S> {
                 space_wait: space_wait::SpaceWait::default(),
                 is_restoring: Cell::new(false),
                 restored_until: Cell::new(0),
+                rollback_cursor: Default::default(),
                 deleted_snapshots: RefCell::default(),
                 allows_overlays: Cell::default(),
                 is_superseded: Cell::default(),
@@ -247,6 +251,7 @@ struct Shared<S> {
     is_restoring: Cell<bool>,
     /// The block that this task has reached.
     restored_until: Cell<u64>,
+    rollback_cursor: rollback_cursor::RollbackCursor,
     /// The IDs of snapshots that are deleted but still needed. Their names are free.
     deleted_snapshots: RefCell<std::collections::BTreeSet<u64>>,
     /// Snapshots may be taken during a rollback.

@@ -81,7 +81,7 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
         assert_eq!(self.whole_logical_blocks(pattern.len() as u64), 1, "the pattern is one logical block");
         self.run(OperationKind::WriteSame, address, count, async |range| {
             if is_zero(&pattern) {
-                return self.put(range, Source::Zeros).await;
+                return self.put_zeros(range).await;
             }
             let block = AlignedBuf::copy_of(&pattern.repeat(BLOCK_SIZE / pattern.len())).freeze();
             for piece in pieces_of(range, WRITE_SAME_PIECE_BLOCKS) {
@@ -110,8 +110,7 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
     }
 
     async fn unmap(&self, address: u64, count: u64) -> Result<(), DeviceError> {
-        self.run(OperationKind::Unmap, address, count, async |range| self.put(range, Source::Zeros).await)
-            .await
+        self.run(OperationKind::Unmap, address, count, async |range| self.put_zeros(range).await).await
     }
 
     async fn flush(&self) -> Result<(), DeviceError> {
@@ -212,6 +211,23 @@ impl<S: BlockStore + 'static> Volume<S> {
         // The read future is large and most writes cover whole blocks, so it is boxed.
         let edges = if range.is_whole() { Edges::NONE } else { Box::pin(self.read_edges(range)).await? };
         self.append(range, edges, source, guard).await
+    }
+
+    /// Like `put` for zeros. Partial blocks at the edges may need space, which unmapping the blocks between them can free.
+    async fn put_zeros(&self, range: ByteRange) -> Result<(), DeviceError> {
+        let start = range.start().next_multiple_of(BLOCK_BYTES);
+        let end = (range.start() + range.length()) / BLOCK_BYTES * BLOCK_BYTES;
+        let wanted_space = self.shared.wants_space.get();
+        match self.put(range, Source::Zeros).await {
+            Err(DeviceError::OutOfSpace) if start < end => {
+                self.shared.wants_space.update(|wants| wants && wanted_space)
+            }
+            done => return done,
+        }
+        for part in [ByteRange::new(start, end), range] {
+            self.put(part, Source::Zeros).await?;
+        }
+        Ok(())
     }
 
     /// Like `put` for several whole blocks. An I/O thread may compute their checksums.

@@ -10,8 +10,8 @@
 //!
 //! The blocks to rewrite are determined by the two snapshots, which are identical on both replicas. Later writes are
 //! not considered, because entries newer than the marker may be copies that a resync or a repair has written to one
-//! replica only. So a new primary restarts the rewrite, and the marker is dropped only after one node has completed all
-//! of it ([`Mutant::RestoreTrustsVersions`]).
+//! replica only. So a new primary repeats the rewrite, except for what its predecessor is known to have completed
+//! (`rollback_cursor`, [`Mutant::RestoreTrustsVersions`]).
 //!
 //! A snapshot that is taken meanwhile is an *overlay* ([`overlay_record`]): it shows the target wherever the rewrite had
 //! not arrived, so the target stays for as long as it does. A second rollback supersedes the first. Its rewrite covers the
@@ -37,6 +37,7 @@ use super::range_lock::LockMode;
 use super::snapshot::{SnapshotKind, SnapshotRecord};
 use super::{HOLE_BLOCKS, Shared, Volume};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
+use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
     BlockWrite, SnapshotEntry, SnapshotStore, StoreError, WriteScope, overlay_of, rollback_of,
 };
@@ -169,7 +170,9 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let volume = Self { shared: shared.upgrade()? };
         // Never mark blocks unreadable for a node that is out of sync or may run an older release.
         let knows_lost = volume.shared.services.store.reach() != WriteScope::Unequal;
-        match volume.restore(knows_lost && *unreadable_rounds >= MAX_UNREADABLE_ROUNDS).await {
+        let restored = volume.restore(knows_lost && *unreadable_rounds >= MAX_UNREADABLE_ROUNDS).await;
+        volume.shared.rollback_cursor.error.replace(restored.as_ref().err().cloned());
+        match restored {
             Ok(Restored::All | Restored::Superseded) => Some(Duration::ZERO),
             Ok(Restored::Nothing) | Err(SnapshotError::Closed) => None,
             // A disk or the other node may return, or a host may overwrite the unreadable blocks.
@@ -198,7 +201,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let Some(&Rollback { to, mark }) = rollbacks.last() else { return Ok(Restored::Nothing) };
         let since = rollbacks.iter().map(|rollback| base(&entries, rollback.to)).fold(to, Version::min);
         shared.is_superseded.set(false);
-        let (mut next, mut unreadable) = (Some(BlockAddress(0)), None);
+        let (mut next, mut unreadable) = (Some(BlockAddress(shared.rollback_cursor.begin(mark))), None);
         while let Some(from) = next {
             if shared.is_superseded.get() {
                 return Ok(Restored::Superseded);
@@ -208,10 +211,10 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             next = changes.next;
             shared.services.runtime.give_way().await;
             let end = self.size_bytes() / BLOCK_BYTES;
-            let runs = changes.runs.iter().map(|run| run.address.0..run.end().0.min(end));
+            let runs = changes.runs.iter().map(|run| run.address.0.max(from.0)..run.end().0.min(end));
             let (mut runs, mut rest) = (runs.peekable(), 0..0);
             while !rest.is_empty() || runs.peek().is_some() {
-                let mut pieces = Vec::new();
+                let mut pieces: Vec<Range<u64>> = Vec::new();
                 while pieces.len() < PIECES_AT_A_TIME {
                     let Some(run) = Some(rest).filter(|rest| !rest.is_empty()).or_else(|| runs.next()) else {
                         rest = 0..0;
@@ -222,6 +225,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                     rest = piece.end..run.end;
                     pieces.extend(Some(piece).filter(|piece| !piece.is_empty()));
                 }
+                let Some(reached) = pieces.last().map(|piece| piece.end) else { continue };
                 let pieces =
                     pieces.into_iter().step_by(if mutant::is(Mutant::MarkDroppedEarly) { 2 } else { 1 });
                 for rewrite in
@@ -233,6 +237,10 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                         }
                         rewrite => rewrite?,
                     }
+                }
+                shared.restored_until.update(|block| block.max(reached));
+                if unreadable.is_none() {
+                    shared.rollback_cursor.advance(mark, reached);
                 }
             }
         }
@@ -293,6 +301,11 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         marks_unreadable: bool,
     ) -> Result<(), SnapshotError> {
         let shared = &self.shared;
+        // A failed lookup recurs when the blocks are read.
+        if self.was_rewritten(mark, &blocks).await == Ok(true) {
+            return Ok(());
+        }
+        shared.services.store.pace_copy(shared.id, blocks.end - blocks.start, CopyTarget::Volume).await;
         let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
         let mode = if mutant::is(Mutant::RestoreUnlocked) { LockMode::Shared } else { LockMode::Exclusive };
         let alone = shared.locks.acquire(blocks.clone(), mode).await;
@@ -321,6 +334,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             writes = self.without_newer(writes, mark).await?;
         }
         if !writes.is_empty() {
+            let _prepared = shared.services.store.prepare(shared.id, &writes).await;
             self.settle(writes, alone).await?;
         }
         outcome

@@ -9,6 +9,7 @@ use gemel_base::units::{BlockAddress, Version};
 use gemel_disk::Disk;
 use gemel_store::{Store, StoreOptions};
 use gemel_store_api::SnapshotStore;
+use gemel_store_api::space::SpaceRule;
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::medium::SimulatedMedium;
 use gemel_volume::{Shrinking, SnapshotError};
@@ -52,6 +53,74 @@ fn a_large_hole_is_rolled_back_in_few_appends_without_losing_data() {
         }
     };
     executor.block_on(work).unwrap();
+}
+
+#[test]
+fn a_rollback_that_lacked_space_resumes_where_it_was() {
+    for is_reopened in [false, true] {
+        let executor = Executor::new(1);
+        let world = executor.world("node");
+        let work = async {
+            let store = Rc::new(store(&world, StoreOptions::default().map_memory_bytes).await);
+            let (mut volume, data) = (open_on(&store, &world, 1), Bytes::from(vec![1; 4096 * 4096]));
+            volume.write(0, vec![data.clone()]).await.unwrap();
+            let to = volume.take_snapshot(&record("good", 1)).await.unwrap();
+            volume.unmap(0, 4096 * 8).await.unwrap();
+            set_quota(&store, 4096 + 3072);
+            volume.roll_back(to, &record("before", 2)).await.unwrap();
+            world.sleep(Duration::from_millis(3500)).await;
+            let status = volume.rollback_status().unwrap();
+            assert_eq!(
+                (status.cursor, status.error),
+                (3072, Some(gemel_store_api::StoreError::OutOfSpace.into()))
+            );
+            if is_reopened {
+                volume.close().await;
+                volume = open_on(&store, &world, 2);
+                // Even a cursor that claims too much loses nothing.
+                volume.resume_rollback(status.mark, status.cursor + 512);
+                volume.go_on_with_rollback();
+            }
+            set_quota(&store, 0);
+            world.sleep(Duration::from_secs(3)).await;
+            assert_eq!((volume.rollback(), store.statistics().written_blocks.get()), (Ok(None), 2 * 4096));
+            assert!(volume.read(0, 4096 * 8).await.unwrap().concat() == data);
+        };
+        executor.block_on(work).unwrap();
+    }
+}
+
+#[test]
+fn an_unaligned_unmap_frees_the_space_for_its_edges() {
+    let executor = Executor::new(1);
+    let world = executor.world("node");
+    let work = async {
+        let store = Rc::new(store(&world, StoreOptions::default().map_memory_bytes).await);
+        let volume = open_on(&store, &world, 1);
+        volume.write(0, vec![vec![1; 4096].into()]).await.unwrap();
+        volume.take_snapshot(&record("edge", 1)).await.unwrap();
+        volume.write(8, vec![vec![1; 9 * 4096].into()]).await.unwrap();
+        set_quota(&store, 10);
+        volume.unmap(1, 78).await.unwrap();
+        let expected = [vec![1; 512], vec![0; 78 * 512], vec![1; 512]].concat();
+        assert!(volume.read(0, 80).await.unwrap().concat() == expected);
+    };
+    executor.block_on(work).unwrap();
+}
+
+/// Opens the volume with 512-byte sectors.
+fn open_on(store: &Rc<Store>, world: &Rc<World>, epoch: u32) -> Volume<Store> {
+    let geometry = DeviceGeometry { logical_block_bytes: 512, block_count: BLOCKS };
+    let next_sequence = store.newest(VOLUME).unwrap().sequence + 1;
+    Volume::open(
+        VolumeParameters { id: VOLUME, epoch, next_sequence, geometry },
+        VolumeServices { store: store.clone(), runtime: world.clone(), pool: BufferPool::new(1 << 20) },
+    )
+}
+
+fn set_quota(store: &Store, blocks: u64) {
+    store.bind_space(VOLUME, true);
+    store.set_space_rule(VOLUME, SpaceRule { quota_bytes: blocks * 4096, reserved_bytes: 0 });
 }
 
 /// Writes, unmaps, resizes, snapshots, clones and further rollbacks at random moments of a rollback. Every view keeps showing
