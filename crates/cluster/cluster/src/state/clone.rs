@@ -120,6 +120,7 @@ impl ControlState {
             record.origin = Some(origin);
             let is_inherited = self.is_compressed(of.id);
             self.compression.volumes.extend(is_inherited.then_some((id, true)));
+            self.list_clones_of_compressed();
         }
         Ok(outcome)
     }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Command, ControlState, Outcome, Rejection};
+use super::format::INTEGRITY_FORMAT;
+use super::{Command, ControlState, Outcome, Rejection, VolumeKind};
 use crate::name::VolumeName;
 use gemel_base::units::VolumeId;
 
@@ -59,7 +60,26 @@ impl ControlState {
         };
         let id = self.volume(name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?.id;
         let is_changed = self.is_compressed(id) != is_on;
-        self.compression.volumes.extend(is_changed.then_some((id, is_on)));
+        if is_changed {
+            self.compression.volumes.insert(id, is_on);
+            self.list_clones_of_compressed();
+        }
         Ok(Outcome::of(is_changed))
+    }
+
+    /// Lists the clones of listed volumes as turned off. A detach or a rollback gives them copies of compressed blocks.
+    pub(super) fn list_clones_of_compressed(&mut self) {
+        if self.format < INTEGRITY_FORMAT || self.compression.volumes.is_empty() {
+            return;
+        }
+        let clones = self
+            .volumes_of(VolumeKind::Clone)
+            .filter_map(|clone| Some((clone.id, clone.origin.as_ref()?.volume)));
+        // A clone has a higher number than its origin.
+        for (clone, origin) in Vec::from_iter(clones) {
+            if self.compression.volumes.contains_key(&origin) {
+                self.compression.volumes.entry(clone).or_insert(false);
+            }
+        }
     }
 }

@@ -1,4 +1,5 @@
 //! Deferred deletions: volumes and snapshots that are deleted, and are freed once no clone needs them. Since format 21.
+//! Since format 22 also the cursors of rollbacks, whose rewriting is deferred.
 //!
 //! Invariant: no command purges a volume while a volume that is not deleted descends from it.
 
@@ -6,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::volume::VolumeRecord;
+use super::volume::{VolumeRecord, Watermark};
 use super::{Command, ControlState, Outcome, Rejection, VolumeKind, is_zero};
 use crate::name::VolumeName;
 use gemel_base::units::VolumeId;
@@ -22,9 +23,12 @@ pub(super) struct Deferred {
     /// The IDs of deleted snapshots. Unlike a version, an ID does not recur in a volume that is restored empty.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) snapshots: BTreeMap<VolumeId, BTreeSet<u64>>,
+    /// The marker and the cursor of each volume's last long rollback. Discarding acknowledged writes removes the entry.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) rollbacks: BTreeMap<VolumeId, (Watermark, u64)>,
 }
 
-/// A change of deferred deletions.
+/// A change of deferred work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum DeferCommand {
@@ -46,6 +50,17 @@ pub enum DeferCommand {
         /// The ID in the snapshot's record.
         snapshot: u64,
     },
+    /// Records how far a rollback has come. Since format 22.
+    SaveRollback {
+        /// The volume.
+        volume: VolumeId,
+        /// The epoch in which the sender serves it.
+        expected_epoch: u32,
+        /// The rollback's marker.
+        mark: Watermark,
+        /// The rewrites of all blocks before this one have been acknowledged.
+        cursor: u64,
+    },
     /// The primary has dropped a deleted snapshot. Idempotent.
     SnapshotDropped {
         /// The volume.
@@ -61,6 +76,12 @@ impl ControlState {
     #[must_use]
     pub fn deleted_snapshots(&self, volume: VolumeId) -> BTreeSet<u64> {
         self.deferred.snapshots.get(&volume).cloned().unwrap_or_default()
+    }
+
+    /// The marker and the cursor of a volume's last long rollback, which may have ended.
+    #[must_use]
+    pub fn saved_rollback(&self, volume: VolumeId) -> Option<(Watermark, u64)> {
+        self.deferred.rollbacks.get(&volume).copied()
     }
 
     /// Whether a deleted volume is to be purged as soon as no clone needs it.
@@ -148,6 +169,12 @@ impl ControlState {
                     return Err(Rejection::LimitReached { what: "deleted-snapshots", limit: MAX_SNAPSHOTS });
                 }
                 self.deferred.snapshots.entry(volume).or_default().insert(snapshot)
+            }
+            DeferCommand::SaveRollback { volume, expected_epoch, mark, cursor } => {
+                self.volume_by_id(volume)
+                    .ok_or(Rejection::NoSuchVolumeId(volume))?
+                    .check_epoch(expected_epoch)?;
+                self.deferred.rollbacks.insert(volume, (mark, cursor)) != Some((mark, cursor))
             }
             DeferCommand::SnapshotDropped { volume, snapshot } => {
                 let was_known =

@@ -162,6 +162,7 @@ impl ControlState {
         self.replications.remove(&id);
         self.retire_luns(id, None);
         self.compression.volumes.remove(&id);
+        self.deferred.rollbacks.remove(&id);
         self.hosts.nvme.volumes.remove(&id);
         self.detach_policies(id);
         self.deferred.purged.remove(&id);

@@ -101,6 +101,8 @@ impl ControlState {
             (Some(Detach::Copying { .. }), false) => record.detach = None,
             _ => return Ok(Outcome::Unchanged),
         }
+        // The clone may be older than the format that lists it from the start.
+        self.list_clones_of_compressed();
         Ok(Outcome::Changed)
     }
 

@@ -105,6 +105,7 @@ impl Command {
         match self {
             Self::RaiseFormat { format } => *format,
             _ if self.names_nvme_host() => SITE_FORMAT,
+            Self::Defer(super::deferred::DeferCommand::SaveRollback { .. }) => INTEGRITY_FORMAT,
             Self::Hosts(_)
             | Self::Defer(_)
             | Self::Policies(_)

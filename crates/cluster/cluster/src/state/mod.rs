@@ -46,6 +46,8 @@ mod tests;
 pub mod tier;
 pub mod user;
 pub mod volume;
+#[doc(hidden)]
+pub mod volume_settings;
 mod volume_table;
 
 use std::collections::{BTreeMap, BTreeSet};

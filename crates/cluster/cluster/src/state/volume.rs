@@ -438,6 +438,7 @@ impl ControlState {
         record.watermark = record.watermark.min(kept);
         record.proposer_life = incarnation;
         record.reason = FORCED_PRIMARY.to_owned();
+        self.deferred.rollbacks.remove(&id);
         Ok(Outcome::EpochBegun { epoch })
     }
 

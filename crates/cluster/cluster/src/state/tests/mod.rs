@@ -6,6 +6,7 @@ mod epochs;
 mod formats;
 mod hosts;
 mod lifecycle;
+mod long_work;
 mod random;
 mod recovery;
 mod remotes;

@@ -1,0 +1,80 @@
+//! What rollbacks, detaching and adoption need from the state.
+
+use super::*;
+use crate::state::format::SITE_FORMAT;
+use crate::state::history::KeptThrough;
+use crate::state::volume::Watermark;
+use crate::state::volume_settings::VolumeSettings;
+use gemel_base::units::VolumeId;
+
+#[test]
+fn a_rollback_cursor_does_not_outlive_acknowledged_writes() {
+    let mut machine = served();
+    let text =
+        r#"{"save_rollback":{"volume":1,"expected_epoch":2,"mark":{"epoch":1,"sequence":5},"cursor":640}}"#;
+    let save = Command::Defer(serde_json::from_str(text).unwrap());
+    machine.must(epoch(1, 1, Transition::Shrink, "a", &["a"]));
+    machine.must(save.clone());
+    let stored = String::from_utf8(machine.state.encode()).unwrap();
+    assert!(stored.contains(r#""rollbacks":{"1":[{"epoch":1,"sequence":5},640]}"#), "{stored}");
+    assert_eq!(
+        (ControlState::decode(stored.as_bytes()).unwrap(), save.format()),
+        (machine.state.clone(), 22)
+    );
+    machine.must(Command::ForcePrimary {
+        volume: VolumeId(1),
+        expected_epoch: 2,
+        primary: "b".parse().unwrap(),
+        kept_through: KeptThrough { epoch: 1, sequence: 7 },
+        forced_unix_ms: 9,
+    });
+    assert!(machine.apply(save).is_err());
+    assert_eq!(machine.state.saved_rollback(VolumeId(1)), None);
+}
+
+#[test]
+fn a_clone_of_compressed_data_is_listed_once_all_members_would() {
+    for (is_upgraded, position) in [(true, 0), (true, 2), (false, 0)] {
+        let mut machine = served();
+        if !is_upgraded {
+            machine.state.format = SITE_FORMAT;
+        }
+        let set = |is_on| Command::SetCompression { volume: Some("x".parse().unwrap()), is_on };
+        let clone = Command::CloneVolume {
+            name: "copy".parse().unwrap(),
+            origin: VolumeId(1),
+            expected_epoch: 1,
+            snapshot: Watermark { epoch: 1, sequence: 5 },
+            snapshot_name: "base".to_owned(),
+            created_unix_ms: 9,
+        };
+        let mut commands = vec![set(true), set(false)];
+        commands.insert(position, clone);
+        for command in commands {
+            machine.must(command);
+        }
+        assert_eq!(machine.state.compressed_volumes().get(&VolumeId(2)), is_upgraded.then_some(&false));
+    }
+}
+
+#[test]
+fn stored_settings_are_restored_and_bounded() {
+    let text = r#"{"compress":false,"is_nvme":true,"limits":{"iops":50},"tier":"capacity","home":"b","retention_seconds":60,
+        "schedules":[{"every_seconds":3600,"keep":3}],"description":"mail","labels":{"ward":"3"}}"#;
+    let (mut machine, settings) = (served(), serde_json::from_str::<VolumeSettings>(text).unwrap());
+    for command in settings.clone().commands(&machine.state, &"x".parse().unwrap()) {
+        machine.must(command);
+    }
+    assert_eq!(VolumeSettings::of(&machine.state, machine.record("x")), settings);
+    let labels = (0..15).map(|key| (key.to_string(), "€".repeat(128))).collect();
+    machine.must(Command::DescribeVolume { volume: "x".parse().unwrap(), description: None, labels });
+    let stored = serde_json::to_string(&VolumeSettings::of(&machine.state, machine.record("x"))).unwrap();
+    assert!(stored.len() <= 2800 && stored.contains("ward"), "{stored}");
+}
+
+fn served() -> Machine {
+    let mut machine = Machine::with_nodes(&["a", "b"]);
+    machine.must(create("x", 1 << 30, Redundancy::Mirrored, "a"));
+    machine.must(epoch(1, 0, Transition::Restart, "a", &["a", "b"]));
+    machine
+}
