@@ -3,7 +3,7 @@
 use crate::pool_expansion::{blocks, format_of, number, pool_of};
 use crate::support::cluster::{Cluster, ClusterSettings, NODES};
 use crate::support::host::{Host, Load};
-use crate::support::service::{Service, create_disk};
+use crate::support::service::{Service, create_disk, wait_until};
 
 #[test]
 fn a_chosen_volume_is_compressed_with_its_snapshots_and_clones() {
@@ -48,14 +48,48 @@ fn a_replaced_pool_takes_more_than_it_could_hold_uncompressed() {
         cluster.administer("a", &["pool", "compress", "--wait"]);
     }
     cluster.administer("a", &["volume", "set", "data", "--compress", "off"]);
+    cluster.create_volume("deleted", "8M", &[]);
+    cluster.administer("a", &["volume", "delete", "deleted", "--force"]);
     let load = Load::start(vec![host(0, 0..100)], || {});
     cluster.kill("b");
-    cluster.replace_all_disks("b");
+    for number in 0..2 {
+        std::fs::remove_file(cluster.disk_path("b", number)).unwrap();
+        cluster.create_disk("b", number);
+    }
     cluster.spawn("b");
     load.wait_for_more();
     cluster.wait_in_sync("b", "data");
+    let pool = || cluster.try_ask("b", &["pool", "show", "--node", "b"]).unwrap();
+    cluster.wait_until("the copy is compressed", || number(&pool(), "used_bytes") / 4096 < third * 3 / 2);
     cluster.move_volume("data", "b");
     hosts.iter_mut().chain(&mut load.finish()).for_each(Host::check_all);
+}
+
+#[test]
+fn a_volume_larger_than_its_pool_is_imported_adopted_and_rolled_back() {
+    let mut service = Service::new(4);
+    service.disks.iter().for_each(|disk| create_disk(disk, 32 << 20));
+    service.format();
+    service.start();
+    let data =
+        vec![1; (number(&pool_of(&service), "capacity_bytes") as usize).next_multiple_of(1 << 20) * 3 / 2];
+    service.succeed(&["cluster", "set", "--compress", "on"]);
+    service.fill("data", &data);
+    service.succeed(&["snapshot", "create", "data@good"]);
+    service.succeed(&["volume", "set", "data", "--quota", "1G", "--label", "ward=3"]);
+    service.fill("data", &vec![0; data.len()]);
+    let shown = |service: &Service| service.json(&["volume", "show", "data"]).remove(0);
+    let settings =
+        |service: &Service| ["compress", "quota_bytes", "labels"].map(|key| shown(service)[key].clone());
+    let before = settings(&service);
+    service.end("-KILL");
+    std::fs::remove_dir_all(service.state_dir()).unwrap();
+    service.start();
+    service.succeed(&["volume", "adopt"]);
+    assert_eq!(settings(&service), before);
+    service.succeed(&["snapshot", "rollback", "data@good", "--confirm", "data"]);
+    wait_until("the rollback has ended", || shown(&service)["rollback_percent"].is_null());
+    assert!(service.contents("data") == data);
 }
 
 #[test]

@@ -7,8 +7,10 @@ use std::time::Duration;
 use crate::engine::{ChapRule, EngineReport, ExpandRequest, ExpansionPlan, Reply, VolumeReport};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::Message;
 use gemel_store_api::outlook::{CacheUsage, CompressionUsage, SpaceOutlook};
+use gemel_volume::RollbackStatus;
 
 /// A request within [`crate::engine::Request::Internal`].
 pub enum InternalRequest {
@@ -32,6 +34,12 @@ pub enum InternalRequest {
     Recount(Reply<()>),
     /// Start to compress all blocks that wait for it, cold or not.
     Compress(Reply<()>),
+    /// Report what the pool lacks to have this many bytes free, beyond what compression is about to free.
+    Shortage(u64, Reply<u64>),
+    /// Report the rollbacks in progress, and pass them the cursors that this state has saved.
+    Rollbacks(Arc<ControlState>, Reply<BTreeMap<VolumeId, RollbackStatus>>),
+    /// Report the settings that the pool has stored for a volume.
+    StoredSettings(VolumeId, Reply<VolumeSettings>),
     /// Have the other node replace the damaged parts of this node's map of a volume, after moving the volume there. Returns
     /// whether the resync has started.
     RepairMap(VolumeId, Reply<bool>),
@@ -65,6 +73,8 @@ pub struct PoolOutlook {
     pub disks_with_spare: BTreeSet<String>,
     /// What compression has achieved.
     pub compression: CompressionUsage,
+    /// Whether either node is compressing data to free space.
+    pub is_freeing_space: bool,
     /// The space that it has freed, for each volume that has any.
     pub saved_bytes: BTreeMap<VolumeId, u64>,
     /// The volumes whose map a resync would repair.

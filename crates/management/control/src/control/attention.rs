@@ -151,9 +151,11 @@ impl Kind {
 pub const HOST_LIMIT: &str = "host-limit";
 /// A snapshot or the replication of a policy has failed.
 pub const POLICY_FAILED: &str = "policy-failed";
+/// Long work other than a resync or a rebuild makes no progress.
+pub const WORK_STALLED: &str = "work-stalled";
 
 /// The kinds that [`Kind`] lacks, because the library has frozen it.
-pub const OTHER_KINDS: [&str; 2] = [HOST_LIMIT, POLICY_FAILED];
+pub const OTHER_KINDS: [&str; 3] = [HOST_LIMIT, POLICY_FAILED, WORK_STALLED];
 
 /// See [`Kind::item`].
 pub(super) fn item(

@@ -157,7 +157,7 @@ impl DataPlane {
         self.is_stopping.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Whether the used space has reached the error threshold, or the pool is nearly full.
+    /// Whether the used space has reached the error threshold, or the pool is nearly full, and compression cannot change that.
     pub(super) async fn is_pool_short_of_space(&self) -> bool {
         self.excess_bytes().await > 0
     }
@@ -167,7 +167,19 @@ impl DataPlane {
         let Ok(Some(room)) = self.ask(Request::FreeSpace).await else { return 0 };
         let (_, percent) = self.core.look(|state| state.settings().space_thresholds_percent());
         let least_free = (room.capacity_bytes / 100 * u64::from(100 - percent)).max(room.nearly_full_bytes());
-        (least_free + 1).saturating_sub(room.free_bytes)
+        if room.free_bytes > least_free { 0 } else { self.shortage_bytes(least_free + 1).await }
+    }
+
+    /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.
+    pub(super) async fn shortage_bytes(&self, free_bytes: u64) -> u64 {
+        self.ask(|reply| Request::Internal(InternalRequest::Shortage(free_bytes, reply))).await.unwrap_or(0)
+    }
+
+    /// Starts to compress if that could free `bytes`. Returns whether either node is compressing to free space.
+    pub(crate) async fn free_by_compression(&self, bytes: u64) -> bool {
+        let Ok(Some(room)) = self.ask(Request::FreeSpace).await else { return false };
+        self.shortage_bytes(room.free_bytes + bytes).await == 0
+            || self.ask_outlook().await.is_ok_and(|outlook| outlook.is_freeing_space)
     }
 
     pub(crate) async fn recount_space(&self) {

@@ -11,10 +11,10 @@ use super::data_plane::DataPlane;
 use super::monitor::redundancy::{Advice, LastResort};
 use super::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
-use gemel_cluster::state::ControlState;
 use gemel_cluster::state::VolumeKind;
 use gemel_cluster::state::recovery::{IDENTITY_FORMAT, Inventory, StoredVolume, VolumeLabel};
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
+use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
 use gemel_node::engine::Request;
 use gemel_node::volume_names::list;
@@ -52,11 +52,30 @@ impl PoolInventory {
                 .core
                 .look(|state| state.volumes().map(|record| (record.id, state.label(record))).collect());
             self.data_plane.ask(|reply| Request::SetLabels(labels, reply)).await?;
+            self.list_compressed().await?;
         }
         // A volume that is deleted later must not look like a found one.
         self.core.look(|state| {
             self.found_volumes().iter_mut().for_each(|found| found.retain(|id, _| !state.knows_volume(*id)))
         });
+        Ok(())
+    }
+
+    /// Lists the volumes that have compressed blocks as turned off, if older records do not know of those. Their copies would
+    /// not fit otherwise.
+    async fn list_compressed(&self) -> Result<(), Refusal> {
+        for id in self.data_plane.ask_outlook().await?.saved_bytes.into_keys() {
+            let state = self.core.state();
+            let record = state.volume_by_id(id).filter(|record| !record.is_deleted());
+            let Some(record) = record.filter(|_| !state.compressed_volumes().contains_key(&id)) else {
+                continue;
+            };
+            let commands = [true, false]
+                .map(|is_on| Command::SetCompression { volume: Some(record.name.clone()), is_on });
+            if let Err(error) = self.core.apply_together(commands.into()).await {
+                tracing::warn!(volume = %record.name, %error, "cannot record that the volume has compressed data");
+            }
+        }
         Ok(())
     }
 

@@ -205,9 +205,19 @@ impl Site for NodeSite {
     }
 
     async fn room(&self, remote: &RemoteName) -> Result<u64, Failure> {
-        let is_peer_up = self.service.names_of_others().any(|node| self.control.core.is_reachable(&node));
-        let peer = if is_peer_up { self.service.other_pool().await } else { None };
-        Ok(self.control.remotes.room_for(remote, peer).await?)
+        let measure = async || {
+            let is_peer_up = self.service.names_of_others().any(|node| self.control.core.is_reachable(&node));
+            let peer = if is_peer_up { self.service.other_pool().await } else { None };
+            self.control.remotes.room_for(remote, peer).await
+        };
+        let (began, mut room) = (std::time::Instant::now(), measure().await?);
+        let mut may_grow = self.state(|state| !state.compressed_volumes().is_empty());
+        while room < MIN_ROOM_BYTES && may_grow && began.elapsed() < MAX_ROOM_WAIT {
+            may_grow = self.control.data_plane.free_by_compression(1).await;
+            tokio::time::sleep(ROOM_POLL).await;
+            room = measure().await?;
+        }
+        Ok(room)
     }
 
     async fn recount(&self) {
@@ -256,3 +266,8 @@ impl Runtime for ThreadRuntime {
         getrandom::u64().unwrap_or_else(|_| self.now().0)
     }
 }
+
+/// With less room than this for the frames in flight, a transfer waits for compression before it is refused.
+const MIN_ROOM_BYTES: u64 = 4 << 20;
+const MAX_ROOM_WAIT: Duration = Duration::from_secs(10);
+const ROOM_POLL: Duration = Duration::from_millis(50);

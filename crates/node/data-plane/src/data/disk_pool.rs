@@ -34,6 +34,7 @@ use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::{PACKING_FORMAT, SHARING_FORMAT, SITE_FORMAT, TIERING_FORMAT};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
+use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_disk::{Disk, Engine};
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::Coverage;
@@ -431,7 +432,7 @@ impl Pool for DiskPool {
     }
 
     async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), PoolError> {
-        self.records.set_label(volume, label).await
+        self.records.set_label(volume, label, None).await
     }
 
     fn inventory(&self) -> Option<Inventory> {
@@ -511,6 +512,31 @@ impl Pool for DiskPool {
 
     fn begin_compressing(&self) {
         self.store.begin_compressing();
+    }
+
+    fn shortage_bytes(&self, free_bytes: u64) -> u64 {
+        self.store.shortage_bytes(free_bytes)
+    }
+
+    fn is_freeing_space(&self) -> bool {
+        self.store.is_freeing_space()
+    }
+
+    fn set_peer_freeing_space(&self, is_freeing: bool) {
+        self.store.set_peer_freeing_space(is_freeing);
+    }
+
+    fn settings(&self, volume: VolumeId) -> VolumeSettings {
+        self.records.settings(volume)
+    }
+
+    async fn set_settings(
+        &self,
+        id: VolumeId,
+        label: VolumeLabel,
+        own: VolumeSettings,
+    ) -> Result<(), PoolError> {
+        self.records.set_label(id, label, Some(own)).await
     }
 
     fn saved_bytes(&self, volume: VolumeId) -> u64 {

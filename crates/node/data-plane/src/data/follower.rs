@@ -23,6 +23,7 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::recovery::VolumeLabel;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_node::engine::EngineError;
 use gemel_node::internal_requests::ChapSource;
 use gemel_node::volume_spec::volume_spec;
@@ -37,7 +38,7 @@ pub(super) struct Follower<P: Pool> {
     newest: RefCell<Option<Arc<ControlState>>>,
     applied: RefCell<BTreeMap<VolumeId, Applied>>,
     /// The labels that may not be on stable media yet.
-    pending_labels: RefCell<BTreeMap<VolumeId, VolumeLabel>>,
+    pending_labels: RefCell<BTreeMap<VolumeId, (VolumeLabel, VolumeSettings)>>,
     access: AccessFollower,
     /// Applies a change of the access rules to the sessions.
     pub(super) enforce: OnceCell<Box<dyn Fn(AccessChange)>>,
@@ -47,6 +48,7 @@ pub(super) struct Follower<P: Pool> {
 struct Applied {
     record: Arc<VolumeRecord>,
     label: Option<VolumeLabel>,
+    settings: VolumeSettings,
     is_served: bool,
 }
 
@@ -60,7 +62,9 @@ impl<P: Pool> Follower<P> {
     /// Applies `state`, unless it or a newer one was passed before. Labels are stored in the background.
     pub(super) fn follow(self: &Rc<Self>, state: &Arc<ControlState>) {
         if self.newest.borrow().as_ref().is_none_or(|known| known.applied_index() < state.applied_index()) {
-            let changed = state.changed_volumes(self.newest.borrow().as_deref());
+            let before = self.newest.borrow().clone();
+            let mut changed = state.changed_volumes(before.as_deref());
+            changed.extend(before.iter().flat_map(|before| VolumeSettings::changed_between(before, state)));
             self.apply_state(state.clone(), &changed);
         }
     }
@@ -143,7 +147,7 @@ impl<P: Pool> Follower<P> {
 
     async fn store_label(&self, id: VolumeId) -> Result<(), EngineError> {
         let Some(label) = self.pending_labels.borrow().get(&id).cloned() else { return Ok(()) };
-        self.volumes.pool().set_label(id, label.clone()).await?;
+        self.volumes.pool().set_settings(id, label.0.clone(), label.1.clone()).await?;
         let mut pending = self.pending_labels.borrow_mut();
         if pending.get(&id) == Some(&label) {
             pending.remove(&id);
@@ -151,23 +155,28 @@ impl<P: Pool> Follower<P> {
         Ok(())
     }
 
-    /// Returns whether the volume has a new label.
+    /// Returns whether the volume has a new label or new settings.
     fn apply(&self, state: &ControlState, record: &Arc<VolumeRecord>) -> bool {
         let is_served = self.volumes.get(record.id).is_some();
         let mut applied = self.applied.borrow_mut();
         let before = applied.get(&record.id);
-        if before.is_some_and(|before| before.is_served == is_served && before.record == *record) {
+        let settings = VolumeSettings::of(state, record);
+        if before.is_some_and(|before| {
+            before.is_served == is_served && before.record == *record && before.settings == settings
+        }) {
             return false;
         }
         let spec = volume_spec(state, record);
         self.volumes.configure(&spec);
         // The pool's volume with this ID may be another one, unless it is served or an administrator has just changed it.
         let is_new = match before {
-            Some(before) if before.is_served == is_served => before.label != spec.label,
+            Some(before) if before.is_served == is_served => {
+                before.label != spec.label || before.settings != settings
+            }
             _ => is_served,
         };
-        let new_label = spec.label.clone().filter(|_| is_new);
-        applied.insert(record.id, Applied { record: record.clone(), label: spec.label, is_served });
+        let new_label = spec.label.clone().filter(|_| is_new).map(|label| (label, settings.clone()));
+        applied.insert(record.id, Applied { record: record.clone(), label: spec.label, settings, is_served });
         new_label.map(|label| self.pending_labels.borrow_mut().insert(record.id, label)).is_some()
     }
 }

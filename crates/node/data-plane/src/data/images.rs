@@ -8,6 +8,7 @@ use super::DataThread;
 use super::pool::Pool;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_node::engine::{EngineError, FillData, RangeQuery, RangeQueryResult};
+use gemel_store_api::outlook::CopyTarget;
 use gemel_volume::device::BlockDevice;
 
 impl<P: Pool> DataThread<P> {
@@ -39,13 +40,18 @@ impl<P: Pool> DataThread<P> {
         Ok(volume.read_at(at, blocks.start * per_block, (blocks.end - blocks.start) * per_block).await?)
     }
 
-    /// Writes blocks as a host does.
+    /// Writes blocks as a host does, but no faster than the pools compress them when space is low.
     pub(super) async fn fill(&self, id: VolumeId, block: u64, filling: FillData) -> Result<(), EngineError> {
         let volume = self.device(id)?;
         let per_block = BLOCK_SIZE as u64 / u64::from(volume.geometry().logical_block_bytes);
         let address = block * per_block;
         match filling {
-            FillData::Data(data) => volume.write(address, vec![data]).await?,
+            FillData::Data(data) => {
+                self.pool.pace_copy(id, (data.len() / BLOCK_SIZE) as u64, CopyTarget::Volume).await;
+                // The volume may have moved meanwhile.
+                self.device(id)?;
+                volume.write(address, vec![data]).await?;
+            }
             FillData::Zeros(count) => volume.unmap(address, count * per_block).await?,
         }
         Ok(())

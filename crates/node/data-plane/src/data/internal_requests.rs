@@ -66,6 +66,20 @@ impl<P: Pool> DataThread<P> {
                 let pool = self.pool.clone();
                 self.spawn_request(reply, async move { Ok(pool.recount().await?) });
             }
+            InternalRequest::Shortage(free_bytes, reply) => {
+                answer(reply, Ok(self.pool.shortage_bytes(free_bytes)))
+            }
+            InternalRequest::Rollbacks(state, reply) => {
+                let rollback = |id| {
+                    let volume = self.volumes.get(id)?.unit.device()?;
+                    if let Some((mark, cursor)) = state.saved_rollback(id) {
+                        volume.resume_rollback(mark.into(), cursor);
+                    }
+                    Some((id, volume.rollback_status()?))
+                };
+                answer(reply, Ok(state.volumes().map(|record| record.id).filter_map(rollback).collect()));
+            }
+            InternalRequest::StoredSettings(id, reply) => answer(reply, Ok(self.pool.settings(id))),
             InternalRequest::Compress(reply) => {
                 self.pool.begin_compressing();
                 answer(reply, Ok(()));

@@ -382,6 +382,10 @@ async fn why_needed(
         return Some(reason.into());
     }
     let is_served = |record: &VolumeRecord| {
+        // A status lists no deleted volumes. To become their only in-sync node, the other node had to open them.
+        if record.is_deleted() {
+            return record.primary == *peer && record.in_sync.contains(peer);
+        }
         theirs.volumes.iter().any(|volume| {
             let is_alone = matches!(volume.state(), VolumeState::Solo | VolumeState::Resyncing);
             volume.id == record.id.0 && volume.primary == peer.as_str() && is_alone

@@ -40,8 +40,10 @@ pub(super) async fn exchange<P: Pool>(
     let mut told_at: Option<Instant> = None;
     while let Ok(has_changed) = rooms.has_changed() {
         let state = quorum.state();
-        quorum.lease().set_room(pool.room());
+        // Measuring may start a sweep, and no report should show the shortage without that.
+        let own_room = pool.room();
         quorum.lease().set_unmirrored_usage(unmirrored_usage(&*pool, &state, &own));
+        quorum.lease().set_room(own_room);
         if has_changed {
             let room = *rooms.borrow_and_update();
             let is_due = told_at.is_none_or(|told_at| told_at.elapsed() >= MIN_REPORT_INTERVAL);
@@ -49,8 +51,11 @@ pub(super) async fn exchange<P: Pool>(
                 told_at = Some(Instant::now());
                 let usage = quorum.peer_unmirrored_usage();
                 if let Some(room) = room {
-                    capacity.send_replace(Some(room.capacity_bytes.saturating_sub(usage.local_bytes)));
+                    capacity.send_replace(Some(
+                        room.capacity_bytes.saturating_sub(usage.local_bytes & !FREEING_SPACE),
+                    ));
                 }
+                pool.set_peer_freeing_space(room.is_some() && usage.local_bytes & FREEING_SPACE != 0);
                 pool.set_peer_deleted(usage.deleted_bytes);
                 pool.set_peer_room(room.map(without_margin));
             }
@@ -67,7 +72,8 @@ fn unmirrored_usage(pool: &impl Pool, state: &ControlState, own: &NodeName) -> U
     let local =
         state.volumes_of(VolumeKind::Local).filter(|record| record.primary == *own && is_in_use(record));
     let stored = |id| (pool.used_bytes(id) + pool.snapshot_bytes(id)).saturating_sub(pool.saved_bytes(id));
-    let local_bytes = local.map(|record| stored(record.id)).sum();
+    let flag = if pool.is_freeing_space() { FREEING_SPACE } else { 0 };
+    let local_bytes = local.map(|record| stored(record.id)).sum::<u64>() | flag;
     UnmirroredUsage { local_bytes, deleted_bytes: pool.deleted_bytes() }
 }
 
@@ -95,6 +101,9 @@ fn without_margin(room: Headroom) -> Headroom {
     Headroom { free_bytes: room.free_bytes.saturating_sub(room.margin_bytes()), ..room }
 }
 
+/// Set in the reported space of local volumes while the sender compresses data to free space. That figure is whole blocks, and
+/// the released message cannot gain a field.
+const FREEING_SPACE: u64 = 1;
 /// Shorter than the ping interval, and longer than a report's transit time.
 const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// The name of the saved number.

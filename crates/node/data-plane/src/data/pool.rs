@@ -8,6 +8,7 @@ use bytes::Bytes;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
+use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::{DiskChange, ExpandRequest, ExpansionPlan, PerformanceReport, PoolReport};
 use gemel_node::internal_requests::PoolOutlook;
@@ -122,6 +123,34 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     /// Starts to compress all blocks that wait for it.
     #[doc(hidden)]
     fn begin_compressing(&self) {}
+    /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.
+    #[doc(hidden)]
+    fn shortage_bytes(&self, free_bytes: u64) -> u64 {
+        self.room().map_or(0, |room| free_bytes.saturating_sub(room.free_bytes))
+    }
+    /// Whether it is compressing data to free space.
+    #[doc(hidden)]
+    fn is_freeing_space(&self) -> bool {
+        false
+    }
+    /// Sets whether the other node is.
+    #[doc(hidden)]
+    fn set_peer_freeing_space(&self, _is_freeing: bool) {}
+    /// The settings that are stored with a volume's label.
+    #[doc(hidden)]
+    fn settings(&self, _volume: VolumeId) -> VolumeSettings {
+        VolumeSettings::default()
+    }
+    /// Like [`Self::set_label`], and stores the settings with it.
+    #[doc(hidden)]
+    async fn set_settings(
+        &self,
+        volume: VolumeId,
+        label: VolumeLabel,
+        _settings: VolumeSettings,
+    ) -> Result<(), PoolError> {
+        self.set_label(volume, label).await
+    }
     /// The space that compression has freed of a volume and its snapshots.
     #[doc(hidden)]
     fn saved_bytes(&self, _volume: VolumeId) -> u64 {

@@ -56,7 +56,10 @@ impl<P: Pool> DataThread<P> {
     ) -> Result<bool, EngineError> {
         let volume = self.device(id)?;
         // After a recovery point, each overwritten block needs new space once. Allow for that until the next check.
-        let room_bytes = (self.pool.used_bytes(id) / HEADROOM_DIVISOR).min(MAX_HEADROOM_BYTES);
+        // For a compressed block, the point costs only what it keeps.
+        let (used, kept) = (self.pool.used_bytes(id), self.pool.snapshot_bytes(id));
+        let stored_bytes = used.min((used + kept).saturating_sub(self.pool.saved_bytes(id)));
+        let room_bytes = (stored_bytes / HEADROOM_DIVISOR).min(MAX_HEADROOM_BYTES);
         if volume.take_want_of_space() || !self.pool.has_room(id, room_bytes) {
             return Ok(true);
         }

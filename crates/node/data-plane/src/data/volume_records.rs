@@ -1,19 +1,22 @@
 //! The store's record for each volume: the replica's coverage, and the volume's label.
 //!
 //! Without a label, the record is just the replica part. With a label, it is the byte 2, the length of the replica part
-//! (two bytes), that part, and the label as JSON.
+//! (two bytes), that part, and the label as JSON. The volume's settings are a further member of that object, which earlier
+//! releases ignore.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::pool::PoolError;
-use gemel_base::codec::{Reader, Writer};
-use gemel_base::units::{Version, VolumeId};
+use gemel_base::codec::Writer;
+use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::state::clone::Origin;
 use gemel_cluster::state::recovery::{Inventory, StoredCopy, StoredVolume, VolumeLabel};
+use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::ToMessage;
 use gemel_mirror::Coverage;
 use gemel_store::Store;
@@ -24,7 +27,7 @@ pub(super) struct VolumeRecords {
     store: Store,
     /// The newest record submitted to the store, so that concurrent changes keep both parts. `None` while the volume is
     /// being dropped, because writing a record would recreate it.
-    submitted: RefCell<BTreeMap<VolumeId, Option<(Record, Version)>>>,
+    submitted: RefCell<BTreeMap<VolumeId, Option<(Bytes, Version)>>>,
 }
 
 /// The two parts of a record.
@@ -34,6 +37,15 @@ pub struct Record {
     pub replica: Vec<u8>,
     /// `None` if release 0.1.0 wrote the record.
     pub label: Option<VolumeLabel>,
+}
+
+/// The JSON part of a record.
+#[derive(Serialize, Deserialize)]
+struct Labelled {
+    #[serde(flatten, skip_deserializing)]
+    label: Option<VolumeLabel>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    settings: Option<VolumeSettings>,
 }
 
 impl VolumeRecords {
@@ -52,28 +64,57 @@ impl VolumeRecords {
         volume: VolumeId,
         change: impl FnOnce(&mut Record),
     ) -> Result<(), PoolError> {
-        let stored =
-            || self.store.volume_record(volume).map(|(bytes, version)| (Record::decode(&bytes), version));
-        let newest = self.submitted.borrow().get(&volume).cloned().unwrap_or_else(stored);
+        self.change_with_settings(volume, |record, _| change(record)).await
+    }
+
+    async fn change_with_settings(
+        &self,
+        volume: VolumeId,
+        change: impl FnOnce(&mut Record, &mut VolumeSettings),
+    ) -> Result<(), PoolError> {
         let failed = |error: StoreError| PoolError::from(error.to_message());
-        let (mut record, before) = newest.ok_or_else(|| failed(StoreError::NoSuchVolume(volume)))?;
-        change(&mut record);
-        let (bytes, version) = (record.encode(), Version { sequence: before.sequence + 1, ..before });
-        self.submitted.borrow_mut().insert(volume, Some((record, version)));
+        let (bytes, before) = self.newest(volume).ok_or_else(|| failed(StoreError::NoSuchVolume(volume)))?;
+        let (mut record, mut settings) = (Record::decode(&bytes), settings_in(&bytes));
+        change(&mut record, &mut settings);
+        let bytes = Some(record.encode_with(settings)).filter(|bytes| bytes.len() <= BLOCK_SIZE);
+        let bytes = Bytes::from(bytes.unwrap_or_else(|| record.encode()));
+        let version = Version { sequence: before.sequence + 1, ..before };
+        self.submitted.borrow_mut().insert(volume, Some((bytes.clone(), version)));
         self.store.put_volume(volume, version, &bytes).await.map_err(failed)
     }
 
-    /// Stores a label, unless the pool has a newer one, or does not have the volume.
-    pub(super) async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), PoolError> {
+    fn newest(&self, volume: VolumeId) -> Option<(Bytes, Version)> {
+        self.submitted.borrow().get(&volume).cloned().unwrap_or_else(|| self.store.volume_record(volume))
+    }
+
+    /// A volume's settings. Earlier releases stored none, but compressed blocks show that compression was chosen.
+    pub(super) fn settings(&self, volume: VolumeId) -> VolumeSettings {
+        let mut settings = self.newest(volume).map(|(bytes, _)| settings_in(&bytes)).unwrap_or_default();
+        settings.compress = settings.compress.or((self.store.volume_saved_bytes(volume) > 0).then_some(true));
+        settings
+    }
+
+    /// Stores a label, and settings if any are given, unless the pool has a newer label, or does not have the volume.
+    pub(super) async fn set_label(
+        &self,
+        volume: VolumeId,
+        label: VolumeLabel,
+        settings: Option<VolumeSettings>,
+    ) -> Result<(), PoolError> {
         let is_replaced =
             |known: &VolumeLabel| known.is_same_volume(&label) && known.revision <= label.revision;
-        let is_due = |record: Record| record.label.is_none_or(|known| known != label && is_replaced(&known));
-        if !self.get(volume).is_some_and(is_due) {
+        let is_due = |(bytes, _): (Bytes, Version)| {
+            let has_other_settings = settings.as_ref().is_some_and(|new| *new != settings_in(&bytes));
+            let known = Record::decode(&bytes).label;
+            known.is_none_or(|known| (known != label || has_other_settings) && is_replaced(&known))
+        };
+        if !self.store.volume_record(volume).into_iter().chain(self.newest(volume)).any(is_due) {
             return Ok(());
         }
-        self.change(volume, |record| {
+        self.change_with_settings(volume, |record, stored| {
             if record.label.as_ref().is_none_or(is_replaced) {
                 record.label = Some(label.clone());
+                settings.into_iter().for_each(|new| *stored = new);
             }
         })
         .await
@@ -129,25 +170,41 @@ impl Record {
     /// The bytes that the store keeps.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_with(VolumeSettings::default())
+    }
+
+    fn encode_with(&self, settings: VolumeSettings) -> Vec<u8> {
         let Some(label) = &self.label else { return self.replica.clone() };
         let mut bytes = vec![WITH_LABEL];
         bytes.put_u16(self.replica.len() as u16);
         bytes.put(&self.replica);
-        bytes.put(&serde_json::to_vec(label).expect("plain values always encode"));
+        let settings = Some(settings).filter(|own| *own != VolumeSettings::default());
+        bytes.put(
+            &serde_json::to_vec(&Labelled { label: Some(label.clone()), settings })
+                .expect("plain values always encode"),
+        );
         bytes
     }
 
     /// Reverses [`Self::encode`]. A label that cannot be decoded is left out.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
-        let with_label = || {
-            let mut reader = Reader::new(bytes.strip_prefix(&[WITH_LABEL])?);
-            let length = usize::from(reader.u16().ok()?);
-            let replica = reader.bytes(length).ok()?.to_vec();
-            Some(Self { replica, label: serde_json::from_slice(reader.bytes(reader.remaining()).ok()?).ok() })
-        };
-        with_label().unwrap_or_else(|| Self { replica: bytes.to_vec(), label: None })
+        let (replica, json) = split(bytes).unwrap_or((bytes, &[]));
+        Self { replica: replica.to_vec(), label: serde_json::from_slice(json).ok() }
     }
+}
+
+/// The settings in a record, or the defaults if it has none that can be decoded.
+fn settings_in(bytes: &[u8]) -> VolumeSettings {
+    split(bytes)
+        .and_then(|(_, json)| serde_json::from_slice::<Labelled>(json).ok()?.settings)
+        .unwrap_or_default()
+}
+
+/// The replica part and the JSON part of a record that has both.
+fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.strip_prefix(&[WITH_LABEL])?.split_first_chunk()?;
+    rest.split_at_checked(u16::from_le_bytes(*length).into())
 }
 
 /// First byte of a record with a label. An encoded [`Coverage`] starts with 1.
@@ -172,6 +229,9 @@ mod tests {
             Some(("mail", 2))
         );
         assert_eq!(record.encode(), stored);
+        let with_settings = [&stored[..stored.len() - 1], br#","settings":{"compress":true}}"#].concat();
+        assert_eq!(record.encode_with(settings_in(&with_settings)), with_settings);
+        assert_eq!(Record::decode(&with_settings), record);
         for replica in [Vec::new(), Coverage::through(Version::default()).encode()] {
             let unlabelled = Record { replica: replica.clone(), label: None };
             assert_eq!((unlabelled.encode(), Record::decode(&replica)), (replica, unlabelled));

@@ -40,6 +40,8 @@ pub(crate) struct Imports {
 struct Progress {
     /// The imports that a call is working on.
     running: BTreeSet<u32>,
+    /// The pieces that each open stream has written.
+    pieces: BTreeMap<VolumeId, u64>,
     /// Why an abandoned import could not be undone.
     failures: BTreeMap<VolumeId, Message>,
 }
@@ -236,11 +238,26 @@ impl Imports {
     /// Refuses to replace a volume's contents if there is no space to restore them: a rollback writes them a second
     /// time.
     async fn check_space_to_undo(&self, volume: VolumeId, name: &VolumeName) -> Result<(), Refusal> {
+        let began = Instant::now();
+        while self.check_free_space(volume, name).await.is_err() {
+            if began.elapsed() >= BRIEF_WAIT || !self.data_plane.free_by_compression(1).await {
+                return self.check_free_space(volume, name).await;
+            }
+            tokio::time::sleep(PERIOD / 10).await;
+        }
+        Ok(())
+    }
+
+    async fn check_free_space(&self, volume: VolumeId, name: &VolumeName) -> Result<(), Refusal> {
         let report = self.data_plane.report().await?;
-        let needed = report.volume(volume).map_or(0, |volume| volume.used_bytes);
+        let (plain, stored) = report.volume(volume).map_or((0, 0), |volume| {
+            (volume.used_bytes, volume.used_bytes.min(self.data_plane.outlook().stored_bytes(volume)))
+        });
         let quota = self.volumes.quotas(&report).into_iter().find(|quota| quota.volume == volume);
         let in_quota = quota.map_or(u64::MAX, |quota| quota.quota_bytes.saturating_sub(quota.used_bytes));
-        let free = report.pool.capacity_bytes.saturating_sub(report.pool.used_bytes).min(in_quota);
+        let in_pool = report.pool.capacity_bytes.saturating_sub(report.pool.used_bytes);
+        let (needed, free) =
+            if plain > in_quota { (plain, in_quota.min(in_pool)) } else { (stored, in_pool) };
         if needed <= free {
             return Ok(());
         }
@@ -269,6 +286,11 @@ impl Imports {
             true => Err(Refusal::Impossible(message!("snapshot-needed-by-import", snapshot).into())),
             false => Ok(()),
         }
+    }
+
+    /// The volumes that are being imported into, each with the number of pieces written.
+    pub(super) fn written_pieces(&self) -> BTreeMap<VolumeId, u64> {
+        self.progress().pieces.clone()
     }
 
     /// Alerts for volumes that stay closed to hosts because an import can't be undone.

@@ -155,7 +155,9 @@ impl Imports {
         };
         self.core.events.log_info("volume-import", message, &[("volume", name.to_string())]);
         tokio::spawn(async move {
+            writing.imports.progress().pieces.insert(id, 0);
             let written = writing.run(first.clear, pieces).await;
+            writing.imports.progress().pieces.remove(&id);
             if let Some(transaction) = writing.transaction.as_ref().filter(|_| written.is_err()) {
                 transaction.abort().await;
             }
@@ -448,6 +450,7 @@ impl WriteStream {
             let filled =
                 self.imports.data_plane.ask(|reply| Request::Fill(volume, block, filling, reply)).await;
             tries += 1;
+            self.imports.progress().pieces.entry(volume).and_modify(|pieces| *pieces += 1);
             match filled.map_err(refusal) {
                 Err(Refusal::Elsewhere(_)) if tries < MAX_TRIES => tokio::time::sleep(RETRY_DELAY).await,
                 filled => return filled,

@@ -1,5 +1,6 @@
 //! Builds the status: the control state and the data plane's report as protocol messages.
 
+mod long_work;
 pub(super) mod next_loss;
 pub(super) mod redundancy;
 mod watchdog;

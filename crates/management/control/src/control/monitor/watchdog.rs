@@ -1,10 +1,11 @@
 //! Detects problems that do not resolve themselves: an unwritable state directory, a mirror connection that stays down,
-//! and a resync or rebuild that makes no progress.
+//! and a resync, a rebuild or other work (`long_work`) that makes no progress.
 
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::Monitor;
+use super::long_work::{LongWork, ResyncRuns};
 use crate::control::attention::Kind;
 use crate::control::core::mirrored;
 use gemel_cluster::name::NodeName;
@@ -21,8 +22,10 @@ pub(super) struct Findings {
     state_trouble: Option<Message>,
     /// The other node is reachable, and the mirror connection to it is down.
     mirror_down: Unchanged<()>,
-    /// Volumes that the other node lacks, blocks copied, and the sum of the cursors.
-    resync: Unchanged<(usize, u64, u64)>,
+    /// Volumes that the other node lacks, and how often any of their resyncs has advanced.
+    resync: Unchanged<(usize, u64)>,
+    resync_runs: ResyncRuns,
+    long_work: LongWork,
     /// Bytes rebuilt.
     rebuild: Unchanged<u64>,
 }
@@ -97,16 +100,17 @@ impl Monitor {
     fn note_progress(&self, state: &ControlState, report: &EngineReport, now: Instant) {
         let has_peer = self.reachable_peer(state).is_some();
         let alone = mirrored(state).filter(|record| has_peer && record.in_sync.iter().eq([&self.core.node]));
-        let resyncs: Vec<_> = alone.map(|record| report.volume(record.id)?.part.as_ref()?.resync).collect();
-        let (copied, cursors) = resyncs.iter().flatten().fold((0, 0u64), |(copied, cursors), resync| {
-            (copied + resync.copied_in_all_blocks, cursors.wrapping_add(resync.cursor.0))
-        });
+        let run = |id| report.volume(id)?.part.as_ref()?.resync.map(|run| [run.cursor.0, run.copied_blocks]);
+        let resyncs: Vec<_> = alone.map(|record| (record.id, run(record.id))).collect();
+        let work = self.work_in_progress(state, report);
         let is_mirror_down =
             has_peer && report.mirror.as_ref().is_some_and(|mirror| mirror.address.is_none());
         let rebuilding = report.pool.disks.iter().find(|disk| disk.state == DiskState::Rebuilding);
         let mut findings = self.findings();
         findings.mirror_down.observe(is_mirror_down.then_some(()), now);
-        findings.resync.observe((!resyncs.is_empty()).then_some((resyncs.len(), copied, cursors)), now);
+        let advances = findings.resync_runs.observe(&resyncs);
+        findings.resync.observe((!resyncs.is_empty()).then_some((resyncs.len(), advances)), now);
+        findings.long_work.observe(work, now);
         findings
             .rebuild
             .observe(rebuilding.map(|disk| disk.rebuild.map_or(0, |rebuild| rebuild.done_bytes)), now);
@@ -156,6 +160,7 @@ impl Monitor {
             let duration = show_duration(time.as_secs());
             items.push(stalled("", message!("status-rebuild-stalled", node, duration, cause)));
         }
+        items.extend(self.findings().long_work.alerts(node, Instant::now()));
         items.into_iter().map(|item| Attention { node: node.to_string(), ..item }).collect()
     }
 
@@ -188,7 +193,7 @@ impl Monitor {
     }
 }
 
-fn disk_trouble(report: &EngineReport) -> Option<Message> {
+pub(super) fn disk_trouble(report: &EngineReport) -> Option<Message> {
     let silent = report.pool.disks.iter().find(|disk| disk.silence.is_some());
     silent.map(|disk| message!("stall-disk-not-responding", path = disk.path))
 }
@@ -197,7 +202,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// Longer than a node needs to start once its quorum links are up, unless it has a long log to replay.
 const MIRROR_GRACE: Duration = Duration::from_secs(10);
 /// A resync or rebuild that makes no progress for this long raises an alert.
-const STALL: Duration = Duration::from_secs(60);
+pub(super) const STALL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {

@@ -100,7 +100,9 @@ impl Remotes {
             return Pressure::Critical;
         }
         let in_pool = match self.data_plane.ask(Request::FreeSpace).await {
-            Ok(Some(room)) if room.free_bytes <= room.margin_bytes() * 3 => Pressure::Critical,
+            Ok(Some(room)) if self.data_plane.shortage_bytes(room.margin_bytes() * 3 + 1).await > 0 => {
+                Pressure::Critical
+            }
             _ if self.data_plane.is_pool_short_of_space().await => Pressure::Short,
             _ => Pressure::None,
         };

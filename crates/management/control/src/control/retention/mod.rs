@@ -151,7 +151,7 @@ impl Retention {
         {
             self.drop_recovery_points(kept, PruneRule::Lacked { common, most: MAX_RESYNC_POINTS }).await;
         }
-        let (is_short, used_bytes) = (self.is_short_of_space(kept, report), report.pool.used_bytes);
+        let (is_short, used_bytes) = (self.is_short_of_space(kept, report).await, report.pool.used_bytes);
         let look = WindowUsage { window_ms: kept.window_ms, points: volume.moments, is_short, used_bytes };
         match progress.due(clocks, look) {
             Due::Nothing => {}
@@ -242,13 +242,14 @@ impl Retention {
     }
 
     /// Whether recovery points must be dropped so that hosts can keep writing.
-    fn is_short_of_space(&self, kept: &VolumeWindow, report: &EngineReport) -> bool {
+    async fn is_short_of_space(&self, kept: &VolumeWindow, report: &EngineReport) -> bool {
         let is_above = |used: u64, all: u64, percent: u64| {
             all > 0 && u128::from(used) * 100 >= u128::from(all) * u128::from(percent)
         };
         let (_, error) = self.core.look(|state| state.settings().space_thresholds_percent());
         let own = report.volume(kept.id).map_or(0, |volume| volume.used_bytes + volume.snapshot_bytes);
         is_above(report.pool.used_bytes, report.pool.capacity_bytes, u64::from(error))
+            && self.data_plane.is_pool_short_of_space().await
             || is_above(own, kept.quota_bytes, QUOTA_PERCENT)
     }
 

@@ -2,13 +2,17 @@
 
 use super::Volumes;
 use crate::control::Refusal;
+use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
+use gemel_cluster::state::recovery::VolumeLabel;
 use gemel_message::message;
+use gemel_node::engine::Request;
+use gemel_node::internal_requests::InternalRequest;
 use gemel_rpc::management::{self as messages};
 
 impl Volumes {
-    /// Recreates the records of volumes found in this node's pool, with their data and snapshots: the named volume, or
+    /// Recreates the records of volumes found in this node's pool, with their data, snapshots and settings: the named volume, or
     /// all.
     pub(crate) async fn adopt_volumes(
         &self,
@@ -17,13 +21,17 @@ impl Volumes {
         let _change_lock = self.core.change_lock().await;
         let adoptions = self.core.look(|state| self.inventory.plan_adoption(state, &request))?;
         let names: Vec<VolumeName> = adoptions.iter().map(|(_, label)| label.name.clone()).collect();
-        let adopt = |(volume, label)| Command::AdoptVolume { volume, label, primary: self.core.node.clone() };
-        let commands: Vec<Command> = adoptions.into_iter().map(adopt).collect();
-        self.core.check_all(commands.clone())?;
+        let mut commands = Vec::new();
+        for (volume, label) in adoptions {
+            commands.push(self.adoption_commands(volume, label).await?);
+        }
+        self.core.check_all(commands.concat())?;
         self.check_volume_limit(names.len())?;
         let namesakes =
             names.iter().map(|name| self.deleted_namesake(name)).collect::<Result<Vec<_>, _>>()?;
-        self.core.apply(commands).await?;
+        for of_volume in commands {
+            self.core.apply_together(of_volume).await?;
+        }
         self.inventory.reconcile().await?;
         self.data_plane.catch_up().await?;
         self.data_plane.store_labels(namesakes.iter().flatten().copied().collect()).await?;
@@ -37,6 +45,25 @@ impl Volumes {
             volumes.push(self.volume(name.as_str()).await?);
         }
         Ok(messages::ListVolumesResponse { volumes })
+    }
+
+    /// The commands that record a volume with its stored settings, except those that this cluster cannot take.
+    async fn adoption_commands(&self, volume: VolumeId, label: VolumeLabel) -> Result<Vec<Command>, Refusal> {
+        let stored = self
+            .data_plane
+            .ask(|reply| Request::Internal(InternalRequest::StoredSettings(volume, reply)))
+            .await?;
+        let name = label.name.clone();
+        let mut commands = vec![Command::AdoptVolume { volume, label, primary: self.core.node.clone() }];
+        for setting in stored.commands(&self.core.state_after(commands.clone())?, &name) {
+            commands.push(setting);
+            if let Err(reason) = self.core.check_all(commands.clone()) {
+                commands.pop();
+                let message = message!("adopt-setting-dropped", volume = name, reason);
+                self.core.events.log_info("volume-adopted", message, &[("volume", name.to_string())]);
+            }
+        }
+        Ok(commands)
     }
 
     async fn serve_adopted(&self, name: &VolumeName) -> Result<(), Refusal> {

@@ -18,8 +18,18 @@ use gemel_node::engine::{InheritedCopy, Request};
 use gemel_rpc::management as messages;
 use gemel_rpc::text::encode;
 
-/// For each clone that this node has worked on: the block that it has reached, and why it stopped there.
-pub(super) type DetachProgress = BTreeMap<VolumeId, (u64, Message)>;
+/// The clones that this node has worked on.
+pub(super) type DetachProgress = BTreeMap<VolumeId, Position>;
+
+/// How far the copy of a clone has come.
+#[derive(Clone, Default)]
+pub(super) struct Position {
+    /// The step that may resume at `block`.
+    step: Option<DetachStep>,
+    block: u64,
+    /// Why it stopped there.
+    stopped: Message,
+}
 
 impl Volumes {
     /// Starts or cancels making a clone independent.
@@ -43,8 +53,12 @@ impl Volumes {
         self.volume(volume.as_str()).await
     }
 
-    /// Carries out the steps that are due on this node, until the task is cancelled.
+    /// Carries out the steps that are due on this node, and follows its rollbacks, until the task is cancelled.
     pub(crate) async fn detach_clones(&self) {
+        futures::future::join(self.take_due_steps(), self.follow_rollbacks()).await;
+    }
+
+    async fn take_due_steps(&self) {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let due: Vec<_> = self.core.look(|state| {
@@ -54,7 +68,7 @@ impl Volumes {
             });
             for (volume, step) in due {
                 if let Err(refusal) = self.take_step(volume, step).await {
-                    self.detach_progress().entry(volume).or_default().1 = refusal.to_message();
+                    self.detach_progress().entry(volume).or_default().stopped = refusal.to_message();
                 }
             }
         }
@@ -63,7 +77,8 @@ impl Volumes {
     /// The progress of a clone that is being made independent.
     pub(super) fn detach_message(&self, record: &VolumeRecord) -> Option<messages::Detach> {
         let is_unlinking = matches!(record.detach.as_ref()?, Detach::Unlinking { .. });
-        let (block, stopped) = self.detach_progress().get(&record.id).cloned().unwrap_or_default();
+        let Position { block, stopped, .. } =
+            self.detach_progress().get(&record.id).cloned().unwrap_or_default();
         let is_redundant = record.redundancy == Redundancy::Local || record.in_sync.len() == 2;
         let copied =
             (block.saturating_mul(BLOCK_SIZE as u64) / record.size_bytes.div_ceil(100)).min(99) as u32;
@@ -75,6 +90,18 @@ impl Volumes {
         };
         let (waiting, waiting_text) = encode(&waiting);
         Some(messages::Detach { percent, waiting, waiting_text })
+    }
+
+    /// The clones whose step has failed, each with the block and the reason. A resync that they wait for has its own alerts.
+    pub(crate) fn stopped_detaches(&self, state: &ControlState) -> Vec<(VolumeId, u64, Message)> {
+        let is_due = |id| {
+            state.volume_by_id(id).is_some_and(|record| self.due_step(record).is_some())
+                && !self.competes_with_resync(state, id)
+        };
+        let all = self.detach_progress().clone().into_iter();
+        all.filter(|(id, own)| !own.stopped.is_empty() && is_due(*id))
+            .map(|(id, own)| (id, own.block, own.stopped))
+            .collect()
     }
 
     /// A deleted clone takes no more space.
@@ -99,9 +126,13 @@ impl Volumes {
         Ok(())
     }
 
-    /// Copies from the start, while `step` stays due. Returns whether everything has been copied.
+    /// Copies from where `step` has stopped, while it stays due. Returns whether everything has been copied.
     async fn copy_inherited(&self, volume: VolumeId, step: DetachStep) -> Result<bool, Refusal> {
-        let mut from = 0;
+        let mut from = self
+            .detach_progress()
+            .get(&volume)
+            .filter(|own| own.step == Some(step))
+            .map_or(0, |own| own.block);
         while self.core.look(|state| self.due_step(state.volume_by_id(volume)?)) == Some(step) {
             if self.core.look(|state| self.competes_with_resync(state, volume)) {
                 return Err(Refusal::Impossible(message!("detach-waits-for-resync").into()));
@@ -114,9 +145,13 @@ impl Volumes {
             match self.data_plane.ask(|reply| Request::CopyInherited(volume, from, reply)).await? {
                 InheritedCopy::ContinueAt(next) => from = next,
                 InheritedCopy::Done => return Ok(true),
-                InheritedCopy::NotReady => break,
+                InheritedCopy::NotReady => {
+                    self.detach_progress().remove(&volume);
+                    break;
+                }
             }
-            self.detach_progress().insert(volume, (from, Message::default()));
+            self.detach_progress()
+                .insert(volume, Position { step: Some(step), block: from, stopped: Message::default() });
         }
         Ok(false)
     }

@@ -10,6 +10,7 @@ pub(super) mod properties;
 pub mod quotas;
 pub(crate) mod rebalance;
 mod reclaim;
+mod rollbacks;
 mod snapshot_exports;
 pub(super) mod status;
 
@@ -48,6 +49,7 @@ pub(crate) struct Volumes {
     /// The local volumes that the control thread has opened.
     opened: Mutex<BTreeSet<VolumeId>>,
     detach_progress: Mutex<detach::DetachProgress>,
+    rollbacks: Mutex<rollbacks::Rollbacks>,
 }
 
 impl Volumes {
@@ -68,6 +70,7 @@ impl Volumes {
             replication_activities,
             opened: Mutex::default(),
             detach_progress: Mutex::default(),
+            rollbacks: Mutex::default(),
         }
     }
 

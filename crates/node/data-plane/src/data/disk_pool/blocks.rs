@@ -10,6 +10,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::read_plan::ReadPlan;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::extent::Writes;
+use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, SharedBlocks, SnapshotEntry,
     SnapshotStore, StoreError, WriteScope,
@@ -32,6 +33,10 @@ impl BlockStore for DiskPool {
         writes: Writes,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
         self.store.start_writes(volume, version, writes)
+    }
+
+    async fn pace_copy(&self, volume: VolumeId, blocks: u64, target: CopyTarget) {
+        self.store.pace_copy(volume, blocks, target).await;
     }
 
     async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {

@@ -64,6 +64,7 @@ impl DiskPool {
             next_failure: array.next_failure(),
             disks_with_spare: ids(&|slot| array.has_spare_for(slot)),
             compression: self.store.compression(),
+            is_freeing_space: self.store.is_either_freeing_space(),
             saved_bytes: self.store.saved_bytes_by_volume(),
             damaged_maps: self.store.volumes_with_damaged_map(),
         }
