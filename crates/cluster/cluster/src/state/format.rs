@@ -110,6 +110,7 @@ impl Command {
             Self::Batch(commands) if commands.iter().any(|own| own.format() == INTEGRITY_FORMAT) => {
                 INTEGRITY_FORMAT
             }
+            Self::Defer(super::deferred::DeferCommand::SaveRollback { .. }) => INTEGRITY_FORMAT,
             Self::Hosts(_)
             | Self::Defer(_)
             | Self::Policies(_)

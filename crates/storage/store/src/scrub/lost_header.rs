@@ -86,7 +86,7 @@ impl Scope<'_> {
         for some in blocks.chunks(BLOCKS_PER_MOVE) {
             let moves = background::read(self.shared, some, found_at).await;
             is_moved &= moves.len() == some.len();
-            is_moved &= background::move_down(self.shared, moves).await.is_ok();
+            is_moved &= background::move_down(self.shared, moves, found_at).await.is_ok();
         }
         report.found += rows.len() as u64;
         report.repaired += if is_moved { rows.len() as u64 } else { 0 };

@@ -2,6 +2,7 @@
 
 mod differences;
 mod faults;
+mod long_work;
 pub(super) mod next_loss;
 pub(super) mod redundancy;
 mod watchdog;

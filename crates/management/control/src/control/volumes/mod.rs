@@ -10,6 +10,7 @@ pub(super) mod properties;
 pub mod quotas;
 pub(crate) mod rebalance;
 mod reclaim;
+mod rollbacks;
 mod snapshot_exports;
 pub(super) mod status;
 
@@ -50,6 +51,7 @@ pub(crate) struct Volumes {
     /// The last error of each local volume that it could not open.
     open_failures: Mutex<BTreeMap<VolumeId, String>>,
     detach_progress: Mutex<detach::DetachProgress>,
+    rollbacks: Mutex<rollbacks::Rollbacks>,
 }
 
 impl Volumes {
@@ -71,6 +73,7 @@ impl Volumes {
             opened: Mutex::default(),
             open_failures: Mutex::default(),
             detach_progress: Mutex::default(),
+            rollbacks: Mutex::default(),
         }
     }
 
