@@ -30,12 +30,14 @@ impl DiskPool {
             map_damage: self.store.map_damage(),
             awaited_blocks: pages.awaited.len(),
             former_paths: pages.optional,
-            restripe: self.store.restripe_progress().map(|progress| RebuildReport {
-                total_bytes: progress.total_bytes,
-                done_bytes: progress.done_bytes,
-                bytes_per_second: progress.bytes_per_second,
-                remaining: progress.remaining,
-            }),
+            restripe: self.store.restripe_progress().or_else(|| self.store.conversion_progress()).map(
+                |progress| RebuildReport {
+                    total_bytes: progress.total_bytes,
+                    done_bytes: progress.done_bytes,
+                    bytes_per_second: progress.bytes_per_second,
+                    remaining: progress.remaining,
+                },
+            ),
             fast_tier: self.store.fast_tier().map(|fast| FastTierReport {
                 capacity_bytes: fast.capacity_bytes,
                 used_bytes: fast.used_bytes,
