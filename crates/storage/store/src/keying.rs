@@ -77,7 +77,8 @@ impl Store {
     /// Whether `block` is the data for which the other node has `checksum`.
     pub(super) fn has_peer_checksum(&self, block: &[u8], checksum: Crc32) -> bool {
         let mut keys = self.shared().keying.pair_key().into_iter().chain([self.array().block_key()]);
-        checksum != CRC_RESIDUE && keys.any(|key| key.matches(block, checksum))
+        // A plain CRC counts only while the other node may run a release that has nothing better.
+        checksum != CRC_RESIDUE && keys.any(|key| key.checksum(block) == checksum)
     }
 }
 

@@ -244,6 +244,10 @@ pub(super) async fn trust(shared: &Rc<Shared>, volume: VolumeId) -> Result<(), S
     shared.map_repair.prepared.borrow_mut().remove(&volume);
     checkpoint::write_changes(shared).await?;
     if let Some(first) = blocks.iter().map(|blocks| blocks.start).min() {
+        let unknown = Vec::from_iter(
+            shared.segments.table().iter().filter(|(_, segment)| segment.is_unknown).map(|(index, _)| index),
+        );
+        unknown.into_iter().for_each(|index| shared.segments.mark_known(index));
         let message =
             message!("store-map-repaired", volume = volume.0, offset = first * BLOCK_SIZE as u64).into();
         (shared.events)(Event { severity: Severity::Info, kind: "map-repaired", message });

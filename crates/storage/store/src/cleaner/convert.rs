@@ -38,7 +38,10 @@ impl Verdicts {
         let places = header.entries_with_places().filter_map(|(_, place)| place);
         match stripe.payload(image.authenticator()) {
             Some(payload) => self.0.extend(places.zip(payload.into_iter().map(Some))),
-            None if stripe.payload(None).is_some() => self.0.extend(places.map(|place| (place, None))),
+            // Otherwise parity tells which rows are wrong.
+            None if stripe.payload(None).is_some() && !image.has_wrong_parity(header) => {
+                self.0.extend(places.map(|place| (place, None)))
+            }
             None => {}
         }
     }

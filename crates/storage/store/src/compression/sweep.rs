@@ -142,6 +142,7 @@ async fn step(shared: &Rc<Shared>, volume: VolumeId, writes: &Writes) -> Result<
     for Block { identity, .. } in
         blocks.extract_if(.., |block| shared.segments.table().is_unconverted(block.place))
     {
+        shared.compressor.pressure.note_examined(1, 0);
         with_backlog(shared, volume, |backlog| {
             backlog.note_write(identity.address.0..identity.address.0 + 1, identity.version)
         });

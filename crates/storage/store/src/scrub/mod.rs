@@ -325,7 +325,9 @@ async fn scrub_batch(
     let (shared, layout, height) = (rows.shared, header.layout(), header.height as usize);
     let blocks = rows.image.blocks();
     let stripe = StoredStripe::new(header, &blocks, rows.image.key());
-    let authentic = LazyCell::new(|| stripe.columns(rows.image.authenticator()));
+    let authentic = LazyCell::new(|| {
+        stripe.columns(rows.image.authenticator()).filter(|_| stripe.has_mac(rows.image.authenticator()))
+    });
     for row in 0..height {
         let is_right = |column: usize, block: &[u8]| stripe.matches(column * height + row, block);
         let exact = |column: usize| Some(authentic.as_ref()?[column][row].clone());

@@ -38,7 +38,7 @@ impl Rows<'_> {
     ) {
         let at = |slot: Slot| Location::of_row(self.segment, slot, row);
         report.checked_blocks += layout.members().width() as u64;
-        let mut right = match self.data((layout, row), is_right) {
+        let mut right = match self.data((layout, row), &is_right) {
             Ok(data) => with_parity(layout, data),
             Err(bad) => {
                 // If only missing disks have lost blocks, the error is in the parity.
@@ -51,6 +51,17 @@ impl Rows<'_> {
             layout.slots().zip(&right).skip(layout.data_columns()).any(|(slot, right)| is_wrong(slot, right));
         if is_refuted && !mutant::is(Mutant::ScrubKeepsStaleBlock) {
             let data: Option<Vec<Bytes>> = (0..layout.data_columns()).map(exact).collect();
+            let has_rival = |(column, slot): &(usize, Slot)| {
+                let is_rival = |block: &[u8]| *block != right[*column] && is_right(*column, block);
+                data.is_none() && reconstruct(&self.image.blocks(), layout, at(*slot), is_rival).is_some()
+            };
+            let disputed =
+                Vec::from_iter(layout.slots().take(layout.data_columns()).enumerate().filter(has_rival));
+            if !disputed.is_empty() {
+                // One of these may be an old page with the right CRC, and new parity would hide that.
+                report.found += disputed.len() as u64;
+                return lost.extend(disputed.into_iter().map(|(_, slot)| at(slot)));
+            }
             right = data.map_or(right, |data| with_parity(layout, data));
         }
         for (slot, block) in layout.slots().zip(right) {

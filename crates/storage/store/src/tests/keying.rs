@@ -75,6 +75,7 @@ fn only_the_same_page_restores_a_block_or_stands_in_for_it() {
     convert(&pool);
     peer.store.set_pair_secret(SECRET);
     assert_eq!([5, 6].map(|number| peer.store.is_peer_block(&page(number), checksum())), [true, false]);
+    assert!(!pool.store.is_peer_block(&[1; BLOCK_SIZE], Crc32::of(&[1; BLOCK_SIZE])));
     let at = pool.append(VOLUME, vec![BlockWrite::Snapshot { record: Bytes::from_static(&[1]) }]).unwrap();
     let restore = |number| pool.block_on(pool.store.restore(VOLUME, at, BlockAddress(5), page(number)));
     assert_eq!([6, 5].map(restore), [Ok(false), Ok(true)]);
@@ -175,8 +176,20 @@ pub(super) fn without_a_mac_a_row_that_contradicts_its_parity_is_lost() {
     pool.restart();
     drop_write(&pool, 5);
     let row = row_of(&pool, 5);
+    assert_eq!(super::dense::scrub(&pool).repaired, 0);
     convert(&pool);
     assert_pages(&pool, VOLUME, &row);
+}
+
+#[test]
+fn two_old_pages_in_a_batch_cost_only_their_rows() {
+    let [pool, _] = pools();
+    write_all(&pool, 0);
+    let other = row_of(&pool, 7)[1] as usize;
+    let rows = [row_of(&pool, 5), row_of(&pool, other)].concat();
+    [5, other].into_iter().for_each(|address| drop_write(&pool, address));
+    convert(&pool);
+    assert_pages(&pool, VOLUME, &rows);
 }
 
 /// A resync may write one version twice.
