@@ -37,6 +37,7 @@ pub struct Permit {
     number: u64,
     bytes: u64,
     buffered_bytes: u64,
+    is_revoked: Arc<AtomicBool>,
     decision: Arc<OnceLock<Decision>>,
 }
 
@@ -74,6 +75,8 @@ struct Load {
 #[derive(Debug, Default)]
 struct Lane {
     granted: Load,
+    /// Shared by the permits that were requested since the last revocation.
+    is_revoked: Arc<AtomicBool>,
     waiting: BTreeMap<u64, Waiter>,
 }
 
@@ -116,7 +119,7 @@ impl Throttle {
     pub fn set_luns(&self, luns: &[(u16, VolumeId)]) {
         let former = std::mem::replace(&mut *lock(&self.luns), luns.to_vec());
         for (_, volume) in former.iter().filter(|entry| luns.binary_search(entry).is_err()) {
-            self.refuse_waiting(*volume);
+            self.revoke(*volume);
         }
     }
 
@@ -136,13 +139,22 @@ impl Throttle {
         } else {
             lane.waiting.insert(number, Waiter { bytes, decision: decision.clone(), waker: waker.clone() });
         }
-        Some(Permit { shared: self.shared.clone(), lane: key, number, bytes, buffered_bytes: 0, decision })
+        Some(Permit {
+            shared: self.shared.clone(),
+            lane: key,
+            number,
+            bytes,
+            buffered_bytes: 0,
+            is_revoked: lane.is_revoked.clone(),
+            decision,
+        })
     }
 
-    /// Refuses the session's commands that wait for a volume.
-    pub fn refuse_waiting(&self, volume: VolumeId) {
+    /// Revokes the session's permits for a volume, granted or not, and refuses the commands that wait.
+    pub fn revoke(&self, volume: VolumeId) {
         let mut state = lock(&self.shared.state);
         let Some(lane) = state.lanes.get_mut(&(volume, self.session)) else { return };
+        std::mem::take(&mut lane.is_revoked).store(true, Relaxed);
         for waiter in std::mem::take(&mut lane.waiting).into_values() {
             waiter.decision.get_or_init(|| Decision::Refused);
             waiter.waker.wake();
@@ -155,6 +167,12 @@ impl Permit {
     #[must_use]
     pub fn decision(&self) -> Option<Decision> {
         self.decision.get().copied()
+    }
+
+    /// Whether the command must fail like a refused one. Transports check this when they deliver it.
+    #[must_use]
+    pub fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Relaxed)
     }
 
     /// Counts data that arrives for a waiting command without being asked for. Returns false if all such data of the node

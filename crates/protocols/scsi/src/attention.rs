@@ -51,6 +51,16 @@ pub(super) fn is_reset(code: AdditionalSense) -> bool {
     code.0 >> 8 == 0x29
 }
 
+/// Whether the code tells that another nexus may have aborted this one's commands.
+pub(super) fn is_abort(code: AdditionalSense) -> bool {
+    const CODES: [AdditionalSense; 3] = [
+        AdditionalSense::BUS_DEVICE_RESET_FUNCTION_OCCURRED,
+        AdditionalSense::COMMANDS_CLEARED_BY_ANOTHER_INITIATOR,
+        AdditionalSense::REGISTRATIONS_PREEMPTED,
+    ];
+    CODES.contains(&code)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

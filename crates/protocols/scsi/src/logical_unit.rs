@@ -230,7 +230,14 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// CLEAR TASK SET: all tasks of all nexuses. Other nexuses that lose tasks get a unit attention.
     pub fn clear_task_set(&self, nexus: NexusId) -> Drain {
-        let (drain, others) = self.tasks.abort_all(Some(nexus));
+        self.revoke_permits(|other| other != nexus);
+        let (drain, mut others) = self.tasks.abort_all(Some(nexus));
+        if self.rate_limiter.is_on() {
+            // The forwarding node may hold commands back, and learns of the abort from the unit attention.
+            others.extend(
+                self.attached_nexuses().into_iter().filter(|id| *id != nexus && self.is_forwarded(*id)),
+            );
+        }
         for other in others {
             self.attention(other, AdditionalSense::COMMANDS_CLEARED_BY_ANOTHER_INITIATOR);
         }
@@ -243,6 +250,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         *self.mode_pages.borrow_mut() = ModePages::default();
         self.reservations.reset();
         self.attention_to_all(AdditionalSense::BUS_DEVICE_RESET_FUNCTION_OCCURRED);
+        self.revoke_permits(|other| Some(other) != requester);
         self.tasks.reset(requester)
     }
 

@@ -16,6 +16,8 @@ use super::operation::Access;
 use super::reservation::state::Registrant;
 use super::sense::{AdditionalSense, Sense};
 use super::task_set::Drain;
+use gemel_base::units::VolumeId;
+use gemel_throttle::Throttle;
 use gemel_volume::device::BlockDevice;
 
 /// The nexuses of one logical unit.
@@ -35,6 +37,8 @@ struct AttachedNexus {
     target: Option<Rc<str>>,
     /// For a session on another node, the callback that reports its pending unit attentions.
     watch: Option<AttentionWatch>,
+    /// For a session on this node, what holds its commands back before the task set.
+    throttle: Option<(Throttle, VolumeId)>,
 }
 
 /// Called on each change of a nexus's unit attentions, with all that are then pending.
@@ -97,7 +101,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.nexuses
             .attached
             .borrow_mut()
-            .insert(id, AttachedNexus { nexus, attentions, target, watch: None });
+            .insert(id, AttachedNexus { nexus, attentions, target, watch: None, throttle: None });
         id
     }
 
@@ -122,6 +126,21 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return self.tasks().abort_nexus(NexusId(u64::MAX));
         }
         self.tasks().abort_nexus(nexus)
+    }
+
+    pub(super) fn set_throttle(&self, nexus: NexusId, throttle: Throttle, volume: VolumeId) {
+        if let Some(attached) = self.nexuses.attached.borrow_mut().get_mut(&nexus) {
+            attached.throttle = Some((throttle, volume));
+        }
+    }
+
+    /// Extends an abort to the commands that this node's transports hold back for the affected nexuses (I16).
+    pub(super) fn revoke_permits(&self, is_affected: impl Fn(NexusId) -> bool) {
+        let nexuses = self.nexuses.attached.borrow();
+        let affected = nexuses.iter().filter(|(id, _)| is_affected(**id));
+        for (throttle, volume) in affected.filter_map(|(_, attached)| attached.throttle.as_ref()) {
+            throttle.revoke(*volume);
+        }
     }
 
     pub(super) fn is_attached(&self, nexus: NexusId) -> bool {

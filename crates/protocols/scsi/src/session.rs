@@ -14,6 +14,7 @@ use std::rc::{Rc, Weak};
 
 use futures::future::{LocalBoxFuture, join, join_all};
 
+use super::attention::is_abort;
 use super::command::{Command, Outcome, Reply, Response, Status};
 use super::execution::Context;
 use super::forward::Management;
@@ -76,7 +77,6 @@ struct Path<D> {
     volume: VolumeId,
     unit: Rc<LogicalUnit<D>>,
     id: NexusId,
-    throttle: Throttle,
     /// Set when the LUN has gone: the answer to the commands that this aborted.
     removal: Cell<Option<Sense>>,
 }
@@ -267,8 +267,8 @@ impl<D: BlockDevice + 'static> Session<D> {
             _ => return Err(Some(OFFLINE)),
         };
         let id = unit.attach_through(self.nexus.clone(), self.target.clone());
-        let path =
-            Rc::new(Path { volume, unit, id, throttle: self.throttle.clone(), removal: Cell::new(None) });
+        unit.set_throttle(id, self.throttle.clone(), volume);
+        let path = Rc::new(Path { volume, unit, id, removal: Cell::new(None) });
         self.paths.borrow_mut().insert(lun, path.clone());
         Ok((path, true))
     }
@@ -311,8 +311,8 @@ impl<D: BlockDevice + 'static> Admitted<D> {
     pub async fn execute(self, command: Command) -> Option<Response> {
         let response = self.path.unit.execute(self.task, command).await;
         if response.as_ref().is_some_and(reports_abort) {
-            // The abort could not reach the commands that the transports hold back.
-            self.path.throttle.refuse_waiting(self.path.volume);
+            // The abort may have happened on another node, whose notice can be lost.
+            self.path.unit.revoke_permits(|id| id == self.path.id);
         }
         response.or_else(|| self.path.removed())
     }
@@ -336,13 +336,7 @@ impl<D: BlockDevice + 'static> Admitted<D> {
 
 /// Whether a response tells that another nexus may have aborted this one's commands.
 fn reports_abort(response: &Response) -> bool {
-    const CODES: [AdditionalSense; 3] = [
-        AdditionalSense::BUS_DEVICE_RESET_FUNCTION_OCCURRED,
-        AdditionalSense::COMMANDS_CLEARED_BY_ANOTHER_INITIATOR,
-        AdditionalSense::REGISTRATIONS_PREEMPTED,
-    ];
-    response.status == Status::TaskAborted
-        || response.sense_code().is_some_and(|(_, code)| CODES.contains(&code))
+    response.status == Status::TaskAborted || response.sense_code().is_some_and(|(_, code)| is_abort(code))
 }
 
 /// REQUEST SENSE returns a condition as its data, and any other command fails with it.

@@ -14,6 +14,7 @@ use crate::pdu::{
 };
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::BLOCK_SIZE;
+use gemel_throttle::Permit;
 
 impl FullFeature {
     /// Checks a command's headers and chooses the destination of its immediate data.
@@ -343,6 +344,9 @@ impl FullFeature {
         let id = self.tasks.id_of(slot);
         let Some(task) = self.tasks.get_mut(slot) else { return };
         let Some(cdb) = task.cdb.take() else { return };
+        if task.permit.as_ref().is_some_and(Permit::is_revoked) {
+            return self.fail(channel, slot, TaskFailure::TaskSetFull);
+        }
         task.stage = TaskStage::Delivered;
         self.delivered += 1;
         let was_ordered = task.attribute == TaskAttribute::Ordered;

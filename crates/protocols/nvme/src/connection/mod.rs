@@ -471,6 +471,9 @@ impl Connection {
         let mut start = |id: u16, data: Bytes| {
             let task = self.task(id);
             status = if status == Status::SUCCESS { task.status } else { status };
+            if status == Status::SUCCESS && task.permit.as_ref().is_some_and(Permit::is_revoked) {
+                status = Status::INTERNAL_PATH_ERROR;
+            }
             let data = if let Stage::Ready(own) = std::mem::replace(&mut task.stage, Stage::Executing) {
                 own
             } else {

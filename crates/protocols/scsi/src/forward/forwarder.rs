@@ -16,7 +16,7 @@ use futures::future::LocalBoxFuture;
 
 use super::message::{ForwardedNexus, FromServing, ToServing};
 use super::{ForwardPath, Forwarded, ForwardedCommand, Management, Outcome};
-use crate::attention::is_reset;
+use crate::attention::{is_abort, is_reset};
 use crate::command::{Status, total_length};
 use crate::identity::{Nexus, NexusId};
 use crate::limits;
@@ -35,6 +35,10 @@ pub trait ForwardingUnit {
     fn begin_forwarding(&self, path: Rc<dyn ForwardPath>, reservations: &PersistedReservations);
     /// Stops forwarding.
     fn end_forwarding(&self);
+
+    /// Refuses the commands that are held back for a nexus whose tasks the serving node has aborted.
+    #[doc(hidden)]
+    fn abort_backlog(&self, _nexus: NexusId) {}
     /// Takes over the unit attentions that were pending for a nexus at the serving node when forwarding ended.
     fn adopt_attentions(&self, nexus: NexusId, pending: &[AdditionalSense]);
     /// Records reservations that took effect at the serving node, which has already notified this node's nexuses.
@@ -229,6 +233,11 @@ impl Forwarder {
                     let is_holder = channel.reserved_by.get() == Some(place.nexus);
                     if is_holder && pending.iter().copied().any(is_reset) {
                         channel.reserved_by.set(None); // the holder already has a unit attention for it
+                    }
+                    if pending.iter().copied().any(is_abort)
+                        && let Some(unit) = channel.unit.upgrade()
+                    {
+                        unit.abort_backlog(NexusId(place.nexus));
                     }
                     channel.attentions.borrow_mut().insert(place.nexus, pending);
                 }

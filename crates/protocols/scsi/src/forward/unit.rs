@@ -84,6 +84,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 true
             });
         };
+        if matches!(function, Management::ClearTaskSet | Management::Reset) {
+            self.revoke_permits(|other| other != nexus);
+        }
         // Only abort tasks here. The serving node resets the unit and notifies the nexuses, which must not happen
         // twice.
         let own = match function {
@@ -188,6 +191,10 @@ impl<D: BlockDevice + 'static> ForwardingUnit for LogicalUnit<D> {
 
     fn end_forwarding(&self) {
         self.forwarding_slot().take();
+    }
+
+    fn abort_backlog(&self, nexus: NexusId) {
+        self.revoke_permits(|id| id == nexus);
     }
 
     fn adopt_attentions(&self, nexus: NexusId, pending: &[AdditionalSense]) {

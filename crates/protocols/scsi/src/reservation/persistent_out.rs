@@ -67,6 +67,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return Ok(Reply::good());
         }
         if request.aborts && !mutant::is(Mutant::PreemptedNotAborted) {
+            self.revoke_permits(|id| preempted.contains(&id));
             self.tasks().abort_preempted(&preempted, context.task()).wait().await;
         }
         // Tasks in flight under the old reservation must end before the initiator may rely on the new one (I17).

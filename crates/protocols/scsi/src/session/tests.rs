@@ -161,3 +161,25 @@ fn a_reservation_binds_one_lun_and_ends_with_the_session() {
     assert_eq!(statuses(), [Status::Good; 2]);
     assert_eq!(sense_of(&host.send(1, &WRITE)), (2, 0x040c));
 }
+
+#[test]
+fn a_reset_or_clear_by_another_host_revokes_the_permits_of_a_session_without_tasks() {
+    use gemel_throttle::{Decision, Throttles};
+
+    for function in [Management::Reset, Management::ClearTaskSet] {
+        let (bench, throttles) = (Bench::new(), Throttles::default());
+        throttles.set(VolumeId(0), 2, 0);
+        let luns = Luns::new(RefCell::new(BTreeMap::from([(0, Some(bench.unit.clone()))])));
+        let session =
+            Session::<MemoryDevice>::with_throttle(nexus(2), None, Box::new(luns), throttles.session());
+        session.throttle().set_luns(&[(0, VolumeId(0))]);
+        let request = || session.throttle().request(|| Some(0), 512, std::task::Waker::noop()).unwrap();
+        let (granted, waiting) = (request(), request());
+        assert!(run(bench.unit.manage(bench.nexus, function)));
+        let later = request();
+        assert!(granted.is_revoked() && !later.is_revoked());
+        drop(granted);
+        assert_eq!(waiting.decision(), Some(Decision::Refused));
+        assert_eq!(later.decision(), Some(Decision::Granted));
+    }
+}
