@@ -73,7 +73,7 @@ pub async fn wait_until_needed(
     }
 }
 
-/// Starts the repair of these volumes' maps, except where the other node's is damaged too: it would be the only copy in sync.
+/// Starts the repair of these volumes' maps, except where the other node's may be damaged too: it would be the only copy in sync.
 async fn repair(control: &Control, others: &PeerClients, volumes: &[VolumeId]) {
     let Some(peer) = others.names().next().filter(|_| !volumes.is_empty()) else { return };
     let Ok(theirs) = others.status(peer).await else { return };
@@ -86,7 +86,7 @@ async fn repair(control: &Control, others: &PeerClients, volumes: &[VolumeId]) {
             .get_verification(forwarded(GetVerificationRequest { name }))
             .await
             .ok()?;
-        Some(answer.get_ref().problems.iter().all(|problem| problem.kind != "map"))
+        Some(answer.metadata().contains_key(MAP_DAMAGE_ELSEWHERE_KEY))
     };
     // A resync cannot replace the rows of a snapshot that only this node has.
     let aside = control.snapshots.set_aside("").await.unwrap_or_default();
@@ -133,6 +133,8 @@ async fn is_dispensable(
     check_scrubbed(peer, &theirs, since_ms)
 }
 
+/// The metadata by which a node confirms that it has located the damage to its map, and that the volume is not affected.
+pub(crate) const MAP_DAMAGE_ELSEWHERE_KEY: &str = "gemel-map-damage-elsewhere";
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(3600);
 /// Marker file in the state directory, written at each attempt.

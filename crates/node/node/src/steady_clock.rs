@@ -6,7 +6,8 @@
 //! much longer.
 //!
 //! A protection that is created after such a jump or pause is not lengthened by it. This clock records by how much the system
-//! clock was ahead at each time (a [`Lead`]), and measures the protection from there.
+//! clock was ahead at each time (a [`Lead`]), and measures the protection from there. In a pair, either node may have dated the
+//! protection, so a lead counts only as far as the other node's clock has confirmed it.
 //!
 //! When the system clock goes back, either the old or the new time may be wrong. This clock therefore keeps running and
 //! records a [`Setback`]. Only protections created during the setback are measured from the earlier time. No protection
@@ -36,6 +37,8 @@ struct Reading {
     setbacks: Vec<Setback>,
     /// In the order of their times.
     leads: Vec<Lead>,
+    /// In a pair, by how much the other node's system clock was last known to be ahead of this clock.
+    peer_ahead_ms: Option<u64>,
 }
 
 /// By how much the system clock was ahead of this clock, from a time of the system clock until the next lead.
@@ -65,6 +68,21 @@ impl SteadyClock {
         wall_ms: u64,
         uptime_ms: u64,
     ) -> Result<Self, StateError> {
+        Self::open_for(false, records, boot, wall_ms, uptime_ms)
+    }
+
+    /// Like [`Self::open`]. A node that has a peer must call [`Self::note_peer_clock`] regularly.
+    ///
+    /// # Errors
+    /// [`StateError`] if the state directory fails.
+    #[doc(hidden)]
+    pub fn open_for(
+        has_peer: bool,
+        records: Arc<StateDirectory>,
+        boot: u64,
+        wall_ms: u64,
+        uptime_ms: u64,
+    ) -> Result<Self, StateError> {
         // Releases that did not save this value started the clock before anything else.
         let began_ms = records.number(BEGAN)?.unwrap_or(0);
         let saved = match (records.number(CLOCK)?, records.number(UPTIME)?, records.number(BOOT)?) {
@@ -86,7 +104,9 @@ impl SteadyClock {
                 lead_names(index).map(|name| records.number(&name).map(Option::unwrap_or_default));
             leads.push(Lead { from_ms: from?, ahead_ms: ahead? });
         }
-        let clock = Self { records, last: Mutex::new(Reading { time: saved, setbacks, leads }), boot };
+        let peer_ahead_ms = has_peer.then(|| leads.last().map_or(0, |lead| lead.ahead_ms));
+        let clock =
+            Self { records, last: Mutex::new(Reading { time: saved, setbacks, leads, peer_ahead_ms }), boot };
         clock.read(wall_ms, uptime_ms);
         clock.save()?;
         Ok(clock)
@@ -102,7 +122,7 @@ impl SteadyClock {
 
     /// The time to compare with the expiry of a protection that was created at `made_ms`.
     pub fn read_for(&self, made_ms: u64, wall_ms: u64, uptime_ms: u64) -> u64 {
-        let Reading { time, setbacks, leads } = self.advance(wall_ms, uptime_ms);
+        let Reading { time, setbacks, leads, .. } = self.advance(wall_ms, uptime_ms);
         // The protection read the system clock slightly before or after this clock did.
         let is_during = |setback: &&Setback| {
             (setback.from_ms.saturating_sub(TOLERANCE_MS)..=setback.until_ms + 2 * TOLERANCE_MS)
@@ -118,6 +138,15 @@ impl SteadyClock {
     #[doc(hidden)]
     pub fn lag_ms(&self, wall_ms: u64, uptime_ms: u64) -> u64 {
         wall_ms.saturating_sub(self.advance(wall_ms, uptime_ms).time.unix_ms)
+    }
+
+    /// Records that the other node's system clock has just shown `peer_ms`.
+    #[doc(hidden)]
+    pub fn note_peer_clock(&self, peer_ms: u64, wall_ms: u64, uptime_ms: u64) {
+        self.advance(wall_ms, uptime_ms);
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        last.peer_ahead_ms = Some(peer_ms.saturating_sub(last.time.unix_ms));
+        last.note_lead(wall_ms);
     }
 
     fn advance(&self, wall_ms: u64, uptime_ms: u64) -> Reading {
@@ -138,7 +167,7 @@ impl SteadyClock {
     /// # Errors
     /// [`StateError`] if the state directory fails.
     pub fn save(&self) -> Result<(), StateError> {
-        let Reading { time, setbacks, leads } =
+        let Reading { time, setbacks, leads, .. } =
             self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let names: Vec<_> = (0..setbacks.len() as u64)
             .flat_map(setback_names)
@@ -162,6 +191,12 @@ impl SteadyClock {
 
 impl Reading {
     fn note_lead(&mut self, wall_ms: u64) {
+        // No lead applies to such a time, so a boot with an unset clock can keep them all.
+        if wall_ms < self.time.began_ms {
+            return;
+        }
+        // The earlier of the two system clocks counts.
+        let wall_ms = wall_ms.min(self.time.unix_ms.saturating_add(self.peer_ahead_ms.unwrap_or(u64::MAX)));
         let (ahead_ms, leads) = (wall_ms.saturating_sub(self.time.unix_ms), &mut self.leads);
         // The system clock will show these times again, and only its last pass counts.
         leads.retain(|lead| lead.from_ms <= wall_ms);
@@ -343,6 +378,38 @@ mod tests {
             assert!(clock.read_for(made_ms, forged, 0) <= made_ms + (days - day) * HOUR);
         }
         assert!(clock.last.lock().unwrap().leads.len() <= MAX_LEADS);
+    }
+
+    #[test]
+    fn a_lead_counts_only_as_far_as_the_other_node_confirms_it() {
+        let jump = 240 * HOUR;
+        for peer_ahead_ms in [None, Some(0), Some(HOUR), Some(jump)] {
+            let place = tempfile::tempdir().unwrap();
+            let start = |wall_ms, uptime_ms| {
+                let records = Arc::new(StateDirectory::open(place.path()).unwrap());
+                SteadyClock::open_for(true, records, 1, wall_ms, uptime_ms).unwrap()
+            };
+            let clock = start(BEGIN, 0);
+            clock.read(BEGIN + jump, 0);
+            if let Some(ahead_ms) = peer_ahead_ms {
+                clock.note_peer_clock(BEGIN + ahead_ms, BEGIN + jump, 0);
+            }
+            clock.save().unwrap();
+            drop(clock);
+            // Ten days later, the other node creates a protection.
+            let (made_ms, wall_ms) = (BEGIN + jump + peer_ahead_ms.unwrap_or(0), BEGIN + 2 * jump);
+            let clock = start(wall_ms, jump);
+            assert_eq!(clock.read_for(made_ms, wall_ms + HOUR, jump + HOUR), made_ms + HOUR);
+        }
+    }
+
+    #[test]
+    fn a_boot_with_an_unset_clock_keeps_the_leads() {
+        let (place, made_ms) = (tempfile::tempdir().unwrap(), BEGIN + 100 * HOUR);
+        drop(open(place.path(), 1, BEGIN, 0));
+        drop(open(place.path(), 2, made_ms, 0));
+        let clock = open(place.path(), 3, 0, 0);
+        assert_eq!(clock.read_for(made_ms, made_ms + HOUR, HOUR), made_ms + HOUR);
     }
 
     #[test]

@@ -137,10 +137,10 @@ impl DataPlane {
         self.ask(|reply| Request::Internal(InternalRequest::Outlook(reply))).await
     }
 
-    /// The current outlook, or the last one if the data plane hangs.
-    pub(super) async fn outlook_in_time(&self) -> Arc<PoolOutlook> {
+    /// The current outlook, unless the data plane hangs.
+    pub(super) async fn outlook_in_time(&self) -> Option<PoolOutlook> {
         let asked = tokio::time::timeout(REPORT_TIMEOUT, self.ask_outlook()).await;
-        asked.ok().and_then(Result::ok).map_or_else(|| self.outlook(), Arc::new)
+        asked.ok().and_then(Result::ok)
     }
 
     /// When the last complete scrub finished, as of the last report.

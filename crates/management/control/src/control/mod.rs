@@ -118,7 +118,7 @@ impl Control {
         (events, log): (EventReporter, EventLog),
         quorum: Option<QuorumHandle>,
     ) -> Result<Self, Refusal> {
-        let clock = snapshots::protection::open_clock(records.clone())?;
+        let clock = snapshots::protection::open_clock(records.clone(), quorum.is_some())?;
         let machine = match quorum {
             Some(quorum) => Machine::Pair(quorum),
             None => {

@@ -36,6 +36,9 @@ impl ManagementService {
             Ok(answer.map(|theirs| (theirs.settings, clock)))
         });
         let Some(((theirs, clock), other)) = asked.await.zip(self.names_of_others().next()) else { return };
+        if let Some(peer_ms) = clock {
+            self.control.snapshots.note_peer_clock(peer_ms);
+        }
         let skew = Duration::from_millis(clock.map_or(0, |clock| clock.abs_diff(now_ms())));
         self.control.monitor.compare_nodes(
             other.as_str(),

@@ -1,6 +1,7 @@
 //! The calls that verify volumes.
 
 use super::*;
+use crate::recreation_watch::MAP_DAMAGE_ELSEWHERE_KEY;
 
 impl Call for messages::VerifyVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/verify")];
@@ -73,10 +74,16 @@ impl ManagementService {
     /// The coordinator's progress, with the problems that either node knows. The other node gets only this node's part.
     async fn verification(&self, name: String, was_forwarded: bool) -> Answer<messages::Verification> {
         let verifications = &self.control.verifications;
-        let mut own = verifications.message(&name).await.map_err(status)?;
+        let (mut own, is_elsewhere) = verifications.message(&name).await.map_err(status)?;
         let other =
             self.names_of_others().find(|node| !was_forwarded && verifications.is_stored_on(&name, node));
-        let Some(other) = other else { return Ok(Response::new(own)) };
+        let Some(other) = other else {
+            let mut answer = Response::new(own);
+            if was_forwarded && is_elsewhere {
+                answer.metadata_mut().insert(MAP_DAMAGE_ELSEWHERE_KEY, 1_u64.into());
+            }
+            return Ok(answer);
+        };
         let is_theirs = verifications.coordinator_of(&name).map_err(status)? == other;
         let request = forwarded(messages::GetVerificationRequest { name });
         match self.ask_other(|mut client| async move { client.get_verification(request).await }).await {

@@ -24,19 +24,24 @@ use gemel_rpc::time::show as show_time;
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// Loads this node's saved protection clock.
-pub(crate) fn open_clock(records: Arc<StateDirectory>) -> Result<SteadyClock, Refusal> {
+pub(crate) fn open_clock(records: Arc<StateDirectory>, has_peer: bool) -> Result<SteadyClock, Refusal> {
     // The boot ID changes at every boot. Without one, the time between two runs of the process is not counted.
     let boot =
         std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_else(|_| now_ms().to_string());
     let mut hasher = DefaultHasher::new();
     boot.hash(&mut hasher);
-    Ok(SteadyClock::open(records, hasher.finish(), now_ms(), clock_ms())?)
+    Ok(SteadyClock::open_for(has_peer, records, hasher.finish(), now_ms(), clock_ms())?)
 }
 
 impl Snapshots {
     /// The clock that decides when snapshot protection expires, for the components that enforce it.
     pub(crate) fn protection_clock(&self) -> Arc<SteadyClock> {
         self.clock.clone()
+    }
+
+    /// Tells the protection clock the time that the other node has just reported.
+    pub(crate) fn note_peer_clock(&self, peer_ms: u64) {
+        self.clock.note_peer_clock(peer_ms, now_ms(), clock_ms());
     }
 
     /// A lower bound of the current time, in milliseconds since 1970.

@@ -1,15 +1,17 @@
 //! The alerts and the protocol message about unreadable and differing data.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::Verifications;
 use crate::control::Refusal;
 use crate::control::attention::{self, COPIES_DIFFER, Kind};
-use gemel_base::units::BLOCK_SIZE;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 use gemel_node::damage::{AffectedData, VolumeDamage};
+use gemel_node::internal_requests::PoolOutlook;
 use gemel_rpc::management::{self as messages, Attention, Severity};
 use gemel_rpc::text::encode;
 
@@ -63,11 +65,14 @@ impl Verifications {
         ))
     }
 
-    /// What this node knows: the data that it cannot read, and the verification if it coordinates that.
-    pub(crate) async fn message(&self, name: &str) -> Result<messages::Verification, Refusal> {
+    /// What this node knows: the data that it cannot read, and the verification if it coordinates that. Also returns
+    /// whether the damage to its map is known to be in other volumes only.
+    pub(crate) async fn message(&self, name: &str) -> Result<(messages::Verification, bool), Refusal> {
         let (record, node) = (self.core.record_of(&name.parse()?)?, &self.core.node);
         let own = self.records().volumes.get(&record.id).cloned().unwrap_or_default();
-        let outlook = self.data_plane.outlook_in_time().await;
+        let current = self.data_plane.outlook_in_time().await;
+        let is_elsewhere = is_map_damage_elsewhere(current.as_ref(), record.id);
+        let outlook = current.map_or_else(|| self.data_plane.outlook(), Arc::new);
         let unreadable = outlook.damage.iter().filter(|damage| damage.volume == record.id).map(|damage| {
             let text = message!("status-data-unreadable", node, data = describe_damage(&record, damage));
             let kind = if damage.is_in_map { "map" } else { "unreadable" };
@@ -80,7 +85,7 @@ impl Verifications {
             problem("different", data, &message!("status-copies-differ", data = describe(name, data)))
         });
         let (waiting, waiting_text) = encode(&own.waiting);
-        Ok(messages::Verification {
+        let verification = messages::Verification {
             volume: record.name.to_string(),
             running: own.done.next.is_some(),
             percent: match own.done.next {
@@ -96,8 +101,18 @@ impl Verifications {
             waiting,
             waiting_text,
             unreachable_node: String::new(),
-        })
+        };
+        Ok((verification, is_elsewhere))
     }
+}
+
+/// Damage that has not been located yet may be in any volume.
+fn is_map_damage_elsewhere(current: Option<&PoolOutlook>, volume: VolumeId) -> bool {
+    current.is_some_and(|outlook| {
+        !outlook.damaged_maps.is_empty()
+            && !outlook.damaged_maps.contains(&volume)
+            && !outlook.damage.iter().any(|damage| damage.is_in_map && damage.volume == volume)
+    })
 }
 
 fn problem(kind: &str, data: &AffectedData, text: &Message) -> messages::VolumeProblem {
@@ -160,3 +175,20 @@ fn bytes(blocks: u64) -> u64 {
 }
 
 const MAX_NAMED: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_map_counts_as_intact_only_if_the_damage_is_located_elsewhere() {
+        let (volume, other, mut outlook) = (VolumeId(1), VolumeId(2), PoolOutlook::default());
+        assert!(!is_map_damage_elsewhere(None, volume), "no current outlook");
+        assert!(!is_map_damage_elsewhere(Some(&outlook), volume), "not located");
+        outlook.damaged_maps.push(other);
+        assert!(is_map_damage_elsewhere(Some(&outlook), volume));
+        assert!(!is_map_damage_elsewhere(Some(&outlook), other));
+        outlook.damage.push(VolumeDamage { volume, is_in_map: true, data: AffectedData::default() });
+        assert!(!is_map_damage_elsewhere(Some(&outlook), volume), "a clone of the damaged volume");
+    }
+}
