@@ -220,6 +220,7 @@ action-unblock-rollback = if space is lacking, free some on both nodes or raise 
 action-unblock-detach = free some space or raise the clone's quota, and it resumes automatically; or run `gemel volume detach { $volume } --cancel`
 action-unblock-import = check the `gemel volume import` command and its source, or stop it
 action-unblock-work = fix the cause (`gemel event list --node { $node }` has details); the work then resumes automatically
+stall-no-space = a pool or the volume's quota is full
 stall-client-silent = the client sends no data
 stall-peer-slow = node { $node } is slow to respond
 stall-disk-not-responding = disk { $path } is not responding

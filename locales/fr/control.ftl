@@ -219,6 +219,7 @@ action-unblock-rollback = si l’espace manque, en libérer sur les deux nœuds 
 action-unblock-detach = libérer de l’espace ou augmenter le quota du clone, et il reprend automatiquement ; ou lancer `gemel volume detach { $volume } --cancel`
 action-unblock-import = vérifier la commande `gemel volume import` et sa source, ou l’arrêter
 action-unblock-work = corriger la cause (`gemel event list --node { $node }` donne les détails) ; l’opération reprend ensuite automatiquement
+stall-no-space = un pool ou le quota du volume est plein
 stall-client-silent = le client n’envoie aucune donnée
 stall-peer-slow = le nœud { $node } tarde à répondre
 stall-disk-not-responding = le disque { $path } ne répond pas

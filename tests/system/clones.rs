@@ -2,8 +2,6 @@
 //! to them leave their origin unchanged. They exist on both nodes, after a failover, and on a node with new disks.
 //! Their origins cannot be deleted.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, SystemTime};
@@ -270,13 +268,14 @@ fn offloaded_copies_are_on_both_nodes() {
     let old = file(folder.path(), "old", 3, 60);
     put(&cluster, "a", "data", &old);
 
+    let block = std::fs::read(&old).unwrap()[..4096].to_vec();
+    let stored = || NODES.map(|node| times_stored(&cluster, node, &block));
+    let before = stored();
     let mut convert = Command::new("timeout");
     convert.args(["60", "qemu-img", "convert", "-C", "-n", "-f", "raw", "-O", "raw"]);
     let copied = convert.args(["data", "copy"].map(|volume| url(&cluster, "a", volume))).output().unwrap();
     assert!(copied.status.success(), "{}", String::from_utf8_lossy(&copied.stderr));
-    for node in NODES {
-        assert_eq!(pool_format(&cluster, node), 4, "only a pool in which blocks are shared has this one");
-    }
+    assert!(!before.contains(&0) && stored() == before, "the blocks are shared, not copied");
     copy_by_token(&cluster, "data", "token", 64 << 20);
     put(&cluster, "a", "data", &file(folder.path(), "new", 5, 6));
 
@@ -287,15 +286,16 @@ fn offloaded_copies_are_on_both_nodes() {
     }
 }
 
-/// The format of a node's pool, which follows the magic number in either superblock (docs/internals/on-disk-format.md).
-fn pool_format(cluster: &Cluster, node: &str) -> u32 {
-    let disk = File::open(cluster.disk_path(node, 0)).unwrap();
-    let copies = [0, 524_288].map(|copy| {
-        let mut format = [0; 4];
-        disk.read_exact_at(&mut format, copy + 8).unwrap();
-        u32::from_le_bytes(format)
-    });
-    copies.into_iter().max().unwrap()
+/// How often a block is on a node's first two disks.
+fn times_stored(cluster: &Cluster, node: &str, block: &[u8]) -> usize {
+    let on = |number| {
+        std::fs::read(cluster.disk_path(node, number))
+            .unwrap()
+            .chunks(4096)
+            .filter(|own| *own == block)
+            .count()
+    };
+    on(0) + on(1)
 }
 
 /// POPULATE TOKEN, RECEIVE ROD TOKEN INFORMATION and WRITE USING TOKEN for a whole volume.

@@ -130,7 +130,7 @@ fn what_hosts_write_survives_a_kill_and_is_nowhere_on_the_disks() {
     assert!((0..4).all(|disk| !shows_plaintext(&site.node.disk_path(disk))));
 }
 
-/// Tampers with the first data blocks of a disk by adding the CRC-32 polynomial, which leaves their checksums valid.
+/// Tampers with the first data blocks of a disk by adding the CRC-32 polynomial, which leaves their CRCs valid.
 fn forge(disk: &Path, first_segment: u64) {
     let file = std::fs::File::options().read(true).write(true).open(disk).unwrap();
     let mut blocks = vec![0; 64 * 4096];
@@ -143,19 +143,21 @@ fn forge(disk: &Path, first_segment: u64) {
 }
 
 #[test]
-fn tampering_that_passes_the_checksums_is_detected_with_encryption() {
-    let read = |site: &Site| site.session().read(0, 0, (BYTES / 512) as u32).unwrap();
-    let clear = Site::start(false);
-    (0..4).for_each(|disk| forge(&clear.node.disk_path(disk), 1 << 20));
-    let outcome = read(&clear);
-    assert!(outcome.is_good() && outcome.data.chunks(PATTERN.len()).any(|bytes| bytes != PATTERN));
-
-    let site = Site::start(true);
-    forge(&site.node.disk_path(0), 2 << 20);
-    site.check();
-    (1..4).for_each(|disk| forge(&site.node.disk_path(disk), 2 << 20));
-    assert!(!read(&site).is_good());
-    site.wait_until("it is reported", |site| site.has_event("block-lost"));
+fn tampering_that_passes_the_crcs_is_detected() {
+    for (is_encrypted, first_segment) in [(false, 1 << 20), (true, 2 << 20)] {
+        let site = Site::start(is_encrypted);
+        forge(&site.node.disk_path(0), first_segment);
+        site.check();
+        (1..4).for_each(|disk| forge(&site.node.disk_path(disk), first_segment));
+        // Without encryption, equal changes cancel out in parity, which then gives the right data.
+        let outcome = site.session().read(0, 0, (BYTES / 512) as u32).unwrap();
+        if !is_encrypted && outcome.is_good() {
+            assert!(outcome.data.chunks(PATTERN.len()).all(|bytes| bytes == PATTERN));
+            continue;
+        }
+        assert!(!outcome.is_good());
+        site.wait_until("it is reported", |site| site.has_event("block-lost"));
+    }
 }
 
 #[test]

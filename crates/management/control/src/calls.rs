@@ -468,9 +468,12 @@ mod tests {
     fn only_queries_are_left_out_of_the_audit_log() {
         let calls = calls_without_audit();
         assert!(calls.contains(&"list_volumes") && !calls.contains(&"get_backup"), "{calls:?}");
-        // With `catch_up`, a node only waits for the other.
-        let is_query =
-            |name: &&str| name.starts_with("get_") || name.starts_with("list_") || *name == "catch_up";
+        // With `catch_up`, a node only waits for the other. With `verify_part`, it has the other read.
+        let is_query = |name: &&str| {
+            name.starts_with("get_")
+                || name.starts_with("list_")
+                || ["catch_up", "verify_part"].contains(name)
+        };
         assert!(calls.iter().all(is_query), "{calls:?}");
     }
 

@@ -154,4 +154,4 @@ async fn run(shared: Rc<Shared>) {
 }
 
 /// The CRC-32 of all data that ends in its own CRC-32. As the checksum of an unconverted block, it identifies nothing.
-const CRC_RESIDUE: Crc32 = Crc32(0x2144_df1c);
+pub(super) const CRC_RESIDUE: Crc32 = Crc32(0x2144_df1c);

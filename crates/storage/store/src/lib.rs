@@ -56,6 +56,7 @@ mod restripe;
 mod runs;
 mod saved_table;
 mod scrub;
+mod self_checked;
 mod shared;
 mod sharing;
 mod snapshots;

@@ -18,6 +18,7 @@ use super::cache::Rows;
 use super::compression::read::{self as compressed, Frames};
 use super::runs::{MAX_RUN_BLOCKS, Run, Source};
 use super::segments::{SegmentPin, Segments};
+use super::self_checked;
 use super::shared::Shared;
 use super::statistics::add;
 use super::stripe::zero_block;
@@ -78,7 +79,11 @@ pub(super) async fn read(
     let (mut data, mut hits) = (Vec::with_capacity(hits.len() + pieces.len()), hits.into_iter().peekable());
     for (run, piece) in runs.iter().zip(pieces) {
         data.extend(std::iter::from_fn(|| hits.next_if(|(first, _)| *first < run.first)).map(|(_, hit)| hit));
-        let piece = piece?;
+        let mut piece = piece?;
+        if self_checked::is_among(run) {
+            let read = piece.to_buffer(&shared.array);
+            piece = RunData::Slices(Box::pin(self_checked::confirm(shared, volume, run, read)).await?);
+        }
         if is_cached && let Some(rows) = cached_rows(shared, run) {
             shared.cache.borrow_mut().offer(rows, count, || piece.to_buffer(&shared.array));
         }

@@ -60,11 +60,13 @@ fn a_move_that_could_not_be_drained_in_time_is_tried_again() {
         assert!(one.write(P, (0, 8)).await);
         // The disk writes in flight take longer than hosts may wait for a move.
         cluster.rooms[P].stall(Instant(cluster.clock.now().0 + 25_000_000));
-        let writes = one.clone();
+        let data = cluster.incarnation(P).unwrap().data().unwrap();
+        let written = || data.store.statistics().written_blocks.get();
+        let (writes, earlier) = (one.clone(), written());
         cluster.clock.spawn(Box::pin(async move {
             writes.write(P, (8, 8)).await;
         }));
-        cluster.clock.sleep(micros(500)).await;
+        until(&cluster, "the write has arrived", || written() > earlier).await;
         let before = cluster.record(VOLUME).unwrap().epoch;
         assert!(hand_over(&cluster, P));
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;

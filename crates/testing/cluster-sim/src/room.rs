@@ -221,7 +221,7 @@ impl Room {
         if cluster.setting.is_upgraded {
             // Each node gets its key at another time, and converts its pool while it serves.
             let (delay, store) =
-                (world.sleep(Duration::from_millis(cluster.random.below(5000))), store.clone());
+                (world.sleep(Duration::from_millis(cluster.random.below(300))), store.clone());
             world.spawn(Box::pin(async move {
                 delay.await;
                 store.use_keyed_checksums(BLOCK_SECRET).await;
@@ -598,4 +598,6 @@ impl ReplicaMetadata for ReplicaRecords {
         Some(of.has_given_up(snapshot))
     }
 }
+
+/// Both pools have the same.
 const BLOCK_SECRET: [u8; 32] = [7; 32];

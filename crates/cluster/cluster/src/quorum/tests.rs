@@ -20,6 +20,8 @@ use crate::raft::log::{Identity, LogError, Recovered, recover};
 use crate::raft::member::Timing;
 use crate::state::ClusterUuid;
 use crate::state::format::NEWEST_FORMAT;
+use crate::state::former_chap::FormerChapCommand;
+use crate::state::host::HostCommand;
 use crate::state::volume::{Redundancy, SectorSize, Transition};
 use gemel_base::units::VolumeId;
 use gemel_test_support::mutant_search::{self as search, Found};
@@ -97,7 +99,8 @@ fn founding_state(format: u32) -> ControlState {
 
 /// A command of the newest format.
 fn newest_command(number: u8) -> Command {
-    Command::SetRebalance { is_on: number.is_multiple_of(2) }
+    let nothing = Command::Hosts(HostCommand::FormerChap(FormerChapCommand::Revoke(Default::default())));
+    Command::Batch(vec![nothing, Command::SetRebalance { is_on: number.is_multiple_of(2) }])
 }
 
 fn create(volume: &str, primary: &str) -> Command {

@@ -249,7 +249,7 @@ async fn copy_out(
 }
 
 /// The move of each unconverted block, unless it is lost.
-async fn convert(
+pub(crate) async fn convert(
     shared: &Shared,
     image: &Arc<SegmentImage>,
     info: Segment,

@@ -26,6 +26,7 @@ use super::log::FOREGROUND;
 
 use super::shared::Shared;
 
+pub(super) use collect::convert;
 pub(super) use round::Round;
 pub(super) use scans::Scans;
 use victims::Shortlist;

@@ -128,6 +128,7 @@ async fn write_columns(
         }
     };
     if !scope.scrub(&image, &mut report, &on_block).await.ok()? {
+        scope.scrub_later(&image, &mut report, &on_block).await;
         shared.repair.known.note_segment(index);
     }
     report_damage(shared, index, report.unrecoverable);

@@ -100,6 +100,7 @@ pub(super) async fn scrub_segment(
         // Release the lock: scanning a large map takes longer than writes can go without a checkpoint.
         let (pin, found_at) = (shared.segments.pin(index), LookupTime::now(shared));
         drop(no_release);
+        scope.scrub_later(&image, &mut report, &on_block).await;
         let mut intact =
             scrub_by_map(shared, (&image, scope.through), index, &scope.info, &mut report).await?;
         intact.retain(|block| !row_of(block.place).get().contains(block.place.slot()));
@@ -159,18 +160,9 @@ impl<'a> Scope<'a> {
             return Ok(true);
         }
         let is_checkpoint = info.state == SegmentState::Checkpoint;
-        let accept = |header: &BatchHeader| {
-            info.has_header(header)
-                && match header.kind {
-                    BatchKind::Checkpoint => is_checkpoint,
-                    BatchKind::Log => !is_checkpoint && header.number <= through,
-                }
-        };
         let (mut live_blocks, mut has_directories) = (0, true);
         let (mut last_batch, mut end, mut taken, mut lost) = (0, 0, 0, Vec::new());
-        let chain = image.batches(&[info.members, shared.array.live()], accept);
-        let last = chain.last().cloned();
-        for header in chain {
+        for header in self.chain(image) {
             (last_batch, end, taken) =
                 (header.number, header.first_row + header.height, taken_after(&header));
             live_blocks += scrub_batch(&rows, &header, report, &mut lost).await;
@@ -196,14 +188,36 @@ impl<'a> Scope<'a> {
             Some(head) => (end, taken) < (head.free_row(), head.taken()),
             None => last_batch < through,
         };
-        if is_missing && !is_checkpoint {
-            for header in self.later_batches(image, last.as_ref()).await {
-                scrub_batch(&rows, &header, report, &mut lost).await;
-                note_lost_blocks(shared, &header.entries).await;
-                shared.runtime.give_way().await;
-            }
-        }
         Ok(is_checkpoint || has_directories && !is_missing)
+    }
+
+    /// Scrubs the batches that follow a lost header. That takes lookups, which may be slow.
+    pub(super) async fn scrub_later(
+        &self,
+        image: &SegmentImage,
+        report: &mut ScrubReport,
+        on_block: OnBlock<'_>,
+    ) {
+        let rows = Rows { shared: self.shared, image, segment: self.index, on_block };
+        for header in self.later_batches(image, self.chain(image).last()).await {
+            scrub_batch(&rows, &header, report, &mut Vec::new()).await;
+            note_lost_blocks(self.shared, &header.entries).await;
+            self.shared.runtime.give_way().await;
+        }
+    }
+
+    /// The batches before the first lost header.
+    fn chain(&self, image: &SegmentImage) -> Vec<BatchHeader> {
+        let (info, through, is_checkpoint) =
+            (self.info, self.through, self.info.state == SegmentState::Checkpoint);
+        let accept = |header: &BatchHeader| {
+            info.has_header(header)
+                && match header.kind {
+                    BatchKind::Checkpoint => is_checkpoint,
+                    BatchKind::Log => !is_checkpoint && header.number <= through,
+                }
+        };
+        image.batches(&[info.members, self.shared.array.live()], accept)
     }
 }
 

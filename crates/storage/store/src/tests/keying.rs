@@ -160,7 +160,7 @@ pub(super) fn a_conversion_repairs_an_old_page() {
     for pool in pools() {
         write_all(&pool, 0);
         drop_write(&pool, 5);
-        assert_eq!(read(&pool, VOLUME, 5), Ok(page(OLD)), "a CRC accepts it");
+
         convert(&pool);
         assert_pages(&pool, VOLUME, &[]);
     }
@@ -190,6 +190,15 @@ fn two_old_pages_in_a_batch_cost_only_their_rows() {
     [5, other].into_iter().for_each(|address| drop_write(&pool, address));
     convert(&pool);
     assert_pages(&pool, VOLUME, &rows);
+}
+
+#[test]
+fn a_read_before_the_conversion_does_not_return_an_old_page() {
+    let [pool, _] = pools();
+    write_all(&pool, 0);
+    drop_write(&pool, 5);
+    assert!(pool.block_on(pool.store.plan_read(VOLUME, BlockAddress(5), 1)).is_none());
+    assert!((0..BLOCKS).all(|address| read(&pool, VOLUME, address) == Ok(page(address))));
 }
 
 /// A resync may write one version twice.

@@ -16,6 +16,8 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::{DiskState, EngineReport};
 use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::time::show_duration;
+use gemel_store_api::StoreError;
+use gemel_volume::SnapshotError;
 
 /// The work in progress, each with its furthest position and the time at which it got there.
 #[derive(Default)]
@@ -50,8 +52,7 @@ impl Monitor {
             |id| state.volume_by_id(id).filter(|own| !own.is_deleted()).map(|own| own.name.to_string());
         let in_pool = || disk_trouble(report).unwrap_or_else(|| message!("stall-no-space-or-unreadable"));
         for (id, own) in self.volumes.rollbacks() {
-            let progress =
-                ([own.cursor, own.reached], own.error.map_or_else(in_pool, |error| error.to_message()));
+            let progress = ([own.cursor, own.reached], own.error.map_or_else(in_pool, rollback_cause));
             all.extend(name(id).map(|name| (Work::Rollback(name, own.epoch, own.mark), progress)));
         }
         for (id, block, cause) in self.volumes.stopped_detaches(state) {
@@ -161,6 +162,13 @@ impl ResyncRuns {
             self.positions.insert(*volume, (furthest, position));
         }
         self.advances
+    }
+}
+
+fn rollback_cause(error: SnapshotError) -> Message {
+    match error {
+        SnapshotError::Store(StoreError::OutOfSpace) => message!("stall-no-space"),
+        error => error.to_message(),
     }
 }
 
