@@ -115,8 +115,12 @@ fn a_pair_that_is_destroyed_under_load_is_rebuilt_from_the_third_site() {
             acknowledged.load(Ordering::Relaxed) > promised + 200
         });
         pair.administer("a", &["remote", "set", "dr", "--bandwidth", "128K"]);
-        drop(request(&pair, "a"));
+        let mut is_done = request(&pair, "a");
         wait_until("a transfer has begun", || {
+            // Right after a scheduled transfer, the requested one may be too short to be seen.
+            if is_done() {
+                is_done = request(&pair, "a");
+            }
             third.json(&["replication", "list"])[0]["transfer"]["data_bytes"].as_u64() > Some(0)
         });
         is_ending.store(true, Ordering::Relaxed);

@@ -125,13 +125,15 @@ impl HeaderSearch {
     /// The headers of a stripe with double parity: a disk that missed it may have an older one. A header's blocks have no checksums of their own, and each may have its own
     /// corrupt input, so the possible blocks of its rows are combined.
     fn rebuilt_double(&self, blocks: Blocks<'_>, row: u32, stripe: StripeLayout) -> Vec<Decoded> {
+        let first_row = row;
         let possible = |row: u32| {
             let place = Location::of_row(self.segment, stripe.data_slot(0), row);
             let mut all = Vec::from_iter(blocks(place.slot(), row));
             let confirmed = reconstruct(blocks, stripe, place, |block| {
                 let is_known = all.iter().any(|known| known == block);
-                all.push(Bytes::copy_from_slice(block));
-                is_known
+                all.extend((!is_known).then(|| Bytes::copy_from_slice(block)));
+                // Two disks that have both missed the stripe agree too: on zeros, or on an older header.
+                is_known && row > first_row && block.iter().any(|byte| *byte != 0)
             });
             confirmed.map_or(all, |block| vec![block])
         };

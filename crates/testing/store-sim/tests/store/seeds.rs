@@ -137,6 +137,11 @@ fn a_checkpoint_that_waits_for_discards_is_not_reported_as_stuck() {
 }
 
 #[test]
+fn a_pool_opens_while_the_disks_of_a_header_and_of_its_parity_are_being_rebuilt() {
+    run(COMPRESSED_SEEDS + DOUBLE_PARITY_SEEDS + GROWING_SEEDS + 1023).unwrap();
+}
+
+#[test]
 fn a_seed_run_twice_gives_the_same_trace() {
     for (seed, theme) in (1..).zip(Theme::ALL) {
         for seed in [seed, TREE_SEEDS + seed, ENCRYPTED_SEEDS + GROWING_SEEDS + seed] {
