@@ -228,6 +228,24 @@ pub(super) async fn move_down(
     append_moves(shared, CLEANING, items).await
 }
 
+/// The same for the few moves of a repair, which a full pool needs too. They may take one segment of the cleaner's reserve, and
+/// wait for that to be complete.
+pub(super) async fn move_for_repair(
+    shared: &Shared,
+    items: Vec<Item>,
+    found_at: LookupTime,
+) -> Result<(), StoreError> {
+    for some in items.chunks(shared.space.segment_blocks().div_ceil(2) as usize) {
+        let is_ready = || shared.space.has_cleaner_reserve() || shared.is_stopped();
+        select(Box::pin(shared.progress.until(is_ready)), shared.runtime.sleep(MAX_REPAIR_WAIT)).await;
+        if !is_ready() || found_at.is_outdated(shared) {
+            return Err(StoreError::OutOfSpace);
+        }
+        append_moves(shared, CLEANING, some.to_vec()).await?;
+    }
+    Ok(())
+}
+
 /// Writes moves to the fast tier. Returns whether all of them are durable.
 pub(super) async fn move_up(shared: &Shared, items: Vec<Item>, found_at: LookupTime) -> bool {
     items.is_empty() || !found_at.is_outdated(shared) && append_moves(shared, PROMOTION, items).await.is_ok()
@@ -250,6 +268,7 @@ pub(super) async fn advance_head(shared: &Shared, head: usize) {
 
 /// How long a background read waits for a hard disk that hosts keep busy. A piece of 2 MiB then gets a third of its time.
 const MAX_YIELD: Duration = Duration::from_millis(30);
+const MAX_REPAIR_WAIT: Duration = Duration::from_secs(30);
 const MAX_ADVANCE_WAIT: Duration = Duration::from_secs(1);
 /// Background reads in flight on a disk that does not seek.
 const CONCURRENT_READS: usize = 16;

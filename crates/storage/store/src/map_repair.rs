@@ -71,6 +71,11 @@ fn replaceable(shared: &Shared) -> Vec<LostRows> {
     if shared.log.allows_dense_format() { shared.map_repair.lost.borrow().clone() } else { Vec::new() }
 }
 
+/// Whether any rows are known to be unreadable.
+pub(super) fn has_lost_rows(shared: &Shared) -> bool {
+    !shared.map_repair.lost.borrow().is_empty()
+}
+
 /// The blocks whose rows are unreadable or were discarded.
 pub(super) fn damaged_rows(shared: &Shared) -> Vec<(VolumeId, Range<u64>)> {
     let mut all =

@@ -12,6 +12,14 @@ seeded_bugs! {
         DiscardedBatchReturns,
         /// Restriping and conversion wait for more free segments than a full pool has.
         RewriteNeedsSpareSegments,
+/// A scrub moves blocks without parity only if the pool has segments to spare.
+RepairNeedsSpareSegments,
+/// A scrub leaves the intact blocks of an unrecoverable row without parity.
+SurvivorsNotMoved,
+/// Nothing wakes the cleaner when the grace period for a segment with read errors ends.
+NoLookAfterDeferral,
+/// Writes wait forever in a pool whose damaged map has no space for the merge that would fail.
+StuckDespiteDamagedMap,
         /// A staged batch joins the chain before its payload is written.
         ChainedBeforeStaged,
         /// A rebuild uses the first reconstruction of a row, although a second parity could correct it.

@@ -23,6 +23,7 @@ use gemel_message::message;
 use super::checkpointer::{self, emptied_segments};
 use super::compaction;
 use super::log::FOREGROUND;
+use super::map_repair;
 
 use super::shared::Shared;
 
@@ -185,7 +186,9 @@ pub(super) fn report_if_stuck(shared: &Shared, head: usize) {
     let serves = !shared.is_stopped() && !shared.array.is_offline();
 
     let is_stuck = waits && !shared.space.has_free_segment(head) && !may_become_free && serves;
-    if is_stuck && shared.compaction.has_failed() {
+    // Without space, no merge gets as far as the damage.
+    let has_lost_rows = || map_repair::has_lost_rows(shared) && !mutant::is(Mutant::StuckDespiteDamagedMap);
+    if is_stuck && (shared.compaction.has_failed() || has_lost_rows()) {
         compaction::stop_pool(shared);
         return;
     }

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use futures::future::{Either, select};
 
 use super::collect::collect;
-use crate::segments::Victims;
+use crate::segments::{MAX_DEFERRAL, Victims};
 
 use super::report_if_stuck;
 use crate::background::{self, LookupTime};
@@ -185,11 +185,15 @@ impl<'a> Round<'a> {
 async fn should_defer(shared: &Shared, victims: &Victims<'_>, victim: (SegmentIndex, u64)) -> bool {
     let is_silent = shared.array.is_silent().await;
     let found = victims.defer(victim, is_silent, shared.runtime.now());
-    let Some(pause) = found else { return false };
-    let (progress, pause) = (shared.progress.clone(), shared.runtime.sleep(pause));
-    shared.runtime.spawn(Box::pin(async move {
-        pause.await;
-        progress.notify();
-    }));
-    true
+    // Writes do not count as stuck for a while after this, so the cleaner must look again then.
+    let last_look =
+        Some(MAX_DEFERRAL).filter(|_| !crate::mutant::is(crate::mutant::Mutant::NoLookAfterDeferral));
+    for pause in found.into_iter().chain(last_look) {
+        let (progress, pause) = (shared.progress.clone(), shared.runtime.sleep(pause));
+        shared.runtime.spawn(Box::pin(async move {
+            pause.await;
+            progress.notify();
+        }));
+    }
+    found.is_some()
 }

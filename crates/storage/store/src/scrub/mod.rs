@@ -8,6 +8,7 @@
 
 mod lost_header;
 mod rows;
+mod unprotected;
 
 use std::cell::{Cell, LazyCell};
 use std::rc::Rc;
@@ -96,6 +97,9 @@ pub(super) async fn scrub_segment(
     let verified = vec![Cell::new(MemberSet::EMPTY); shared.array.geometry().rows as usize];
     let row_of = |place: Location| &verified[place.row() as usize];
     let on_block = |place: Location, _: &[u8]| row_of(place).set(row_of(place).get().with(place.slot()));
+    let is_verified = |place: Location| {
+        (0..place.rows()).all(|row| row_of(place.first_row().down(row)).get().contains(place.slot()))
+    };
     if !scope.scrub(&image, &mut report, &on_block).await? {
         // Release the lock: scanning a large map takes longer than writes can go without a checkpoint.
         let (pin, found_at) = (shared.segments.pin(index), LookupTime::now(shared));
@@ -103,12 +107,17 @@ pub(super) async fn scrub_segment(
         scope.scrub_later(&image, &mut report, &on_block).await;
         let mut intact =
             scrub_by_map(shared, (&image, scope.through), index, &scope.info, &mut report).await?;
-        intact.retain(|block| !row_of(block.place).get().contains(block.place.slot()));
+        intact.retain(|block| !is_verified(block.place));
         drop(pin);
         // The image may have caught later batches half written.
         if !intact.is_empty() && shared.segments.get(index).last_batch <= scope.through {
             scope.move_unprotected(&image, (intact, found_at), &mut report).await;
         }
+    } else if report.found > report.repaired && !crate::mutant::is(crate::mutant::Mutant::SurvivorsNotMoved) {
+        let found_at = LookupTime::now(shared);
+        let survivors = scope.survivors(&image, is_verified, &report).await;
+        drop(no_release);
+        scope.move_unprotected(&image, (survivors, found_at), &mut report).await;
     }
     finish(shared, report).await
 }

@@ -68,4 +68,4 @@ impl DeferredSegments {
 /// After this many failed attempts on otherwise readable disks, the data counts as lost.
 const MAX_TRIES: u32 = 3;
 const MIN_PAUSE: Duration = Duration::from_secs(5);
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+pub(crate) const MAX_PAUSE: Duration = Duration::from_secs(60);

@@ -25,6 +25,7 @@ use gemel_base::signal::Signal;
 
 use super::batch::SegmentUse;
 use deferred::DeferredSegments;
+pub(crate) use deferred::MAX_PAUSE as MAX_DEFERRAL;
 
 pub(crate) use pins::{CopyPin, SegmentPin};
 pub(crate) use sharers::SharedRange;

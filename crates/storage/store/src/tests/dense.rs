@@ -227,6 +227,12 @@ fn every_own_mutant_is_found() {
             }
             Mutant::ConvertedWithoutMac => keying::a_conversion_repairs_an_old_page,
             Mutant::ConvertedWithoutParity => keying::without_a_mac_a_row_that_contradicts_its_parity_is_lost,
+            Mutant::RepairNeedsSpareSegments | Mutant::SurvivorsNotMoved => {
+                super::scrub::the_blocks_beside_a_lost_one_get_parity_again
+            }
+            Mutant::NoLookAfterDeferral | Mutant::StuckDespiteDamagedMap => {
+                super::map_repair::a_pool_stops_if_lost_rows_leave_it_no_space
+            }
             Mutant::DirectoryNotReplayed => compression::compressed_blocks_survive_a_power_cut,
             Mutant::LostDirectoryUnnoticed => compression::the_cleaner_moves_the_blocks_of_a_lost_directory,
             Mutant::SkippedSectorsIgnored => {

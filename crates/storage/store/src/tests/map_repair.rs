@@ -3,11 +3,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::pool::{OTHER, Pool, VOLUME, options_with_tree};
+use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
 use crate::StoreOptions;
 use crate::cleaner::Round;
 use crate::segments::SegmentState;
-use gemel_array::SegmentIndex;
+use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::units::{BlockAddress, Version};
 use gemel_store_api::{BlockStore, ChangeLog, SnapshotStore, StoreError};
 
@@ -113,6 +113,25 @@ fn lost_rows_of_the_next_volume_do_not_block_a_repair() {
     let lost = pool.store.suspect_blocks(VOLUME);
     assert!((0..10).any(|_| pool.block_on(pool.store.discard_damaged_map(VOLUME, lost.clone()))));
     pool.block_on(pool.store.changed_since(VOLUME, Version::default(), BlockAddress(0), 10)).unwrap();
+}
+
+/// No merge has the space to run into the damage, and the cleaner gives up every segment because of it.
+#[test]
+pub(super) fn a_pool_stops_if_lost_rows_leave_it_no_space() {
+    let mut pool = Pool::new(4, 32, 200, uncached());
+    pool.write(VOLUME, 0..600).unwrap();
+    pool.write(VOLUME, (0..600).step_by(2)).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    destroy_rows(&pool, tables(&pool)[0], 1);
+    pool.restart();
+    let segments = &pool.store.shared().segments;
+    while segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4)).is_some() {}
+    let version = pool.next_version();
+    let writing =
+        pool.store.append(OTHER, version, (0..256).map(|address| block(address, version)).collect());
+    assert_eq!(pool.within(Duration::from_secs(300), writing), Some(Err(StoreError::Offline)));
+    assert!(pool.was_reported("pool-map-lost"));
 }
 
 fn uncached() -> StoreOptions {

@@ -83,6 +83,23 @@ fn a_scrub_does_not_write_a_discarded_batch_over_its_replacement() {
     }
 }
 
+#[test]
+pub(super) fn the_blocks_beside_a_lost_one_get_parity_again() {
+    for options in [StoreOptions::default(), options_with_tree()] {
+        let pool = Pool::new(4, 64, 100, options);
+        pool.write(VOLUME, 0..300).unwrap();
+        pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        let place = block_of(&pool, 20).place;
+        let start = pool.store.array().offset(place.segment(), place.row());
+        [1, 2].iter().for_each(|next| pool.media[(place.slot().index() + next) % 4].rot(start..start + 4096));
+        // As in a full pool, no segment can be spared.
+        pool.store.shared().space.set_move_reserve(100);
+        assert!(!scrub(&pool, place.segment()).unrecoverable.is_empty());
+        pool.media[place.slot().index()].rot(start..start + 4096);
+        pool.read(20..21);
+    }
+}
+
 /// Both kinds of map, with each disk.
 fn cases() -> impl Iterator<Item = (StoreOptions, u8)> {
     (0..4).flat_map(|disk| [(StoreOptions::default(), disk), (options_with_tree(), disk)])
