@@ -22,7 +22,6 @@ mod activity;
 mod append;
 mod audit;
 mod background;
-mod cache;
 mod changes;
 mod checkpoint;
 mod checkpoint_codec;

@@ -18,7 +18,6 @@ use gemel_message::{Message, ToMessage};
 
 use super::append::{blocks_with_data, record_block};
 use super::batch::{Content, Entry};
-use super::cache::ReadCache;
 use super::checkpoint::Checkpoints;
 use super::compression::pressure;
 use super::defragment;
@@ -38,6 +37,7 @@ use super::{
     checkpoint, checkpointer, cleaner, compaction, keying, liveness, log, planned_read, rebuild, restripe,
     tiering,
 };
+use gemel_read_cache::ReadCache;
 use gemel_store_api::extent::Writes;
 use gemel_store_api::outlook::CacheUsage;
 use gemel_store_api::outlook::CopyTarget;

@@ -14,7 +14,6 @@ use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::message;
 
-use super::cache::Rows;
 use super::compression::read::{self as compressed, Frames};
 use super::runs::{MAX_RUN_BLOCKS, Run, Source};
 use super::segments::{SegmentPin, Segments};
@@ -23,6 +22,7 @@ use super::shared::Shared;
 use super::statistics::add;
 use super::stripe::zero_block;
 use super::{degraded, narrow, read_ahead, tiering, views};
+use gemel_read_cache::Rows;
 use gemel_store_api::StoreError;
 
 /// Which data a read returns.

@@ -27,7 +27,6 @@ use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
 
-use super::cache::ReadCache;
 use super::changes::HoleRetention;
 use super::checkpoint::Checkpoints;
 use super::cleaner::Scans;
@@ -47,6 +46,7 @@ use super::sharing::Sharing;
 use super::space::{OpenPool, Space};
 use super::statistics::Statistics;
 use super::tiering::Tiering;
+use gemel_read_cache::ReadCache;
 
 /// The parts of an open store.
 pub(super) struct Shared {

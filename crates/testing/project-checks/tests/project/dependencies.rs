@@ -15,7 +15,7 @@ const LAYERS: &[&[&str]] = &[
     &["store-api", "disk", "iscsi", "test-support", "client"],
     &["array", "volume", "testkit", "initiator", "counterparts"],
     &["map"],
-    &["space"],
+    &["space", "read-cache"],
     &["format"],
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "replication", "rpc", "peer", "store-sim", "authentication", "nvme"],

@@ -21,7 +21,7 @@ use gemel_store_api::outlook::CacheUsage;
 use history::History;
 
 #[derive(Default)]
-pub(super) struct ReadCache {
+pub struct ReadCache {
     /// By segment, because rehashing one table of millions of entries would stall all I/O.
     entries: HashMap<SegmentIndex, BTreeMap<Location, Entry>>,
     /// Each entry is in one of them.
@@ -32,10 +32,13 @@ pub(super) struct ReadCache {
 
 /// Consecutive rows of one column, as the map describes them.
 #[derive(Clone, Copy)]
-pub(super) struct Rows<'a> {
-    pub(super) place: Location,
-    pub(super) generation: u64,
-    pub(super) checksums: &'a [Crc32],
+pub struct Rows<'a> {
+    /// The first of them.
+    pub place: Location,
+    /// Of their segment.
+    pub generation: u64,
+    /// Of their blocks.
+    pub checksums: &'a [Crc32],
 }
 
 struct Entry {
@@ -55,26 +58,28 @@ struct Queue {
 
 impl ReadCache {
     /// A cache that takes at most `bytes` of memory.
-    pub(super) fn new(bytes: u64) -> Self {
+    pub fn new(bytes: u64) -> Self {
         let usage = CacheUsage { capacity_bytes: bytes, ..CacheUsage::default() };
         Self { history: History::new(bytes), usage, ..Self::default() }
     }
 
-    pub(super) fn is_on(&self) -> bool {
+    /// Whether it may take any memory.
+    pub fn is_on(&self) -> bool {
         self.usage.capacity_bytes > 0
     }
 
-    pub(super) fn usage(&self) -> CacheUsage {
+    /// Its size and counters.
+    pub fn usage(&self) -> CacheUsage {
         CacheUsage { used_bytes: self.used_bytes(), ..self.usage }
     }
 
     /// Whether it has the rows. This does not count as a use.
-    pub(super) fn has(&mut self, rows: Rows<'_>) -> bool {
+    pub fn has(&mut self, rows: Rows<'_>) -> bool {
         self.find(rows).is_some()
     }
 
     /// The data of the rows, if one entry has all of them.
-    pub(super) fn get(&mut self, rows: Rows<'_>) -> Option<Bytes> {
+    pub fn get(&mut self, rows: Rows<'_>) -> Option<Bytes> {
         let bytes = rows.checksums.len() * BLOCK_SIZE;
         let data = self.find(rows).map(|(entry, skipped)| {
             // Reading a large entry in parts is one use.
@@ -88,7 +93,7 @@ impl ReadCache {
 
     /// Offers rows that were missed and have passed their checksums, as part of a read of `read_blocks`. `data` must return
     /// a whole buffer of the pool, because a slice would keep more memory than is counted.
-    pub(super) fn offer(&mut self, rows: Rows<'_>, read_blocks: u64, data: impl FnOnce() -> Bytes) {
+    pub fn offer(&mut self, rows: Rows<'_>, read_blocks: u64, data: impl FnOnce() -> Bytes) {
         let cost = cost(rows.checksums.len());
         let is_repeated = self.history.take(rows.place, rows.generation);
         if cost > self.usage.capacity_bytes / SMALL_PART || (read_blocks >= LARGE_BLOCKS && !is_repeated) {
