@@ -14,8 +14,8 @@
 //! - Memory use is bounded by one report, one chunk and the window.
 //! - Hosts wait no longer than it takes to read [`CHUNK_BLOCKS`] or to look up an unmapped range.
 //!
-//! A block that the source cannot read is sent as unreadable, with the checksum of its data. A replica that has
-//! matching data from an earlier run keeps it, and repairs the source once both are in sync (`healing`). Otherwise the
+//! A block that the source cannot read is sent as unreadable, with the checksum of its data. A replica whose
+//! copy matches, by its version or that checksum, keeps it, and repairs the source once both are in sync (`healing`). Otherwise the
 //! block is lost, and reading it fails on both nodes. All other blocks regain their redundancy.
 //!
 //! **Snapshots.** Joining makes the replica's snapshot list match the source's. For each range of the volume, the
@@ -28,6 +28,7 @@
 //! **The replica during a resync.** Blocks before the cursor are new and blocks after it are old, so the replica is
 //! inconsistent until the resync ends. Its last consistent state is kept as a snapshot (`reconcile`).
 
+mod contents;
 mod holes_first;
 
 use std::cell::Cell;
@@ -44,14 +45,11 @@ use super::primary::Mirror;
 use super::resync_target::{ResyncTarget, StreamEnded};
 use super::stages::{HistorySent, Report, StageChanges, Stages};
 use super::throttle::ResyncThrottle;
-use gemel_base::checksum::Crc32;
 use gemel_base::runtime::{Instant, RuntimeHandle, yield_now};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::outlook::CopyTarget;
-use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, SnapshotStore, StoreError, WriteScope,
-};
+use gemel_store_api::{BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, SnapshotStore, StoreError};
 use gemel_volume::{HOLE_BLOCKS, Volume};
 
 /// The resync of a volume's replica, for as long as this node is the volume's primary.
@@ -165,7 +163,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
         let (mark, durable) = self.volume.append_mark().ok_or(ResyncError::Closed)?;
         drop(durable); // the append completes without being awaited
         joiner.until_sent(mark).await?;
-        let parts = parts(&joiner.reconciled().await?, common_point);
+        let parts = parts(&joiner.reconciled().await?, &common_point);
         self.note(|progress| {
             progress.common = parts.iter().map(|(_, common)| *common).reduce(Version::common_with)
         });
@@ -174,6 +172,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
         let mut run = Run {
             resync: self,
             joiner,
+            common_point: &common_point,
             began,
             copies: VecDeque::new(),
             reported_cursor: BlockAddress(0),
@@ -308,6 +307,7 @@ fn parts(
 struct Run<'a, S: BlockStore + 'static, V: BlockStore + 'static> {
     resync: &'a Resync<S, V>,
     joiner: &'a ResyncTarget<S>,
+    common_point: &'a dyn Fn(Version) -> Version,
     began: Instant,
     /// Copies in flight, in address order.
     copies: VecDeque<CopyInFlight>,
@@ -514,7 +514,13 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
                 mirrored_after = stages.since(stage);
             }
             let wanted = source.wanted(&chunk, plan.there.of(stage), mirrored_after, &history_sent);
-            let writes = self.contents(&wanted, at).await?;
+            let mut writes = self.contents(&wanted, at).await?;
+            writes.retain(|write| match write {
+                BlockWrite::Unreadable { address, .. } => {
+                    !source.is_copied(address.0, plan.there.of(stage), self.common_point)
+                }
+                _ => true,
+            });
             if writes.is_empty() {
                 continue;
             }
@@ -549,100 +555,6 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             from = changes.next;
         }
         Ok(here)
-    }
-
-    /// Reads the content of blocks, current or in a snapshot.
-    async fn contents(
-        &mut self,
-        wanted: &[Range<u64>],
-        snapshot: Option<Version>,
-    ) -> Result<Vec<BlockWrite>, ResyncError> {
-        let mut writes = Vec::new();
-        for blocks in wanted {
-            let mut at = blocks.start;
-            while at < blocks.end {
-                let runs = self.allocation(snapshot, at..blocks.end).await?;
-                let Some(last) = runs.last().map(|run| run.address.0 + run.count).filter(|end| *end > at)
-                else {
-                    return Err(ResyncError::Closed);
-                };
-                for run in runs {
-                    if run.mapped {
-                        self.read(snapshot, run.address, run.count, &mut writes).await?;
-                    } else if !mutant::is(Mutant::HolesNotCopied) {
-                        writes.push(BlockWrite::Hole { address: run.address, count: run.count });
-                    }
-                }
-                at = last;
-            }
-        }
-        Ok(writes)
-    }
-
-    async fn allocation(
-        &self,
-        snapshot: Option<Version>,
-        blocks: Range<u64>,
-    ) -> Result<Vec<BlockRun>, StoreError> {
-        let (local, volume) = (&self.resync.local, self.resync.volume.id());
-        let (first, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
-        match snapshot {
-            None => local.allocation(volume, first, count, count as usize).await,
-            Some(at) => local.allocation_at(volume, at, first, count, count as usize).await,
-        }
-    }
-
-    /// Reads mapped blocks, and counts the unreadable ones.
-    async fn read(
-        &mut self,
-        snapshot: Option<Version>,
-        address: BlockAddress,
-        count: u64,
-        writes: &mut Vec<BlockWrite>,
-    ) -> Result<(), ResyncError> {
-        let (local, volume) = (self.resync.local.clone(), self.resync.volume.id());
-        let read = async |address: BlockAddress, count: u64| match snapshot {
-            None => local.read(volume, address, count).await,
-            Some(at) => local.read_at(volume, at, address, count).await,
-        };
-        match read(address, count).await {
-            Ok(pieces) => push_blocks(address, &pieces, writes),
-            Err(StoreError::Medium { .. }) if count > 1 => {
-                for block in address.0..address.0 + count {
-                    let block = BlockAddress(block);
-                    match read(block, 1).await {
-                        Ok(pieces) => push_blocks(block, &pieces, writes),
-                        Err(StoreError::Medium { .. }) => {
-                            writes.extend(self.mark_unreadable(snapshot, block).await?)
-                        }
-                        Err(error) => return Err(error.into()),
-                    }
-                }
-            }
-            Err(StoreError::Medium { .. }) => writes.extend(self.mark_unreadable(snapshot, address).await?),
-            Err(error) => return Err(error.into()),
-        }
-        Ok(())
-    }
-
-    /// Counts an unreadable block, and returns the write that marks it on the replica, if the replica supports that.
-    async fn mark_unreadable(
-        &mut self,
-        snapshot: Option<Version>,
-        address: BlockAddress,
-    ) -> Result<Option<BlockWrite>, ResyncError> {
-        self.resync.note(|progress| {
-            progress.unreadable_blocks += 1;
-            progress.first_unreadable.get_or_insert(address);
-        });
-        // The block also must not be marked until every member runs a release that can still open the pool afterwards.
-        if !self.joiner.knows_unreadable() || self.resync.local.reach() == WriteScope::Unequal {
-            self.first_unreported.get_or_insert(address);
-            return Ok(None);
-        }
-        let volume = self.resync.volume.id();
-        let checksum = self.resync.local.checksum(volume, snapshot, address).await?;
-        Ok(Some(BlockWrite::Unreadable { address, checksum }))
     }
 
     /// Collects the available acknowledgements, and waits for more while over `max_copies` copies are in flight. `at` is the
@@ -692,18 +604,6 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             let bytes = u128::from(progress.copied_blocks) * BLOCK_SIZE as u128;
             progress.bytes_per_second = u64::try_from(bytes * 1000 / elapsed_ms).unwrap_or(u64::MAX);
         });
-    }
-}
-
-fn push_blocks(address: BlockAddress, pieces: &[bytes::Bytes], writes: &mut Vec<BlockWrite>) {
-    let mut block = address;
-    for piece in pieces {
-        for offset in (0..piece.len()).step_by(BLOCK_SIZE) {
-            let data = piece.slice(offset..offset + BLOCK_SIZE);
-            let checksum = Crc32::of(&data);
-            writes.push(BlockWrite::Data { address: block, data, checksum });
-            block = block.offset(1);
-        }
     }
 }
 

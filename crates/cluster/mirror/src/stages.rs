@@ -140,6 +140,21 @@ impl Report {
         self.0.iter().map(|run| if run.is_mapped { within(run) } else { within(run).min(1) }).sum()
     }
 
+    /// Whether the replica has the source's data of a block under a later version, as an earlier resync leaves it. An entry
+    /// has the block's content as of its version, if that is part of the volume's history.
+    pub(super) fn is_copied(
+        &self,
+        block: u64,
+        there: &Self,
+        common_point: &dyn Fn(Version) -> Version,
+    ) -> bool {
+        there.at(block).is_some_and(|copy| {
+            copy.is_mapped
+                && common_point(copy.version) == copy.version
+                && self.at(block).is_none_or(|source| source.version.is_covered_by(copy.version))
+        })
+    }
+
     /// The ranges of `chunk` to copy in a stage, given the source's changes (`self`) and the replica's (`there`).
     /// Writes newer than `mirrored_after` are mirrored on the stream. `history_sent` has the chunk's blocks for which
     /// history was sent.

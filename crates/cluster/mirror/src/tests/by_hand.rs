@@ -307,6 +307,29 @@ fn unreadable_blocks_do_not_block_the_resync() {
     assert_eq!([there(2), host(2)], [Ok(2), Ok(2)]);
 }
 
+/// The source's checksum proves nothing if it is a plain CRC, has another cluster's key, or is lost with the block.
+#[test]
+fn the_copy_of_an_earlier_resync_survives_the_loss_of_its_source() {
+    for is_void in [false, true] {
+        let mut pair = Pair::new(23, Requirement::Local);
+        let older = |sequence| Version { epoch: EPOCH - 1, sequence };
+        pair.run(pair.here.append(VOLUME, older(5), vec![block(1, 1)])).unwrap();
+        pair.run(pair.here.append(VOLUME, older(9), vec![block(2, 2)])).unwrap();
+        pair.run(pair.there.append(VOLUME, older(8), vec![block(1, 1), block(2, 1)])).unwrap();
+        (1..3).for_each(|address| pair.here.spoil_at(VOLUME, older(9), BlockAddress(address), false));
+        let volume = pair.volume();
+        pair.replicas = pair.set_back(older(2));
+        pair.connect();
+        pair.executor.run_for(Duration::from_millis(5)).unwrap();
+        let joiner = pair.mirror.join().unwrap();
+        let resync = Resync::new(pair.here.clone(), volume, pair.world.clone());
+        let common_point = |version: Version| version.min(older(if is_void { 7 } else { 9 }));
+        assert_eq!(pair.run(resync.run(&joiner, common_point)), Ok(()));
+        let is_readable = |address| pair.run(pair.mirror.read(VOLUME, BlockAddress(address), 1)).is_ok();
+        assert_eq!([1, 2].map(is_readable), [!is_void, false]);
+    }
+}
+
 #[test]
 fn no_block_is_marked_unreadable_while_an_older_release_may_open_the_pools() {
     let pair = Pair::new(21, Requirement::Local);

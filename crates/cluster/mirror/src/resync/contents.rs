@@ -1,0 +1,118 @@
+//! Reads the blocks that a resync copies, as the writes that give the replica the same content.
+
+use std::ops::Range;
+
+use gemel_base::checksum::Crc32;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
+use gemel_store_api::{BlockRun, BlockWrite, ChangeLog, SnapshotStore, StoreError, WriteScope};
+
+use super::{ResyncError, Run};
+use crate::mutant::{self, Mutant};
+
+impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
+    /// Reads the content of blocks, current or in a snapshot.
+    pub(super) async fn contents(
+        &mut self,
+        wanted: &[Range<u64>],
+        snapshot: Option<Version>,
+    ) -> Result<Vec<BlockWrite>, ResyncError> {
+        let mut writes = Vec::new();
+        for blocks in wanted {
+            let mut at = blocks.start;
+            while at < blocks.end {
+                let runs = self.allocation(snapshot, at..blocks.end).await?;
+                let Some(last) = runs.last().map(|run| run.address.0 + run.count).filter(|end| *end > at)
+                else {
+                    return Err(ResyncError::Closed);
+                };
+                for run in runs {
+                    if run.mapped {
+                        self.read(snapshot, run.address, run.count, &mut writes).await?;
+                    } else if !mutant::is(Mutant::HolesNotCopied) {
+                        writes.push(BlockWrite::Hole { address: run.address, count: run.count });
+                    }
+                }
+                at = last;
+            }
+        }
+        Ok(writes)
+    }
+
+    pub(super) async fn allocation(
+        &self,
+        snapshot: Option<Version>,
+        blocks: Range<u64>,
+    ) -> Result<Vec<BlockRun>, StoreError> {
+        let (local, volume) = (&self.resync.local, self.resync.volume.id());
+        let (first, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
+        match snapshot {
+            None => local.allocation(volume, first, count, count as usize).await,
+            Some(at) => local.allocation_at(volume, at, first, count, count as usize).await,
+        }
+    }
+
+    /// Reads mapped blocks, and counts the unreadable ones.
+    async fn read(
+        &mut self,
+        snapshot: Option<Version>,
+        address: BlockAddress,
+        count: u64,
+        writes: &mut Vec<BlockWrite>,
+    ) -> Result<(), ResyncError> {
+        let (local, volume) = (self.resync.local.clone(), self.resync.volume.id());
+        let read = async |address: BlockAddress, count: u64| match snapshot {
+            None => local.read(volume, address, count).await,
+            Some(at) => local.read_at(volume, at, address, count).await,
+        };
+        match read(address, count).await {
+            Ok(pieces) => push_blocks(address, &pieces, writes),
+            Err(StoreError::Medium { .. }) if count > 1 => {
+                for block in address.0..address.0 + count {
+                    let block = BlockAddress(block);
+                    match read(block, 1).await {
+                        Ok(pieces) => push_blocks(block, &pieces, writes),
+                        Err(StoreError::Medium { .. }) => {
+                            writes.extend(self.mark_unreadable(snapshot, block).await?)
+                        }
+                        Err(error) => return Err(error.into()),
+                    }
+                }
+            }
+            Err(StoreError::Medium { .. }) => writes.extend(self.mark_unreadable(snapshot, address).await?),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Counts an unreadable block, and returns the write that marks it on the replica, if the replica supports that.
+    async fn mark_unreadable(
+        &mut self,
+        snapshot: Option<Version>,
+        address: BlockAddress,
+    ) -> Result<Option<BlockWrite>, ResyncError> {
+        self.resync.note(|progress| {
+            progress.unreadable_blocks += 1;
+            progress.first_unreadable.get_or_insert(address);
+        });
+        // The block also must not be marked until every member runs a release that can still open the pool afterwards.
+        if !self.joiner.knows_unreadable() || self.resync.local.reach() == WriteScope::Unequal {
+            self.first_unreported.get_or_insert(address);
+            return Ok(None);
+        }
+        let volume = self.resync.volume.id();
+        let checksum = self.resync.local.checksum(volume, snapshot, address).await?;
+        Ok(Some(BlockWrite::Unreadable { address, checksum }))
+    }
+}
+
+fn push_blocks(address: BlockAddress, pieces: &[bytes::Bytes], writes: &mut Vec<BlockWrite>) {
+    let mut block = address;
+    for piece in pieces {
+        for offset in (0..piece.len()).step_by(BLOCK_SIZE) {
+            let data = piece.slice(offset..offset + BLOCK_SIZE);
+            let checksum = Crc32::of(&data);
+            writes.push(BlockWrite::Data { address: block, data, checksum });
+            block = block.offset(1);
+        }
+    }
+}
