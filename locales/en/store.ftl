@@ -31,7 +31,7 @@ store-map-repaired = the damaged part of the block map was resynced from the oth
 ## Expansion and tiers
 
 store-expanded = the pool was expanded. It has { $disks } disks now, and its new space can be used at once
-store-checksums-converting = the pool is rewriting its older data with keyed checksums, at the rebuild priority. Hosts keep running, and no action is needed
+store-checksums-converting = the pool is rewriting its older data with keyed checksums, at the rebuild priority. Hosts keep running, but random reads of that data are slower until then
 store-checksums-converted = all data in the pool has keyed checksums
 store-restriped = all data is striped across the pool's { $disks } disks
 store-double-parity = the pool has double parity now; { $next }

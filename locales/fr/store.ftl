@@ -31,7 +31,7 @@ store-map-repaired = la partie endommagée de la table des blocs a été resynch
 ## Agrandissement et niveaux
 
 store-expanded = le pool a été agrandi. Il compte maintenant { $disks } disques, et son nouvel espace est utilisable immédiatement
-store-checksums-converting = le pool réécrit ses anciennes données avec des sommes de contrôle à clé, à la priorité de reconstruction. Les hôtes continuent de fonctionner et aucune action n’est nécessaire
+store-checksums-converting = le pool réécrit ses anciennes données avec des sommes de contrôle à clé, à la priorité de reconstruction. Les hôtes continuent de fonctionner, mais les lectures aléatoires de ces données sont plus lentes d’ici là
 store-checksums-converted = toutes les données du pool ont des sommes de contrôle à clé
 store-restriped = toutes les données sont réparties sur les { $disks } disques du pool
 store-double-parity = le pool a maintenant une double parité ; { $next }

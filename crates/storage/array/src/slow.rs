@@ -52,6 +52,21 @@ impl Array {
         self.hedge(column, rows, direct, (members, is_good), or_else).await
     }
 
+    /// The result of a read of one disk, unless that disk lags or begins to.
+    #[doc(hidden)]
+    pub async fn unless_lagging<T>(&self, slot: Slot, read: impl Future<Output = T> + 'static) -> Option<T> {
+        let (watch, mut read) = (self.membership().watch(slot), Box::pin(read));
+        if watch.is_lagging.get() {
+            return None;
+        }
+        if let Either::Left((result, _)) = select(&mut read, pin!(watch.lags.wait())).await {
+            return Some(result);
+        }
+        // Keep the read outstanding, so that a disk that never responds is detected.
+        self.runtime().spawn(Box::pin(async move { drop(read.await) }));
+        None
+    }
+
     async fn hedge(
         &self,
         (segment, slot): (SegmentIndex, Slot),

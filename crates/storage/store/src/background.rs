@@ -31,6 +31,7 @@ use super::runs::{Piece, pieces};
 use super::segments::SegmentState;
 use super::shared::Shared;
 use super::statistics::add;
+use super::unkeyed;
 use gemel_base::runtime::compute;
 
 /// A block version and the location of its data.
@@ -129,6 +130,9 @@ pub(super) async fn read(shared: &Shared, blocks: &[Block], found_at: LookupTime
     let blocks = &Vec::from_iter(
         blocks.iter().copied().filter(|block| !shared.segments.table().is_unconverted(block.place)),
     );
+    if blocks.iter().any(|block| unkeyed::applies_to(shared, block.place)) {
+        return Box::pin(read_unkeyed(shared, blocks, found_at)).await;
+    }
     let of_disk = async |slot: Slot| {
         let is_slow = is_on_hard_disks(shared, array.tier_of_slot(slot));
         let own = blocks
@@ -182,6 +186,24 @@ pub(super) async fn read(shared: &Shared, blocks: &[Block], found_at: LookupTime
     moves
 }
 
+/// The same in a pool that has no key yet. A move gives a block a new MAC, which would hide that it is the wrong one.
+async fn read_unkeyed(shared: &Shared, blocks: &[Block], found_at: LookupTime) -> Vec<Item> {
+    let mut moves = Vec::with_capacity(blocks.len());
+    for some in blocks.chunks(BLOCKS_PER_JOB) {
+        let is_valid = |block: &&Block| {
+            block.place.is_within(&shared.array.geometry()) && found_at.is_valid(shared, block.place)
+        };
+        let some = Vec::from_iter(some.iter().filter(is_valid));
+        let wanted = Vec::from_iter(some.iter().map(|block| (block.place, block.plain_checksum())));
+        let found = some.into_iter().zip(unkeyed::read(shared, &wanted).await);
+        moves.extend(found.filter(|(block, _)| is_valid(block)).filter_map(|(block, found)| {
+            Some(Item { entry: block.as_move(), payload: Some(found?.stored), new_blocks: 0 })
+        }));
+    }
+    note_left_out(shared, blocks, &moves, found_at);
+    moves
+}
+
 fn note_left_out(shared: &Shared, blocks: &[Block], moves: &[Item], found_at: LookupTime) {
     let mut moved =
         moves.iter().map(|item| (item.entry.volume, item.entry.address, item.entry.version)).peekable();
@@ -210,6 +232,9 @@ pub(super) async fn read_again(shared: &Shared, identity: BlockIdentity) -> Resu
     };
     let (_pin, members) =
         (shared.segments.pin(block.place.segment()), shared.segments.get(block.place.segment()).members);
+    if unkeyed::applies_to(shared, block.place) && !block.place.is_packed() {
+        return Ok(read_unkeyed(shared, &[block], LookupTime::now(shared)).await.pop());
+    }
     let data = read_verified(&shared.array, members, block.place, block.plain_checksum()).await;
     if data.is_none() && !block.place.is_packed() {
         shared.repair.known.note(volume, address);

@@ -1,8 +1,9 @@
-//! A whole segment in memory, for code that walks its batches: recovery, the cleaner and checkpoint loading.
+//! A segment in memory, for code that walks its batches: recovery, the cleaner and checkpoint loading.
 //!
 //! Blocks that are unreadable or fail their checksum are reconstructed from the row's parity.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,6 +30,8 @@ use super::segments::{Segment, SegmentState};
 pub(super) struct SegmentImage {
     segment: SegmentIndex,
     search: HeaderSearch,
+    /// Only the rows from this one up to `rows` were read.
+    first_row: u32,
     rows: u32,
     piece_rows: u32,
     /// By slot.
@@ -72,7 +75,7 @@ impl SegmentImage {
     ) -> Result<Self, ArrayError> {
         let (geometry, slots) = (array.geometry(), array.slots(array.tier_of(segment)));
         let read = async |slot| match slots.contains(slot) {
-            true => read_column(array, segment, slot, pace, on_read).await,
+            true => read_column(array, (segment, 0..geometry.rows), slot, pace, on_read).await,
             false => None,
         };
         let mut columns = join_all(geometry.all_slots().iter().map(read)).await;
@@ -86,7 +89,27 @@ impl SegmentImage {
             return Err(ArrayError::Offline);
         }
         let search = HeaderSearch::new(array, segment);
-        Ok(Self { segment, search, rows: geometry.rows, piece_rows: pace.piece_rows, columns })
+        Ok(Self { segment, search, first_row: 0, rows: geometry.rows, piece_rows: pace.piece_rows, columns })
+    }
+
+    /// Reads some rows for a caller that waits. A lagging disk is left out, unless it `waits_for_slow_disks`.
+    pub(super) async fn read_rows(
+        array: &Array,
+        (segment, rows): (SegmentIndex, Range<u32>),
+        waits_for_slow_disks: bool,
+    ) -> Self {
+        let (pace, slots) = (Pace::SMALL_PIECES, array.slots(array.tier_of(segment)));
+        let read = async |slot| {
+            slots.contains(slot).then_some(())?;
+            let (own, rows) = (array.clone(), rows.clone());
+            let read = async move { read_column(&own, (segment, rows), slot, pace, &|_| ()).await };
+            if waits_for_slow_disks { read.await } else { array.unless_lagging(slot, read).await? }
+        };
+        let (columns, search) = (
+            join_all(array.geometry().all_slots().iter().map(read)).await,
+            HeaderSearch::new(array, segment),
+        );
+        Self { segment, search, first_row: rows.start, rows: rows.end, piece_rows: pace.piece_rows, columns }
     }
 
     /// The pool's MAC key, if it has one yet.
@@ -115,6 +138,7 @@ impl SegmentImage {
         if row >= self.rows || column.unreadable.contains(&row) {
             return None;
         }
+        let row = row.checked_sub(self.first_row)?;
         let start = (row % self.piece_rows) as usize * BLOCK_SIZE;
         Some(column.pieces[(row / self.piece_rows) as usize].slice(start..start + BLOCK_SIZE))
     }
@@ -251,14 +275,14 @@ impl SegmentImage {
 /// Reads one column in pieces, and row by row where a piece fails.
 async fn read_column(
     array: &Array,
-    segment: SegmentIndex,
+    (segment, rows): (SegmentIndex, Range<u32>),
     slot: Slot,
     pace: Pace,
     on_read: &dyn Fn(usize),
 ) -> Option<Column> {
-    let (mut column, rows) = (Column::default(), array.geometry().rows);
-    for first in (0..rows).step_by(pace.piece_rows as usize) {
-        let count = pace.piece_rows.min(rows - first);
+    let mut column = Column::default();
+    for first in rows.clone().step_by(pace.piece_rows as usize) {
+        let count = pace.piece_rows.min(rows.end - first);
         array.yield_to_hosts(slot, pace.max_wait).await;
         if let Ok(piece) = array.read_rows(segment, slot, first, count).await {
             column.pieces.push(piece.freeze());

@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - A block has a keyed checksum exactly if its place was written after that instant. The others are *unconverted*.
-//! - Only the cleaner moves an unconverted block, after a lookup and a check beyond its CRC (`cleaner::convert`).
+//! - Only the cleaner moves an unconverted block, after a lookup and a check beyond its CRC ([`super::unkeyed`]).
 //! - A move that was prepared before that instant is never written after it.
 //!
 //! The segment table tells which segments are left to convert, so nothing has to be saved for a restart.
@@ -154,4 +154,4 @@ async fn run(shared: Rc<Shared>) {
 }
 
 /// The CRC-32 of all data that ends in its own CRC-32. As the checksum of an unconverted block, it identifies nothing.
-pub(super) const CRC_RESIDUE: Crc32 = Crc32(0x2144_df1c);
+const CRC_RESIDUE: Crc32 = Crc32(0x2144_df1c);

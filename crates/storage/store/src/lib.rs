@@ -55,7 +55,6 @@ mod restripe;
 mod runs;
 mod saved_table;
 mod scrub;
-mod self_checked;
 mod shared;
 mod sharing;
 mod snapshots;
@@ -63,6 +62,7 @@ mod space;
 mod statistics;
 mod tables;
 mod tiering;
+mod unkeyed;
 mod views;
 
 use gemel_format::{headers, mac, narrow, shape, stripe};

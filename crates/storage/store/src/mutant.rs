@@ -30,6 +30,8 @@ StuckDespiteDamagedMap,
         ConvertedWithoutMac,
         /// A block without a payload MAC gets a keyed checksum although parity contradicts it.
         ConvertedWithoutParity,
+/// A block without a keyed checksum is read or moved if it passes its CRC.
+UnkeyedReadTrustsCrc,
         /// Replay skips the moves that compress blocks.
         DirectoryNotReplayed,
         /// The cleaner empties a segment although a directory of its compressed blocks is lost.

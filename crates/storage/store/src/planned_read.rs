@@ -9,7 +9,7 @@ use gemel_base::units::{BlockAddress, VolumeId};
 
 use super::read::{self, cached_rows};
 use super::runs::{Run, Source};
-use super::self_checked;
+
 use super::shared::Shared;
 use super::statistics::add;
 use super::stripe::zero_block;
@@ -30,7 +30,7 @@ pub(super) async fn plan(
     let (mut parts, mut on_disks) = (Vec::with_capacity(runs.len()), Vec::new());
     for run in runs {
         let (place, rows) = match &run.source {
-            _ if self_checked::is_among(&run) => return None,
+            _ if read::is_unkeyed(shared, &run) => return None,
             Source::Rows { .. } | Source::Compressed(_) => run.source.rows()?,
             Source::Lost => return None,
             Source::Zeros => {

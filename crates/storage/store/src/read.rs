@@ -17,11 +17,10 @@ use gemel_message::message;
 use super::compression::read::{self as compressed, Frames};
 use super::runs::{MAX_RUN_BLOCKS, Run, Source};
 use super::segments::{SegmentPin, Segments};
-use super::self_checked;
 use super::shared::Shared;
 use super::statistics::add;
 use super::stripe::zero_block;
-use super::{degraded, narrow, read_ahead, tiering, views};
+use super::{degraded, narrow, read_ahead, tiering, unkeyed, views};
 use gemel_read_cache::Rows;
 use gemel_store_api::StoreError;
 
@@ -70,6 +69,9 @@ pub(super) async fn read(
     // Pin the segments right after the lookup, without yielding, so that none is reused during the read.
     let _pins: Vec<SegmentPin> = runs.iter().filter_map(|run| pin(&shared.segments, run)).collect();
     let pieces = match runs.as_slice() {
+        runs if runs.iter().any(|run| is_unkeyed(shared, run)) => {
+            Box::pin(read_unkeyed(shared, volume, runs)).await
+        }
         runs if degraded::is_needed(&shared.array, runs) => {
             Box::pin(read_degraded(shared, volume, runs)).await
         }
@@ -79,11 +81,7 @@ pub(super) async fn read(
     let (mut data, mut hits) = (Vec::with_capacity(hits.len() + pieces.len()), hits.into_iter().peekable());
     for (run, piece) in runs.iter().zip(pieces) {
         data.extend(std::iter::from_fn(|| hits.next_if(|(first, _)| *first < run.first)).map(|(_, hit)| hit));
-        let mut piece = piece?;
-        if self_checked::is_among(run) {
-            let read = piece.to_buffer(&shared.array);
-            piece = RunData::Slices(Box::pin(self_checked::confirm(shared, volume, run, read)).await?);
-        }
+        let piece = piece?;
         if is_cached && let Some(rows) = cached_rows(shared, run) {
             shared.cache.borrow_mut().offer(rows, count, || piece.to_buffer(&shared.array));
         }
@@ -191,7 +189,7 @@ pub(super) async fn read_pinned(
     volume: VolumeId,
     run: &Run,
 ) -> Result<Bytes, StoreError> {
-    Ok(read_run(shared, volume, run).await?.to_buffer(&shared.array))
+    Ok(read_unkeyed(shared, volume, std::slice::from_ref(run)).await.remove(0)?.to_buffer(&shared.array))
 }
 
 /// Looks up the blocks and coalesces adjacent ones.
@@ -217,6 +215,36 @@ pub(super) async fn plan(
         }
     }
     Ok(runs)
+}
+
+/// Whether the checksums of a run do not suffice to verify it.
+pub(super) fn is_unkeyed(shared: &Shared, run: &Run) -> bool {
+    run.source.rows().is_some_and(|(place, _)| unkeyed::applies_to(shared, place))
+}
+
+/// Reads runs of which some may lack keyed checksums.
+async fn read_unkeyed(
+    shared: &Rc<Shared>,
+    volume: VolumeId,
+    runs: &[Run],
+) -> Vec<Result<RunData, StoreError>> {
+    let wanted = Vec::from_iter(
+        runs.iter().map(|run| if is_unkeyed(shared, run) { run.source.blocks() } else { Vec::new() }),
+    );
+    let mut found = unkeyed::read(shared, &wanted.concat()).await.into_iter();
+    let finish = |(run, wanted): (&Run, &Vec<unkeyed::Wanted>)| {
+        let blocks = wanted.iter().zip(&mut found).zip(run.first.0..);
+        Vec::from_iter(blocks.map(|(((place, _), block), address)| match block {
+            _ if shared.array.is_offline() => Err(StoreError::Offline),
+            Some(block) => Ok(block.plain),
+            None => Err(report_lost(shared, volume, BlockAddress(address), *place)),
+        }))
+    };
+    let or_keyed = async |(run, blocks): (&Run, Vec<Result<Bytes, StoreError>>)| match blocks.is_empty() {
+        true => read_run(shared, volume, run).await,
+        false => blocks.into_iter().collect::<Result<_, _>>().map(RunData::Slices),
+    };
+    join_all(runs.iter().zip(runs.iter().zip(&wanted).map(finish)).map(or_keyed)).await
 }
 
 async fn read_degraded(

@@ -163,7 +163,8 @@ pub(super) async fn leave(shared: &Shared, is_due: impl Fn(&Segment) -> bool) {
 /// Offers each segment that is due to the cleaner once. Returns whether there were any.
 pub(super) async fn pass(shared: &Shared, is_due: impl Fn(&Segment) -> bool) -> bool {
     let (mut is_any, count) = (false, shared.segments.table().count() as u32);
-    for index in (0..count).map(SegmentIndex) {
+    let with_last_read = |index| shared.unkeyed.last_segment.take().into_iter().chain([SegmentIndex(index)]);
+    for index in (0..count).flat_map(with_last_read) {
         if index.0 % SEGMENTS_PER_SLICE == SEGMENTS_PER_SLICE - 1 {
             shared.runtime.give_way().await;
         }

@@ -35,6 +35,18 @@ impl Source {
         }
     }
 
+    /// The location and checksum of each block, if they have data.
+    pub(super) fn blocks(&self) -> Vec<(Location, Crc32)> {
+        let checksums = self.checksums().iter().copied();
+        match self {
+            Self::Rows { place, .. } => {
+                (0..).zip(checksums).map(|(row, own)| (place.down(row), own)).collect()
+            }
+            Self::Compressed(frames) => frames.places.iter().copied().zip(checksums).collect(),
+            Self::Zeros | Self::Lost => Vec::new(),
+        }
+    }
+
     /// The blocks' own checksums, if they have data.
     pub(super) fn checksums(&self) -> &[Crc32] {
         match self {

@@ -14,7 +14,7 @@
 //! | [`Sharing`] | The copies in flight, and the pruning of shared ranges |
 //! | [`Repair`] | The rebuild's progress and priority, and the damaged blocks |
 //! | [`ReadCache`] | Data that hosts have read |
-//! | [`Keying`], [`Restripe`], [`Tiering`], [`ReadAhead`], [`Scans`] | The state of these tasks |
+//! | [`Keying`], [`UnkeyedReads`], [`Restripe`], [`Tiering`], [`ReadAhead`], [`Scans`] | The state of these tasks |
 //!
 //! The map and the volumes ([`Contents`]) are plain data that every part may read. All of this belongs to one thread,
 //! and no borrow is held across an await.
@@ -46,6 +46,7 @@ use super::sharing::Sharing;
 use super::space::{OpenPool, Space};
 use super::statistics::Statistics;
 use super::tiering::Tiering;
+use super::unkeyed::UnkeyedReads;
 use gemel_read_cache::ReadCache;
 
 /// The parts of an open store.
@@ -74,6 +75,7 @@ pub(super) struct Shared {
     pub(super) sharing: Sharing,
     pub(super) repair: Repair,
     pub(super) keying: Keying,
+    pub(super) unkeyed: UnkeyedReads,
     pub(super) restripe: Restripe,
     pub(super) tiering: Tiering,
     pub(super) read_ahead: ReadAhead,
@@ -118,6 +120,7 @@ impl Shared {
             sharing: Sharing::default(),
             repair: Repair::default(),
             keying: Keying::default(),
+            unkeyed: UnkeyedReads::default(),
             restripe: Restripe::default(),
             tiering: Tiering::default(),
             read_ahead: ReadAhead::default(),

@@ -218,6 +218,7 @@ impl Room {
         store.set_cache_bytes(48 << 10);
         let cluster = &incarnation.cluster;
         store.set_pair_secret(BLOCK_SECRET);
+        store.confirm_unkeyed_reads(true);
         if cluster.setting.is_upgraded {
             // Each node gets its key at another time, and converts its pool while it serves.
             let (delay, store) =

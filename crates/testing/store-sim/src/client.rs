@@ -28,6 +28,8 @@ pub(super) struct SharedState {
     stride: u64,
     /// Whether overwrites may need space, because the old blocks were compressed.
     compresses: bool,
+    /// Whether the pool may lose its MACs. Only a keyed checksum then tells pages with equal CRCs apart.
+    upgrades: bool,
     pub(super) oracle: RefCell<Oracle>,
     /// The first failure.
     pub(super) problem: RefCell<Option<String>>,
@@ -56,7 +58,7 @@ pub(super) struct SharedState {
 
 impl SharedState {
     pub(super) fn new(plan: &crate::plan::Plan) -> Rc<Self> {
-        let crate::plan::Plan { theme, blocks, stride, compresses, .. } = *plan;
+        let crate::plan::Plan { theme, blocks, stride, compresses, upgrades, .. } = *plan;
         let (oracle, problem, pending_blocks, starved, refusals, medium_errors, drops) = Default::default();
         let (snapshots, snapshot_drops, snapshot_reads, late_writes, clones, drops_refused) =
             Default::default();
@@ -67,6 +69,7 @@ impl SharedState {
             blocks,
             stride,
             compresses,
+            upgrades,
             oracle,
             problem,
             pending_blocks,
@@ -135,7 +138,9 @@ impl Client {
     pub(super) fn page(&self, volume: u32, address: u64, sequence: u64) -> Bytes {
         let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
         Oracle::stamp(&mut data, volume, address, sequence);
-        if self.store.array().block_key().is_set() && !sequence.is_multiple_of(8) {
+        // Faults beyond parity may destroy a MAC.
+        let has_macs = !self.site.upgrades && self.site.theme != Theme::TwoFaults;
+        if (has_macs || self.store.array().block_key().is_set()) && !sequence.is_multiple_of(8) {
             super::keying::end_in_own_crc(&mut data);
         }
         data.freeze()

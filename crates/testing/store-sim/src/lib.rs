@@ -333,6 +333,7 @@ impl PoolUnderTest {
         let (store, recovery) = Store::open(array, world.clone(), options, sink).await?;
         // A release without MACs cannot open that format.
         store.allow_dense_format(!self.plan.upgrades);
+        store.confirm_unkeyed_reads(true);
         if self.plan.keyed_from == 0 {
             store.use_keyed_checksums(keying::SECRET).await;
         }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::convert::Verdicts;
 use super::is_mostly_live;
 use super::sparse::{self, End, Victim};
 use crate::background::{self, Block};
@@ -24,8 +23,9 @@ use crate::segments::Segment;
 use crate::shared::Shared;
 use crate::sharing;
 use crate::statistics::add;
+use crate::unkeyed::{self, Verdicts};
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{MemberSet, SegmentIndex, Tier};
+use gemel_array::{Location, MemberSet, SegmentIndex, Slot, Tier};
 use gemel_base::buffer::BufferPool;
 
 use gemel_base::runtime::compute;
@@ -60,8 +60,10 @@ pub(super) async fn collect(
         image.map(Arc::new).map_err(|_| StoreError::Offline)
     };
     let header_bytes = array.data_blocks(info.members) as usize * ENTRY_COST_BYTES;
-    let has_unconverted = shared.segments.table().has_unconverted(&info);
-    let is_sparse = !has_unconverted
+    let is_unkeyed =
+        |place| shared.segments.table().is_unconverted(place) || unkeyed::applies_to(shared, place);
+    let has_unkeyed = is_unkeyed(Location::of_row(segment, Slot(0), 0));
+    let is_sparse = !has_unkeyed
         && shared.segments.table().live_space(segment) == info.live_blocks
         && !background::is_on_hard_disks(shared, array.tier_of(segment))
         && info.members.iter().all(|slot| !array.lacks_column(slot, segment));
@@ -85,7 +87,7 @@ pub(super) async fn collect(
             )
         }
     };
-    let (mut referenced, unknown) = drop_dead(shared, segment, listed);
+    let (mut referenced, unknown) = drop_dead(shared, segment, listed, has_unkeyed);
     // On hard disks, a lookup takes a seek, which costs more than the move that it may save.
     if is_mostly_live(shared, segment) && !shared.options.has_hard_disks {
         referenced = without_overwritten(shared, &referenced).await;
@@ -127,8 +129,7 @@ pub(super) async fn collect(
             None => read_whole().await?,
         },
     };
-    let unconverted =
-        Vec::from_iter(live.extract_if(.., |block| shared.segments.table().is_unconverted(block.place)));
+    let unconverted = Vec::from_iter(live.extract_if(.., |block| is_unkeyed(block.place)));
     let (mut moves, mut lost) = copy_out(shared, &image, info.members, &live).await;
     for (block, moved) in unconverted.iter().zip(convert(shared, &image, info, &unconverted).await) {
         match moved {
@@ -164,7 +165,12 @@ fn blocks_of(batches: &[BatchHeader], compressed: Vec<Block>) -> Vec<Block> {
 }
 
 /// Drops the blocks that are known to be dead. Returns those that can be moved without a lookup, and the others.
-fn drop_dead(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> (Vec<Block>, Vec<Block>) {
+fn drop_dead(
+    shared: &Shared,
+    segment: SegmentIndex,
+    mut blocks: Vec<Block>,
+    has_unkeyed: bool,
+) -> (Vec<Block>, Vec<Block>) {
     let (contents, segments) = (shared.contents.borrow(), shared.segments.table());
     let Some(bitmap) = segments.liveness.of(segment, segments.get(segment)) else {
         return (Vec::new(), blocks);
@@ -174,7 +180,7 @@ fn drop_dead(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> 
     // overwritten too recently for the bitmap to know, and lookups are cheap.
     // The move of an unconverted block would replace other data of its version.
     if segments.sharers().of(segment).next().is_some()
-        || segments.has_unconverted(segments.get(segment))
+        || has_unkeyed
         || segments.tier_of(segment) == Tier::Fast
     {
         return (Vec::new(), blocks);
@@ -248,8 +254,8 @@ async fn copy_out(
     (moves, lost)
 }
 
-/// The move of each unconverted block, unless it is lost.
-pub(crate) async fn convert(
+/// The move of each block without a keyed checksum, unless it is lost. It gets one if the pool has a key.
+async fn convert(
     shared: &Shared,
     image: &Arc<SegmentImage>,
     info: Segment,
@@ -272,9 +278,11 @@ pub(crate) async fn convert(
     }
     let (verdicts, mut moves) = (Arc::new(verdicts), Vec::with_capacity(blocks.len()));
     for some in blocks.chunks(BLOCKS_PER_SLICE).map(<[Block]>::to_vec) {
-        let (image, verdicts, buffers) = (image.clone(), verdicts.clone(), shared.array.buffers().clone());
+        let (image, verdicts) = (image.clone(), verdicts.clone());
         let (bytes, convert) = (some.len() * BLOCK_SIZE, move |block: &Block| {
-            verdicts.convert((&image, info.members), block, &buffers)
+            let found = verdicts.confirm(&image, info.members, (block.place, block.plain_checksum()))?;
+            let checksum = image.key().checksum(&found.plain).bind(&block.identity);
+            Some(block.item(Content::Moved { checksum }, Some(found.stored)))
         });
         moves.extend(compute(runtime, bytes, move || Vec::from_iter(some.iter().map(convert))).await);
         runtime.give_way().await;

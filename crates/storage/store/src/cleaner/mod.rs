@@ -4,7 +4,7 @@
 //! It works in rounds. While the moves of one round are written, the victims of the next are read.
 
 mod collect;
-mod convert;
+
 mod round;
 mod scans;
 mod sparse;
@@ -27,7 +27,6 @@ use super::map_repair;
 
 use super::shared::Shared;
 
-pub(super) use collect::convert;
 pub(super) use round::Round;
 pub(super) use scans::Scans;
 use victims::Shortlist;

@@ -233,6 +233,9 @@ fn every_own_mutant_is_found() {
             Mutant::NoLookAfterDeferral | Mutant::StuckDespiteDamagedMap => {
                 super::map_repair::a_pool_stops_if_lost_rows_leave_it_no_space
             }
+            Mutant::UnkeyedReadTrustsCrc => {
+                keying::without_a_key_no_reader_or_mover_takes_an_old_page_for_the_right_one
+            }
             Mutant::DirectoryNotReplayed => compression::compressed_blocks_survive_a_power_cut,
             Mutant::LostDirectoryUnnoticed => compression::the_cleaner_moves_the_blocks_of_a_lost_directory,
             Mutant::SkippedSectorsIgnored => {

@@ -10,6 +10,8 @@ use super::pool::{OTHER, Pool, SECRET, VOLUME, options_with_tree};
 use crate::StoreOptions;
 use crate::background::{self, Block};
 use crate::cleaner::{self, Round};
+use crate::compression::frame;
+use crate::compression::read::bytes_of;
 use crate::map::Lineage;
 use crate::root::Root;
 use gemel_array::superblock::{KEYED_FORMAT, Uuid};
@@ -18,19 +20,15 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_disk::Operation;
 use gemel_store_api::outlook::Compression;
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
 use gemel_testkit::disk::SimulatedDisk;
+use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
 
 #[test]
 fn no_reader_or_mover_takes_an_old_page_for_the_right_one() {
-    let clean =
-        |pool: &Pool| assert!(pool.block_on(cleaner::clean(pool.store.shared(), pool.full_segments())));
-    let compress = |pool: &Pool| {
-        pool.store.set_compression(VOLUME, Compression::On);
-        pool.block_on(pool.store.compress()).unwrap();
-    };
     let plan = |pool: &Pool| {
         let plan = pool.block_on(pool.store.plan_read(VOLUME, BlockAddress(5), 1)).unwrap();
         assert!(pool.block_on(plan.transfer.run(pool.store.array().buffers().clone())).is_err());
@@ -193,12 +191,52 @@ fn two_old_pages_in_a_batch_cost_only_their_rows() {
 }
 
 #[test]
-fn a_read_before_the_conversion_does_not_return_an_old_page() {
-    let [pool, _] = pools();
-    write_all(&pool, 0);
-    drop_write(&pool, 5);
-    assert!(pool.block_on(pool.store.plan_read(VOLUME, BlockAddress(5), 1)).is_none());
-    assert!((0..BLOCKS).all(|address| read(&pool, VOLUME, address) == Ok(page(address))));
+pub(super) fn without_a_key_no_reader_or_mover_takes_an_old_page_for_the_right_one() {
+    let plan =
+        |pool: &Pool| assert!(pool.block_on(pool.store.plan_read(VOLUME, BlockAddress(5), 1)).is_none());
+    for work in [clean as fn(&Pool), compress, plan] {
+        for pool in confirming_pools() {
+            drop_write(&pool, 5);
+            work(&pool);
+            assert_eq!(unreadable(&pool), [0; 0]);
+        }
+    }
+}
+
+#[test]
+fn a_read_of_an_old_frame_gives_the_right_page_and_has_it_repaired() {
+    for pool in confirming_pools() {
+        compress(&pool);
+        let place = blocks(&pool, VOLUME)[5].place;
+        let offset = pool.store.array().offset(place.segment(), place.row());
+        let stored = || pool.media[place.slot().index()].peek(offset..offset + BLOCK_SIZE as u64);
+        let (right, mut row) = (stored(), stored());
+        row[bytes_of(place, place.row())].copy_from_slice(&frame::compress(&page(OLD)).unwrap());
+        overwrite(&pool, place.slot(), offset, &row);
+        assert_eq!(unreadable(&pool), [0; 0]);
+        pool.block_on(pool.store.check_damage(false)).unwrap();
+        assert!(stored() == right);
+    }
+}
+
+#[test]
+fn without_a_key_and_a_disk_the_mac_finds_an_old_page() {
+    for slot in (0..4).map(Slot) {
+        let [pool, _] = confirming_pools();
+        pool.block_on(pool.store.array().fail(slot, "test")).unwrap();
+        assert_eq!(unreadable(&pool), [0; 0]);
+        drop_write(&pool, 5);
+        assert_eq!(unreadable(&pool).contains(&5), slot != blocks(&pool, VOLUME)[5].place.slot());
+    }
+}
+
+#[test]
+fn without_a_key_a_read_does_not_wait_for_a_slow_disk() {
+    let [pool, _] = confirming_pools();
+    pool.media[1].inject(Fault::always(Operation::Read, Effect::Stall(Duration::from_secs(20))));
+    let began = pool.world.now();
+    assert_eq!(unreadable(&pool), [0; 0]);
+    assert!(pool.world.now().since(began) < Duration::from_secs(4));
 }
 
 /// A resync may write one version twice.
@@ -238,6 +276,31 @@ fn moves_from_before_the_key_leave_no_block_unconverted() {
 fn pools() -> [Pool; 2] {
     [StoreOptions::default(), options_with_tree()]
         .map(|options| Pool::with_format((4, 16, 120), options, true))
+}
+
+/// The same with all blocks written, as a node has them while another member runs an earlier release.
+fn confirming_pools() -> [Pool; 2] {
+    pools().map(|pool| {
+        pool.store.confirm_unkeyed_reads(true);
+        write_all(&pool, 0);
+        pool
+    })
+}
+
+fn clean(pool: &Pool) {
+    assert!(pool.block_on(cleaner::clean(pool.store.shared(), pool.full_segments())));
+}
+
+fn compress(pool: &Pool) {
+    pool.store.set_compression(VOLUME, Compression::On);
+    pool.block_on(pool.store.compress()).unwrap();
+}
+
+/// The blocks that give an error. The others must have their pages.
+fn unreadable(pool: &Pool) -> Vec<u64> {
+    let check =
+        |address| read(pool, VOLUME, address).map(|data| assert!(data == page(address), "block {address}"));
+    (0..BLOCKS).filter(|address| check(*address).is_err()).collect()
 }
 
 fn convert(pool: &Pool) {

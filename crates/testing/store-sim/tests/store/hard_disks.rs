@@ -325,6 +325,7 @@ impl Pool {
         let options =
             StoreOptions { map_memory_bytes: 0, tree, has_hard_disks, defragment, ..StoreOptions::default() };
         let (store, _) = Store::open(array, world.clone(), options, discard()).await.unwrap();
+        store.use_keyed_checksums([8; 32]).await;
         store.put_volume(VOLUME, Version::default(), b"volume").await.unwrap();
         let stamps = vec![Cell::new(0); blocks as usize];
         let pool = Self { store, world, media, blocks, segment_bytes, stamps, writes: Cell::new(0) };
