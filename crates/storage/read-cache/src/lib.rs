@@ -20,6 +20,7 @@ use gemel_store_api::outlook::CacheUsage;
 
 use history::History;
 
+/// The cache of one pool. The default is off.
 #[derive(Default)]
 pub struct ReadCache {
     /// By segment, because rehashing one table of millions of entries would stall all I/O.

@@ -16,7 +16,8 @@
 //!
 //! A snapshot that is taken during a rollback records T and R ([`overlay_record`]), and its view follows the same rule for
 //! as long as it exists. The caller keeps T until then. The change list of such a view is not affected either, except
-//! that it counts every entry up to R as mapped.
+//! that it counts every entry up to R as mapped. If that record is the metadata of a rollback record, the snapshot is a *renewed
+//! marker*: it stands for R, which can be dropped.
 
 #[doc(hidden)]
 pub mod extent;
@@ -384,10 +385,11 @@ pub fn overlay_record(to: Version, mark: Version, about: &[u8]) -> Vec<u8> {
     [&[OVERLAY][..], &version_bytes(to), &version_bytes(mark), about].concat()
 }
 
-/// The rollback's target and marker, and the metadata, of an [`overlay_record`]. `None` for any other record.
+/// The rollback's target and marker, and the metadata, of an [`overlay_record`] or a renewed marker. `None` for any other record.
 #[doc(hidden)]
 #[must_use]
 pub fn overlay_of(record: &[u8]) -> Option<(Version, Version, &[u8])> {
+    let record = rollback_of(record).map_or(record, |(_, about)| about);
     let (to, rest) = split_version(record.strip_prefix(&[OVERLAY])?)?;
     let (mark, about) = split_version(rest)?;
     Some((to, mark, about))

@@ -39,7 +39,7 @@ pub(super) struct Snapshots {
     dropping: Vec<Version>,
     record_bytes: u64,
     /// The settled snapshots that mark rollbacks.
-    rollbacks: Vec<Rollback>,
+    rollbacks: Vec<(Version, Rollback)>,
     /// The snapshots that were taken during a rollback.
     overlays: Vec<(Version, Rollback)>,
 }
@@ -48,7 +48,7 @@ pub(super) struct Snapshots {
 /// `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Rollback {
-    /// The snapshot that records the rollback.
+    /// The version of its first marker.
     pub(super) mark: Version,
     /// The snapshot that is being restored.
     pub(super) to: Version,
@@ -57,7 +57,7 @@ pub(super) struct Rollback {
 impl Snapshots {
     /// The rollback in progress.
     pub(super) fn rollback(&self) -> Option<Rollback> {
-        let newest = self.rollbacks.last().filter(|_| !mutant::is(Mutant::RollbackNotShown))?;
+        let (_, newest) = self.rollbacks.last().filter(|_| !mutant::is(Mutant::RollbackNotShown))?;
         // A rollback has no effect without its target snapshot.
         Some(*newest).filter(|rollback| self.contains(rollback.to))
     }
@@ -150,10 +150,11 @@ impl Snapshots {
     pub(super) fn insert(&mut self, snapshot: Version, record: Bytes) {
         self.pending.retain(|pending| *pending != snapshot);
         self.record_bytes += record.len() as u64;
-        self.rollbacks.retain(|rollback| rollback.mark != snapshot);
+        self.rollbacks.retain(|(own, _)| *own != snapshot);
         if let Some((to, _)) = rollback_of(&record) {
-            self.rollbacks.push(Rollback { mark: snapshot, to });
-            self.rollbacks.sort_unstable_by_key(|rollback| rollback.mark);
+            let mark = overlay_of(&record).map_or(snapshot, |(_, mark, _)| mark);
+            self.rollbacks.push((snapshot, Rollback { mark, to }));
+            self.rollbacks.sort_unstable_by_key(|(own, _)| *own);
         }
         self.overlays.retain(|(own, _)| *own != snapshot);
         // A target is older, so a chain of them ends.
@@ -188,7 +189,7 @@ impl Snapshots {
     pub(super) fn remove(&mut self, snapshot: Version) -> bool {
         self.dropping.retain(|dropping| *dropping != snapshot);
         let Ok(index) = self.versions.binary_search(&snapshot) else { return false };
-        self.rollbacks.retain(|rollback| rollback.mark != snapshot);
+        self.rollbacks.retain(|(own, _)| *own != snapshot);
         self.overlays.retain(|(own, _)| *own != snapshot);
         self.aside.retain(|aside| *aside != snapshot);
         Rc::make_mut(&mut self.versions).remove(index);

@@ -30,6 +30,7 @@ mod recovery_points;
 mod resize;
 mod rollback;
 mod rollback_cursor;
+mod rollback_renewal;
 mod sharing;
 pub mod snapshot;
 mod snapshot_space;
@@ -112,6 +113,7 @@ impl<S: BlockStore + 'static> Volume<S> {
                 is_restoring: Cell::new(false),
                 restored_until: Cell::new(0),
                 rollback_cursor: Default::default(),
+                renewal: Default::default(),
                 deleted_snapshots: RefCell::default(),
                 allows_overlays: Cell::default(),
                 is_superseded: Cell::default(),
@@ -252,6 +254,7 @@ struct Shared<S> {
     /// The block that this task has reached.
     restored_until: Cell<u64>,
     rollback_cursor: rollback_cursor::RollbackCursor,
+    renewal: rollback_renewal::Renewal,
     /// The IDs of snapshots that are deleted but still needed. Their names are free.
     deleted_snapshots: RefCell<std::collections::BTreeSet<u64>>,
     /// Snapshots may be taken during a rollback.

@@ -256,8 +256,8 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             return Ok(Vec::new());
         }
         let mut points = self.recovery_points()?;
-        if let (Some(last), Some(rollback)) = (points.last(), self.rollbacks()?.first()) {
-            points.push(self.gap_from(rollback.mark, *last));
+        if let (Some(last), Some((marker, _))) = (points.last(), self.rollbacks()?.first()) {
+            points.push(self.gap_from(*marker, *last));
         }
         Ok(points)
     }

@@ -120,7 +120,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     /// # Errors
     /// If the store fails.
     pub fn rollback(&self) -> Result<Option<Rollback>, StoreError> {
-        Ok(self.rollbacks()?.pop())
+        Ok(self.rollbacks()?.pop().map(|(_, rollback)| rollback))
     }
 
     /// Allows snapshots and further rollbacks during a rollback, which releases before control state format 21 misread.
@@ -129,8 +129,8 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         self.shared.allows_overlays.set(true);
     }
 
-    /// The rollback in progress and those that it has superseded, oldest first.
-    pub(super) fn rollbacks(&self) -> Result<Vec<Rollback>, StoreError> {
+    /// The rollback in progress and those that it has superseded, oldest first, with the versions of their markers.
+    pub(super) fn rollbacks(&self) -> Result<Vec<(Version, Rollback)>, StoreError> {
         Ok(markers(&self.shared.services.store.snapshots(self.shared.id)?))
     }
 
@@ -138,7 +138,11 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     pub(super) fn needed_by_rollbacks(&self) -> Result<Vec<Version>, StoreError> {
         let entries = self.shared.services.store.snapshots(self.shared.id)?;
         let shown = entries.iter().filter_map(|entry| Some(overlay_of(&entry.record)?.0));
-        Ok(markers(&entries).iter().flat_map(|rollback| [rollback.to, rollback.mark]).chain(shown).collect())
+        Ok(markers(&entries)
+            .iter()
+            .flat_map(|(marker, rollback)| [rollback.to, *marker])
+            .chain(shown)
+            .collect())
     }
 
     /// The version after which entries include all changes from the snapshot `since` to a view, and the marker of the
@@ -149,7 +153,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         at: Option<Version>,
     ) -> Result<(Version, Option<Version>), StoreError> {
         let entries = self.shared.services.store.snapshots(self.shared.id)?;
-        Ok(match at.map_or_else(|| markers(&entries).pop(), |at| overlay(&entries, at)) {
+        Ok(match at.map_or_else(|| Some(markers(&entries).pop()?.1), |at| overlay(&entries, at)) {
             Some(Rollback { to, mark }) if since < mark => {
                 (base(&entries, since).min(base(&entries, to)), Some(mark))
             }
@@ -180,6 +184,9 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                 *unreadable_rounds += 1;
                 Some(UNREADABLE_PAUSE)
             }
+            Err(SnapshotError::Store(StoreError::OutOfSpace)) if volume.renew_marker().await == Ok(true) => {
+                Some(Duration::ZERO)
+            }
             Err(_) => Some(PAUSE),
         }
     }
@@ -198,8 +205,8 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             entries
         };
         let rollbacks = markers(&entries);
-        let Some(&Rollback { to, mark }) = rollbacks.last() else { return Ok(Restored::Nothing) };
-        let since = rollbacks.iter().map(|rollback| base(&entries, rollback.to)).fold(to, Version::min);
+        let Some(&(marker, Rollback { to, mark })) = rollbacks.last() else { return Ok(Restored::Nothing) };
+        let since = rollbacks.iter().map(|(_, rollback)| base(&entries, rollback.to)).fold(to, Version::min);
         shared.is_superseded.set(false);
         let (mut next, mut unreadable) = (Some(BlockAddress(shared.rollback_cursor.begin(mark))), None);
         while let Some(from) = next {
@@ -207,7 +214,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                 return Ok(Restored::Superseded);
             }
             shared.restored_until.set(from.0);
-            let changes = store.changed_between(id, since, mark, from, RUNS_AT_A_TIME).await?;
+            let changes = store.changed_between(id, since, marker, from, RUNS_AT_A_TIME).await?;
             next = changes.next;
             shared.services.runtime.give_way().await;
             let end = self.size_bytes() / BLOCK_BYTES;
@@ -226,6 +233,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                     pieces.extend(Some(piece).filter(|piece| !piece.is_empty()));
                 }
                 let Some(reached) = pieces.last().map(|piece| piece.end) else { continue };
+                let count = pieces.iter().map(|piece| piece.end - piece.start).sum();
                 let pieces =
                     pieces.into_iter().step_by(if mutant::is(Mutant::MarkDroppedEarly) { 2 } else { 1 });
                 for rewrite in
@@ -241,6 +249,9 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                 shared.restored_until.update(|block| block.max(reached));
                 if unreadable.is_none() {
                     shared.rollback_cursor.advance(mark, reached);
+                    if shared.renewal.is_due_after(count) && self.renew_marker().await? {
+                        return Ok(Restored::Superseded);
+                    }
                 }
             }
         }
@@ -253,9 +264,9 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         if self.rollbacks()? != rollbacks {
             return Ok(Restored::Superseded);
         }
-        let gap = self.gap_since(rollbacks[0].mark)?;
-        let end = |own: &Rollback| {
-            self.settle(vec![BlockWrite::SnapshotDropped { snapshot: own.mark }], lock.clone())
+        let gap = self.gap_since(rollbacks[0].0)?;
+        let end = |(marker, _): &(Version, Rollback)| {
+            self.settle(vec![BlockWrite::SnapshotDropped { snapshot: *marker }], lock.clone())
         };
         let ended = try_join_all(rollbacks.iter().map(end).collect::<Vec<_>>());
         let (ended, noted) = join(ended, self.record_gap(gap, lock)).await;
@@ -379,7 +390,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
 enum Restored {
     /// The rollback is complete.
     All,
-    /// Another rollback has begun.
+    /// There is a newer marker.
     Superseded,
     /// No rollback was in progress.
     Nothing,
@@ -401,10 +412,14 @@ fn base(entries: &[SnapshotEntry], mut snapshot: Version) -> Version {
     snapshot
 }
 
-/// The rollbacks in progress, oldest first.
-fn markers(entries: &[SnapshotEntry]) -> Vec<Rollback> {
+/// The markers and their rollbacks, oldest first.
+fn markers(entries: &[SnapshotEntry]) -> Vec<(Version, Rollback)> {
     let found = |entry: &SnapshotEntry| {
-        rollback_of(&entry.record).map(|(to, _)| Rollback { to, mark: entry.version })
+        let (to, _) = rollback_of(&entry.record)?;
+        Some((
+            entry.version,
+            Rollback { to, mark: overlay_of(&entry.record).map_or(entry.version, |(_, mark, _)| mark) },
+        ))
     };
     entries.iter().filter_map(found).collect()
 }

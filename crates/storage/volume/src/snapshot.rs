@@ -7,7 +7,7 @@
 //!   (0: none), each a u64; then the name. A scheduled snapshot stores its interval in seconds in the group field (0 if
 //!   an earlier release took it).
 //! - Format 2, a rollback marker: format, epoch (u32) and sequence number (u64) of the target snapshot, then a record
-//!   of format 1. The store also reads this format ([`rollback_of`]).
+//!   of format 1, or of format 5 in a renewed marker. The store also reads this format ([`rollback_of`]).
 //! - Format 3, a recovery point: only timestamps ([`recovery_point_of`]).
 //! - Format 5, a snapshot taken during a rollback: format, the versions of the rollback's target and marker, then a record
 //!   of format 1. The store also reads this format.

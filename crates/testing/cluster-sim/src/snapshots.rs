@@ -145,6 +145,7 @@ impl Cluster {
         let luns = data.luns.borrow();
         let device = luns.get(&volume)?.unit.device()?;
         device.volume().allow_snapshots_during_rollback();
+        device.volume().allow_marker_renewal(1);
         Some(Served { node, period: device.period(), volume: device.volume().clone() })
     }
 

@@ -17,10 +17,10 @@ use tokio::sync::watch;
 use super::access_follower::{AccessChange, AccessFollower};
 use super::pool::Pool;
 use super::volumes::Volumes;
-use gemel_base::units::VolumeId;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::SITE_FORMAT;
+use gemel_cluster::state::format::{INTEGRITY_FORMAT, SITE_FORMAT};
 use gemel_cluster::state::recovery::VolumeLabel;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::volume_settings::VolumeSettings;
@@ -137,6 +137,11 @@ impl<P: Pool> Follower<P> {
         volume.set_deleted_snapshots(state.deleted_snapshots(volume.id()));
         if state.format() >= SITE_FORMAT {
             volume.allow_snapshots_during_rollback();
+        }
+        if state.format() >= INTEGRITY_FORMAT {
+            // After each sixty-fourth of the volume, but between 2 MiB and 1 GiB.
+            volume
+                .allow_marker_renewal((volume.size_bytes() / 64).clamp(2 << 20, 1 << 30) / BLOCK_SIZE as u64);
         }
     }
 

@@ -9,7 +9,6 @@ mod verdicts;
 use std::cell::Cell;
 use std::ops::Range;
 
-use bytes::Bytes;
 use futures::future::join_all;
 
 use gemel_array::{Location, SegmentIndex};

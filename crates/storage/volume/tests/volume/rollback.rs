@@ -91,6 +91,43 @@ fn a_rollback_that_lacked_space_resumes_where_it_was() {
 }
 
 #[test]
+fn a_rollback_that_discards_the_old_state_needs_little_more_than_its_result() {
+    let in_memory = StoreOptions::default().map_memory_bytes;
+    for (map_bytes, interval) in [(0, 512), (in_memory, 512), (in_memory, u64::MAX)] {
+        let executor = Executor::new(1);
+        let world = executor.world("node");
+        let work = async {
+            let store = Rc::new(store(&world, map_bytes).await);
+            let (mut volume, mut expected) = (open_on(&store, &world, 1), vec![1; 3072 * 4096]);
+            volume.write(0, vec![expected.clone().into()]).await.unwrap();
+            let to = volume.take_snapshot(&record("good", 1)).await.unwrap();
+            volume.write(0, vec![vec![2; expected.len()].into()]).await.unwrap();
+            set_quota(&store, 2 * 3072 + 530);
+            let before = volume.roll_back(to, &record("before", 2)).await.unwrap();
+            volume.drop_snapshot(before, 0).await.unwrap();
+            volume.write(3000 * 8, vec![vec![3; 4096].into()]).await.unwrap();
+            expected[3000 * 4096..][..4096].fill(3);
+            world.sleep(Duration::from_secs(60)).await;
+            let mut status = volume.rollback_status();
+            assert!(status.is_some(), "the first marker keeps the old state");
+            for epoch in 2..200 {
+                volume.close().await;
+                volume = open_on(&store, &world, epoch);
+                volume.allow_marker_renewal(interval);
+                status.iter().for_each(|status| volume.resume_rollback(status.mark, status.cursor));
+                assert!(volume.read(0, 3072 * 8).await.unwrap().concat() == expected);
+                let Some(_) = volume.rollback().unwrap() else { break };
+                volume.go_on_with_rollback();
+                world.sleep(Duration::from_millis(u64::from(epoch * epoch))).await;
+                status = volume.rollback_status();
+            }
+            assert_eq!(*store.snapshot_versions(VOLUME).unwrap(), [to]);
+        };
+        executor.block_on(work).unwrap();
+    }
+}
+
+#[test]
 fn an_unaligned_unmap_frees_the_space_for_its_edges() {
     let executor = Executor::new(1);
     let world = executor.world("node");

@@ -99,6 +99,44 @@ fn a_rollback_races_a_failover() {
     assert!(resumed.get() > 2, "{} were resumed by the other node", resumed.get());
 }
 
+/// The marker is renewed while one node fails, is resynced, and takes over.
+#[test]
+fn a_rollback_that_discards_the_old_state_survives_the_failure_of_either_node() {
+    let renewed = Rc::new(Cell::new(0));
+    for timing in 0..8 {
+        let renewed = renewed.clone();
+        let outcome = try_scenario(timing, |cluster| async move {
+            let (one, other) = (host(&cluster, 0), host(&cluster, 1));
+            fill(&one, P, 16).await;
+            let first = cluster.take_snapshot(VOLUME).await.unwrap();
+            for block in (0..12).chain((12..1512).step_by(5)) {
+                assert!(one.write(P, sectors(block)).await);
+            }
+            assert!(cluster.roll_back(VOLUME, first).await);
+            let mark = cluster.served(VOLUME).unwrap().volume.rollback().unwrap().unwrap().mark;
+            assert!(cluster.drop_snapshot(VOLUME, mark.before()).await);
+            assert!(one.write(P, sectors(1505)).await);
+            pass(&cluster, 2 + timing * 2).await;
+            let (failed, survivor) = if timing % 2 == 0 { (P, S) } else { (S, P) };
+            let listed = cluster.served(VOLUME).unwrap().volume.snapshots().await.unwrap();
+            renewed.update(|count| count + u32::from(listed.last().unwrap().0 > mark));
+            cluster.set_isolated(failed, false, false);
+            until(&cluster, "one node serves alone", || {
+                cluster.in_sync(VOLUME) == 1 && cluster.serves(survivor, VOLUME)
+            })
+            .await;
+            cluster.restore_network();
+            assert!(other.write(survivor, sectors(3)).await);
+            until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
+            cluster.crash(survivor);
+            until(&cluster, "the other node serves", || cluster.serves(failed, VOLUME)).await;
+            heals_rolled_back(&cluster).await;
+        });
+        outcome.unwrap_or_else(|problem| panic!("timing {timing}: {problem}"));
+    }
+    assert!(renewed.get() > 3, "{} failures met a renewed marker", renewed.get());
+}
+
 /// At each of several times during a rollback: the link to the replica is cut, a host reads, and the replica takes
 /// over.
 pub(crate) fn reads_while_a_rollback_is_in_flight() -> Result<(), String> {
