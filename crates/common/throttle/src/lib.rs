@@ -75,6 +75,8 @@ struct Load {
 #[derive(Debug, Default)]
 struct Lane {
     granted: Load,
+    /// How many of the granted permits are revoked.
+    revoked_commands: u64,
     /// Shared by the permits that were requested since the last revocation.
     is_revoked: Arc<AtomicBool>,
     waiting: BTreeMap<u64, Waiter>,
@@ -155,10 +157,21 @@ impl Throttle {
         let mut state = lock(&self.shared.state);
         let Some(lane) = state.lanes.get_mut(&(volume, self.session)) else { return };
         std::mem::take(&mut lane.is_revoked).store(true, Relaxed);
+        lane.revoked_commands = lane.granted.commands;
         for waiter in std::mem::take(&mut lane.waiting).into_values() {
             waiter.decision.get_or_init(|| Decision::Refused);
             waiter.waker.wake();
         }
+    }
+
+    /// Whether a command of the session still holds a permit for the volume that was granted and then revoked.
+    #[must_use]
+    pub fn has_revoked(&self, volume: VolumeId) -> bool {
+        self.shared.has_limits.load(Relaxed)
+            && lock(&self.shared.state)
+                .lanes
+                .get(&(volume, self.session))
+                .is_some_and(|lane| lane.revoked_commands > 0)
     }
 }
 
@@ -193,6 +206,7 @@ impl Drop for Permit {
         let Some(lane) = state.lanes.get_mut(&self.lane) else { return };
         lane.waiting.remove(&self.number);
         if self.decision() == Some(Decision::Granted) {
+            lane.revoked_commands -= u64::from(self.is_revoked());
             lane.granted.commands -= 1;
             lane.granted.bytes -= self.bytes;
         }

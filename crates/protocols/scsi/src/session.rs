@@ -22,6 +22,7 @@ use super::identity::{Nexus, NexusId};
 use super::inquiry;
 use super::logical_unit::LogicalUnit;
 use super::mutant::{self, Mutant};
+use super::rate_limit;
 use super::reservation::state::Registrant;
 use super::sense::{AdditionalSense, Sense, SenseKey};
 use super::target::{answer_missing, lun_of};
@@ -163,6 +164,10 @@ impl<D: BlockDevice + 'static> Session<D> {
             Err(Some(_)) if opcode == INQUIRY => return Err(response(inquiry::disconnected(&command.cdb))),
             Err(Some(sense)) => return Err(report(sense, command, false)),
         };
+        // An abort may have overtaken this command on its way from the transport (I16). The host repeats a newer one.
+        if self.throttle.has_revoked(path.volume) && rate_limit::counts(&command.cdb) {
+            return Err(Response::of(Status::Busy));
+        }
         // The unit's own conditions come first, because a reset is among them.
         let is_due = || opcode != INQUIRY && !is_new && !path.unit.has_attention(path.id);
         if self.has_changed.get() && is_due() {

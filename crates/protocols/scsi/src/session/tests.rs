@@ -178,7 +178,13 @@ fn a_reset_or_clear_by_another_host_revokes_the_permits_of_a_session_without_tas
         assert!(run(bench.unit.manage(bench.nexus, function)));
         let later = request();
         assert!(granted.is_revoked() && !later.is_revoked());
+        // The transport may have delivered the granted command just before.
+        let write = Command::new(&WRITE, 0);
+        let refusal =
+            || session.admit([0; 8], 1, TaskAttribute::Simple, &write).err().map(|response| response.status);
+        assert_eq!(refusal(), Some(Status::Busy));
         drop(granted);
+        assert_eq!(refusal(), None);
         assert_eq!(waiting.decision(), Some(Decision::Refused));
         assert_eq!(later.decision(), Some(Decision::Granted));
     }

@@ -11,13 +11,16 @@ use super::hosts::Host;
 use super::site::{Decided, Site};
 use super::{Common, HOSTS, VOLUME, data_of, poll};
 use crate::command::{Command, Response, Status};
+use crate::forward::Management;
 use crate::identity::{InitiatorPort, Nexus, NexusId, TargetPort};
 use crate::limits;
 use crate::mutant::{self, Mutant};
+use crate::rate_limit::RateLimits;
 use crate::sense::AdditionalSense;
 use crate::task_set::TaskAttribute;
 use crate::testing::sense_of;
 use gemel_test_support::mutant_search::{self as search, Found};
+use gemel_throttle::{Decision, Throttles};
 
 const STEPS: u64 = 3000;
 
@@ -250,6 +253,44 @@ pub(crate) fn what_is_pending_comes_back_when_forwarding_ends() {
     cut(&world);
     world.sites[1].notice_as_front();
     assert_eq!(world.sites[1].unit.take_attentions(session), [AdditionalSense::CAPACITY_DATA_HAS_CHANGED]);
+}
+
+#[test]
+fn an_abort_through_either_node_ends_the_throttled_writes_of_a_forwarded_session() {
+    for (site, function) in
+        [0, 1].into_iter().flat_map(|site| [(site, Management::Reset), (site, Management::ClearTaskSet)])
+    {
+        let ((mut world, session), throttles) = (forwarding_world(), Throttles::default());
+        let throttle = throttles.session();
+        throttles.set(VOLUME, 2, 0);
+        throttle.set_luns(&[(0, VOLUME)]);
+        world.sites[1].unit.set_throttle(session, throttle.clone(), VOLUME);
+        let initiator = InitiatorPort { name: "iqn.2007-10.test:other".into(), isid: [0x80, 0, 0, 0, 0, 8] };
+        let target_port = TargetPort { relative_id: site + 1, portal_group: site + 1 };
+        let unit = world.sites[usize::from(site)].unit.clone();
+        let other = unit.attach(Nexus { initiator, target_port });
+
+        // One write waits for the limit on the serving node, and another in the transport.
+        let limiter = world.sites[0].unit.rate_limiter().clone();
+        limiter.set(RateLimits { operations_per_second: 0, bytes_per_second: 1 });
+        assert!(limiter.try_take(world.sites[0].unit.services().runtime.now(), 512));
+        let [granted, waiting] =
+            [(); 2].map(|()| throttle.request(|| Some(0), 512, std::task::Waker::noop()).unwrap());
+        let mut write = begin_write(&world, session);
+        assert!(poll(write.as_mut()).is_none());
+        rest(&mut world);
+
+        let mut aborting = unit.manage(other, function);
+        rest(&mut world);
+        let response = poll(write.as_mut()).expect("it has ended");
+        assert!(response.is_none_or(|response| response.status == Status::TaskAborted));
+        assert_eq!(poll(aborting.as_mut()), Some(true));
+        assert!(granted.is_revoked() && throttle.has_revoked(VOLUME));
+        assert_eq!(waiting.decision(), Some(Decision::Refused));
+        limiter.set(RateLimits::default());
+        rest(&mut world);
+        assert!(world.common.medium.borrow().applied.is_empty());
+    }
 }
 
 #[test]
