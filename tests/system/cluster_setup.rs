@@ -504,7 +504,7 @@ fn until_keys_are_known() {
 }
 
 /// A token for a machine that replaces a lost member, as soon as `asked` has noticed the loss.
-fn token_for(site: &Site, asked: &str, member: &str) -> String {
+pub(crate) fn token_for(site: &Site, asked: &str, member: &str) -> String {
     let mut text = String::new();
     wait_until("it is known to be gone", || {
         let output = site.gemel(asked, &["cluster", "token", member, "--json"]);

@@ -5,11 +5,13 @@ use std::path::PathBuf;
 use gemel::disk::file::Allocation;
 use serde_json::{Value, json};
 
+use crate::cluster_setup::token_for;
 use crate::pool_expansion::{LARGE, blocks, format_of, new_disk, number, pool_of};
 use crate::support::cluster::{Cluster, ClusterSettings, NODES};
 use crate::support::host::{Host, Load};
 use crate::support::node::{Node, NodeSettings};
 use crate::support::service::{Service, wait_until};
+use crate::support::site::{Site, gemel, succeed};
 
 #[test]
 fn a_full_pool_is_converted_under_load_and_then_loses_two_disks() {
@@ -159,6 +161,31 @@ fn a_recreated_pool_keeps_the_parity_that_it_was_converted_to() {
     assert_eq!(shape(), json!([2, 2]));
     cluster.move_volume("data", "a");
     host.check_all();
+}
+
+#[test]
+fn a_joining_node_takes_the_parity_that_the_other_was_converted_to() {
+    let mut site = Site::complete();
+    let [first, second] = ["new-a", "new-b"].map(|name| new_disk(site.folder.path(), name, 256 << 20));
+    let ask = |site: &Site, node: &str, command: &[&str]| -> Value {
+        serde_json::from_slice(&site.gemel(node, &[command, &["--json"]].concat()).stdout).unwrap_or_default()
+    };
+    let is_double =
+        |site: &Site, node: &str| ask(site, node, &["pool", "show", "--node", node])["redundancy"] == 2;
+    succeed(site.gemel("a", &["pool", "expand", &first, "--parity", "2", "--node", "a"]));
+    wait_until("the conversion has ended", || is_double(&site, "a"));
+
+    site.kill("b");
+    ["b", "disks-b"].iter().for_each(|name| std::fs::remove_dir_all(site.dir(name)).unwrap());
+    let token = token_for(&site, "a", "b");
+    let join = ["cluster", "join", token.as_str(), "--disk", second.as_str()].map(str::to_owned);
+    assert!(
+        succeed(gemel(&[join.to_vec(), site.local_options("b")].concat()))
+            .contains("will have double parity")
+    );
+    site.format("b");
+    site.start("b");
+    wait_until("the new pool has double parity", || is_double(&site, "b"));
 }
 
 /// A running node with double parity and a volume.

@@ -39,6 +39,21 @@ fn connect(cluster: &Cluster, name: &str, options: impl FnOnce(&mut LinuxHost) -
     host
 }
 
+/// Gives host1 a new key, in the cluster and in its configuration file.
+fn set_new_key(cluster: &Cluster, host: &mut LinuxHost) -> String {
+    let key = host.run("nvme gen-dhchap-key -m 3");
+    let file = cluster.state_directory("a").with_file_name("key");
+    std::fs::write(&file, &key).unwrap();
+    cluster
+        .administer("a", &["access", "chap", "set", "host:host1", "--secret-file", file.to_str().unwrap()]);
+    let [name, id] = ["hostnqn", "hostid"].map(|file| host.run(&format!("cat /etc/nvme/{file}")));
+    let settings =
+        serde_json::json!([{"hostnqn": name.trim(), "hostid": id.trim(), "dhchap_key": key.trim()}]);
+    host.run("rm -f /etc/nvme/config.json");
+    host.put("/etc/nvme/config.json", &settings.to_string());
+    key.trim().to_owned()
+}
+
 /// Waits for ten more files, and returns the longest time between two since the last call.
 fn write_more(host: &mut LinuxHost) -> f64 {
     let times = host.run(
@@ -56,17 +71,7 @@ fn a_linux_host_loses_nothing_over_nvme() {
     let host = &mut connect(&cluster, "host1", |host| {
         // An emulated machine has no random numbers until something waits for them.
         host.run("head -c 1 /dev/random >/dev/null");
-        let key = host.run("nvme gen-dhchap-key -m 3");
-        let file = cluster.state_directory("a").with_file_name("key");
-        std::fs::write(&file, &key).unwrap();
-        cluster.administer(
-            "a",
-            &["access", "chap", "set", "host:host1", "--secret-file", file.to_str().unwrap()],
-        );
-        let [name, id] = ["hostnqn", "hostid"].map(|file| host.run(&format!("cat /etc/nvme/{file}")));
-        let settings =
-            serde_json::json!([{"hostnqn": name.trim(), "hostid": id.trim(), "dhchap_key": key.trim()}]);
-        host.put("/etc/nvme/config.json", &settings.to_string());
+        set_new_key(&cluster, host);
         "--hdr-digest --data-digest".to_owned()
     });
     let used_bytes =
@@ -92,6 +97,18 @@ fn a_linux_host_loses_nothing_over_nvme() {
              dd if=/tmp/data of=/stamps bs=8k seek=$n oflag=direct || break; echo $n >>/tmp/written; cat /proc/uptime >>/tmp/times
          done; touch /tmp/ended) >/dev/null 2>&1 &",
     );
+    // The key changes under load. Every reconnection below needs the new one.
+    let key = set_new_key(&cluster, host);
+    write_more(host);
+    host.run(&format!(
+        "for path in /sys/class/nvme/*; do [ $(cat $path/cntrltype) != io ] || echo {key} >$path/dhchap_secret; done"
+    ));
+    cluster.wait_until("the former key is revoked", || {
+        let events = cluster.gemel("a", &["event", "list", "--json"]).stdout;
+        String::from_utf8_lossy(&events).contains("chap-cleared")
+    });
+    write_more(host);
+    host.run("! dmesg | grep -e 'authentication failed' -e 'error recovery'");
     let mut survive = |what: &str, begin: &dyn Fn(), end: &dyn Fn()| {
         write_more(host);
         begin();
