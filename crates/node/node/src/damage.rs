@@ -28,7 +28,7 @@ pub struct AffectedData {
     pub is_current: bool,
     /// The names of the snapshots.
     pub snapshots: BTreeSet<String>,
-    /// The number of recovery points.
+    /// The number of recovery points. For differences, a lower bound.
     pub recovery_points: u32,
 }
 
@@ -47,6 +47,7 @@ impl AffectedData {
         later.ranges.into_iter().for_each(|blocks| self.push(blocks));
         self.is_current |= later.is_current;
         self.snapshots.extend(later.snapshots);
+        self.recovery_points = self.recovery_points.max(later.recovery_points);
     }
 }
 

@@ -8,7 +8,7 @@ use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 
 use gemel_base::runtime::{Runtime, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
-use gemel_store_api::{ChangeLog, SnapshotEntry, SnapshotStore, StoreError};
+use gemel_store_api::{ChangeLog, SnapshotEntry, SnapshotStore, StoreError, recovery_point_of};
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// What to hash.
@@ -48,10 +48,10 @@ pub(super) struct LocalCopy<'a, S> {
 }
 
 impl<S: SnapshotStore + ChangeLog> LocalCopy<'_, S> {
-    /// The snapshots that are verified, ascending.
+    /// The snapshots and recovery points that are verified, ascending.
     pub(super) fn snapshots(&self) -> Result<Vec<SnapshotEntry>, StoreError> {
         let mut all = self.store.snapshots(self.volume)?;
-        all.retain(|entry| !SnapshotRecord::is_hidden(&entry.record));
+        all.retain(|entry| is_point(entry) || !SnapshotRecord::is_hidden(&entry.record));
         Ok(all)
     }
 
@@ -153,12 +153,17 @@ impl<S: SnapshotStore + ChangeLog> LocalCopy<'_, S> {
         from
     }
 
-    /// The first block that any view has mapped, or else `end`.
+    /// The first block that a view may have mapped, or else `end`.
     async fn first_mapped(&self, from: BlockAddress, mut end: u64) -> Result<u64, StoreError> {
         let changes = self.store.changed_since(self.volume, Version::default(), from, 1).await?;
-        let has_history =
-            changes.runs.first().map(|run| run.address).or(changes.next).is_some_and(|first| first.0 < end);
-        let snapshots = if has_history { self.snapshots()? } else { Vec::new() };
+        let changed =
+            changes.runs.first().map(|run| run.address).or(changes.next).map_or(end, |first| first.0);
+        let mut snapshots = if changed < end { self.snapshots()? } else { Vec::new() };
+        if snapshots.iter().any(is_point) {
+            // There are too many to ask each.
+            end = changed.max(from.0);
+            snapshots.retain(|entry| !is_point(entry));
+        }
         for at in [None].into_iter().chain(snapshots.iter().map(|entry| Some(entry.version))) {
             let runs = match at {
                 _ if end == from.0 => break,
@@ -169,6 +174,10 @@ impl<S: SnapshotStore + ChangeLog> LocalCopy<'_, S> {
         }
         Ok(end)
     }
+}
+
+pub(super) fn is_point(entry: &SnapshotEntry) -> bool {
+    recovery_point_of(&entry.record).is_some()
 }
 
 /// The blocks of a chunk whose offsets `is_included` accepts.

@@ -1,4 +1,4 @@
-//! Online verification: compares the data of the two replicas, in the current view and in the snapshots that administrators see.
+//! Online verification: compares the data of the two replicas, in the current view, the listed snapshots and the recovery points.
 //!
 //! Both nodes read and hash a chunk by themselves (`hashes`). The views are compared from the newest to the oldest, each in the
 //! blocks that either node has changed since. So every stored block is read once, however many snapshots show it.
@@ -18,7 +18,7 @@ use std::rc::Rc;
 use futures::channel::oneshot;
 use futures::future::try_join_all;
 
-use self::hashes::{CHUNK_BLOCKS, END, Hashes, LocalCopy, Query, ZEROS, mask};
+use self::hashes::{CHUNK_BLOCKS, END, Hashes, LocalCopy, Query, ZEROS, is_point, mask};
 use super::carried::Carried;
 use super::healing::Watch;
 use super::message::{FromReplica, StreamId};
@@ -43,6 +43,8 @@ pub struct Verified {
     pub different_blocks: BTreeSet<u64>,
     /// The views that differ: the name of a snapshot, or `None` for the current data.
     pub different_views: BTreeSet<Option<String>>,
+    /// The most recovery points that were found to differ in one chunk.
+    pub different_points: u32,
 }
 
 impl Verified {
@@ -53,6 +55,7 @@ impl Verified {
         self.unreadable_blocks += later.unreadable_blocks;
         self.different_blocks.extend(later.different_blocks);
         self.different_views.extend(later.different_views);
+        self.different_points = self.different_points.max(later.different_points);
     }
 }
 
@@ -158,16 +161,28 @@ impl<S: SnapshotStore + ChangeLog> Step<'_, S> {
         let next =
             Some(BlockAddress(newer.next_data.max(current.first + CHUNK_BLOCKS))).filter(|next| next.0 < END);
         let (mut verified, mut unreadable) = (Verified { next, ..Verified::default() }, 0_u64);
-        let mut add = |view: &Comparison, name: Option<String>| {
+        let mut add = |view: &Comparison, entry: Option<&SnapshotEntry>| {
             unreadable |= view.unreadable;
             verified.compared_blocks += u64::from(view.compared.count_ones());
             let different = (0..CHUNK_BLOCKS).filter(|offset| view.different >> offset & 1 == 1);
             verified.different_blocks.extend(different.map(|offset| current.first + offset));
-            verified.different_views.extend((view.different != 0).then_some(name));
+            if entry.is_some_and(is_point) {
+                verified.different_points += u32::from(view.different != 0);
+            } else if view.different != 0 {
+                verified.different_views.insert(entry.map(|entry| {
+                    SnapshotRecord::decode(&entry.record).map(|record| record.name).unwrap_or_default()
+                }));
+            }
         };
         add(&newer, None);
         let (mut changed_through, mut follows_rollback) = (Version::GREATEST, is_rolling_back);
-        for SnapshotEntry { version, record } in snapshots.iter().rev() {
+        let oldest_point = snapshots.iter().position(is_point).unwrap_or(0);
+        let (spacing, mut points) = (snapshots.len().div_ceil(POINTS_PER_CHUNK), 0);
+        for (index, entry) in snapshots.iter().enumerate().rev() {
+            if points >= POINTS_PER_CHUNK && is_point(entry) && index % spacing != oldest_point % spacing {
+                continue;
+            }
+            let SnapshotEntry { version, record } = entry;
             let shows_rollback = overlay_of(record).is_some();
             let blocks =
                 if shows_rollback || follows_rollback { u64::MAX } else { newer.open | newer.different };
@@ -181,10 +196,8 @@ impl<S: SnapshotStore + ChangeLog> Step<'_, S> {
                         ..current
                     })
                     .await?;
-                add(
-                    &newer,
-                    Some(SnapshotRecord::decode(record).map(|record| record.name).unwrap_or_default()),
-                );
+                add(&newer, Some(entry));
+                points += usize::from(is_point(entry));
                 (changed_through, follows_rollback) = (*version, shows_rollback);
             }
         }
@@ -258,4 +271,7 @@ impl<S: SnapshotStore + ChangeLog> Step<'_, S> {
 
 /// Chunks that are verified concurrently.
 const CHUNKS_PER_STEP: u32 = 8;
+/// Each comparison scans the chunk's whole history. After this many recovery points, only as many more are compared, evenly
+/// spaced and including the oldest.
+const POINTS_PER_CHUNK: usize = 64;
 const MAX_ATTEMPTS: u32 = 4;

@@ -75,6 +75,7 @@ impl<P: Pool> DataThread<P> {
                 step.different_blocks.into_iter().for_each(|block| part.different.push(block..block + 1));
                 part.different.is_current |= step.different_views.contains(&None);
                 part.different.snapshots.extend(step.different_views.into_iter().flatten());
+                part.different.recovery_points = part.different.recovery_points.max(step.different_points);
                 runtime.give_way().await;
             }
             (part.next != Some(from)).then_some(part)

@@ -8,6 +8,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, Version};
 use gemel_store_api::{BlockWrite, SnapshotStore};
 use gemel_store_sim::TREE_SEEDS;
+use gemel_volume::PruneRule;
 
 #[test]
 fn blocks_with_equal_crcs_and_blocks_of_one_node_are_found_different() {
@@ -46,6 +47,28 @@ fn a_difference_that_only_snapshots_show_is_found() {
         let listed = cluster.served(VOLUME).unwrap().volume.snapshots().await.unwrap();
         let names = listed[1..3].iter().map(|(_, record)| Some(record.name.clone())).collect();
         assert_eq!((found.different_blocks, found.different_views), ([2500].into(), names));
+    });
+}
+
+#[test]
+fn a_difference_lasts_until_it_is_overwritten_and_its_recovery_points_are_gone() {
+    scenario(|cluster| async move {
+        let host = host(&cluster, 0);
+        assert!(host.write(P, sectors(0)).await);
+        let point = cluster.take_recovery_point(VOLUME).await.unwrap().version;
+        plant(&cluster, S, point, page(5, 1)).await;
+        plant(&cluster, S, point, page(2500, 2)).await;
+        assert_eq!(verify(&cluster, VOLUME).await.unwrap().different_views, [None].into());
+
+        assert!(host.write(P, sectors(5)).await);
+        let latest = cluster.served(VOLUME).unwrap().volume.latest_version();
+        plant(&cluster, S, latest, BlockWrite::Hole { address: BlockAddress(2500), count: 1 }).await;
+        let found = verify(&cluster, VOLUME).await.unwrap();
+        assert!(found.different_views.is_empty());
+        assert_eq!((found.different_blocks, found.different_points), ([5, 2500].into(), 1));
+
+        assert_eq!(cluster.drop_recovery_points(VOLUME, PruneRule::All).await, Some(1));
+        assert!(verify(&cluster, VOLUME).await.unwrap().different_blocks.is_empty());
     });
 }
 

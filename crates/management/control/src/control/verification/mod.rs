@@ -68,15 +68,18 @@ impl Verification {
 
     /// Ends it. Earlier differences stay, except in blocks that it has compared.
     fn end(&mut self) {
-        let compared_until =
-            if self.done.unreadable_blocks > 0 { 0 } else { self.done.next.unwrap_or(u64::MAX) };
-        self.forget_differences_before(compared_until);
-        self.different.append(AffectedData { ranges: Vec::new(), ..self.done.different.clone() });
-        let mut ranges = std::mem::take(&mut self.done.different).ranges;
-        ranges.append(&mut self.different.ranges);
-        ranges.sort_by_key(|blocks| blocks.start);
-        ranges.into_iter().for_each(|blocks| self.different.push(blocks));
-        (self.done.next, self.waiting) = Default::default();
+        self.update_differences(self.done.clone());
+        (self.done.next, self.done.different, self.waiting) = Default::default();
+    }
+
+    /// Takes the findings of a part that began no later than the first known difference.
+    fn update_differences(&mut self, mut part: VerifiedPart) {
+        if part.unreadable_blocks == 0 {
+            self.forget_differences_before(part.next.unwrap_or(u64::MAX));
+        }
+        part.different.ranges.append(&mut self.different.ranges);
+        part.different.ranges.sort_by_key(|blocks| blocks.start);
+        self.different.append(part.different);
     }
 
     fn forget_differences_before(&mut self, block: u64) {
@@ -229,5 +232,17 @@ mod tests {
         assert_eq!(after(None, 0), [1..2, 11..12]);
         assert_eq!(after(Some(35), 0), [1..2, 11..12, 35..40]);
         assert_eq!(after(None, 1), [1..2, 10..20, 30..40]);
+    }
+
+    #[test]
+    fn a_recheck_keeps_new_differences_and_names_the_views_that_still_differ() {
+        let old = AffectedData { ranges: vec![1..2, 90..91], is_current: true, ..AffectedData::default() };
+        let new = AffectedData { ranges: vec![3..4, 5..6], recovery_points: 2, ..AffectedData::default() };
+        let part = |next| VerifiedPart { next, different: new.clone(), ..VerifiedPart::default() };
+        let mut own = Verification { different: old, ..Verification::default() };
+        own.update_differences(part(Some(50)));
+        assert_eq!(own.different.ranges, [3..4, 5..6, 90..91]);
+        own.update_differences(part(None));
+        assert_eq!(own.different, new);
     }
 }

@@ -133,18 +133,13 @@ impl Worker<'_> {
                 own.waiting = reason;
                 delay(if own.is_background { RECHECK_DELAY } else { RETRY_DELAY });
             }
-            Ok(part) if part.unreadable_blocks == 0 => {
-                let first = part.different.ranges.first().map(|first| first.start);
-                own.forget_differences_before(first.or(part.next).unwrap_or(u64::MAX));
-                if first.is_some() {
-                    // A difference that is new must not be lost with the old ones.
-                    if own.different.ranges.is_empty() {
-                        own.different = part.different;
-                    }
+            Ok(part) => {
+                if part.unreadable_blocks > 0 || !part.different.ranges.is_empty() {
                     delay(RECHECK_DELAY);
                 }
+                own.update_differences(part);
             }
-            _ => delay(RECHECK_DELAY),
+            Err(_) => delay(RECHECK_DELAY),
         }
         (is_running && own.done.next.is_none()).then(|| {
             own.end();
