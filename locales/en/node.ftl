@@ -120,3 +120,4 @@ snapshot-command-wait-failed = cannot wait for { $program }: { $error }
 snapshot-command-timed-out = { $program } timed out after { $seconds } s and was killed
 pre-snapshot-command-failed = snapshot { $snapshot } of { $volumes } is only crash-consistent, as after a power failure, because the pre-snapshot command failed: { $reason }
 post-snapshot-command-failed = the post-snapshot command for snapshot { $snapshot } of { $volumes } failed: { $reason }. Hosts may still be quiesced: make sure that they resume
+import-unfinished = the import into volume { $volume } has not finished

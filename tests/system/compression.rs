@@ -3,7 +3,7 @@
 use crate::pool_expansion::{blocks, format_of, number, pool_of};
 use crate::support::cluster::{Cluster, ClusterSettings, NODES};
 use crate::support::host::{Host, Load};
-use crate::support::service::{Service, create_disk, wait_until};
+use crate::support::service::{Service, create_disk, errors, wait_until};
 
 #[test]
 fn a_chosen_volume_is_compressed_with_its_snapshots_and_clones() {
@@ -85,7 +85,8 @@ fn a_volume_larger_than_its_pool_is_imported_adopted_and_rolled_back() {
     service.end("-KILL");
     std::fs::remove_dir_all(service.state_dir()).unwrap();
     service.start();
-    service.succeed(&["volume", "adopt"]);
+    let adopted = service.gemel_command(&["volume", "adopt"]).output().unwrap();
+    assert!(adopted.status.success() && errors(&adopted).contains("policies and replication"), "{adopted:?}");
     assert_eq!(settings(&service), before);
     service.succeed(&["snapshot", "rollback", "data@good", "--confirm", "data"]);
     wait_until("the rollback has ended", || shown(&service)["rollback_percent"].is_null());
@@ -102,6 +103,6 @@ fn a_pool_beyond_the_supported_size_is_refused() {
         create_disk(&large, 23 << 40);
         std::fs::remove_file(disk).and_then(|()| std::os::unix::fs::symlink(large, disk)).unwrap();
     }
-    let refused = crate::support::service::errors(&service.gemeld(&["format"]));
+    let refused = errors(&service.gemeld(&["format"]));
     assert!(refused.contains("at most 512T is supported"), "{refused}");
 }

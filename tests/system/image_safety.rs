@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::process::{Command, Output, Stdio};
 
-use crate::support::service::{Service, errors};
+use crate::support::service::{Service, errors, wait_until};
 use gemel::base::checksum::Crc32;
 
 const MIB: usize = 1 << 20;
@@ -120,6 +120,47 @@ fn a_truncated_raw_image_is_refused_or_leaves_the_previous_contents_in_a_snapsho
         service.fill("data", &before);
     }
     assert_eq!((errors(&import("-", 2 * MIB)), snapshots(&service)), (String::new(), Vec::new()));
+}
+
+#[test]
+fn an_import_is_resumed_or_given_up_after_the_client_and_the_node_were_killed() {
+    let (mut service, line) = (Service::serving(), "volume import - data --confirm data --resume");
+    service.fill("data", &vec![0; 48 * MIB]);
+    for (byte, resumes) in [(1, true), (2, false)] {
+        let mut import = command(&service, line).stdin(Stdio::piped()).spawn().unwrap();
+        import.stdin.as_mut().unwrap().write_all(&vec![byte; 40 * MIB]).unwrap();
+        import.kill().and_then(|()| import.wait()).unwrap();
+        service.end("-KILL");
+        service.start();
+        assert!(errors(&run(&service, "volume export data -", &[])).contains("has not finished"));
+        if resumes {
+            let resumed = run(&service, line, &vec![byte; 48 * MIB]);
+            assert!(resumed.status.success() && errors(&resumed).contains("resuming at"), "{resumed:?}");
+        } else {
+            succeed(
+                &service,
+                &format!("snapshot rollback {} --confirm data --discard", snapshots(&service)[0]),
+            );
+        }
+        wait_until("the import has ended", || snapshots(&service).is_empty());
+        assert!(service.contents("data") == vec![1; 48 * MIB]);
+    }
+}
+
+#[test]
+fn an_import_from_a_file_outlasts_a_restart() {
+    let (mut service, image) = (Service::serving(), vec![7; 96 * MIB]);
+    std::fs::write(service.folder.path().join("a.raw"), &image).unwrap();
+    let import = command(&service, "volume import a.raw data --compress on").spawn().unwrap();
+    wait_until("it has begun", || service.succeed(&["event", "list"]).contains("an import is"));
+    service.end("-KILL");
+    service.start();
+    let output = import.wait_with_output().unwrap();
+    assert!(output.status.success() && errors(&output).contains("reconnecting"), "{output:?}");
+    assert!(errors(&run(&service, "volume import a.raw data --resume", &[])).contains("no import to resume"));
+    assert!(
+        service.contents("data") == image && service.json(&["volume", "show", "data"])[0]["compress"] == true
+    );
 }
 
 #[test]

@@ -154,7 +154,12 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
         VolumeVerb::Adopt { name, new_name, size, node } => {
             let [name, new_name, node] = [name, new_name, node].map(Option::unwrap_or_default);
             let request = AdoptVolumesRequest { name, new_name, size_bytes: size.unwrap_or(0), node };
-            return output.list(&client.adopt_volumes(request).await?.into_inner().volumes, show::volumes);
+            let volumes = client.adopt_volumes(request).await?.into_inner().volumes;
+            terminal::notice(
+                "set these again, because a pool does not store them: host access and mappings, credentials, groups, \
+                 protection policies and replication. Check the other settings with `gemel volume show`",
+            );
+            return output.list(&volumes, show::volumes);
         }
         VolumeVerb::Export(arguments) => return image::export(client, output, arguments).await,
         VolumeVerb::Import(arguments) => return image::import(client, output, arguments).await,

@@ -6,6 +6,14 @@ use std::time::Duration;
 pub const KEEP_PREVIOUS: &str = "@keep-previous";
 /// How the name of that snapshot begins.
 pub const PREVIOUS_PREFIX: &str = "before-import-";
+/// As the `offset` of an import's first message: if the volume's primary fails or changes, wait for [`FAILOVER_WAIT`].
+pub const OUTLASTS_NODE: u64 = 1;
+/// The same, but wait for an hour, and also if the stream ends early.
+pub const OUTLASTS_CLIENT: u64 = 2;
+/// As the `zeros` of that message: a later message with `clear` gives the offset from which to clear.
+pub const CLEARS_LATER: u64 = 1;
+/// How long a node and the command line wait for each other after an import was interrupted.
+pub const FAILOVER_WAIT: Duration = Duration::from_secs(60);
 /// A node deletes an export's temporary snapshot that nothing has read for this long.
 pub const EXPORT_LEASE: Duration = Duration::from_secs(120);
 

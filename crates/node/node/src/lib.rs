@@ -12,6 +12,7 @@ pub mod engine;
 pub mod event_log;
 pub mod expansion;
 pub mod faults;
+pub mod importing;
 pub mod internal_requests;
 pub mod ldap;
 pub mod own_addresses;

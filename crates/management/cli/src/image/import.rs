@@ -1,7 +1,9 @@
 //! `gemel volume import`.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
+use std::time::Instant;
 
 use clap::Args;
 use serde::Serialize;
@@ -13,19 +15,23 @@ use tonic::transport::Channel;
 
 use super::blocks::BLOCK_BYTES;
 use super::changes::Change;
+use super::pieces::RETRY_DELAY;
 use super::progress::Progress;
+use super::resume::{self, Skipper};
 use super::short::{Precaution, UncheckedLength};
 use super::source::{Source, SourceOptions};
 use super::unpack;
 use super::{ImageFormat, base, local};
 use crate::args::{Sector, sector};
+use crate::client::require_format;
 use crate::commands::Output;
-use crate::error::CliError;
+use crate::error::{CliError, connection_error};
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::volume::MIN_VOLUME_BYTES;
-use gemel_rpc::images::KEEP_PREVIOUS;
+use gemel_rpc::images::{CLEARS_LATER, FAILOVER_WAIT, KEEP_PREVIOUS, OUTLASTS_CLIENT, OUTLASTS_NODE};
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
-    CreateVolumeRequest, DeleteVolumeRequest, GetVolumeRequest, Volume, WriteVolumeRequest,
+    CreateVolumeRequest, DeleteVolumeRequest, GetClusterRequest, GetVolumeRequest, Volume, WriteVolumeRequest,
 };
 use gemel_rpc::size::show as show_size;
 use gemel_service::terminal;
@@ -67,6 +73,36 @@ pub struct ImportArguments {
     /// Initial primary node of a new volume.
     #[arg(long, value_name = "NODE")]
     primary: Option<String>,
+    /// Whether a new volume is compressed (default: as `gemel cluster set --compress` says).
+    #[arg(long, ignore_case = true, value_parser = ["on", "off"])]
+    compress: Option<String>,
+    /// Continue an interrupted import of a full image. If this one is interrupted, keep its data for an hour
+    /// instead of undoing it.
+    #[arg(long, conflicts_with_all = ["incremental", "in_place"])]
+    resume: bool,
+}
+
+/// What the attempts of one command share.
+#[derive(Default)]
+struct Attempts {
+    /// Whether all members run a release that resumes imports.
+    is_upgraded: bool,
+    has_created_volume: bool,
+    /// Whether a node has recorded the import.
+    has_begun: bool,
+    interruptions: u32,
+    /// When the last stream broke, if another attempt can continue it.
+    interrupted_at: Option<Instant>,
+}
+
+impl Attempts {
+    fn note_failure(&mut self, status: &tonic::Status) {
+        let is_passing = matches!(status.code(), Code::Aborted | Code::Unavailable | Code::Unknown);
+        if (is_passing || connection_error(status).is_some()) && self.interruptions < MAX_INTERRUPTIONS {
+            terminal::notice("the import was interrupted: reconnecting");
+            (self.interruptions, self.interrupted_at) = (self.interruptions + 1, Some(Instant::now()));
+        }
+    }
 }
 
 /// The result of an import.
@@ -86,51 +122,27 @@ pub async fn import(
     output: Output,
     arguments: ImportArguments,
 ) -> Result<(), CliError> {
-    let volume = &arguments.volume;
-    let existing = match client.get_volume(GetVolumeRequest { name: volume.clone() }).await {
-        Ok(_) if arguments.confirm.as_ref() != Some(volume) => {
-            return Err(CliError::Usage(format!(
-                "volume {volume} already exists: to overwrite it, add --confirm {volume}"
-            )));
+    require_format(client, arguments.resume.then_some(INTEGRITY_FORMAT)).await?;
+    let cluster = client.get_cluster(GetClusterRequest {}).await;
+    let is_upgraded = cluster.is_ok_and(|cluster| cluster.get_ref().format >= INTEGRITY_FORMAT);
+    let mut attempts = Attempts { is_upgraded, ..Attempts::default() };
+    let done = loop {
+        match attempt(client, &arguments, &mut attempts).await {
+            Err(CliError::Refused(_) | CliError::Unreachable(_))
+                if attempts.interrupted_at.is_some_and(|at| at.elapsed() < FAILOVER_WAIT) =>
+            {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            done => break done,
         }
-        Ok(known) => Some(known.into_inner()),
-        Err(status) if status.code() == Code::NotFound && !arguments.incremental => None,
-        Err(status) => return Err(status.into()),
     };
-    let source = arguments.open(existing.as_ref().map(|known| known.size_bytes))?;
-    let (format, is_new_volume) = (source.format.name(), existing.is_none());
-    let Volume { size_bytes, sector_bytes, .. } = match existing {
-        Some(known) => check_fit(&arguments, &source, &known).map(|()| known)?,
-        None => create(client, &arguments, &source).await?,
-    };
-    if let Some(Sector { bytes, .. }) = source.sector.filter(|sector| sector.bytes != sector_bytes) {
-        terminal::notice(&format!(
-            "warning: the image was written for {bytes}-byte sectors, but volume {volume} has {sector_bytes}-byte \
-             sectors: hosts may not find its partitions"
-        ));
+    if done.is_err() && attempts.has_created_volume && !(arguments.resume && attempts.has_begun) {
+        // The node has already deleted it, unless the import never started there or still waits.
+        let request = DeleteVolumeRequest { name: arguments.volume, purge: true, ..Default::default() };
+        let _ = client.delete_volume(request).await;
     }
-    let first = WriteVolumeRequest {
-        volume: volume.clone(),
-        clear: !source.is_increment && !is_new_volume,
-        atomic: is_new_volume || !arguments.in_place,
-        is_new_volume,
-        ..WriteVolumeRequest::default()
-    };
-    let sent = send(client, &arguments, first, source, size_bytes).await;
-    if sent.is_err() && is_new_volume {
-        // The node has already deleted it, unless the import never started there.
-        let _ = client
-            .delete_volume(DeleteVolumeRequest {
-                name: volume.clone(),
-                force: false,
-                purge: true,
-                ..Default::default()
-            })
-            .await;
-    }
-    let file = arguments.file.display().to_string();
-    let done =
-        Imported { volume: arguments.volume, file, format, size_bytes, sector_bytes, data_bytes: sent? };
+    let done = done?;
+    let sector_bytes = done.sector_bytes;
     output.one(&done, |done| {
         let sectors =
             if sector_bytes == 512 { String::new() } else { format!(", {sector_bytes}-byte sectors") };
@@ -143,7 +155,65 @@ pub async fn import(
     })
 }
 
+/// Opens the image, and imports it over one stream.
+async fn attempt(
+    client: &mut ManagementClient<Channel>,
+    arguments: &ImportArguments,
+    attempts: &mut Attempts,
+) -> Result<Imported, CliError> {
+    let volume = &arguments.volume;
+    let may_overwrite = arguments.confirm.as_ref() == Some(volume) || attempts.has_created_volume;
+    let resumes = arguments.resume || attempts.interruptions > 0;
+    let existing = match client.get_volume(GetVolumeRequest { name: volume.clone() }).await {
+        Ok(_) if !may_overwrite && !resumes => {
+            return Err(CliError::Usage(format!(
+                "volume {volume} already exists: to overwrite it, add --confirm {volume}"
+            )));
+        }
+        Ok(known) => Some(known.into_inner()),
+        Err(status) if status.code() == Code::NotFound && !arguments.incremental => None,
+        Err(status) => return Err(status.into()),
+    };
+    let source = arguments.open(existing.as_ref().map(|known| known.size_bytes))?;
+    if resumes && source.is_increment {
+        return Err(CliError::Usage("the import of an incremental image cannot be resumed".to_owned()));
+    }
+    let (format, is_new_volume) = (source.format.name(), existing.is_none());
+    let Volume { size_bytes, sector_bytes, .. } = match existing {
+        Some(known) => check_fit(arguments, &source, &known).map(|()| known)?,
+        None => create(client, arguments, &source).await?,
+    };
+    attempts.has_created_volume |= is_new_volume;
+    if let Some(Sector { bytes, .. }) = source.sector.filter(|sector| sector.bytes != sector_bytes) {
+        terminal::notice(&format!(
+            "warning: the image was written for {bytes}-byte sectors, but volume {volume} has {sector_bytes}-byte \
+             sectors: hosts may not find its partitions"
+        ));
+    }
+    let is_resumable = attempts.is_upgraded && !source.is_increment && !arguments.in_place;
+    let first = WriteVolumeRequest {
+        volume: volume.clone(),
+        clear: !source.is_increment && !is_new_volume,
+        atomic: is_new_volume || !arguments.in_place,
+        is_new_volume: is_new_volume || !may_overwrite,
+        offset: match is_resumable {
+            true if arguments.resume => OUTLASTS_CLIENT,
+            true if arguments.is_rereadable() => OUTLASTS_NODE,
+            _ => 0,
+        },
+        zeros: if resumes && !is_new_volume { CLEARS_LATER } else { 0 },
+        ..WriteVolumeRequest::default()
+    };
+    let data_bytes = send(client, arguments, attempts, first, source, size_bytes).await?;
+    let file = arguments.file.display().to_string();
+    Ok(Imported { volume: volume.clone(), file, format, size_bytes, sector_bytes, data_bytes })
+}
+
 impl ImportArguments {
+    fn is_rereadable(&self) -> bool {
+        self.file.as_os_str() != "-" && self.file.is_file()
+    }
+
     fn open(&self, volume_bytes: Option<u64>) -> Result<Source, CliError> {
         let wanted = SourceOptions {
             format: self.format,
@@ -221,7 +291,7 @@ async fn create(
         physical_sector_bytes: sector.physical_bytes,
         local: arguments.local,
         primary: arguments.primary.clone().unwrap_or_default(),
-        tier: String::new(),
+        compress: crate::volume::compression(client, arguments.compress.clone()).await?,
         ..CreateVolumeRequest::default()
     };
     Ok(client.create_volume(request).await?.into_inner())
@@ -231,14 +301,22 @@ async fn create(
 async fn send(
     client: &mut ManagementClient<Channel>,
     arguments: &ImportArguments,
+    attempts: &mut Attempts,
     first: WriteVolumeRequest,
     source: Source,
     size_bytes: u64,
 ) -> Result<u64, CliError> {
     let (volume, file) = (arguments.volume.as_str(), arguments.file.as_path());
     let base = (source.is_increment && !arguments.no_base_check).then(|| source.base_digest());
-    let base = base.transpose().map_err(local("read the backing file of", file))?;
-    let precaution = match source.unchecked_length().filter(|_| first.clear) {
+    let mut base = base.transpose().map_err(local("read the backing file of", file))?;
+    // An earlier release rolls back even an import that has written nothing, so the check must come first.
+    if let Some(base) = base.take_if(|_| !attempts.is_upgraded) {
+        base::check(client, (volume, source.size_bytes().unwrap_or(0)), (file, base)).await?;
+    }
+    let (compares, may_retry) = (first.zeros == CLEARS_LATER, first.offset != 0 && arguments.is_rereadable());
+    let overwrites = first.clear && !first.is_new_volume && !attempts.has_created_volume;
+    let precaution = match source.unchecked_length().filter(|_| overwrites) {
+        Some(_) if compares => Some(Precaution::of_resumed()),
         Some(input) => Precaution::of(client, (volume, size_bytes), input).await?,
         None => None,
     };
@@ -249,6 +327,7 @@ async fn send(
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
     let requests = tokio_stream::once(first).chain(ReceiverStream::new(receiver));
     let mut answers = client.write_volume(requests).await?.into_inner();
+    (attempts.has_begun, attempts.interrupted_at) = (true, None);
     // The check can take long, so it runs once the import has locked out hosts and other imports.
     if let Some(base) = base
         && let Err(error) =
@@ -260,25 +339,37 @@ async fn send(
         return Err(error);
     }
     let (result_sender, mut result) = oneshot::channel();
+    let (runtime, reader, name) = (tokio::runtime::Handle::current(), client.clone(), volume.to_owned());
     // Not joined, because it may block on a pipe forever.
     std::thread::spawn(move || {
         let put =
             |message| sender.blocking_send(message).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
+        let digest_of = |bytes: Range<u64>| runtime.block_on(resume::digest(&reader, &name, bytes));
         // The result is sent before the stream ends, and thus before the node's final response.
-        let _ = result_sender.send(read(source, size_bytes, keep_below, &put));
+        let _ = result_sender.send(read(
+            source,
+            size_bytes,
+            keep_below,
+            Skipper::new(compares, &digest_of, &put),
+        ));
     });
     let answered = async {
         let mut through = 0;
         while let Some(answer) = answers.message().await? {
             through = answer.through;
         }
-        Ok::<_, CliError>(through)
+        Ok::<_, tonic::Status>(through)
     };
     match (answered.await, result.try_recv()) {
         (_, Ok(Err(error))) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(local("import", &arguments.file)(error))
         }
-        (Err(error), _) => Err(error),
+        (Err(status), _) => {
+            if may_retry {
+                attempts.note_failure(&status);
+            }
+            Err(status.into())
+        }
         (Ok(through), Ok(Ok((end, data_bytes)))) if through == size_bytes => {
             if let Some(precaution) = precaution.filter(|_| end < complete_bytes) {
                 precaution.warn(client, (file, volume), size_bytes - end).await;
@@ -297,8 +388,9 @@ fn read(
     source: Source,
     size_bytes: u64,
     keep_below: u64,
-    put: &dyn Fn(WriteVolumeRequest) -> io::Result<()>,
+    mut skipper: Skipper<'_>,
 ) -> io::Result<(u64, u64)> {
+    let mut put = |piece| skipper.put(piece);
     // A file may end with a hole.
     let file_bytes = match source.unchecked_length() {
         Some(UncheckedLength::File(length)) => length,
@@ -321,4 +413,5 @@ fn read(
     Ok((end, data_bytes))
 }
 
+const MAX_INTERRUPTIONS: u32 = 10;
 const PIECES_AHEAD: usize = 4;

@@ -21,6 +21,7 @@ mod program;
 mod qcow2;
 mod qemu;
 mod raw;
+mod resume;
 mod short;
 mod sink;
 mod source;

@@ -58,6 +58,11 @@ impl Precaution {
         Ok(Some(Self { keeps_previous, earlier: kept_snapshots(client, volume).await? }))
     }
 
+    /// For a resumed import, whose volume no longer shows the previous contents.
+    pub fn of_resumed() -> Self {
+        Self { keeps_previous: true, earlier: Vec::new() }
+    }
+
     /// Warns after the import of an image that lacked `missing_bytes`.
     pub async fn warn(
         &self,

@@ -3,6 +3,7 @@
 
 mod digests;
 mod leases;
+mod resumption;
 pub mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +25,8 @@ use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::{FillData, RangeQuery, Request};
-use gemel_rpc::images::PREVIOUS_PREFIX;
-use gemel_rpc::management::{Attention, DeleteVolumeRequest, Severity};
+use gemel_node::importing::{import_id, resumable, saved_name, unfinished};
+use gemel_rpc::management::{Attention, DeleteVolumeRequest, Severity, WriteVolumeRequest};
 use gemel_rpc::size::show as show_size;
 use gemel_volume::snapshot::SnapshotKind;
 
@@ -47,6 +48,8 @@ struct Progress {
     running: BTreeSet<u32>,
     /// The pieces that each open stream has written.
     pieces: BTreeMap<VolumeId, u64>,
+    /// Since when each interrupted import has waited to be resumed.
+    waiting: BTreeMap<(VolumeId, u32), Instant>,
     /// Why an abandoned import could not be undone.
     failures: BTreeMap<VolumeId, Message>,
 }
@@ -64,8 +67,9 @@ impl Transaction {
     pub(super) async fn begin(
         imports: &Arc<Imports>,
         (volume, name): (VolumeId, &VolumeName),
-        is_new_volume: bool,
+        first: &WriteVolumeRequest,
     ) -> Result<Option<Self>, Refusal> {
+        let is_new_volume = first.is_new_volume;
         if imports.core.look(ControlState::format) < IDENTITY_FORMAT {
             return if is_new_volume {
                 Ok(None)
@@ -73,7 +77,7 @@ impl Transaction {
                 Err(Refusal::Impossible(message!("import-undo-needs-upgrade").into()))
             };
         }
-        let id = getrandom::u32().map_err(random_failed)?;
+        let id = import_id(getrandom::u32().map_err(random_failed)?, first);
         imports.progress().running.insert(id);
         let import = Import { id, is_new_volume, phase: ImportPhase::Writing };
         let transaction = Self { imports: imports.clone(), volume, import };
@@ -91,8 +95,15 @@ impl Transaction {
         Ok(Some(transaction))
     }
 
-    /// Refuses once another node has started to undo the import.
+    /// Refuses once another node has started to undo the import, or could resume it.
     pub(super) fn check(&self) -> Result<(), Refusal> {
+        let core = &self.imports.core;
+        if core.look(|state| {
+            resumable(state, self.volume).is_some()
+                && state.volume_by_id(self.volume).is_some_and(|record| record.primary != core.node)
+        }) {
+            return Err(Refusal::Elsewhere(message!("import-interrupted-by-failover").into()));
+        }
         match self.imports.import_of(self.volume) == Some(self.import) {
             true => Ok(()),
             false => Err(Refusal::Impossible(message!("import-interrupted-by-failover").into())),
@@ -151,10 +162,13 @@ impl Imports {
                 own.filter_map(|record| Some((record.id, record.import?.id))).collect()
             });
             let mut failures = BTreeMap::new();
+            self.progress().waiting.retain(|import, _| on_record.contains(import));
             for (volume, id) in on_record {
-                let is_running = self.progress().running.contains(&id);
-                if !is_running && let Err(refusal) = self.finish_import(volume, id).await {
-                    failures.insert(volume, refusal.to_message());
+                if self.claim_abandoned(volume, id) {
+                    if let Err(refusal) = self.finish_import(volume, id).await {
+                        failures.insert(volume, refusal.to_message());
+                    }
+                    self.progress().running.remove(&id);
                 }
             }
             self.progress().failures = failures;
@@ -306,7 +320,7 @@ impl Imports {
         self.progress().pieces.clone()
     }
 
-    /// Alerts for volumes that stay closed to hosts because an import can't be undone.
+    /// Alerts for volumes that stay closed to hosts because an import waits or can't be undone.
     pub(super) fn import_alerts(&self, state: &ControlState) -> Vec<Attention> {
         let alert = |(id, reason): (&VolumeId, &Message)| {
             let VolumeRecord { name, .. } =
@@ -315,7 +329,18 @@ impl Imports {
             let action = message!("action-unblock-import-undo");
             Some(Kind::NotServed.item(Severity::Error, name.as_str(), message, action))
         };
-        self.progress().failures.iter().filter_map(alert).collect()
+        let waits = |(id, _): &(VolumeId, u32)| {
+            let VolumeRecord { name, .. } = resumable(state, *id).and(state.volume_by_id(*id))?;
+            let message = unfinished(name);
+            Some(Kind::NotServed.item(
+                Severity::Error,
+                name.as_str(),
+                message,
+                message!("action-resume-import"),
+            ))
+        };
+        let progress = self.progress();
+        progress.failures.iter().filter_map(alert).chain(progress.waiting.keys().filter_map(waits)).collect()
     }
 
     async fn set_import(
@@ -336,10 +361,6 @@ impl Imports {
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn saved_name(import: Import) -> String {
-    format!("{PREVIOUS_PREFIX}{:08x}", import.id)
 }
 
 async fn retry_briefly<E, F: Future<Output = Result<(), E>>>(attempt: impl Fn() -> F) -> Result<(), E> {

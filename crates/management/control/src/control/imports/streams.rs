@@ -14,7 +14,7 @@ use futures::stream::{self, FuturesOrdered, StreamExt};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::{Imports, Transaction};
+use super::{Imports, PERIOD, Transaction};
 use crate::control::Refusal;
 use crate::management::status;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
@@ -25,7 +25,7 @@ use gemel_message::{Message, message};
 use gemel_node::engine::{
     EngineError, EngineHandle, FillData, RangeQuery, RangeQueryResult, Request, VolumeSnapshot,
 };
-use gemel_rpc::images::KEEP_PREVIOUS;
+use gemel_rpc::images::{CLEARS_LATER, KEEP_PREVIOUS, OUTLASTS_CLIENT, OUTLASTS_NODE};
 use gemel_rpc::management as messages;
 use gemel_rpc::management::Allocation;
 use gemel_rpc::management::{ReadVolumeRequest, VolumePiece, WriteVolumeRequest, WriteVolumeResponse};
@@ -148,13 +148,16 @@ impl Imports {
         refuse_in_use(&name, sessions)?;
         self.core.end_formatting(&name).await?;
         let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
-        if first.atomic && first.clear {
-            self.check_space_to_undo(id, &name).await?;
+        let mut transaction = self.take_over((id, &name), &first).await?;
+        if first.atomic && transaction.is_none() {
+            if first.is_new_volume && first.zeros == CLEARS_LATER {
+                return Err(Refusal::Impossible(message!("import-nothing-to-resume", volume = name).into()));
+            }
+            if first.clear {
+                self.check_space_to_undo(id, &name).await?;
+            }
+            transaction = Transaction::begin(self, (id, &name), &first).await?;
         }
-        let transaction = match first.atomic {
-            true => Transaction::begin(self, (id, &name), first.is_new_volume).await?,
-            false => None,
-        };
         let writing = WriteStream { imports: self.clone(), volume: id, size_bytes, transaction, sender };
         let message = match first.clear {
             true => message!("import-replacing-volume", volume = name),
@@ -163,9 +166,17 @@ impl Imports {
         self.core.events.log_info("volume-import", message, &[("volume", name.to_string())]);
         tokio::spawn(async move {
             writing.imports.progress().pieces.insert(id, 0);
-            let written = writing.run(first.clear, pieces).await;
+            let written = writing.run(&first, pieces).await;
             writing.imports.progress().pieces.remove(&id);
-            if let Some(transaction) = writing.transaction.as_ref().filter(|_| written.is_err()) {
+            let is_kept = match &written {
+                Err(StreamError::Refused(Refusal::Elsewhere(_))) if first.offset == OUTLASTS_NODE => true,
+                Err(
+                    StreamError::Disconnected
+                    | StreamError::Refused(Refusal::Elsewhere(_) | Refusal::Invalid(_)),
+                ) => first.offset == OUTLASTS_CLIENT,
+                written => written.is_ok(),
+            };
+            if let Some(transaction) = writing.transaction.as_ref().filter(|_| !is_kept) {
                 transaction.abort().await;
             }
             if let Err(StreamError::Refused(refusal)) = written {
@@ -205,7 +216,7 @@ pub fn refuse_in_use(name: &VolumeName, sessions: u64) -> Result<(), Refusal> {
 /// Tells the caller to retry if the volume is temporarily not served, but not if the snapshot is gone.
 pub(super) fn refusal(error: EngineError) -> Refusal {
     match error {
-        EngineError::NoSuchVolume(_) | EngineError::Snapshot(SnapshotError::Closed) => {
+        EngineError::NoSuchVolume(_) | EngineError::Ended | EngineError::Snapshot(SnapshotError::Closed) => {
             Refusal::Elsewhere(message!("stream-volume-not-served").into())
         }
         EngineError::Snapshot(SnapshotError::Store(StoreError::NoSuchSnapshot { .. })) => {
@@ -365,24 +376,28 @@ struct WriteStream {
 impl WriteStream {
     async fn run(
         &self,
-        clear: bool,
+        first: &WriteVolumeRequest,
         mut pieces: impl Stream<Item = Result<WriteVolumeRequest, Status>> + Unpin,
     ) -> Result<(), StreamError> {
-        if clear {
-            let mut block = 0;
-            while block < self.size_bytes / BLOCK_BYTES {
-                let count = CLEAR_BLOCKS.min(self.size_bytes / BLOCK_BYTES - block);
-                self.fill(block, FillData::Zeros(count)).await?;
-                block += count;
-            }
+        let clears_later = first.zeros == CLEARS_LATER;
+        if first.clear && !clears_later {
+            self.clear_from(0).await?;
         }
         let mut writing = FuturesOrdered::new();
         let (mut through, mut is_committed, mut keeps_previous) = (0, false, false);
         let received = async {
-            while let Some(piece) = pieces.next().await {
+            loop {
+                // Even an idle stream must end once another one could take over.
+                self.transaction.as_ref().map_or(Ok(()), Transaction::check)?;
+                let Ok(next) = tokio::time::timeout(PERIOD, pieces.next()).await else { continue };
+                let Some(piece) = next else { break };
                 let piece = piece.map_err(|_| StreamError::Disconnected)?;
                 (is_committed, keeps_previous) = (piece.commit, piece.volume == KEEP_PREVIOUS);
+                let clears = clears_later && piece.clear;
                 let (block, filling, end) = self.checked(piece, through)?;
+                if clears {
+                    self.clear_from(block).await?;
+                }
                 through = end;
                 writing.push_back(async move { self.fill(block, filling).await.map(|()| end) });
                 while writing.len() >= WRITES_AHEAD {
@@ -405,6 +420,14 @@ impl WriteStream {
             None => {}
         }
         let _ = self.sender.send(Ok(WriteVolumeResponse { through: self.size_bytes })).await;
+        Ok(())
+    }
+
+    async fn clear_from(&self, first: u64) -> Result<(), Refusal> {
+        let end = self.size_bytes / BLOCK_BYTES;
+        for block in (first..end).step_by(CLEAR_BLOCKS as usize) {
+            self.fill(block, FillData::Zeros(CLEAR_BLOCKS.min(end - block))).await?;
+        }
         Ok(())
     }
 

@@ -21,6 +21,7 @@ use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_message::message;
 use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
+use gemel_node::importing;
 use gemel_node::internal_requests::InternalRequest;
 use gemel_node::snapshot_commands::{SnapshotCommands, SnapshotContext};
 use gemel_node::steady_clock::SteadyClock;
@@ -125,6 +126,8 @@ impl Snapshots {
                 message!("rollback-volume-has-sessions", volume, sessions).into(),
             ));
         }
+        let end_import = importing::ending_by_rollback(&self.core.state(), id, &volume, &wanted.record.name)
+            .map_err(|reason| Refusal::Impossible(reason.into()))?;
         self.core.end_formatting(&volume).await?;
         let (listed, stem) =
             (self.list_stored(id, &volume).await?, format!("before-rollback-{}", show_seconds(now_ms())));
@@ -133,6 +136,9 @@ impl Snapshots {
         let (to, name) = (wanted.version, &wanted.record.name);
         let kept = self.data_plane.ask(|reply| Request::RollBack(id, to, before, reply)).await;
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
+        if let Some(command) = end_import {
+            self.core.apply(vec![command]).await?;
+        }
         if request.discard {
             // The store needs it only at the moment of the rollback.
             self.drop_snapshot(&volume, &kept).await.map_err(|reason| {
@@ -213,6 +219,8 @@ impl Snapshots {
         record: SnapshotRecord,
     ) -> Result<VolumeSnapshot, Refusal> {
         self.core.check_not_replica(volume)?;
+        importing::check_snapshot(&self.core.state(), id, volume, &record.name)
+            .map_err(|reason| Refusal::Impossible(reason.into()))?;
         let name = record.name.clone();
         let taken =
             self.data_plane.ask(|reply| Request::TakeSnapshots(vec![(id, record)], None, reply)).await;

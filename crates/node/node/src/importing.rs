@@ -1,0 +1,81 @@
+//! What an unfinished import means for its volume's snapshots. The low bits of its ID tell every node how long it waits to
+//! be resumed.
+
+use std::time::Duration;
+
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::import::{Import, ImportPhase};
+use gemel_cluster::state::{Command, ControlState};
+use gemel_message::{Message, message};
+use gemel_rpc::images::{FAILOVER_WAIT, OUTLASTS_CLIENT, OUTLASTS_NODE, PREVIOUS_PREFIX};
+use gemel_rpc::management::WriteVolumeRequest;
+
+/// The snapshot of the contents before an import.
+#[must_use]
+pub fn saved_name(import: Import) -> String {
+    format!("{PREVIOUS_PREFIX}{:08x}", import.id)
+}
+
+/// The ID of the import that `first` begins.
+#[must_use]
+pub fn import_id(random: u32, first: &WriteVolumeRequest) -> u32 {
+    (random & !WAIT_BITS) | if first.offset <= OUTLASTS_CLIENT { first.offset as u32 } else { 0 }
+}
+
+/// A volume's import, if it can be resumed, and how long it waits for that.
+#[must_use]
+pub fn resumable(state: &ControlState, volume: VolumeId) -> Option<(Import, Duration)> {
+    let import = state.volume_by_id(volume)?.import?;
+    let wait = match u64::from(import.id & WAIT_BITS) {
+        OUTLASTS_NODE => FAILOVER_WAIT,
+        OUTLASTS_CLIENT => CLIENT_WAIT,
+        _ => return None,
+    };
+    (import.phase == ImportPhase::Writing && state.format() >= INTEGRITY_FORMAT).then_some((import, wait))
+}
+
+/// Refuses a snapshot, and thus an export, of a volume that may stay half imported for long.
+///
+/// # Errors
+/// The reason for the refusal.
+pub fn check_snapshot(
+    state: &ControlState,
+    id: VolumeId,
+    volume: &VolumeName,
+    name: &str,
+) -> Result<(), Message> {
+    match resumable(state, id) {
+        Some((import, wait)) if wait == CLIENT_WAIT && saved_name(import) != name => Err(unfinished(volume)),
+        _ => Ok(()),
+    }
+}
+
+/// Prepares a rollback. One to a resumable import's own snapshot returns the command that gives the import up. Any other
+/// is refused, because undoing the import would revert it.
+///
+/// # Errors
+/// The reason for the refusal.
+pub fn ending_by_rollback(
+    state: &ControlState,
+    id: VolumeId,
+    volume: &VolumeName,
+    target: &str,
+) -> Result<Option<Command>, Message> {
+    let Some((import, _)) = resumable(state, id) else { return Ok(None) };
+    if saved_name(import) != target {
+        return Err(unfinished(volume));
+    }
+    let aborted = Import { phase: ImportPhase::Aborted, ..import };
+    Ok(Some(Command::SetImport { volume: id, expected: Some(import), import: Some(aborted) }))
+}
+
+/// Says that a volume is half imported.
+#[must_use]
+pub fn unfinished(volume: &VolumeName) -> Message {
+    message!("import-unfinished", volume)
+}
+
+const WAIT_BITS: u32 = 3;
+const CLIENT_WAIT: Duration = Duration::from_secs(3600);
