@@ -153,6 +153,28 @@ impl<S: SnapshotStore + ChangeLog> LocalCopy<'_, S> {
         from
     }
 
+    /// A block up to which no view has data of its own, at most `end`. It goes from each hole to the last view before it.
+    async fn end_of_holes(
+        &self,
+        views: &[SnapshotEntry],
+        from: BlockAddress,
+        mut end: u64,
+    ) -> Result<u64, StoreError> {
+        let mut view = Some(Version::GREATEST);
+        while let Some(at) = view {
+            let changes = self.store.changed_between(self.volume, Version::default(), at, from, 1).await?;
+            let Some(hole) = changes.runs.first().filter(|run| run.address <= from && !run.is_mapped) else {
+                let next = changes.runs.first().map(|run| run.address).or(changes.next);
+                return Ok(next.map_or(end, |next| next.0.clamp(from.0, end)));
+            };
+            end = end.min(hole.end().0);
+            view = views[..views.partition_point(|view| view.version < hole.version)]
+                .last()
+                .map(|view| view.version);
+        }
+        Ok(end)
+    }
+
     /// The first block that a view may have mapped, or else `end`.
     async fn first_mapped(&self, from: BlockAddress, mut end: u64) -> Result<u64, StoreError> {
         let changes = self.store.changed_since(self.volume, Version::default(), from, 1).await?;
@@ -161,7 +183,7 @@ impl<S: SnapshotStore + ChangeLog> LocalCopy<'_, S> {
         let mut snapshots = if changed < end { self.snapshots()? } else { Vec::new() };
         if snapshots.iter().any(is_point) {
             // There are too many to ask each.
-            end = changed.max(from.0);
+            end = self.end_of_holes(&snapshots, from, end).await?;
             snapshots.retain(|entry| !is_point(entry));
         }
         for at in [None].into_iter().chain(snapshots.iter().map(|entry| Some(entry.version))) {
