@@ -185,6 +185,7 @@ fn a_joining_node_takes_the_parity_that_the_other_was_converted_to() {
     );
     site.format("b");
     site.start("b");
+    wait_until("it is replaced", || site.gemel("a", &["node", "replace", "b"]).status.success());
     wait_until("the new pool has double parity", || is_double(&site, "b"));
 }
 

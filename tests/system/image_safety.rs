@@ -126,13 +126,16 @@ fn a_truncated_raw_image_is_refused_or_leaves_the_previous_contents_in_a_snapsho
 fn an_import_is_resumed_or_given_up_after_the_client_and_the_node_were_killed() {
     let (mut service, line) = (Service::serving(), "volume import - data --confirm data --resume");
     service.fill("data", &vec![0; 48 * MIB]);
+    service.fill("other", &vec![0; MIB]);
     for (byte, resumes) in [(1, true), (2, false)] {
         let mut import = command(&service, line).stdin(Stdio::piped()).spawn().unwrap();
         import.stdin.as_mut().unwrap().write_all(&vec![byte; 40 * MIB]).unwrap();
         import.kill().and_then(|()| import.wait()).unwrap();
         service.end("-KILL");
         service.start();
-        assert!(errors(&run(&service, "volume export data -", &[])).contains("has not finished"));
+        for line in ["volume export data -", "snapshot create data other --name half"] {
+            assert!(errors(&run(&service, line, &[])).contains("has not finished"), "{line}");
+        }
         if resumes {
             let resumed = run(&service, line, &vec![byte; 48 * MIB]);
             assert!(resumed.status.success() && errors(&resumed).contains("resuming at"), "{resumed:?}");

@@ -292,6 +292,8 @@ impl Snapshots {
         self.core.look(|state| {
             let member = |volume: VolumeName| {
                 let record = state.volume(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
+                gemel_node::importing::check_snapshot(state, record.id, &volume, "")
+                    .map_err(|reason| Refusal::Impossible(reason.into()))?;
                 Ok(GroupVolume { id: record.id, volume, node: record.primary.clone(), epoch: record.epoch })
             };
             volumes.into_iter().map(member).collect()
