@@ -75,7 +75,10 @@ impl<P: Pool> DataThread<P> {
                     if let Some((mark, cursor)) = state.saved_rollback(id) {
                         volume.resume_rollback(mark.into(), cursor);
                     }
-                    Some((id, volume.rollback_status()?))
+                    let status = volume.rollback_status()?;
+                    // The rollback may have begun on the other node, or before a restart.
+                    self.follower.prepare_snapshot(&volume);
+                    Some((id, status))
                 };
                 answer(reply, Ok(state.volumes().map(|record| record.id).filter_map(rollback).collect()));
             }
