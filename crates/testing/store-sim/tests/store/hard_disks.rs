@@ -92,23 +92,32 @@ fn a_scan_after_random_overwrites_beats_random_reads() {
 
 #[test]
 fn a_scan_of_scattered_blocks_does_not_starve_other_hosts() {
+    (1..=4).for_each(scan_beside_another_host);
+}
+
+fn scan_beside_another_host(seed: u64) {
     on_pool(SMALL, async |pool| {
         pool.rate(32, async |random| pool.write(random.below(pool.blocks), 1).await).await;
-        let (is_scanning, random, mut waits) = (Cell::new(true), Random::new(1), Vec::new());
+        let (is_scanning, random, mut waits) = (Cell::new(true), Random::new(seed), Vec::new());
+        // The scan's first two commands are not yet known as a scan, and their reads are queued at once.
+        let first_commands = Cell::new(2);
+        let command = async |address, count| {
+            pool.read(address, count).await;
+            first_commands.update(|left| left - u32::from(address < 512));
+        };
         let scan = async {
-            pool.scan(256, 8).await;
+            pool.in_sequence(256, 8, command).await;
             is_scanning.set(false);
         };
         let other = async {
             while is_scanning.get() {
-                let began = pool.world.now();
+                let (began, counts) = (pool.world.now(), first_commands.get() == 0);
                 pool.read(random.below(pool.blocks), 1).await;
-                waits.push(pool.world.now().since(began));
+                waits.extend(counts.then(|| pool.world.now().since(began)));
             }
         };
         futures::future::join(scan, other).await;
-        // The scan's first two commands are not yet known as a scan, and their reads are queued at once.
-        let longest = waits[2..].iter().max().unwrap();
+        let longest = waits.iter().max().unwrap();
         assert!(waits.len() > 10 && *longest < Duration::from_millis(50), "{waits:?}");
     });
 }
