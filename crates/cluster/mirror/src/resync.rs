@@ -514,6 +514,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
                 mirrored_after = stages.since(stage);
             }
             let wanted = source.wanted(&chunk, plan.there.of(stage), mirrored_after, &history_sent);
+            history_sent.add_earlier(&chunk, plan.there.of(stage));
             let mut writes = self.contents(&wanted, at).await?;
             writes.retain(|write| match write {
                 BlockWrite::Unreadable { address, .. } => {

@@ -204,6 +204,15 @@ impl HistorySent {
         self.0.extend_from_slice(blocks);
     }
 
+    /// Adds the blocks for which the replica has data in a stage. An earlier plan may have sent it, without the holes above it.
+    pub(super) fn add_earlier(&mut self, chunk: &Range<u64>, there: &Report) {
+        let runs = there
+            .0
+            .iter()
+            .filter(|run| run.is_mapped && run.address.0 < chunk.end && run.end().0 > chunk.start);
+        self.0.extend(runs.map(|run| run.address.0..run.end().0));
+    }
+
     fn has(&self, block: u64) -> bool {
         self.0.iter().any(|blocks| blocks.contains(&block))
     }

@@ -489,6 +489,28 @@ fn data_under_a_forgotten_hole_is_discarded_from_a_resynced_snapshot() {
     pair.assert_equal();
 }
 
+/// The source has the block from a resync, under the snapshot's version. So the replica's copy looks equal, and is not sent again
+/// when a new snapshot restarts the chunk.
+#[test]
+fn an_unmap_is_repeated_above_the_history_that_an_earlier_plan_has_sent() {
+    let pair = Pair::new(15, Requirement::Local);
+    let snapshot = Version { epoch: EPOCH - 1, sequence: 9 };
+    for write in [statement("older"), block(1, 1)] {
+        pair.run(pair.here.append(VOLUME, snapshot, vec![write])).unwrap();
+    }
+    pair.append_there(2, block(2, 1));
+    let volume = pair.volume();
+    pair.connect();
+    pair.executor.run_for(Duration::from_millis(5)).unwrap();
+    let joiner = pair.mirror.join().unwrap();
+    pair.run(volume.unmap(1, 1)).unwrap();
+    pair.executor.run_for(Duration::from_millis(5)).unwrap();
+    pair.run(pair.there.start_append_at(VOLUME, snapshot, vec![block(1, 1)]).unwrap()).unwrap();
+    assert_eq!(pair.blocks(&pair.there, 2), [0, 1], "the hole hid nothing, and was not recorded");
+    pair.run(Resync::new(pair.here.clone(), volume, pair.world.clone()).run(&joiner, kept)).unwrap();
+    assert_eq!((pair.view(&pair.there, snapshot)[1], pair.blocks(&pair.there, 2)[1]), (1, 0));
+}
+
 /// The source's list arrives in two parts. Deleting the snapshots that the first lacks would undo the store's
 /// preparation.
 #[test]
