@@ -41,6 +41,7 @@ impl Pool {
         let mut warnings = disk_warnings(&record, &disks);
         let store = match opened {
             Ok((store, report)) => {
+                store.confirm_unkeyed_reads(!gemel_service::trusts_old_crcs());
                 warnings.extend(log_warnings(&store, &report, gaps));
                 Ok(store)
             }

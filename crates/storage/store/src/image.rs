@@ -132,6 +132,17 @@ impl SegmentImage {
         self.columns.get(slot.index()).is_some_and(Option::is_some)
     }
 
+    /// The rows that were read.
+    pub(super) fn rows(&self) -> Range<u32> {
+        self.first_row..self.rows
+    }
+
+    /// Whether missing disks and read errors make any of the rows unrecoverable.
+    pub(super) fn lacks_more_than_parity(&self, members: MemberSet, mut rows: Range<u32>) -> bool {
+        let parity = self.search.full_stripe(members).map_or(0, |stripe| stripe.parity_columns());
+        rows.any(|row| members.iter().filter(|slot| self.raw(*slot, row).is_none()).count() > parity)
+    }
+
     /// A block as read from the disk.
     pub(super) fn raw(&self, slot: Slot, row: u32) -> Option<Bytes> {
         let column = self.columns.get(slot.index())?.as_ref()?;

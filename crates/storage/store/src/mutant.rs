@@ -32,6 +32,8 @@ StuckDespiteDamagedMap,
         ConvertedWithoutParity,
 /// A block without a keyed checksum is read or moved if it passes its CRC.
 UnkeyedReadTrustsCrc,
+/// The same, if other damage keeps its MAC from being checked.
+CrcTrustedBesideDamage,
         /// Replay skips the moves that compress blocks.
         DirectoryNotReplayed,
         /// The cleaner empties a segment although a directory of its compressed blocks is lost.

@@ -341,7 +341,7 @@ fn sink(events: EventReporter) -> EventSink {
 /// Gives a single node's pool keyed checksums. In a pair, returns the secret for when all members can read them. It is the same on
 /// both nodes, unless the key of the certificate authority is missing.
 async fn prepare_block_key(store: &Store, node: &Config) -> Result<Option<BlockSecret>, Message> {
-    store.confirm_unkeyed_reads(std::env::var_os("GEMEL_TRUST_OLD_CRCS").is_none_or(|value| value != "1"));
+    store.confirm_unkeyed_reads(!gemel_service::trusts_old_crcs());
     let mut own = BlockSecret::default();
     getrandom::fill(&mut own).map_err(|error| message!("pool-no-random-bytes", error))?;
     let Some(pair) = &node.pair else {

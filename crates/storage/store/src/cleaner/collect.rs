@@ -279,12 +279,17 @@ async fn convert(
     let (verdicts, mut moves) = (Arc::new(verdicts), Vec::with_capacity(blocks.len()));
     for some in blocks.chunks(BLOCKS_PER_SLICE).map(<[Block]>::to_vec) {
         let (image, verdicts) = (image.clone(), verdicts.clone());
-        let (bytes, convert) = (some.len() * BLOCK_SIZE, move |block: &Block| {
-            let found = verdicts.confirm(&image, info.members, (block.place, block.plain_checksum()))?;
-            let checksum = image.key().checksum(&found.plain).bind(&block.identity);
-            Some(block.item(Content::Moved { checksum }, Some(found.stored)))
-        });
-        moves.extend(compute(runtime, bytes, move || Vec::from_iter(some.iter().map(convert))).await);
+        let bytes = some.len() * BLOCK_SIZE;
+        let convert = move || {
+            let wanted = Vec::from_iter(some.iter().map(|block| (block.place, block.plain_checksum())));
+            Vec::from_iter(some.iter().zip(verdicts.confirm_all(&image, &info, &wanted)).map(
+                |(block, found)| {
+                    let checksum = image.key().checksum(&found.as_ref()?.plain).bind(&block.identity);
+                    Some(block.item(Content::Moved { checksum }, Some(found?.stored)))
+                },
+            ))
+        };
+        moves.extend(compute(runtime, bytes, convert).await);
         runtime.give_way().await;
     }
     moves

@@ -236,6 +236,9 @@ fn every_own_mutant_is_found() {
             Mutant::UnkeyedReadTrustsCrc => {
                 keying::without_a_key_no_reader_or_mover_takes_an_old_page_for_the_right_one
             }
+            Mutant::CrcTrustedBesideDamage => {
+                keying::without_a_key_and_a_disk_no_part_of_a_dropped_write_is_read
+            }
             Mutant::DirectoryNotReplayed => compression::compressed_blocks_survive_a_power_cut,
             Mutant::LostDirectoryUnnoticed => compression::the_cleaner_moves_the_blocks_of_a_lost_directory,
             Mutant::SkippedSectorsIgnored => {

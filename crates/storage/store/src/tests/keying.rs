@@ -230,6 +230,26 @@ fn without_a_key_and_a_disk_the_mac_finds_an_old_page() {
     }
 }
 
+/// The disk's previous block fails its CRC, or is the header, so the MAC cannot be checked.
+#[test]
+pub(super) fn without_a_key_and_a_disk_no_part_of_a_dropped_write_is_read() {
+    for address in [0, 5] {
+        let [pool, _] = confirming_pools();
+        let place = blocks(&pool, VOLUME)[address].place;
+        pool.block_on(pool.store.array().fail(Slot((place.slot().0 + 1) % 4), "test")).unwrap();
+        drop_write(&pool, address);
+        overwrite(
+            &pool,
+            place.slot(),
+            pool.store.array().offset(place.segment(), place.row() - 1),
+            &[7; BLOCK_SIZE],
+        );
+        let lost = unreadable(&pool);
+        clean(&pool);
+        assert!(lost.contains(&(address as u64)) && lost.len() < 48 && unreadable(&pool) == lost, "{lost:?}");
+    }
+}
+
 #[test]
 fn without_a_key_a_read_does_not_wait_for_a_slow_disk() {
     let [pool, _] = confirming_pools();

@@ -84,7 +84,7 @@ async fn read_adjacent(shared: &Shared, blocks: Vec<Wanted>) -> Vec<Option<Confi
         let lacks_slow_disk =
             info.members.iter().any(|slot| !image.has_column(slot) && !array.lacks_column(slot, segment));
         let (wanted, is_whole) = (blocks.clone(), rows == all_rows || array.is_offline());
-        let examine = move || verdicts::examine(&image, (&info, rows), &wanted);
+        let examine = move || verdicts::examine(&image, &info, &wanted);
         let found = compute(&*shared.runtime, bytes, examine).await;
         if found.needs_more_rows && !is_whole {
             margin = MARGIN_FACTOR * margin.max(1);

@@ -1,11 +1,11 @@
 //! Decides which data a block without a keyed checksum has.
 //!
-//! The payload MAC of its batch has the last word. If the batch has no MAC, or lacks blocks, then parity must not contradict the
-//! block. Otherwise it is lost, and the other node repairs it.
+//! The payload MAC of its batch has the last word. If silent damage keeps the MAC from being checked, that may be a dropped write,
+//! and parity must confirm the blocks that it can have hit. Any other block counts unless parity contradicts it. The other node
+//! repairs the rest.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -44,41 +44,93 @@ impl Confirmed {
     }
 }
 
-/// What the payload MACs say about a segment's blocks: their right contents, or `None` if some block of the batch is wrong
-/// although it passes its checksum.
+/// What the payload MACs say about the rows of a segment's columns.
 #[derive(Default)]
-pub(crate) struct Verdicts(BTreeMap<Location, Option<Bytes>>);
+pub(crate) struct Verdicts(BTreeMap<Location, Verdict>);
+
+enum Verdict {
+    Proven(Bytes),
+    /// Some block of the batch is wrong, although all pass their checksums and parity.
+    Refuted,
+    /// A dropped write may have hit it.
+    Doubted,
+    Unknown,
+}
 
 impl Verdicts {
-    /// Checks the payload of a batch. Returns whether its MAC is valid, if it has one.
-    pub(crate) fn add(&mut self, image: &SegmentImage, header: &BatchHeader) -> Option<bool> {
+    /// Checks the payload of a batch. Returns whether a MAC has proven it.
+    pub(crate) fn add(&mut self, image: &SegmentImage, header: &BatchHeader) -> bool {
         let blocks = image.blocks();
         let stripe = StoredStripe::new(header, &blocks, image.key());
-        (stripe.has_mac(image.authenticator()) && !mutant::is(Mutant::ConvertedWithoutMac)).then_some(())?;
-        let places = header.entries_with_places().filter_map(|(_, place)| place);
-        if let Some(payload) = stripe.payload(image.authenticator()) {
-            self.0.extend(places.zip(payload.into_iter().map(Some)));
-            return Some(true);
+        let has_mac = stripe.has_mac(image.authenticator()) && !mutant::is(Mutant::ConvertedWithoutMac);
+        let places = Vec::from_iter(header.entries_with_places().filter_map(|(_, place)| place));
+        if let Some(payload) = has_mac.then(|| stripe.payload(image.authenticator())).flatten() {
+            self.0.extend(places.into_iter().zip(payload.into_iter().map(Verdict::Proven)));
+            return true;
         }
-        // Otherwise parity tells which rows are wrong.
-        if stripe.payload(None).is_some() && !image.has_wrong_parity(header) {
-            for place in places {
-                self.0.entry(place).or_default();
-            }
+        // With wrong parity, that tells which rows are wrong.
+        let is_refuted = has_mac && stripe.payload(None).is_some() && !image.has_wrong_parity(header);
+        let read = |place: &Location| image.raw(place.slot(), place.row());
+        let corrupt = (header.header_blocks()..)
+            .zip(&places)
+            .filter(|(index, place)| {
+                has_mac && read(place).is_some_and(|block| !stripe.matches(*index, &block))
+            })
+            .fold(MemberSet::EMPTY, |slots, (_, place)| slots.with(place.slot()));
+        let is_silent = corrupt != MemberSet::EMPTY
+            || has_mac
+                && !image.lacks_more_than_parity(
+                    header.members,
+                    header.first_row..header.first_row + header.height,
+                );
+        for place in places {
+            let is_doubted = corrupt.contains(place.slot()) || is_silent && read(&place).is_none();
+            let verdict = match (is_refuted, is_doubted) {
+                (true, _) => Verdict::Refuted,
+                (false, true) => Verdict::Doubted,
+                (false, false) => Verdict::Unknown,
+            };
+            self.0.entry(place).or_insert(verdict);
         }
-        Some(false)
+        false
     }
 
-    /// The data of a block; `None` if it is lost. `members` are the segment's.
-    pub(crate) fn confirm(
+    /// The data of each block of a whole segment, unless it is lost. It searches for the batches that were not added.
+    pub(crate) fn confirm_all(
         &self,
         image: &SegmentImage,
-        members: MemberSet,
-        block: Wanted,
-    ) -> Option<Confirmed> {
-        let stored = match self.0.contains_key(&block.0.first_row()) {
-            true => stored_at(block.0, |row| self.0.get(&row)?.clone()),
-            false => undisputed(image, members, block),
+        info: &Segment,
+        wanted: &[Wanted],
+    ) -> Vec<Option<Confirmed>> {
+        let is_known = |block: &Wanted| self.0.contains_key(&block.0.first_row());
+        let others = Vec::from_iter(wanted.iter().copied().filter(|block| !is_known(block)));
+        let mut others = examine(image, info, &others).blocks.into_iter();
+        wanted
+            .iter()
+            .map(|block| if is_known(block) { self.confirm(image, info, *block) } else { others.next()? })
+            .collect()
+    }
+
+    fn confirm(&self, image: &SegmentImage, info: &Segment, block @ (place, _): Wanted) -> Option<Confirmed> {
+        let has_corrupt_header = || {
+            image.authenticator().is_some_and(|key| info.generation >= key.first_generation())
+                && !image.lacks_more_than_parity(info.members, image.rows().start..place.row() + 1)
+        };
+        let proven = |row| match self.0.get(&row)? {
+            Verdict::Proven(data) => Some(data.clone()),
+            _ => None,
+        };
+        let stored = match self
+            .0
+            .get(&place.first_row())
+            .unwrap_or_else(|| if has_corrupt_header() { &Verdict::Doubted } else { &Verdict::Unknown })
+        {
+            Verdict::Proven(_) => stored_at(place, proven),
+            Verdict::Refuted => None,
+            Verdict::Doubted if !mutant::is(Mutant::CrcTrustedBesideDamage) => {
+                return by_parity(image, info.members, block);
+            }
+            Verdict::Doubted | Verdict::Unknown => undisputed(image, info.members, block),
         };
         Confirmed::of(&stored?, block, image.key())
     }
@@ -95,18 +147,10 @@ pub(super) struct Findings {
     pub(super) needs_repair: bool,
 }
 
-/// Examines blocks in `rows`, which `image` has.
-pub(super) fn examine(
-    image: &SegmentImage,
-    (info, rows): (&Segment, Range<u32>),
-    wanted: &[Wanted],
-) -> Findings {
-    let as_read = |place| stored_at(place, |row| image.raw(row.slot(), row.row()));
-    let by_parity = |block: &Wanted| {
-        let read = Confirmed::of(&as_read(block.0)?, *block, image.key())?;
-        any_reconstruction(image, info.members, block.0, |other| *other == read.stored).then_some(read)
-    };
-    let mut blocks = Vec::from_iter(wanted.iter().map(by_parity));
+/// Examines blocks in the rows that `image` has.
+pub(super) fn examine(image: &SegmentImage, info: &Segment, wanted: &[Wanted]) -> Findings {
+    let rows = image.rows();
+    let mut blocks = Vec::from_iter(wanted.iter().map(|block| by_parity(image, info.members, *block)));
     let mut open = Vec::from_iter(
         wanted.iter().zip(&blocks).filter(|(_, found)| found.is_none()).map(|((place, _), _)| *place),
     );
@@ -125,20 +169,32 @@ pub(super) fn examine(
                 && open.iter().any(|place| has(header, place))
         };
         for header in image.headers_in(row, info.members, &accept) {
-            let is_valid = verdicts.add(image, &header);
-            // An invalid MAC may be that of a batch that a recovery has discarded.
-            open.retain(|place| is_valid == Some(false) || !has(&header, place));
-            have_macs &= is_valid.is_some();
+            let is_proven = verdicts.add(image, &header);
+            // With wrong parity, it may be a batch that a recovery has discarded.
+            if is_proven || !image.has_wrong_parity(&header) {
+                open.retain(|place| !has(&header, place));
+                have_macs &= is_proven;
+            }
         }
     }
     let mut needs_repair = false;
     for (block, found) in wanted.iter().zip(&mut blocks).filter(|(_, found)| found.is_none()) {
-        *found = verdicts.confirm(image, info.members, *block);
+        *found = verdicts.confirm(image, info, *block);
         needs_repair |= image.has_column(block.0.slot())
-            && found.as_ref().is_some_and(|found| as_read(block.0).as_ref() != Some(&found.stored));
+            && found.as_ref().is_some_and(|found| as_read(image, block.0).as_ref() != Some(&found.stored));
     }
     let are_proven = have_macs && open.is_empty() && blocks.iter().all(Option::is_some);
     Findings { blocks, are_proven, needs_more_rows: !open.is_empty(), needs_repair }
+}
+
+/// A block as read, if it passes its checksum and the other disks give the same.
+fn by_parity(image: &SegmentImage, members: MemberSet, block: Wanted) -> Option<Confirmed> {
+    let read = Confirmed::of(&as_read(image, block.0)?, block, image.key())?;
+    any_reconstruction(image, members, block.0, |other| *other == read.stored).then_some(read)
+}
+
+fn as_read(image: &SegmentImage, place: Location) -> Option<Bytes> {
+    stored_at(place, |row| image.raw(row.slot(), row.row()))
 }
 
 /// The block or frame at `place`, from the contents of its rows.
