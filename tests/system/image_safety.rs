@@ -133,7 +133,7 @@ fn an_import_is_resumed_or_given_up_after_the_client_and_the_node_were_killed() 
         import.kill().and_then(|()| import.wait()).unwrap();
         service.end("-KILL");
         service.start();
-        for line in ["volume export data -", "snapshot create data other --name half"] {
+        for line in ["volume export data -", "snapshot create data other@half"] {
             assert!(errors(&run(&service, line, &[])).contains("has not finished"), "{line}");
         }
         if resumes {
