@@ -30,8 +30,8 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_map::KeyedSince;
 
 use super::batch::{
-    BatchHeader, BatchKind, COUNTER_END, Content, ENTRY_BYTES, Entry, FIXED_BYTES, MAX_ENTRIES, add_tags,
-    used_bytes,
+    BatchHeader, BatchKind, COUNTER_END, Content, ENTRY_BYTES, Entry, FIXED_BYTES, MAX_ENTRIES, SegmentUse,
+    add_tags, used_bytes,
 };
 
 use super::root::{HeadPosition, LogPosition, Root, put_position, read_position};
@@ -142,14 +142,17 @@ impl Authenticator {
         position.last_number < self.since.last_number
     }
 
+    /// Whether a row was written after the key was created.
+    pub fn covers(&self, segment: SegmentUse, row: u32) -> bool {
+        let is_ahead = |head: &HeadPosition| {
+            head.next == Some(segment) || (head.current == Some(segment) && row >= head.free_row())
+        };
+        segment.generation >= self.first_generation || self.since.heads.iter().any(is_ahead)
+    }
+
     /// Whether the place that a header names was written before the key was created, so that it can have no MAC.
     pub fn is_newer_than(&self, header: &BatchHeader) -> bool {
-        let place = Some(header.place);
-        let is_ahead = |head: &HeadPosition| {
-            head.next == place || (head.current == place && header.first_row >= head.free_row())
-        };
-        let is_older = header.place.generation < self.first_generation
-            && !self.since.heads.iter().any(is_ahead)
+        let is_older = !self.covers(header.place, header.first_row)
             && (header.kind == BatchKind::Checkpoint || header.number <= self.since.last_number);
         is_older || mutant::is(Mutant::MacOptional)
     }

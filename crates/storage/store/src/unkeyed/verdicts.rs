@@ -15,7 +15,7 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::BLOCK_SIZE;
 
 use super::Wanted;
-use crate::batch::{BatchHeader, BatchKind};
+use crate::batch::{BatchHeader, BatchKind, SegmentUse};
 use crate::compression::frame;
 use crate::compression::read::bytes_of;
 use crate::image::SegmentImage;
@@ -113,7 +113,8 @@ impl Verdicts {
 
     fn confirm(&self, image: &SegmentImage, info: &Segment, block @ (place, _): Wanted) -> Option<Confirmed> {
         let has_corrupt_header = || {
-            image.authenticator().is_some_and(|key| info.generation >= key.first_generation())
+            let segment = SegmentUse { segment: place.segment(), generation: info.generation };
+            image.authenticator().is_some_and(|key| key.covers(segment, place.row()))
                 && !image.lacks_more_than_parity(info.members, image.rows().start..place.row() + 1)
         };
         let proven = |row| match self.0.get(&row)? {
