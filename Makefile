@@ -9,7 +9,7 @@ CLONES ?= 2000
 # `--workspace` selects the features that `make test` builds with, so that nothing is compiled twice.
 SYSTEM_TEST = cargo test --locked --workspace --test system --
 
-.PHONY: demo test test-full verify system conformance model sim mutants fuzz bench bench-map failovers clones soak upgrade deb try-deb
+.PHONY: demo test test-full verify system site conformance model sim mutants fuzz bench bench-map failovers clones soak upgrade deb try-deb
 
 # A whole cluster on this machine, two nodes and a witness, until Ctrl-C.
 demo:
@@ -33,6 +33,16 @@ verify:
 # The tests on real processes (tests/system) whose names contain one of the words in ONLY.
 system:
 	@. scripts/steps.sh && step system cargo nextest run --locked --workspace --test system --test csi_program --no-fail-fast $(ONLY)
+
+# Random walks over a pair, a witness and a third site for MINUTES. SEED=n runs one seed, or starts there if MINUTES is
+# given too. WALK=file replays a saved walk. docs/internals/site-test.md has the other variables.
+# Selecting a test target of the root package builds the programs as `make test` does.
+site: MINUTES = $(if $(SEED),0,10)
+site:
+	scripts/prerequisites.sh site
+	$(foreach name,SEED MINUTES ACTS WALK REPLAYS SIGNATURE DEADLINE BINARIES OUTPUT,SITE_$(name)='$($(name))') \
+		cargo test --locked $(if $(BINARIES),-p gemel-site,--workspace --test library) --test walks -- \
+		--ignored --nocapture --exact search
 
 # The whole of libiscsi's iscsi-test-cu with both sector sizes; ends with a table.
 conformance:

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Lists and installs the missing Debian packages that a make target needs.
-# Usage: prerequisites.sh demo|test|bench|deb|deny|api
+# Usage: prerequisites.sh demo|site|test|bench|deb|deny|api
 #
 # No installed package is removed. Where QEMU's iSCSI module cannot be added to the installed QEMU, Debian's qemu-utils
 # and the module are unpacked below target/tools/ and used from there.
@@ -48,7 +48,7 @@ elif [ "$1" = deb ]; then
     need curl curl
     need openssl openssl
     /usr/bin/python3 -c 'import aiosmtpd' 2>/dev/null || missing="$missing python3-aiosmtpd"
-elif [ "$1" != demo ]; then
+elif [ "$1" != demo ] && [ "$1" != site ]; then
     # The tests run /bin/kill, not the shell builtin.
     [ -x /bin/kill ] || missing="$missing procps"
     need iscsi-test-cu libiscsi-bin
@@ -81,6 +81,8 @@ elif [ "$1" != demo ]; then
     /usr/bin/python3 -c 'import aiosmtpd' 2>/dev/null || missing="$missing python3-aiosmtpd"
 fi
 [ "$1" != bench ] || need tgtd tgt
+# To let days pass in the site test.
+case "$1" in site | test) ls /usr/lib/*/faketime/libfaketimeMT.so.1 >/dev/null 2>&1 || missing="$missing libfaketime" ;; esac
 
 as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
@@ -123,7 +125,7 @@ if [ "$1" = api ] && [ ! -x target/tools/schemathesis/bin/schemathesis ]; then
     target/tools/schemathesis/bin/pip install --quiet schemathesis==4.32.5
 fi
 
-case "$1" in demo | deb | api) exit 0 ;; esac
+case "$1" in demo | site | deb | api) exit 0 ;; esac
 
 [ "$1" != test ] || cargo_tool cargo-nextest
 

@@ -26,7 +26,7 @@ proofs() {
     step model idle $make model
     # The ignored tests that no other step runs. The last exclusion is the child process of another test.
     step long-tests idle $nextest --run-ignored only -E \
-        'not (binary(system) | package(gemel-protocol-model) | test(/every_.*_is_(found|caught)/) | test(holds_a_disk_for_another_test))'
+        'not (binary(system) | binary(walks) | package(gemel-protocol-model) | test(/every_.*_is_(found|caught)/) | test(holds_a_disk_for_another_test))'
 }
 
 step build cargo test --locked --workspace --no-run || exit
@@ -45,6 +45,7 @@ step rustdoc env RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" 
 step compat scripts/compat.sh
 # Includes libiscsi's Sanitize suite and schemathesis. The steps `soak` and `upgrade` run the excluded tests.
 step long-system-tests $nextest --run-ignored only -E 'binary(system) & not test(/is_only_slow|^pair_soak::|older_release/)'
+step site env SITE_MINUTES="${SITE_MINUTES:-10}" $nextest --run-ignored only -E 'binary(walks)'
 step failovers $make failovers FAILOVERS=30
 step soak $make soak MINUTES="${SOAK_MINUTES:-2}"
 step upgrade $make upgrade

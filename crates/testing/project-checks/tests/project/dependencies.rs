@@ -20,7 +20,7 @@ const LAYERS: &[&[&str]] = &[
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "replication", "rpc", "peer", "store-sim", "authentication", "nvme"],
     &["mirror-stream", "witness", "image", "cluster-sim", "csi", "load"],
-    &["node"],
+    &["node", "site"],
     &["alerts"],
     &["data-plane", "control", "cli"],
     &["console", "rescue"],

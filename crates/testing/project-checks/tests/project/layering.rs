@@ -59,8 +59,16 @@ const EDGES: &[&str] = &[
     "gemel",
 ];
 /// Crates for tests, which use what they need.
-const FOR_TESTS: &[&str] =
-    &["test-support", "testkit", "store-sim", "cluster-sim", "rescue-sim", "protocol-model", "counterparts"];
+const FOR_TESTS: &[&str] = &[
+    "test-support",
+    "testkit",
+    "store-sim",
+    "cluster-sim",
+    "rescue-sim",
+    "protocol-model",
+    "counterparts",
+    "site",
+];
 
 /// Lines above which a file has to say why it is not split, in a line that starts with this marker.
 const MAX_FILE_LINES: usize = 800;

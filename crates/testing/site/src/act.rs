@@ -1,0 +1,157 @@
+//! An act is one line of text: a `gemel` command with its caller, a host's I/O, or an accident.
+//!
+//! Any list of acts is a valid walk. An act that does not apply is refused by the product, or left out by the walk.
+
+use std::fmt;
+
+use crate::requests;
+use crate::view::Cluster;
+
+/// One step of a walk, such as `operator: gemel volume resize db +1M` or `kill a`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Act {
+    /// A token's name, or the node at which the act takes place. Empty for root at either node of the pair.
+    pub(crate) caller: String,
+    pub(crate) words: Vec<String>,
+}
+
+/// An API token that every site has.
+pub(crate) struct Token {
+    pub name: &'static str,
+    pub role: &'static str,
+    /// The value of the label `platform`.
+    pub scope: Option<&'static str>,
+    pub quota_bytes: u64,
+}
+
+impl Act {
+    /// Reads a saved walk. Lines that start with `#` are comments.
+    #[must_use]
+    pub fn parse_list(text: &str) -> Vec<Self> {
+        let lines = text.lines().map(str::trim);
+        lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(Self::new).collect()
+    }
+
+    pub(crate) fn new(line: &str) -> Self {
+        let (caller, rest) = line.split_once(": ").unwrap_or(("", line));
+        Self { caller: caller.trim().to_owned(), words: rest.split_whitespace().map(str::to_owned).collect() }
+    }
+
+    pub(crate) fn is_command(&self) -> bool {
+        self.words[0] == "gemel"
+    }
+
+    /// Such as `volume create` or `kill`.
+    pub(crate) fn verb(&self) -> String {
+        self.words[usize::from(self.is_command())..self.first_argument()].join(" ")
+    }
+
+    /// The words between the verb and the first option.
+    pub(crate) fn arguments(&self) -> impl Iterator<Item = &str> {
+        self.words[self.first_argument()..]
+            .iter()
+            .map(String::as_str)
+            .take_while(|word| !word.starts_with("--"))
+    }
+
+    /// Empty if there is none.
+    pub(crate) fn argument(&self, index: usize) -> &str {
+        self.arguments().nth(index).unwrap_or_default()
+    }
+
+    /// The first argument as a volume and a snapshot, which may be empty.
+    pub(crate) fn source(&self) -> (&str, &str) {
+        self.argument(0).split_once('@').unwrap_or((self.argument(0), ""))
+    }
+
+    pub(crate) fn has(&self, word: &str) -> bool {
+        self.words.iter().any(|own| own == word)
+    }
+
+    /// Whether a word, or a part of a path or of `VOLUME@SNAPSHOT`, is this name.
+    pub(crate) fn mentions(&self, name: &str) -> bool {
+        self.words.iter().flat_map(|word| word.split(['@', '/', ','])).any(|part| part == name)
+    }
+
+    pub(crate) fn option(&self, name: &str) -> Option<&str> {
+        self.words.iter().skip_while(|word| *word != name).nth(1).map(String::as_str)
+    }
+
+    /// For `<FILE:BYTES`: standard input is a pipe that ends after so many bytes of the file.
+    pub(crate) fn input(&self) -> Option<(&str, usize)> {
+        let (file, bytes) = self.words.last()?.strip_prefix('<')?.split_once(':')?;
+        Some((file, size(bytes) as usize))
+    }
+
+    /// For `>BYTES`: standard output is a pipe that is closed after so many bytes.
+    pub(crate) fn output_limit(&self) -> Option<u64> {
+        self.words.last()?.strip_prefix('>').map(size)
+    }
+
+    pub(crate) fn cluster(&self) -> Cluster {
+        if self.caller == "far" { Cluster::Far } else { Cluster::Pair }
+    }
+
+    pub(crate) fn token(&self) -> Option<&'static Token> {
+        TOKENS.iter().find(|token| token.name == self.caller)
+    }
+
+    /// The line for a shell. What is no command becomes a comment.
+    pub(crate) fn for_shell(&self) -> String {
+        if !self.is_command() {
+            return format!("# {self}");
+        }
+        if let Some((method, path, body)) = self.token().and_then(|_| requests::of(self)) {
+            let body = if body.is_null() { String::new() } else { format!(" '{body}'") };
+            return format!("GEMEL_TOKEN_FILE={}.token gemel api {method} '{path}'{body}", self.caller);
+        }
+        let node = if self.caller.is_empty() { String::new() } else { format!("--cluster {} ", self.caller) };
+        let command = format!("gemel {node}{}", self.command_line().join(" "));
+        match (self.input(), self.output_limit()) {
+            (Some((file, bytes)), _) => format!("head -c {bytes} {file} | {command}"),
+            (_, Some(bytes)) => format!("{command} | head -c {bytes}"),
+            _ => command,
+        }
+    }
+
+    /// The arguments of `gemel`.
+    pub(crate) fn command_line(&self) -> Vec<&str> {
+        self.words[1..].iter().map(String::as_str).filter(|word| !word.starts_with(['<', '>'])).collect()
+    }
+
+    fn first_argument(&self) -> usize {
+        match self.words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            ["gemel", _, "group" | "chap" | "spare" | "administrator", _, ..]
+            | ["gemel", "user", "token", _, ..] => 4,
+            ["gemel", ..] => self.words.len().min(3),
+            _ => 1,
+        }
+    }
+}
+
+impl fmt::Display for Act {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.caller.is_empty() { "" } else { ": " };
+        write!(f, "{}{separator}{}", self.caller, self.words.join(" "))
+    }
+}
+
+/// The bytes of `512`, `64K` or `+1M`.
+pub(crate) fn size(text: &str) -> u64 {
+    let shift = match text.chars().last() {
+        Some('K') => 10,
+        Some('M') => 20,
+        _ => 0,
+    };
+    text.trim_end_matches(['K', 'M']).parse::<u64>().unwrap_or_else(|_| panic!("{text:?} is no size"))
+        << shift
+}
+
+pub(crate) const TOKENS: &[Token] = &[
+    Token { name: "viewer", role: "viewer", scope: None, quota_bytes: 0 },
+    Token { name: "operator", role: "operator", scope: None, quota_bytes: 0 },
+    Token { name: "administrator", role: "administrator", scope: None, quota_bytes: 0 },
+    Token { name: "pve", role: "administrator", scope: Some("pve"), quota_bytes: 0 },
+    Token { name: "k8s", role: "administrator", scope: Some("k8s"), quota_bytes: 7 << 20 },
+    Token { name: "k8s-node", role: "operator", scope: Some("k8s"), quota_bytes: 7 << 20 },
+];

@@ -1,0 +1,399 @@
+//! The generators of acts, by subject.
+//!
+//! In a template, `;` separates acts, `(x|y)` is a choice, and a `$variable` has one value throughout. Words in capitals are
+//! filled in when the act runs.
+
+pub struct Subject {
+    /// The share of the seeds that have it.
+    pub percent: u32,
+    /// The template that such a walk starts with.
+    pub opening: &'static str,
+    /// Each has a weight, the management calls that it is there for, and a template.
+    pub generators: &'static [(u32, &'static str, &'static str)],
+}
+
+/// How a site may be installed, and the share of the seeds in percent.
+pub const LAYOUTS: &[(u32, &str)] = &[
+    (20, "with (encryption|encryption|encryption-on-$node)"),
+    (20, "with double-parity"),
+    (35, "with map-on-disk"),
+    (20, "with io-threads"),
+    (30, "with read-cache"),
+];
+
+pub const SUBJECTS: &[Subject] = &[
+    VOLUMES,
+    SNAPSHOTS,
+    BACKUPS,
+    THIRD_SITE,
+    POLICIES,
+    PROXMOX,
+    KUBERNETES,
+    HOSTS,
+    SPACE,
+    MACHINES,
+    DISKS,
+    ADMINISTRATION,
+];
+
+/// Volumes and their hosts' I/O.
+const VOLUMES: Subject = Subject {
+    percent: 100,
+    opening: "gemel volume create db --size 2M --label $label; write db 0 1M $pattern; \
+              gemel volume create log --size 1M (|--sector 4096); (|gemel volume set log --protocol nvme); \
+              write log $range $pattern",
+    generators: &[
+        (8, "", "write $volume $range ($pattern|$pattern|$pattern|zeros)"),
+        (4, "", "read $volume"),
+        (1, "", "(settle|audit)"),
+        (1, "", "pass (2h|25h|8days)"),
+        (
+            2,
+            "CreateVolume",
+            "gemel volume create $new_name --size (1M|2M) (|--label $label) (|--compress on) (|--primary \
+             $node|--sector 4096|--local)",
+        ),
+        (2, "DeleteVolume", "gemel volume delete $volume --force (||--purge) (|--deferred)"),
+        (2, "UndeleteVolume", "gemel volume undelete $deleted"),
+        (1, "PurgeVolume", "gemel volume purge $deleted"),
+        (1, "RenameVolume", "gemel volume rename $volume $new_name"),
+        (1, "ResizeVolume", "gemel volume resize $volume (+1M|512K --shrink)"),
+        (
+            2,
+            "SetVolume",
+            "gemel volume set $volume (--protocol nvme|--protocol nvme|--protocol iscsi|--description ward|--iops \
+             5000|--compress (on|off)|--tier (fast|capacity))",
+        ),
+        (2, "MoveVolume", "gemel volume move $volume --to $node"),
+        (2, "CreateSnapshot", "gemel snapshot create $volume@$day"),
+    ],
+};
+
+/// Snapshots, clones and retention windows.
+const SNAPSHOTS: Subject = Subject {
+    percent: 45,
+    opening: "gemel snapshot create db@mon",
+    generators: &[
+        (2, "CreateSnapshot", "gemel snapshot create $volume@$day (||--protect-until NEXT-WEEK)"),
+        (2, "CreateSnapshotGroup", "gemel snapshot create ($volume $other|label:$label)@$day"),
+        (3, "DeleteSnapshot", "gemel snapshot delete $snapshot (|--deferred)"),
+        (4, "RollBackSnapshot", "gemel snapshot rollback $snapshot --confirm $volume --force (|--discard)"),
+        (4, "CloneVolume", "gemel volume clone ($snapshot|$volume) $new_name (||--label $label|--size 3M)"),
+        (3, "DetachClone", "gemel volume detach $clone (|||--cancel)"),
+        (
+            2,
+            "SetSnapshotSchedule",
+            "gemel snapshot schedule $volume --every (1h|1day) (--keep 2|--keep 200 --protect-for 7days|--off)",
+        ),
+        (1, "SetRetentionWindow", "gemel snapshot window $volume (4h|off)"),
+        (
+            2,
+            "SetRetentionWindow",
+            "gemel snapshot window $volume 8h; write $volume $range $pattern; note-point $volume",
+        ),
+        (
+            3,
+            "",
+            "gemel (volume clone $noted $new_name|snapshot rollback $noted --confirm $noted --force) --at \
+             NOTED-POINT",
+        ),
+    ],
+};
+
+/// Backups.
+const BACKUPS: Subject = Subject {
+    percent: 25,
+    opening: "gemel volume export db full.raw",
+    generators: &[
+        (2, "ReadVolume", "gemel volume export ($volume|$snapshot) full.raw --force"),
+        (3, "WriteVolume", "gemel volume import full.raw ($new_name|$volume --confirm $volume)"),
+        (
+            1,
+            "",
+            "gemel volume export $volume full.qcow2 --force; gemel volume import full.qcow2 $new_name; \
+             read $new_name",
+        ),
+        (1, "", "gemel volume export $volume - >(100|64K)"),
+        (2, "", "gemel volume import - $volume --confirm $volume <full.raw:(64K|70001)"),
+        (
+            3,
+            "",
+            "gemel snapshot create $volume@$day.0; gemel volume export $volume@$day.0 full.raw --force; \
+             write $volume $range $pattern; gemel snapshot create $volume@$day.1; \
+             gemel volume export $volume@$day.1 changes --since $day.0 --force; \
+             gemel volume import full.raw $new_name; (|write $new_name (0|512K) 64K $pattern); \
+             gemel volume import changes $new_name --incremental --confirm $new_name; read $new_name",
+        ),
+    ],
+};
+
+/// The third site.
+const THIRD_SITE: Subject = Subject {
+    percent: 40,
+    opening: "far: gemel remote token --name campus --address FAR-ADDRESS; gemel remote add dr TOKEN; \
+              (gemel replication add db --to dr|gemel policy add away --replicate-to dr; \
+              gemel policy attach away --label (app=epr|platform=pve))",
+    generators: &[
+        (
+            1,
+            "CreateRemoteToken AddRemote RemoveRemote",
+            "(|far: gemel remote remove campus|gemel remote remove dr); \
+             far: gemel remote token --name campus --address FAR-ADDRESS; gemel remote add dr TOKEN",
+        ),
+        (
+            1,
+            "SetRemote",
+            "(far: gemel remote set campus (--keep 60days|--quota 500M)|gemel remote set dr --bandwidth 50M)",
+        ),
+        (3, "AddReplication", "gemel replication add $volume (||$other) --to dr (|--every 1h)"),
+        (4, "RunReplication", "write $sent $range $pattern; gemel replication run $sent (||--verify)"),
+        (2, "SetReplication", "gemel replication (pause $sent|resume $sent|set $sent --every 30m)"),
+        (1, "RemoveReplication", "gemel replication remove $sent"),
+        (2, "", "gemel policy set $policy --replicate-to (dr|dr|none)"),
+        (2, "", "gemel volume set $volume --label $label"),
+        (
+            2,
+            "",
+            "far: gemel volume clone $sent rehearsal; far: read rehearsal; \
+             far: gemel volume delete rehearsal --force --purge",
+        ),
+        (2, "", "(kill far|kill far 30ms|cut far|end-faults)"),
+        (
+            2,
+            "PromoteReplica AcceptReplication ReverseReplication",
+            "settle; far: gemel replication promote $sent --confirm $sent; far: read $sent; \
+             far: write $sent $range $pattern; \
+             (far: gemel replication accept $sent --from campus --confirm $sent|gemel replication accept $sent \
+             --from dr --confirm $sent; far: gemel replication reverse $sent --confirm $sent; settle; \
+             far: gemel replication run $sent; settle; gemel replication promote $sent --confirm $sent; \
+             gemel replication reverse $sent --confirm $sent; read $sent)",
+        ),
+    ],
+};
+
+/// Policies.
+const POLICIES: Subject = Subject {
+    percent: 45,
+    opening: "gemel policy add gold (--at 02:30|--every 1h) --keep 30 (|--protect-for 1day) (|--window 8h|--window \
+              8h); gemel policy attach gold --label app=epr (|--label platform=pve)",
+    generators: &[
+        (1, "SetPolicy", "gemel policy add silver (--every 6h --keep 2|--window 4h) (|--consistent on)"),
+        (
+            4,
+            "SetPolicy",
+            "gemel policy set $policy ((|--every 1h) (--keep 40|--keep 40 --protect-for 1day)|--every 1h \
+             --off|--window (8h|off)|--consistent (on|off))",
+        ),
+        (
+            3,
+            "AttachPolicy",
+            "gemel policy attach $policy ($volume|--label $label|--label platform=(pve|k8s))",
+        ),
+        (2, "AttachPolicy", "gemel policy detach $policy ($volume|--label $label)"),
+        (1, "RemovePolicy", "gemel policy remove $policy"),
+        (6, "SetVolume", "gemel volume set $volume (--label $label|--label $label|--remove-label app)"),
+        (4, "", "note-point $volume"),
+    ],
+};
+
+/// The requests of the Proxmox plugin and of `gemel initiator`.
+const PROXMOX: Subject = Subject {
+    percent: 35,
+    opening: "pve: gemel host add one.pve iqn.2026-01.org.example:pve; \
+              pve: gemel volume create vm-100 --size 1M",
+    generators: &[
+        (2, "", "pve: gemel volume (create $new_disk --size 1M|clone $disk $new_disk)"),
+        (
+            3,
+            "",
+            "pve: gemel volume delete $disk --force --deferred (|--purge); \
+             (|pve: gemel volume create $disk --size 1M; write $disk 0 256K $pattern)",
+        ),
+        (
+            3,
+            "",
+            "pve: gemel api GET /named-hosts/one.pve/luns; \
+             pve: gemel access allow $disk host:one.pve --lun auto",
+        ),
+        (
+            1,
+            "ReleaseLuns",
+            "pve: gemel access deny $disk host:one.pve; \
+             pve: gemel api POST /named-hosts/one.pve/luns/release {\"luns\":[]}",
+        ),
+        (
+            2,
+            "",
+            "pve: gemel snapshot create $disk@pve.$day; write $disk $range $pattern; \
+             pve: gemel snapshot (rollback $disk@pve.$day --force --discard|delete $disk@pve.$day --deferred)",
+        ),
+        (1, "", "pve: gemel volume (resize $disk 2M|rename $disk $new_disk)"),
+    ],
+};
+
+/// The requests of the Kubernetes driver.
+const KUBERNETES: Subject = Subject {
+    percent: 25,
+    opening: "k8s-node: gemel host add one.k8s iqn.2026-01.org.example:k8s; \
+              k8s: gemel volume create pvc-1 --size 2M --description claim",
+    generators: &[
+        (
+            1,
+            "SetFormatting",
+            "k8s: gemel volume create $new_claim --size 2M; \
+             k8s: gemel access allow $new_claim host:one.k8s --lun auto; \
+             k8s-node: gemel api PUT /volumes/$new_claim/formatting {\"host\":\"one.k8s\"}; \
+             k8s-node: gemel api PUT /volumes/$new_claim/formatting {}; write $new_claim 0 64K $pattern",
+        ),
+        (
+            2,
+            "",
+            "k8s: gemel access allow $claim host:one.k8s --lun auto; \
+             k8s-node: gemel api GET /named-hosts/one.k8s/luns; k8s: gemel access deny $claim host:one.k8s",
+        ),
+        (
+            5,
+            "",
+            "k8s: gemel snapshot create $claim@csi.$day; k8s: gemel volume clone $claim@csi.$day $new_claim; \
+             k8s: gemel snapshot delete $claim@csi.$day --deferred; \
+             k8s: gemel volume delete $claim --deferred",
+        ),
+        (2, "", "k8s: gemel volume (resize $claim 3M|set $claim --label $label|delete $claim --deferred)"),
+    ],
+};
+
+/// Hosts and access.
+const HOSTS: Subject = Subject {
+    percent: 30,
+    opening: "gemel host add kvm1 iqn.2026-01.org.example:kvm1",
+    generators: &[
+        (
+            1,
+            "ChangeHost",
+            "gemel host (add kvm2 nqn.2026-01.org.example:kvm2|set kvm1 --(add|remove) \
+             iqn.2026-01.org.example:spare)",
+        ),
+        (1, "RemoveHost", "gemel host remove $host"),
+        (4, "ChangeHostGroup", "gemel access group change servers --(add|add|add|remove) host:$host"),
+        (1, "RemoveHostGroup", "gemel access group remove servers"),
+        (
+            4,
+            "AllowAccess",
+            "gemel access allow ($volume|$volume|$snapshot) (host:$host|group:servers) (|--lun auto) \
+             (||--read-only)",
+        ),
+        (2, "DenyAccess", "gemel access deny $volume (host:$host|host:io) (|--release-lun)"),
+        (
+            2,
+            "SetChap ClearChap",
+            "gemel access chap set host:$host --secret-file secret; (|gemel access chap clear host:$host)",
+        ),
+        (1, "AcknowledgeHost", "gemel host acknowledge host:$host (||--undo)"),
+        (1, "ClearReservations", "gemel reservation clear $volume --confirm $volume"),
+    ],
+};
+
+/// Full pools, quotas and compression.
+const SPACE: Subject = Subject {
+    percent: 25,
+    opening: "gemel volume create bulk --size 36M --compress (on|off); write bulk 0 12M text",
+    generators: &[
+        (6, "", "write bulk (0|12M|24M) 12M (text|text|text|random|zeros)"),
+        (3, "CompressPool", "gemel pool compress"),
+        (
+            2,
+            "",
+            "gemel snapshot create bulk@$day; write bulk 0 36M zeros; \
+             gemel snapshot (rollback bulk@$day --confirm bulk --force|delete bulk@$day)",
+        ),
+        (4, "SetVolume", "gemel volume set $volume (--quota (1M|1M|0)|--reserve (2M|0))"),
+        (
+            1,
+            "ChangeSettings",
+            "gemel cluster set (--compress (on|off)|--space-warning 75 --space-error 85|--resync-reserve \
+             (on|off))",
+        ),
+        (2, "", "follow-advice"),
+    ],
+};
+
+/// Machines and links.
+const MACHINES: Subject = Subject {
+    percent: 45,
+    opening: "",
+    generators: &[
+        (3, "", "(kill|kill|stop|pause) (a|b|a|b|w)"),
+        (
+            2,
+            "",
+            "kill $node (5|20|60)ms; \
+             (write $volume 0 1M $pattern|gemel snapshot rollback $snapshot --confirm $volume --force|gemel \
+             snapshot create $volume $other@$day|gemel volume move $volume --to (a|b))",
+        ),
+        (2, "", "cut (a|b|a b|$node w)"),
+        (3, "", "end-faults"),
+        (1, "", "power-failure"),
+        (1, "ShutdownNode ShutdownCluster", "gemel (node shutdown $node --yes|cluster shutdown)"),
+        (1, "SetMaintenance", "gemel node maintenance on $node --yes"),
+        (1, "CreateJoinToken ReplaceMember RemoveMember", "replace (a|b|a|b|w) (|after-removal)"),
+        (1, "", "misconfigure $node (certificate|hook|syslog|congestion-control|nothing)"),
+    ],
+};
+
+/// Disks.
+const DISKS: Subject = Subject {
+    percent: 35,
+    opening: "",
+    generators: &[
+        (6, "", "damage $node (rot|misdirected|rows|map) (0|1|2|3); (|read $volume)"),
+        (2, "", "lose-disks $node"),
+        (2, "FailDisk", "gemel disk fail (0|1|2|3) --node $node"),
+        (1, "ReplaceDisk", "gemel disk replace (0|1|2|3) NEW-DISK --node $node"),
+        (
+            1,
+            "ChangeSpare",
+            "gemel disk spare add NEW-DISK --node $node; (|gemel disk spare remove LAST-DISK --node $node)",
+        ),
+        (1, "ExpandPool", "gemel pool expand NEW-DISK (|--parity 2|NEW-DISK --fast) --node $node --yes"),
+        (
+            1,
+            "ControlScrub SetRebuildPriority",
+            "gemel pool (scrub (start|stop)|rebuild-priority (low|high)) --node $node",
+        ),
+        (1, "VerifyVolume", "gemel volume verify $volume"),
+        (1, "", "follow-advice"),
+    ],
+};
+
+/// Users, alerts and settings.
+const ADMINISTRATION: Subject = Subject {
+    percent: 15,
+    opening: "gemel user add anne --role operator --link",
+    generators: &[
+        (2, "AddUser RemoveUser", "gemel user remove anne; gemel user add anne --role viewer --link"),
+        (
+            2,
+            "SetUserRole SetPassword RemoveSecondFactor",
+            "gemel user (role anne (viewer|administrator)|password anne --link|reset-totp anne)",
+        ),
+        (
+            1,
+            "CreateApiToken RemoveApiToken",
+            "gemel user token create anne $day; (|gemel user token remove anne $day)",
+        ),
+        (
+            1,
+            "CreateAdministrator RevokeAdministrator",
+            "gemel cluster administrator add $day $day.pem; gemel cluster administrator revoke $day",
+        ),
+        (
+            2,
+            "SetAlert TestAlerts RemoveAlert",
+            "gemel alert add webhook --url DEAD-URL; gemel alert test; (|gemel alert remove webhook)",
+        ),
+        (1, "GetBackup", "gemel cluster backup $day.backup"),
+        (1, "SetRoom", "gemel node room (a|b|w) (east|west)"),
+        (1, "ChangeSettings", "gemel cluster set (--rebalance (on|off)|--resync-limit (0|20M))"),
+        (2, "SetVolumeHome RebalanceVolumes", "gemel volume (home $volume (a|b|none)|rebalance)"),
+    ],
+};

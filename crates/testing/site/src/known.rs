@@ -1,0 +1,57 @@
+//! The faults that the walk finds and that are not fixed yet. They are counted in each summary, and fail no run.
+//!
+//! A test replays each saved walk, and fails when the fault is gone. Then remove its entry, and move the walk to `walks/fixed`.
+
+/// A known fault of the product.
+pub struct OpenFault {
+    /// The whole signature of its violation.
+    pub signature: &'static str,
+    /// The file in `walks/open` that shows it.
+    pub walk: &'static str,
+    /// What goes wrong.
+    pub summary: &'static str,
+}
+
+/// All of them.
+pub const OPEN_FAULTS: &[OpenFault] = &[
+    OpenFault {
+        signature: "protection/schedule-reset-by-policy-set",
+        walk: "policy-set-resets-schedule.walk",
+        summary: "`policy set` resets the omitted settings of a schedule",
+    },
+    OpenFault {
+        signature: "protection/window-lost-with-policy",
+        walk: "window-lost-with-label.walk",
+        summary: "a volume that loses its policy loses its recovery points",
+    },
+    OpenFault {
+        signature: "protection/promoted-without-labels",
+        walk: "promoted-without-labels.walk",
+        summary: "a promoted replica has no labels or description",
+    },
+    OpenFault {
+        signature: "authority/replicates-by-label",
+        walk: "operator-replicates-by-label.walk",
+        summary: "an operator or a scope starts replication by setting a label",
+    },
+    OpenFault {
+        signature: "isolation/policy-blocks-deletion/snapshot-still-protected",
+        walk: "policy-blocks-deletion.walk",
+        summary: "a policy's protected snapshots keep a platform from deleting its disk",
+    },
+    OpenFault {
+        signature: "isolation/old-replica-blocks-policy",
+        walk: "old-replica-blocks-policy.walk",
+        summary: "a volume that reuses a name is not replicated",
+    },
+    OpenFault {
+        signature: "isolation/host-locked-out/token-out-of-scope",
+        walk: "host-in-group-locked-out.walk",
+        summary: "a platform loses its host when that is put in a group",
+    },
+    OpenFault {
+        signature: "isolation/deleted-origins-use-quota/token-quota-exceeded",
+        walk: "deleted-origins-use-quota.walk",
+        summary: "deleted volumes that have clones use up a token's quota",
+    },
+];

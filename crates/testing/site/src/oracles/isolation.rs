@@ -1,0 +1,124 @@
+//! Rule 5, isolation: work on one volume, host, policy or scope does not fail, stall or cost recovery points on another.
+//! Nothing optional keeps storage from being served.
+
+use serde_json::Value;
+
+use super::protection::VOLUME_SETTINGS;
+use super::{Causes, Step, Violation};
+use crate::act::size;
+use crate::model::Outcome;
+use crate::view::{Cluster, Fields, View, Volume};
+
+pub fn check(step: &Step) -> Vec<Violation> {
+    let mut found = Vec::from_iter(check_platform(step));
+    // A replica follows its source, and a deleted volume gives up its name.
+    let is_bystander = |own: &Volume| {
+        !(own.is_named_by(step.act) || own.is_replica() || own.is_deleted() || own.is_auxiliary())
+    };
+    for (old, new) in step.survivors().filter(|(old, new)| is_bystander(old) && is_bystander(new)) {
+        for (field, _) in VOLUME_SETTINGS.iter().filter(|(field, _)| old.facts[field] != new.facts[field]) {
+            found.push(Violation::new(format!("isolation/other-volume-changed/{field}"), old.name()));
+        }
+    }
+    // A replica is known by the identity of its source, not by its name.
+    let holders =
+        step.after.alerts(Cluster::Pair).iter().filter_map(|alert| name_in_the_way(alert, step.after));
+    for replica in holders.filter(|holder| holder.is_replica()) {
+        found.push(Violation::new("isolation/old-replica-blocks-policy", replica.name()));
+    }
+    found
+}
+
+/// The volume at the third site whose name keeps a policy from replicating.
+pub fn name_in_the_way<'a>(alert: &Value, view: &'a View) -> Option<&'a Volume> {
+    let mut text = Some(&alert["message_text"]).filter(|_| alert["kind"] == "policy-failed")?;
+    while text["id"] != "replica-name-taken" {
+        text = text
+            .list("arguments")
+            .iter()
+            .find_map(|argument| argument.get("text").filter(|own| own.is_object()))?;
+    }
+    let name = text.list("arguments").iter().find(|argument| argument["name"] == "volume")?;
+    view.of(Cluster::Far).find(|volume| volume.facts["name"] == name["value"])
+}
+
+/// A write was refused for lack of space.
+pub fn check_no_space(volume: &Volume, bytes: u64, causes: &Causes) -> Option<Violation> {
+    let has_room = !causes.was_short_of_space[volume.cluster as usize] && !volume.is_near_quota(bytes);
+    has_room.then(|| Violation::new("isolation/no-space-with-room", volume.name()))
+}
+
+/// A service keeps exiting.
+pub fn does_not_start(member: &str, last_words: &str, causes: &Causes) -> Violation {
+    let is_optional = causes.misconfigured.contains(member);
+    let signature =
+        if is_optional { "isolation/optional-feature-stops-node" } else { "progress/node-does-not-start" };
+    Violation::new(signature, format!("{member}: {last_words}"))
+}
+
+/// A platform can manage what is its own, whatever others do (api.md, Tokens for platforms).
+fn check_platform(step: &Step) -> Option<Violation> {
+    let (act, answer) = (step.act, step.answer);
+    let token = act.token().filter(|_| answer.outcome == Outcome::Refused)?;
+    let scope = token.scope?;
+    let own = || step.before.live().filter(|volume| volume.is_in_scope(scope));
+    let named = own().find(|volume| volume.name() == act.source().0);
+    let is_own_host =
+        step.causes.scope_hosts.iter().any(|(owner, host)| owner == scope && act.mentions(host));
+    let kind = match act.verb().as_str() {
+        "host add" | "api GET" | "api POST" if is_own_host && matches!(answer.status, 403 | 404) => {
+            "host-locked-out"
+        }
+        "volume delete" if token.role == "administrator" && act.has("--deferred") => {
+            let mut protected = named?.snapshots.iter().filter(|own| !own["protected_until_ms"].is_null());
+            protected.find(|own| own["policy"] != "").filter(|_| answer.code.contains("protected"))?;
+            "policy-blocks-deletion"
+        }
+        "volume create" | "volume clone" if answer.code.contains("quota") => {
+            let used: u64 =
+                own().map(|volume| volume.size_bytes() + volume.facts.number("snapshot_bytes")).sum();
+            let wanted = act.option("--size").map(size).or(named.map(Volume::size_bytes))?;
+            let has_origins = step
+                .before
+                .volumes
+                .values()
+                .any(|own| own.is_in_scope(scope) && own.facts["needed_by"] != "");
+            if act.has("--local") || used + wanted > token.quota_bytes {
+                return None;
+            }
+            if has_origins { "deleted-origins-use-quota" } else { "quota-with-room" }
+        }
+        _ => return None,
+    };
+    Some(Violation::new(format!("isolation/{kind}/{}", answer.code), format!("{act}: {}", answer.text)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::act::Act;
+    use crate::oracles::Answer;
+    use crate::oracles::synthetic::{judge, signatures, view};
+
+    #[test]
+    fn an_effect_on_another_volume_is_found() {
+        let [before, after] = [0, 500].map(|iops| view(json!({ "iops_limit": iops })));
+        assert_eq!(judge(check, "gemel volume set db --iops 500", &before, &after), "");
+        let found = judge(check, "gemel volume set log --iops 500", &before, &after);
+        assert_eq!(found, "isolation/other-volume-changed/iops_limit");
+        assert!(check_no_space(&before.volumes["1"], 4096, &Causes::default()).is_some());
+    }
+
+    #[test]
+    fn a_platform_that_loses_its_host_is_found() {
+        let causes = &Causes { scope_hosts: [("pve".into(), "one".into())].into(), ..Causes::default() };
+        let answer = &Answer { status: 403, code: "denied".into(), ..Outcome::Refused.into() };
+        for (caller, expected) in [("pve", "isolation/host-locked-out/denied"), ("k8s", "")] {
+            let (act, view) =
+                (&Act::new(&format!("{caller}: gemel api GET /named-hosts/one/luns")), &View::default());
+            assert_eq!(signatures(check(&Step { act, answer, before: view, after: view, causes })), expected);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The six rules that hold for every combination of features, as pure functions of what the walk has done and seen.
+//!
+//! They are written from the manual. An exception cites the page that grants it.
+
+pub mod authority;
+pub mod data;
+pub mod isolation;
+pub mod progress;
+pub mod protection;
+pub mod truth;
+
+use std::collections::BTreeSet;
+
+use crate::act::Act;
+use crate::model::Outcome;
+use crate::view::{View, Volume};
+
+#[derive(Clone, Debug)]
+pub struct Violation {
+    /// The rule and the way in which it was broken, such as `data/wrong-page`. It has no names or times.
+    pub signature: String,
+    pub detail: String,
+}
+
+/// An act with its effect.
+pub struct Step<'a> {
+    pub act: &'a Act,
+    pub answer: &'a Answer,
+    pub before: &'a View,
+    pub after: &'a View,
+    pub causes: &'a Causes,
+}
+
+pub struct Answer {
+    pub outcome: Outcome,
+    /// The HTTP status, or the exit code.
+    pub status: u16,
+    /// The error code of the REST API.
+    pub code: String,
+    pub text: String,
+}
+
+/// What the walk has done to the site that outlasts an act.
+#[derive(Default)]
+pub struct Causes {
+    /// By cluster: whether a pool may have been full since the site last settled.
+    pub was_short_of_space: [bool; 2],
+    /// The nodes with an optional feature that cannot work.
+    pub misconfigured: BTreeSet<String>,
+    pub has_dead_recipient: bool,
+    pub is_one_node_encrypted: bool,
+    /// The WWIDs of local volumes whose node was replaced.
+    pub lost: BTreeSet<String>,
+    /// The WWIDs of volumes that someone has asked to purge.
+    pub purged: BTreeSet<String>,
+    /// The WWID, name and time of snapshots that someone has asked to delete.
+    pub deleted_snapshots: BTreeSet<(String, String, u64)>,
+    /// Each scope with a host that it has created, and that nobody has removed.
+    pub scope_hosts: BTreeSet<(String, String)>,
+}
+
+impl Violation {
+    pub fn new(signature: impl Into<String>, detail: impl ToString) -> Self {
+        Self { signature: signature.into(), detail: detail.to_string() }
+    }
+}
+
+impl Step<'_> {
+    pub fn check(&self) -> Vec<Violation> {
+        [data::check, truth::check, protection::check, isolation::check, authority::check]
+            .iter()
+            .flat_map(|check| check(self))
+            .collect()
+    }
+
+    fn is_accepted(&self) -> bool {
+        self.answer.outcome == Outcome::Accepted
+    }
+
+    /// The volumes that exist before and after the act.
+    fn survivors(&self) -> impl Iterator<Item = (&Volume, &Volume)> {
+        self.before.volumes.iter().filter_map(|(wwid, old)| Some((old, self.after.volumes.get(wwid)?)))
+    }
+}
+
+impl From<Outcome> for Answer {
+    fn from(outcome: Outcome) -> Self {
+        Self { outcome, status: 0, code: String::new(), text: String::new() }
+    }
+}
+
+#[cfg(test)]
+mod synthetic {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::view::Fields;
+
+    /// A healthy pair with the volume `db`, which has these fields.
+    pub fn view(mut facts: Value) -> View {
+        (facts["name"], facts["wwid"]) = ("db".into(), "1".into());
+        let volume = Volume { snapshots: facts.list("snapshots").to_vec(), facts, ..Volume::default() };
+        let status = [json!({ "health": "ok" }), Value::Null];
+        View { volumes: [("1".to_owned(), volume)].into(), status, ..View::default() }
+    }
+
+    pub fn signatures(found: impl IntoIterator<Item = Violation>) -> String {
+        Vec::from_iter(found.into_iter().map(|violation| violation.signature)).join(" ")
+    }
+
+    /// What an oracle finds in an act that was accepted.
+    pub fn judge(check: fn(&Step) -> Vec<Violation>, line: &str, before: &View, after: &View) -> String {
+        let (act, answer, causes) = (&Act::new(line), &Outcome::Accepted.into(), &Causes::default());
+        signatures(check(&Step { act, answer, before, after, causes }))
+    }
+}

@@ -1,0 +1,104 @@
+//! Rule 4, progress: once faults stop, all long work ends. It needs only the space of its result. If it cannot go on, an alert
+//! says why, and following that advice works.
+//!
+//! What these functions return is a violation if it outlasts the walk's deadline.
+
+use serde_json::Value;
+
+use super::{Causes, Violation};
+use crate::view::{Cluster, Fields, View};
+
+/// What the site lacks to survive the next fault.
+pub fn missing_redundancy(view: &View, causes: &Causes) -> Vec<Violation> {
+    let status = view.status(Cluster::Pair);
+    let mut found = vec![];
+    for member in
+        status.list("nodes").iter().chain([&status["witness"]]).filter(|member| member["state"] != "up")
+    {
+        found.push(Violation::new("progress/member", format!("{} is {}", member["name"], member["state"])));
+    }
+    for volume in view
+        .live()
+        .filter(|volume| volume.facts["state"] != "in-sync" && !causes.lost.contains(volume.wwid()))
+    {
+        let detail =
+            format!("{} is {} {}", volume.name(), volume.facts["state"], volume.facts.text("trouble"));
+        found.push(Violation::new("progress/resync", detail));
+    }
+    for pool in view.pools() {
+        let work = [
+            ("rebuild", pool["state"] != "ok"),
+            ("scrub", pool["scrub"]["running"] == true),
+            ("restripe", !pool["restripe"].is_null()),
+            ("repair", pool["map_damaged"] == true || pool.number("awaited_blocks") > 0),
+        ];
+        found.extend(unfinished(&work, pool.text("node")));
+    }
+    for alert in
+        view.alerts(Cluster::Pair).iter().filter(|alert| RECOVERY_ALERTS.contains(&alert.text("kind")))
+    {
+        found.push(Violation::new(format!("progress/{}", alert.text("kind")), alert.text("message")));
+    }
+    found
+}
+
+/// The long work on volumes that has not ended.
+pub fn pending_work(view: &View, causes: &Causes) -> Vec<Violation> {
+    let volumes = view.live().filter(|volume| !causes.lost.contains(volume.wwid()));
+    volumes
+        .flat_map(|volume| {
+            let replication = &volume.facts["replication"];
+            let is_sending = volume.role() == "source" && replication["problem"] == "";
+            let work = [
+                ("rollback", !volume.facts["rollback_percent"].is_null()),
+                ("detach", !volume.facts["detach"].is_null()),
+                ("promotion", volume.role() == "promoting"),
+                ("transfer", is_sending && matches!(replication.text("state"), "waiting" | "transferring")),
+            ];
+            unfinished(&work, volume.name())
+        })
+        .collect()
+}
+
+/// The commands that an alert advises, without its last resorts.
+pub fn advice(alert: &Value) -> impl Iterator<Item = &str> {
+    let action = alert.text("action").split("Last resort").next().unwrap_or_default();
+    action.split('`').filter(|part| part.starts_with("gemel "))
+}
+
+fn unfinished(work: &[(&str, bool)], subject: &str) -> Vec<Violation> {
+    let pending = work.iter().filter(|(_, is_pending)| *is_pending);
+    pending.map(|(kind, _)| Violation::new(format!("progress/{kind}"), subject)).collect()
+}
+
+const RECOVERY_ALERTS: &[&str] =
+    &["member-unreachable", "not-redundant", "link-lost", "vote-lost", "no-majority", "data-unrecoverable"];
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::oracles::synthetic::{signatures, view};
+
+    #[test]
+    fn work_that_has_not_ended_is_found() {
+        let found = |facts| {
+            let (mut view, causes) = (view(facts), Causes::default());
+            view.status[0]["witness"]["state"] = "up".into();
+            signatures([missing_redundancy(&view, &causes), pending_work(&view, &causes)].concat())
+        };
+        assert_eq!(found(json!({ "state": "in-sync" })), "");
+        assert_eq!(
+            found(json!({ "state": "solo", "rollback_percent": 40 })),
+            "progress/resync progress/rollback"
+        );
+    }
+
+    #[test]
+    fn a_last_resort_is_no_advice() {
+        let alert =
+            json!({ "action": "run `gemel node replace b`. Last resort: `gemel force primary db --on a`" });
+        assert_eq!(Vec::from_iter(advice(&alert)), ["gemel node replace b"]);
+    }
+}

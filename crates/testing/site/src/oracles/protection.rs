@@ -1,0 +1,218 @@
+//! Rule 3, protection: what could be recovered before a call can be recovered after it, unless destroying it was the call's
+//! purpose, its time ran out, or a full pool shed it. An omitted setting stays. What loses its policy keeps its recovery points.
+
+use serde_json::Value;
+
+use super::{Step, Violation};
+use crate::model::RecoveryPoint;
+use crate::view::{Fields, Volume};
+
+pub fn check(step: &Step) -> Vec<Violation> {
+    let mut found = vec![];
+    for old in step
+        .before
+        .volumes
+        .values()
+        .filter(|old| !old.is_auxiliary() && !step.causes.lost.contains(old.wwid()))
+    {
+        let new = step.after.volumes.get(old.wwid());
+        found.extend(
+            check_volume(step, old, new).map(|kind| Violation::new(format!("protection/{kind}"), old.name())),
+        );
+        let Some(new) = new else { continue };
+        for snapshot in old.snapshots.iter().filter(|snapshot| is_lost(step, new, snapshot)) {
+            let detail = format!("{}@{}", old.name(), snapshot.text("name"));
+            found.push(Violation::new("protection/snapshot-lost", detail));
+        }
+        if old.is_named_by(step.act) && !old.is_deleted() && !new.is_deleted() {
+            found.extend(omitted(step, "volume", VOLUME_SETTINGS, &old.facts, &new.facts));
+            found.extend(check_schedules(step, "volume", "snapshot_schedules", &old.facts, &new.facts));
+        }
+        found.extend(check_promotion(step, old, new));
+    }
+    for (old, new) in namesakes(&step.before.policies, &step.after.policies) {
+        found.extend(omitted(step, "policy", POLICY_SETTINGS, old, new));
+        found.extend(check_schedules(step, "policy", "schedules", old, new));
+    }
+    // The limits in a token take effect when it is used, so the walk's tokens have none.
+    for (old, new) in namesakes(&step.before.remotes, &step.after.remotes) {
+        found.extend(omitted(
+            step,
+            "remote",
+            &[("quota_bytes", "--quota"), ("keep_seconds", "--keep")],
+            old,
+            new,
+        ));
+    }
+    found
+}
+
+/// Whether the manual lets a recovery point of this volume go, or makes it unusable (snapshots.md, Point-in-time recovery).
+pub fn may_lose_point(step: &Step, old: &Volume, new: &Volume, point: &RecoveryPoint) -> bool {
+    let sets_window =
+        step.act.verb() == "snapshot window" && old.is_named_by(step.act) || step.act.has("--window");
+    sets_window && step.act.has("off")
+        || step.after.now_ms >= point.expires_ms
+        || step.causes.was_short_of_space[old.cluster as usize]
+        || new.facts.number("quota_bytes") > 0
+        || new.size_bytes() < old.size_bytes()
+}
+
+/// A recovery point that should still exist cannot be restored.
+pub fn point_lost(volume: &Volume, point: &RecoveryPoint, refusal: &str) -> Violation {
+    let kind = if point.has_lost_policy { "window-lost-with-policy" } else { "recovery-point-lost" };
+    Violation::new(format!("protection/{kind}"), format!("{} at {}: {refusal}", volume.name(), point.time))
+}
+
+/// operation.md, Deleting and restoring volumes.
+fn check_volume(step: &Step, old: &Volume, new: Option<&Volume>) -> Option<&'static str> {
+    let verb = step.act.verb();
+    if new.is_some_and(|new| !new.is_deleted()) {
+        return None;
+    }
+    if !old.is_deleted()
+        && !step.causes.purged.contains(old.wwid())
+        && !(verb == "volume delete" && old.is_named_by(step.act))
+    {
+        return Some("volume-lost");
+    }
+    let may_be_purged = step.causes.purged.contains(old.wwid())
+        || step.causes.was_short_of_space[old.cluster as usize]
+        || old.is_deleted() && old.facts.number("purge_ms") <= step.after.now_ms
+        || !old.facts.text("origin").is_empty()
+            && matches!(verb.as_str(), "snapshot delete" | "volume delete" | "volume purge");
+    match new {
+        None if old.snapshots.iter().any(is_protected) => Some("protected-volume-purged"),
+        None if !may_be_purged => Some("purged-early"),
+        _ => None,
+    }
+}
+
+fn is_lost(step: &Step, volume: &Volume, snapshot: &Value) -> bool {
+    let (name, taken_ms) = (snapshot.text("name"), snapshot.number("taken_ms"));
+    if volume.snapshot(name).is_some_and(|own| own["taken_ms"] == snapshot["taken_ms"]) {
+        return false;
+    }
+    let has_successor = volume
+        .snapshots
+        .iter()
+        .any(|own| own["kind"] == snapshot["kind"] && own.number("taken_ms") > taken_ms);
+    let has_expired = match snapshot.text("kind") {
+        "schedule" => has_successor,
+        "received" => has_successor && step.after.now_ms > taken_ms + 86_400_000,
+        _ => TEMPORARY.iter().any(|prefix| name.starts_with(prefix)),
+    };
+    let was_deleted =
+        step.causes.deleted_snapshots.contains(&(volume.wwid().to_owned(), name.to_owned(), taken_ms));
+    is_protected(snapshot) || !(has_expired || was_deleted)
+}
+
+/// Protection counts elapsed time, so none ends during a walk, whatever the date.
+fn is_protected(snapshot: &Value) -> bool {
+    !snapshot["protected_until_ms"].is_null()
+}
+
+/// A recovery point carries what is needed to use it without the source.
+fn check_promotion(step: &Step, old: &Volume, new: &Volume) -> Option<Violation> {
+    let source = step.before.counterpart(old).filter(|_| old.is_replica() && !new.is_replica())?;
+    let is_bare = |own: &Volume| {
+        own.facts["labels"].as_object().is_none_or(|all| all.is_empty()) && own.facts["description"] == ""
+    };
+    if source.facts["sector_bytes"] != new.facts["sector_bytes"] {
+        return Some(Violation::new("protection/promoted-with-other-sectors", new.name()));
+    }
+    (is_bare(new) && !is_bare(source))
+        .then(|| Violation::new("protection/promoted-without-labels", new.name()))
+}
+
+fn check_schedules(step: &Step, owner: &str, key: &str, old: &Value, new: &Value) -> Vec<Violation> {
+    let check = |schedule: &Value| {
+        let same = Vec::from_iter(
+            new.list(key).iter().filter(|own| own["every_seconds"] == schedule["every_seconds"]),
+        );
+        match same.first() {
+            _ if same.contains(&schedule) || step.act.has("--off") => None,
+            None => Some(Violation::new("protection/schedule-lost", old.text("name"))),
+            Some(now) => {
+                let found = omitted(step, owner, SCHEDULE_SETTINGS, schedule, now).pop()?;
+                let signature = format!("protection/schedule-reset-by-{}", step.act.verb().replace(' ', "-"));
+                Some(Violation::new(signature, format!("{}{}", old.text("name"), found.detail)))
+            }
+        }
+    };
+    old.list(key).iter().filter_map(check).collect()
+}
+
+fn omitted(step: &Step, owner: &str, settings: &[(&str, &str)], old: &Value, new: &Value) -> Vec<Violation> {
+    let is_asked = |words: &str| words.split(' ').any(|word| step.act.has(word));
+    let changed = settings.iter().filter(|(field, words)| old[field] != new[field] && !is_asked(words));
+    let violation = |(field, _): &(&str, &str)| {
+        let detail = format!("{}: {field} was {}, and is {}", old.text("name"), old[field], new[field]);
+        Violation::new(format!("protection/omitted-setting/{owner}/{field}"), detail)
+    };
+    changed.map(violation).collect()
+}
+
+fn namesakes<'a>(old: &'a [Value], new: &'a [Value]) -> impl Iterator<Item = (&'a Value, &'a Value)> {
+    old.iter().filter_map(|old| Some((old, new.iter().find(|new| new["name"] == old["name"])?)))
+}
+
+/// Each field, with the words of the commands that may change it.
+pub const VOLUME_SETTINGS: &[(&str, &str)] = &[
+    ("name", "rename"),
+    ("size_bytes", "resize import replication"),
+    ("sector_bytes", ""),
+    ("mirrored", ""),
+    ("labels", "--label --remove-label promote"),
+    ("description", "--description promote"),
+    ("quota_bytes", "--quota"),
+    ("reserved_bytes", "--reserve"),
+    ("iops_limit", "--iops"),
+    ("compress", "--compress"),
+    ("tier", "--tier"),
+    ("home", "home"),
+];
+const POLICY_SETTINGS: &[(&str, &str)] = &[
+    ("retention_seconds", "--window"),
+    ("remote", "--replicate-to"),
+    ("replication_every_seconds", "--replicate-every none"),
+    ("consistent", "--consistent"),
+    ("time_zone", "--time-zone"),
+    ("attached_labels", "attach detach"),
+];
+const SCHEDULE_SETTINGS: &[(&str, &str)] =
+    &[("at", "--at"), ("keep", "--keep"), ("protect_seconds", "--protect-for")];
+/// The snapshots that the product takes for its own work.
+pub const TEMPORARY: &[&str] = &["replication-", "export-", "clone-", "before-import-", "before-resync"];
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::oracles::synthetic::{judge, view};
+    use crate::view::View;
+
+    #[test]
+    fn a_loss_that_nobody_asked_for_is_found() {
+        let (before, bare) = (view(json!({ "snapshots": [{ "name": "mon" }] })), view(json!({})));
+        assert_eq!(judge(check, "kill a", &before, &before), "");
+        assert_eq!(judge(check, "kill a", &before, &bare), "protection/snapshot-lost");
+        assert_eq!(
+            judge(check, "gemel volume delete log", &bare, &View::default()),
+            "protection/volume-lost"
+        );
+        assert_eq!(
+            judge(check, "gemel volume delete db", &bare, &View::default()),
+            "protection/purged-early"
+        );
+    }
+
+    #[test]
+    fn a_change_of_an_omitted_setting_is_found() {
+        let [before, after] = [true, false].map(|compress| view(json!({ "compress": compress })));
+        assert_eq!(judge(check, "gemel volume set db --compress off", &before, &after), "");
+        let found = judge(check, "gemel volume set db --iops 0", &before, &after);
+        assert_eq!(found, "protection/omitted-setting/volume/compress");
+    }
+}

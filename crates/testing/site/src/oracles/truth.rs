@@ -1,0 +1,163 @@
+//! Rule 2, truth: "ok" means that every copy is readable and every configured protection is being carried out. An alert lasts
+//! as long as its cause, and no longer.
+
+use serde_json::Value;
+
+use super::{Causes, Step, Violation};
+use crate::view::{CLUSTERS, Cluster, Fields, View, Volume};
+
+/// A command that succeeds has its effect.
+pub fn check(step: &Step) -> Vec<Violation> {
+    let (act, verb) = (step.act, step.act.verb());
+    let find = |name| step.after.find(act.cluster(), name);
+    let has_effect = match verb.as_str() {
+        "volume create" | "volume undelete" => find(act.argument(0)).is_some(),
+        "volume clone" | "volume rename" | "volume import" => find(act.argument(1)).is_some(),
+        "volume delete" => step.survivors().all(|(old, new)| !old.is_named_by(act) || new.is_deleted()),
+        "volume set" => {
+            act.option("--label").zip(find(act.argument(0))).is_none_or(|(label, own)| own.has_label(label))
+        }
+        _ => true,
+    };
+    Vec::from_iter((step.is_accepted() && !has_effect).then(|| Violation::new("truth/no-effect", act)))
+}
+
+/// While a member, a link between the nodes or a disk is out.
+pub fn check_degraded(view: &View) -> Option<Violation> {
+    (view.status(Cluster::Pair)["health"] == "ok")
+        .then(|| Violation::new("truth/ok-during-fault", "the status is ok"))
+}
+
+/// The first line of `gemel status`, while the pair has all its redundancy.
+pub fn check_headline(line: &str) -> Option<Violation> {
+    line.contains("redundancy is").then(|| Violation::new("truth/redundancy-reported-lost", line))
+}
+
+/// The report of `gemeld rescue` on one node's copy, of which the status reports no damage.
+pub fn check_copy(what: &str, report: &Value, errors: &str) -> Result<(), Violation> {
+    if report["lost"]["bytes"] == 0 {
+        return Ok(());
+    }
+    Err(Violation::new("truth/copy-unreadable", format!("{what}: {report} {errors}")))
+}
+
+/// What is untrue in the view of a site without faults. Each may be so for a short time.
+pub fn check_settled(view: &View, causes: &Causes) -> Vec<Violation> {
+    let mut found = vec![];
+    for cluster in CLUSTERS {
+        for alert in view.alerts(cluster).iter().filter(|alert| !has_cause(alert, cluster, view, causes)) {
+            let detail = format!("{cluster:?}: {} -> {}", alert.text("message"), alert.text("action"));
+            found.push(Violation::new(format!("truth/alert-without-cause/{}", alert.text("kind")), detail));
+        }
+    }
+    if causes.is_one_node_encrypted && view.status(Cluster::Pair)["health"] == "ok" {
+        found.push(Violation::new("truth/ok-with-plain-copy", "only one node encrypts its copy"));
+    }
+    if !causes.misconfigured.is_empty() && !view.has_alert(Cluster::Pair, "feature-unavailable") {
+        found.push(Violation::new("truth/broken-feature-unreported", format!("{:?}", causes.misconfigured)));
+    }
+    for volume in view.live().filter(|volume| !volume.is_auxiliary() && !volume.is_replica()) {
+        if causes.lost.contains(volume.wwid()) {
+            let is_hidden = volume.facts["state"] != "offline";
+            found.extend(is_hidden.then(|| Violation::new("truth/lost-volume-in-sync", volume.name())));
+        } else if view.status(volume.cluster)["health"] == "ok" {
+            let neglected = neglected_protection(view, volume);
+            found.extend(
+                neglected.map(|kind| Violation::new(format!("truth/ok-without-{kind}"), volume.name())),
+            );
+        }
+    }
+    found
+}
+
+fn neglected_protection(view: &View, volume: &Volume) -> Option<&'static str> {
+    let policies = || view.policies_of(volume);
+    let is_late = |schedule: &Value| {
+        let every = schedule.number("every_seconds");
+        let is_recent =
+            |own: &Value| own["kind"] == "schedule" && own.number("taken_ms") + every * 2000 > view.now_ms;
+        !volume.snapshots.iter().any(is_recent)
+    };
+    let replication = &volume.facts["replication"];
+    let has_point = |far: &Volume| {
+        far.cluster != volume.cluster && far.snapshots.iter().any(|own| own["kind"] == "received")
+    };
+    if policies()
+        .flat_map(|policy| policy.list("schedules"))
+        .chain(volume.facts.list("snapshot_schedules"))
+        .any(is_late)
+    {
+        Some("snapshot")
+    } else if policies()
+        .any(|policy| policy.number("retention_seconds") > volume.facts.number("retention_seconds"))
+    {
+        Some("window")
+    } else if replication.is_null() && policies().any(|policy| !policy.text("remote").is_empty()) {
+        Some("replication")
+    } else if replication["state"] == "ok"
+        && !view.live().any(|far| far.name() == volume.remote_name() && has_point(far))
+    {
+        Some("replica")
+    } else {
+        None
+    }
+}
+
+/// The causes are those of the runbook.
+fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> bool {
+    let has_lost_volume = view.live().any(|volume| causes.lost.contains(volume.wwid()));
+    let is_at_quota = view.live().any(|volume| volume.is_near_quota(0));
+    let is_full = |cluster| {
+        view.is_short_of_space(cluster, view.of(cluster).map(|own| own.facts.number("saved_bytes") / 4).sum())
+    };
+    // A replication needs one source that is not paused, one replica, and a pairing.
+    let is_interrupted = view.remotes.is_empty()
+        || view.live().filter(|volume| !volume.role().is_empty()).any(|volume| {
+            let other = view.counterpart(volume);
+            volume.facts["replication"]["paused"] == true
+                || other.is_none_or(|other| other.is_replica() == volume.is_replica())
+        });
+    let is_hindered = is_interrupted || has_lost_volume || is_at_quota || CLUSTERS.into_iter().any(is_full);
+    match alert.text("kind") {
+        _ if alert["severity"] == "info" => true,
+        "pool-filling" => is_full(cluster),
+        "volume-quota" => is_at_quota,
+        "not-served" => has_lost_volume,
+        "nodes-differ" => causes.is_one_node_encrypted || !causes.misconfigured.is_empty(),
+        "feature-unavailable" => causes.has_dead_recipient || !causes.misconfigured.is_empty(),
+        "replication-diverged" => is_interrupted,
+        "replication-behind" | "replication-failed" => is_hindered,
+        "policy-failed" => is_hindered || super::isolation::name_in_the_way(alert, view).is_some(),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::oracles::synthetic::{judge, signatures, view};
+
+    #[test]
+    fn a_false_ok_is_found() {
+        let mut view = view(json!({ "labels": { "app": "epr" } }));
+        assert_eq!(signatures(check_settled(&view, &Causes::default())), "");
+        view.policies
+            .push(json!({ "attached_labels": ["app=epr"], "schedules": [{ "every_seconds": 3600 }] }));
+        assert_eq!(signatures(check_settled(&view, &Causes::default())), "truth/ok-without-snapshot");
+        assert_eq!(signatures(check_degraded(&view)), "truth/ok-during-fault");
+        assert_eq!(judge(check, "gemel volume delete db", &view, &view), "truth/no-effect");
+        assert!(check_copy("db", &json!({ "lost": { "bytes": 4096 } }), "").is_err());
+        assert!(check_copy("db", &Value::Null, "no pool").is_err());
+    }
+
+    #[test]
+    fn an_alert_that_outlasts_its_cause_is_found() {
+        for (used, expected) in [(95, ""), (10, "truth/alert-without-cause/volume-quota")] {
+            let mut view = view(json!({ "quota_bytes": 100, "used_bytes": used }));
+            view.status[0] = json!({ "attention": [{ "kind": "volume-quota", "severity": "warning" }] });
+            assert_eq!(signatures(check_settled(&view, &Causes::default())), expected);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! What a walk has done and found.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use crate::act::Act;
+use crate::known::OPEN_FAULTS;
+use crate::model::Outcome;
+
+/// The result of one walk.
+#[derive(Default)]
+pub struct Report {
+    /// The first violation of each signature, including those of open faults.
+    pub findings: Vec<Finding>,
+    /// Its acts and checks.
+    pub counts: Counts,
+    /// Each act with its answer, and then the logs of the services.
+    pub log: String,
+    pub(crate) outcomes: Vec<Outcome>,
+}
+
+/// A violation in a walk.
+#[derive(Clone, Debug)]
+pub struct Finding {
+    /// The rule and the way in which it was broken, such as `data/wrong-page`.
+    pub signature: String,
+    /// What was seen.
+    pub detail: String,
+    /// The act during which it was seen. The final audit comes after the last.
+    pub act_index: usize,
+}
+
+/// The totals of any number of walks.
+#[derive(Default)]
+pub struct Counts {
+    walks: usize,
+    time: Duration,
+    /// By verb and [`Outcome`].
+    acts: BTreeMap<String, [usize; 4]>,
+    checks: BTreeMap<&'static str, usize>,
+    signatures: BTreeMap<String, usize>,
+}
+
+impl Report {
+    /// The finding with this signature.
+    #[must_use]
+    pub fn finding(&self, signature: &str) -> Option<&Finding> {
+        self.findings.iter().find(|finding| finding.signature == signature)
+    }
+
+    /// The findings that are not among the open faults.
+    pub fn failures(&self) -> impl Iterator<Item = &Finding> {
+        self.findings
+            .iter()
+            .filter(|finding| OPEN_FAULTS.iter().all(|fault| fault.signature != finding.signature))
+    }
+}
+
+impl Finding {
+    /// The text of a saved walk that leads to it.
+    #[must_use]
+    pub fn saved_walk(&self, origin: &str, acts: &[Act]) -> String {
+        acts.iter()
+            .fold(format!("# {origin}\n# {}\n", self.signature), |text, act| text + &act.to_string() + "\n")
+    }
+
+    /// The same as commands for a shell, followed by what was seen.
+    #[must_use]
+    pub fn script(&self, acts: &[Act]) -> String {
+        let commands = acts.iter().fold(String::new(), |text, act| text + "    " + &act.for_shell() + "\n");
+        format!("{commands}    # {}: {}", self.signature, self.detail)
+    }
+}
+
+impl Counts {
+    /// Adds the totals of other walks.
+    pub fn add(&mut self, other: &Self) {
+        self.walks += other.walks;
+        self.time += other.time;
+        for (verb, counts) in &other.acts {
+            self.acts
+                .entry(verb.clone())
+                .or_default()
+                .iter_mut()
+                .zip(counts)
+                .for_each(|(sum, count)| *sum += count);
+        }
+        other.checks.iter().for_each(|(kind, count)| *self.checks.entry(kind).or_default() += count);
+        other
+            .signatures
+            .iter()
+            .for_each(|(key, count)| *self.signatures.entry(key.clone()).or_default() += count);
+    }
+
+    /// Whether most acts were accepted. A product that refuses everything breaks no rule.
+    #[must_use]
+    pub fn is_mostly_accepted(&self) -> bool {
+        let [accepted, others @ ..] = self.totals();
+        accepted > others.iter().sum()
+    }
+
+    pub(crate) fn add_act(&mut self, verb: String, outcome: Outcome) {
+        self.acts.entry(verb).or_default()[outcome as usize] += 1;
+    }
+
+    pub(crate) fn add_check(&mut self, kind: &'static str) {
+        *self.checks.entry(kind).or_default() += 1;
+    }
+
+    pub(crate) fn add_walk(&mut self, time: Duration, findings: &[Finding]) {
+        let signatures = findings.iter().map(|finding| (finding.signature.clone(), 1)).collect();
+        self.add(&Self { walks: 1, time, signatures, ..Self::default() });
+    }
+
+    fn totals(&self) -> [usize; 4] {
+        [0, 1, 2, 3].map(|outcome| self.acts.values().map(|counts| counts[outcome]).sum())
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [accepted, refused, unknown, inapplicable] = self.totals();
+        writeln!(f, "walks: {} in {} s", self.walks, self.time.as_secs())?;
+        writeln!(
+            f,
+            "acts: {accepted} accepted, {refused} refused, {unknown} failed during a fault, {inapplicable} left out"
+        )?;
+        let acts = self
+            .acts
+            .iter()
+            .map(|(verb, counts)| format!("{verb} {}/{}", counts[0], counts.iter().sum::<usize>()));
+        writeln!(f, "accepted: {}", Vec::from_iter(acts).join(", "))?;
+        let checks = self.checks.iter().map(|(kind, count)| format!("{count} {kind}"));
+        writeln!(f, "checks: {}", Vec::from_iter(checks).join(", "))?;
+        OPEN_FAULTS.iter().try_for_each(|fault| {
+            let walks = self.signatures.get(fault.signature).unwrap_or(&0);
+            writeln!(f, "open fault, met in {walks} walks: {} ({})", fault.summary, fault.walk)
+        })
+    }
+}

@@ -1,0 +1,166 @@
+//! Runs the product's programs in the site's directory, under the site's wall clock. None outlives its [`Process`].
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use serde_json::Value;
+use tempfile::TempDir;
+
+pub struct Programs {
+    pub clock: Arc<Clock>,
+    binaries: PathBuf,
+    faketime: PathBuf,
+    directory: TempDir,
+}
+
+/// The site's wall clock.
+#[derive(Debug, Default)]
+pub struct Clock {
+    ahead_seconds: AtomicU64,
+}
+
+pub struct Process(Child);
+
+pub struct Output {
+    /// `None` after a signal, or if it did not end in time.
+    pub code: Option<i32>,
+    pub text: String,
+    pub errors: String,
+}
+
+impl Programs {
+    pub fn new(binaries: &Path) -> Self {
+        let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|own| own.f_bavail * own.f_frsize > 4 << 30);
+        let parent = if has_room { PathBuf::from(MEMORY) } else { std::env::temp_dir() };
+        let folders = fs::read_dir("/usr/lib").unwrap().flatten().map(|entry| entry.path());
+        let faketime =
+            folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1")).find(|path| path.exists());
+        let programs = Self {
+            clock: Arc::default(),
+            binaries: binaries.to_owned(),
+            faketime: faketime.expect("libfaketime is missing: run `scripts/prerequisites.sh site`"),
+            directory: TempDir::with_prefix_in("gemel-site-", parent).unwrap(),
+        };
+        fs::write(programs.path("clock"), "+0\n").unwrap();
+        programs
+    }
+
+    pub fn path(&self, name: &str) -> String {
+        self.directory.path().join(name).to_str().unwrap().to_owned()
+    }
+
+    /// Sets the wall clock forward, and waits until every program has the new time.
+    pub fn advance(&self, seconds: u64) {
+        let ahead = self.clock.ahead_seconds.fetch_add(seconds, Ordering::Relaxed) + seconds;
+        fs::write(self.path("clock.new"), format!("+{ahead}\n")).unwrap();
+        fs::rename(self.path("clock.new"), self.path("clock")).unwrap();
+        // libfaketime counts the age of its cache in whole seconds.
+        thread::sleep(Duration::from_millis(2100));
+    }
+
+    pub fn start(&self, program: &str, arguments: &[&str], log: &str) -> Process {
+        let log = File::options().create(true).append(true).open(self.path(log)).unwrap();
+        Process::spawn(self.command(program, arguments).stdout(log.try_clone().unwrap()).stderr(log))
+    }
+
+    /// Runs a command line whose words have no spaces.
+    pub fn run(&self, line: &str) -> Output {
+        self.run_piped(line, &[], u64::MAX)
+    }
+
+    pub fn run_piped(&self, line: &str, input: &[u8], output_limit: u64) -> Output {
+        let words = Vec::from_iter(line.split_whitespace());
+        let mut command = self.command(words[0], &words[1..]);
+        let errors = File::create(self.path("errors")).unwrap();
+        let mut process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors));
+        let (mut stdin, stdout) = (process.0.stdin.take().unwrap(), process.0.stdout.take().unwrap());
+        let (mut text, pid) = (vec![], process.pid());
+        let code = thread::scope(|scope| {
+            let (_running, ended) = mpsc::channel::<()>();
+            scope.spawn(move || stdin.write_all(input));
+            scope.spawn(move || {
+                if ended.recv_timeout(COMMAND_LIMIT) == Err(mpsc::RecvTimeoutError::Timeout) {
+                    let _ = kill_process(pid, Signal::KILL);
+                }
+            });
+            stdout.take(output_limit).read_to_end(&mut text).unwrap();
+            process.0.wait().unwrap().code()
+        });
+        let errors = fs::read_to_string(self.path("errors")).unwrap().trim().to_owned();
+        Output { code, text: String::from_utf8_lossy(&text).into_owned(), errors }
+    }
+
+    fn command(&self, program: &str, arguments: &[&str]) -> Command {
+        let mut command = Command::new(self.binaries.join(program));
+        command.args(arguments).current_dir(self.directory.path()).stdin(Stdio::null()).env_clear();
+        command.env("LD_PRELOAD", &self.faketime).env("FAKETIME_TIMESTAMP_FILE", self.path("clock"));
+        command.envs(
+            ["FAKETIME_CACHE_DURATION", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"].map(|key| (key, "1")),
+        );
+        command.env("PATH", "/usr/bin:/bin").env("TZ", "UTC").env("TMPDIR", self.directory.path());
+        // SAFETY: the closure makes one system call, and neither allocates nor locks.
+        unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
+        command
+    }
+}
+
+impl Clock {
+    pub fn now_ms(&self) -> u64 {
+        let real = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        real.as_millis() as u64 + self.ahead_seconds.load(Ordering::Relaxed) * 1000
+    }
+}
+
+impl Process {
+    fn spawn(command: &mut Command) -> Self {
+        Self(
+            command.spawn().unwrap_or_else(|error| panic!("cannot run {:?}: {error}", command.get_program())),
+        )
+    }
+
+    pub fn has_ended(&mut self) -> bool {
+        self.0.try_wait().unwrap().is_some()
+    }
+
+    pub fn signal(&mut self, signal: Signal) {
+        if !self.has_ended() {
+            kill_process(self.pid(), signal).unwrap();
+        }
+    }
+
+    fn pid(&self) -> Pid {
+        Pid::from_child(&self.0)
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+        // libfaketime removes these only at a normal exit.
+        for name in ["faketime_shm", "sem.faketime_sem"] {
+            let _ = fs::remove_file(format!("{MEMORY}/{name}_{}", self.0.id()));
+        }
+    }
+}
+
+impl Output {
+    pub fn is_success(&self) -> bool {
+        self.code == Some(0)
+    }
+
+    pub fn json(&self) -> Value {
+        self.text.parse().unwrap_or_default()
+    }
+}
+
+const MEMORY: &str = "/dev/shm";
+const COMMAND_LIMIT: Duration = Duration::from_secs(240);

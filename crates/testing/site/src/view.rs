@@ -1,0 +1,188 @@
+//! What the two clusters say about themselves at one time. The oracles compare the views before and after each act.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::act::Act;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Cluster {
+    #[default]
+    Pair,
+    Far,
+}
+
+#[derive(Clone, Default)]
+pub struct View {
+    /// By WWID, including deleted volumes.
+    pub volumes: BTreeMap<String, Volume>,
+    /// By [`Cluster`].
+    pub status: [Value; 2],
+    pub policies: Vec<Value>,
+    /// Of the third site.
+    pub remotes: Vec<Value>,
+    pub now_ms: u64,
+}
+
+#[derive(Clone, Default)]
+pub struct Volume {
+    pub cluster: Cluster,
+    pub facts: Value,
+    /// Oldest first. While they cannot be listed, those that were listed last.
+    pub snapshots: Vec<Value>,
+}
+
+/// Reads the fields of a response. An absent field is empty or zero.
+pub trait Fields {
+    fn text(&self, key: &str) -> &str;
+    fn number(&self, key: &str) -> u64;
+    fn list(&self, key: &str) -> &[Value];
+}
+
+impl View {
+    pub fn of(&self, cluster: Cluster) -> impl Iterator<Item = &Volume> {
+        self.volumes.values().filter(move |volume| volume.cluster == cluster)
+    }
+
+    pub fn live(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.values().filter(|volume| !volume.is_deleted())
+    }
+
+    pub fn find(&self, cluster: Cluster, name: &str) -> Option<&Volume> {
+        self.live().find(|volume| volume.cluster == cluster && volume.name() == name)
+    }
+
+    pub fn status(&self, cluster: Cluster) -> &Value {
+        &self.status[cluster as usize]
+    }
+
+    pub fn alerts(&self, cluster: Cluster) -> &[Value] {
+        self.status(cluster).list("attention")
+    }
+
+    pub fn has_alert(&self, cluster: Cluster, kind: &str) -> bool {
+        self.alerts(cluster).iter().any(|alert| alert["kind"] == kind)
+    }
+
+    pub fn pools(&self) -> impl Iterator<Item = &Value> {
+        self.status.iter().flat_map(|status| status.list("pools"))
+    }
+
+    pub fn pool(&self, node: &str) -> &Value {
+        self.pools().find(|pool| pool["node"] == node).unwrap_or(&Value::Null)
+    }
+
+    /// The policies that are attached to a volume's name or to one of its labels.
+    pub fn policies_of<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Value> {
+        self.policies.iter().filter(move |policy| {
+            let mut labels = policy.list("attached_labels").iter().filter_map(Value::as_str);
+            volume.cluster == Cluster::Pair
+                && (policy.list("volumes").contains(&volume.facts["name"])
+                    || labels.any(|label| volume.has_label(label)))
+        })
+    }
+
+    /// The volume at the other end of a replication, if each names the other.
+    pub fn counterpart(&self, volume: &Volume) -> Option<&Volume> {
+        self.live().find(|other| {
+            other.cluster != volume.cluster
+                && other.name() == volume.remote_name()
+                && other.remote_name() == volume.name()
+        })
+    }
+
+    /// Whether a pool could pass its warning threshold with so many more bytes, and a copy of its largest volume.
+    pub fn is_short_of_space(&self, cluster: Cluster, more_bytes: u64) -> bool {
+        let stored =
+            |volume: &Volume| volume.space_bytes().saturating_sub(volume.facts.number("saved_bytes"));
+        let reserved: u64 = self.of(cluster).map(|volume| volume.facts.number("reserved_bytes")).sum();
+        let more_bytes = more_bytes + reserved + self.volumes.values().map(stored).max().unwrap_or(0);
+        self.status(cluster).list("pools").iter().any(|pool| {
+            let capacities = ["capacity_bytes", "peer_capacity_bytes"].map(|key| pool.number(key));
+            let needed = pool.number("used_bytes") + pool.number("deleted_bytes") + more_bytes;
+            capacities.iter().any(|capacity| *capacity > 0 && needed >= capacity / 10 * 7)
+        })
+    }
+}
+
+impl Volume {
+    pub fn name(&self) -> &str {
+        self.facts.text("name")
+    }
+
+    pub fn wwid(&self) -> &str {
+        self.facts.text("wwid")
+    }
+
+    pub fn size_bytes(&self) -> u64 {
+        self.facts.number("size_bytes")
+    }
+
+    /// With its snapshots, before compression.
+    pub fn space_bytes(&self) -> u64 {
+        self.facts.number("used_bytes") + self.facts.number("snapshot_bytes")
+    }
+
+    pub fn role(&self) -> &str {
+        self.facts["replication"].text("role")
+    }
+
+    pub fn remote_name(&self) -> &str {
+        self.facts["replication"].text("remote_volume")
+    }
+
+    pub fn is_deleted(&self) -> bool {
+        !self.facts["deleted_ms"].is_null()
+    }
+
+    pub fn is_replica(&self) -> bool {
+        matches!(self.role(), "replica" | "promoting")
+    }
+
+    /// An exported snapshot or an incoming copy, which the product creates and removes by itself.
+    pub fn is_auxiliary(&self) -> bool {
+        self.facts["snapshot_export"] == true || self.name().contains("-incoming-")
+    }
+
+    pub fn is_only_on(&self, node: &str) -> bool {
+        self.facts["mirrored"] == false && self.facts["primary"] == node
+    }
+
+    pub fn is_near_quota(&self, more_bytes: u64) -> bool {
+        (1..=(self.space_bytes() + more_bytes) / 3 * 4).contains(&self.facts.number("quota_bytes"))
+    }
+
+    pub fn has_label(&self, label: &str) -> bool {
+        label.split_once('=').is_some_and(|(key, value)| self.facts["labels"][key] == value)
+    }
+
+    pub fn is_in_scope(&self, scope: &str) -> bool {
+        self.cluster == Cluster::Pair && self.facts["labels"]["platform"] == scope
+    }
+
+    pub fn snapshot(&self, name: &str) -> Option<&Value> {
+        self.snapshots.iter().find(|snapshot| snapshot["name"] == name)
+    }
+
+    pub fn is_named_by(&self, act: &Act) -> bool {
+        let by_label = act.source().0.strip_prefix("label:").is_some_and(|label| self.has_label(label));
+        self.cluster == act.cluster() && (by_label || act.mentions(self.name()))
+    }
+}
+
+impl Fields for Value {
+    fn text(&self, key: &str) -> &str {
+        self[key].as_str().unwrap_or_default()
+    }
+
+    fn number(&self, key: &str) -> u64 {
+        self[key].as_u64().unwrap_or_default()
+    }
+
+    fn list(&self, key: &str) -> &[Value] {
+        self[key].as_array().map_or(&[], Vec::as_slice)
+    }
+}
+
+pub const CLUSTERS: [Cluster; 2] = [Cluster::Pair, Cluster::Far];

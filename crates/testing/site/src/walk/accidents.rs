@@ -1,0 +1,185 @@
+//! What happens to machines, links and disks.
+//!
+//! An accident waits until the site has recovered from the last one, so no mirrored data may ever be lost. Only a power failure
+//! strikes at any time.
+
+use std::thread;
+
+use rustix::process::Signal;
+
+use super::{Checked, Walk};
+use crate::act::Act;
+use crate::model::Outcome;
+use crate::oracles::{Violation, truth};
+use crate::site::damage;
+use crate::view::{Cluster, Fields};
+
+impl Walk {
+    pub(super) fn accident(&mut self, act: &Act) -> Checked<Outcome> {
+        let verb = act.verb();
+        if verb == "power-failure" {
+            self.is_disturbed = true;
+            ["a", "b", "w"].iter().for_each(|name| self.site.signal(name, Signal::KILL));
+            ["a", "b", "w"].iter().try_for_each(|name| self.stop(name, None))?;
+        }
+        if verb == "power-failure" || verb == "end-faults" {
+            self.end_faults();
+            return self.refresh().map(|()| Outcome::Accepted);
+        }
+        let Some(name) = self.site.names().into_iter().find(|name| *name == act.argument(0)) else {
+            return Ok(Outcome::Inapplicable);
+        };
+        self.restore_redundancy()?;
+        let destroys_copy = verb == "lose-disks" || act.has("rows") || act.has("map");
+        if destroys_copy && self.view.volumes.values().any(|volume| volume.is_only_on(name)) {
+            return Ok(Outcome::Inapplicable);
+        }
+        self.is_disturbed = true;
+        match (verb.as_str(), act.argument(1)) {
+            ("kill", "") => self.stop(name, Some(Signal::KILL))?,
+            ("kill", delay) => {
+                let (process, delay) =
+                    (self.site.member(name).process.take(), humantime::parse_duration(delay).unwrap());
+                self.killer = Some(thread::spawn(move || {
+                    thread::sleep(delay);
+                    drop(process);
+                }));
+                return Ok(Outcome::Accepted);
+            }
+            ("stop", _) => self.stop(name, Some(Signal::TERM))?,
+            ("pause", _) => {
+                self.site.signal(name, Signal::STOP);
+                self.unreachable.insert(name);
+            }
+            ("cut", other) => self.cut(name, other),
+            ("damage", kind) => return self.damage(name, kind, act.argument(2).parse().unwrap()),
+            ("misconfigure", mistake) => self.misconfigure(name, mistake)?,
+            ("lose-disks", _) => self.lose_disks(name)?,
+            ("replace", way) => self.replace(name, way == "after-removal")?,
+            _ => panic!("{act} is no act"),
+        }
+        let is_out = name != "far" && (!self.site.is_on(name) || self.unreachable.contains(name));
+        self.eventually(|walk, _| {
+            walk.refresh()?;
+            Ok(truth::check_degraded(&walk.view).filter(|_| is_out).map_or(Ok(Outcome::Accepted), Err))
+        })
+    }
+
+    /// Switches everything on, and reconnects it. Does not wait for the recovery.
+    pub(super) fn end_faults(&mut self) {
+        self.await_kill();
+        self.site.links.iter().for_each(|link| link.set_cut(false));
+        for name in std::mem::take(&mut self.unreachable) {
+            self.site.signal(name, Signal::CONT);
+        }
+        for name in self.site.names() {
+            if !self.site.is_on(name) {
+                self.site.start(name);
+            }
+        }
+    }
+
+    pub(super) fn await_kill(&mut self) {
+        if let Some(killer) = self.killer.take() {
+            killer.join().unwrap();
+        }
+    }
+
+    pub(super) fn stop(&mut self, name: &str, signal: Option<Signal>) -> Checked {
+        self.site.stop(name, signal).then_some(()).ok_or_else(|| Violation::new("progress/shutdown", name))
+    }
+
+    /// The paths of the disks that a tier of a node's pool uses.
+    pub(super) fn disks(&self, node: &str, tier: &str) -> Vec<String> {
+        let disks = self
+            .view
+            .pool(node)
+            .list("disks")
+            .iter()
+            .filter(|disk| disk["state"] == "ok" && disk["tier"] == tier);
+        disks.map(|disk| disk.text("path").to_owned()).collect()
+    }
+
+    /// Cuts the links to `other`, or all links in the cluster if that is empty.
+    fn cut(&mut self, name: &'static str, other: &str) {
+        for link in self.site.links.iter().filter(|link| link.ends.contains(&name)) {
+            link.set_cut(if other.is_empty() {
+                link.ends.contains(&"far") == (name == "far")
+            } else {
+                link.ends.contains(&other)
+            });
+        }
+        if other.is_empty() && name != "far" {
+            self.unreachable.insert(name);
+        }
+    }
+
+    fn damage(&mut self, node: &'static str, kind: &str, choice: usize) -> Checked<Outcome> {
+        if kind == "map" {
+            // So little data reaches the map's tables only at a shutdown.
+            self.stop(node, Some(Signal::TERM))?;
+            self.restore_redundancy()?;
+        }
+        self.site.signal(node, Signal::STOP);
+        let is_damaged = damage::inflict(kind, &self.disks(node, "capacity"), choice);
+        self.site.signal(node, Signal::CONT);
+        (self.damaged, self.is_disturbed) = (is_damaged.then_some(node), true);
+        Ok(if is_damaged { Outcome::Accepted } else { Outcome::Inapplicable })
+    }
+
+    fn misconfigure(&mut self, node: &str, mistake: &str) -> Checked {
+        self.stop(node, Some(Signal::TERM))?;
+        mistake.clone_into(&mut self.site.member(node).mistake);
+        self.causes.misconfigured.remove(node);
+        self.causes.misconfigured.extend((mistake != "nothing").then(|| node.to_owned()));
+        self.restore_redundancy()
+    }
+
+    /// disks.md, Two failed disks in one node.
+    fn lose_disks(&mut self, node: &str) -> Checked {
+        let (disks, fast_disks) = (self.disks(node, "capacity"), self.disks(node, "fast"));
+        let parity = self.view.pool(node).number("parity") as usize;
+        self.hand_over(node)?;
+        disks[..=parity].iter().for_each(|disk| self.site.blank(disk));
+        let member = self.site.member(node);
+        (member.disks, member.fast_disks) = (disks, fast_disks);
+        self.site.start(node);
+        Ok(())
+    }
+
+    /// install.md, When a machine is lost.
+    fn replace(&mut self, name: &'static str, is_removed_first: bool) -> Checked {
+        let disks = self.disks(name, "capacity").len();
+        self.hand_over(name)?;
+        let local = self.view.volumes.values().filter(|volume| volume.is_only_on(name));
+        self.causes.lost.extend(local.map(|volume| volume.wwid().to_owned()));
+        self.causes.misconfigured.remove(name);
+        let gemel = self.site.gemel_at(self.gateway);
+        if is_removed_first {
+            self.site.insist(&format!("{gemel} cluster remove {name}"))?;
+        }
+        let created = self.site.insist(&format!("{gemel} --json cluster token {name}"))?;
+        self.site.join(name, created.text("token"), disks)?;
+        self.site.insist(&format!("{gemel} node replace {name}")).map(drop)
+    }
+
+    /// Kills a member whose disks are about to be destroyed. An overloaded machine may have made it run solo just before, so it
+    /// comes back for another attempt if the other node cannot serve everything.
+    fn hand_over(&mut self, name: &str) -> Checked {
+        self.stop(name, Some(Signal::KILL))?;
+        let mut attempts = 1;
+        self.eventually(|walk, waited| {
+            if waited.as_secs() > 20 * attempts {
+                attempts += 1;
+                walk.restore_redundancy()?;
+                walk.is_disturbed = true;
+                walk.stop(name, Some(Signal::KILL))?;
+            }
+            walk.refresh()?;
+            let mut mirrored =
+                walk.view.of(Cluster::Pair).filter(|own| own.facts["mirrored"] == true && !own.is_deleted());
+            let left = mirrored.find(|own| own.facts["primary"] == name || own.facts["state"] == "offline");
+            Ok(left.map_or(Ok(()), |volume| Err(Violation::new("progress/failover", volume.name()))))
+        })
+    }
+}

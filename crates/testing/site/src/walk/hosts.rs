@@ -1,0 +1,135 @@
+//! Checked I/O. The host `io` is given the volume as a LUN, uses its protocol, and retries on either path as multipath does.
+
+use std::time::Duration;
+
+use gemel_load::Endpoint;
+use serde_json::json;
+
+use super::{Checked, Walk};
+use crate::act::{Act, size};
+use crate::contents::{Contents, PAGE, Pattern, Write};
+use crate::model::Outcome;
+use crate::oracles::{Violation, data, isolation};
+use crate::site::host::{IQN, IoError, NQN, Path};
+use crate::site::{ISCSI_PORT, NVME_PORT};
+use crate::view::{Fields, Volume};
+
+impl Walk {
+    /// `write VOLUME OFFSET LENGTH PATTERN`
+    pub(super) fn write(&mut self, act: &Act) -> Checked<Outcome> {
+        let (offset, bytes) = (size(act.argument(1)), size(act.argument(2)));
+        let Some(volume) =
+            self.usable(act).filter(|volume| !volume.is_replica() && offset < volume.size_bytes())
+        else {
+            return Ok(Outcome::Inapplicable);
+        };
+        let pattern = match act.argument(3) {
+            "zeros" => Pattern::Zeros,
+            "text" => Pattern::Text,
+            "sealed" => Pattern::Sealed,
+            _ => Pattern::Random,
+        };
+        let pages = offset / PAGE..volume.size_bytes().min(offset + bytes) / PAGE;
+        let write =
+            Write { pages, pattern, number: self.report.outcomes.len() as u32, is_acknowledged: false };
+        self.plain_bytes += match pattern {
+            Pattern::Zeros => 0,
+            Pattern::Text if volume.facts["compress"] == true => bytes / 8,
+            _ => bytes,
+        };
+        self.expect_growth(bytes);
+        let old = self.model.of(&volume).current.clone();
+        self.model.of(&volume).set(old.clone().with(&write), self.site.now_ms());
+        let is_acknowledged =
+            self.on_any_path(self.node_for(act), &volume, |path| path.write(&write))?.is_some();
+        self.model.of(&volume).set(old.with(&Write { is_acknowledged, ..write }), self.site.now_ms());
+        self.refresh()?;
+        if is_acknowledged {
+            return Ok(Outcome::Accepted);
+        }
+        let volume = self.view.volumes.get(volume.wwid()).unwrap_or(&volume);
+        self.record(isolation::check_no_space(volume, bytes, &self.causes));
+        Ok(Outcome::Refused)
+    }
+
+    /// `read VOLUME`. A replica may change between two commands, so it is checked by its snapshots and clones.
+    pub(super) fn read(&mut self, act: &Act) -> Checked<Outcome> {
+        let Some(volume) = self.usable(act).filter(|volume| !volume.is_replica()) else {
+            return Ok(Outcome::Inapplicable);
+        };
+        let data = self.read_through(self.node_for(act), &volume)?;
+        let kind = if volume.facts["protocol"] == "nvme" { "NVMe reads" } else { "iSCSI reads" };
+        self.compare(
+            kind,
+            volume.name(),
+            &self.model.contents(Some(&volume), ""),
+            volume.size_bytes(),
+            &data,
+        )?;
+        Ok(Outcome::Accepted)
+    }
+
+    pub(super) fn read_through(&mut self, node: &'static str, volume: &Volume) -> Checked<Vec<u8>> {
+        Ok(self.on_any_path(node, volume, |path| path.read(volume.size_bytes()))?.unwrap_or_default())
+    }
+
+    pub(super) fn compare(
+        &mut self,
+        kind: &'static str,
+        what: &str,
+        expected: &Contents,
+        bytes: u64,
+        data: &[u8],
+    ) -> Checked {
+        self.report.counts.add_check(if expected.is_known() { kind } else { "reads without a model" });
+        data::check_read(&format!("{what} ({kind})"), expected, bytes, data)
+    }
+
+    pub(super) fn usable(&self, act: &Act) -> Option<Volume> {
+        self.view
+            .find(act.cluster(), act.argument(0))
+            .filter(|own| !self.causes.lost.contains(own.wwid()))
+            .cloned()
+    }
+
+    /// `None` if there is no space.
+    fn on_any_path<T>(
+        &mut self,
+        mut node: &'static str,
+        volume: &Volume,
+        io: impl Fn(&mut Path) -> Result<T, IoError>,
+    ) -> Checked<Option<T>> {
+        self.eventually(|walk, waited| {
+            let error = match walk.open_path(node, volume).and_then(|mut path| io(&mut path)) {
+                Ok(result) => return Ok(Ok(Some(result))),
+                Err(IoError::NoSpace) => return Ok(Ok(None)),
+                Err(IoError::Other(error)) => format!("{} through {node}: {error}", volume.name()),
+            };
+            // Its only current copy may be on the node that is out. The status must say so.
+            if walk.is_disturbed && waited > Duration::from_secs(4) {
+                walk.refresh()?;
+                if walk.view.volumes.get(volume.wwid()).is_some_and(|own| own.facts["state"] == "offline") {
+                    walk.end_faults();
+                }
+            }
+            node = walk.nodes(volume.cluster).into_iter().find(|other| *other != node).unwrap_or(node);
+            Ok(Err(Violation::new("isolation/not-served", error)))
+        })
+    }
+
+    fn open_path(&mut self, node: &str, volume: &Volume) -> Result<Path, IoError> {
+        let (gateway, path) =
+            (self.nodes(volume.cluster)[0], format!("/volumes/{}/access/host:io", volume.name()));
+        let entry = self
+            .site
+            .get(gateway, &path)
+            .or_else(|_| self.site.call(gateway, &format!("PUT {path}"), &json!({ "lun": "auto" })));
+        let entry = entry.map_err(IoError::Other)?;
+        let (name, port) =
+            if volume.facts["protocol"] == "nvme" { (NQN, NVME_PORT) } else { (IQN, ISCSI_PORT) };
+        let endpoint = Endpoint::new(self.site.address(node, port), entry.text("target"));
+        let endpoint =
+            Endpoint { lun: entry.number("lun") as u8, initiator_name: name.to_owned(), ..endpoint };
+        Path::open(&endpoint, volume.facts.number("sector_bytes"))
+    }
+}

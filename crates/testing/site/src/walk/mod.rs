@@ -1,0 +1,194 @@
+//! Carries out a list of acts on a new site. After each act it takes a view, updates the model and asks the oracles.
+//!
+//! A walk goes on after a violation, because the next view is its new starting point. It ends early only at wrong data, or when
+//! a deadline passes.
+
+mod accidents;
+mod audit;
+mod commands;
+mod hosts;
+mod observe;
+mod settle;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use gemel_counterparts::process::check_interrupt;
+
+use crate::act::Act;
+use crate::model::{Model, Outcome};
+use crate::oracles::{Answer, Causes, Violation};
+use crate::report::{Finding, Report};
+use crate::site::Site;
+use crate::view::View;
+
+/// How walks are run.
+#[derive(Clone)]
+pub struct Settings {
+    /// The directory of `gemel`, `gemeld` and `gemel-witness`.
+    pub binaries: PathBuf,
+    /// How long anything may take that should happen by itself.
+    pub deadline: Duration,
+    /// End at the first violation with this signature.
+    pub until: Option<String>,
+}
+
+struct Walk {
+    site: Site,
+    model: Model,
+    view: View,
+    causes: Causes,
+    report: Report,
+    deadline: Duration,
+    began: Instant,
+    /// The node of the pair that has answered last.
+    gateway: &'static str,
+    /// Whether there was an accident since the site last had all its redundancy.
+    is_disturbed: bool,
+    /// The members that are paused, or cut off from all others.
+    unreachable: BTreeSet<&'static str>,
+    /// The node with damage that no scrub has seen yet.
+    damaged: Option<&'static str>,
+    /// Kills a member during the next act.
+    killer: Option<JoinHandle<()>>,
+    pairing_token: String,
+    /// The bytes that hosts have written and that compression does not shrink.
+    plain_bytes: u64,
+}
+
+/// The error is a violation that ends the walk.
+type Checked<T = ()> = Result<T, Violation>;
+
+/// Runs a walk, and audits the site at its end.
+#[must_use]
+pub fn run(settings: &Settings, acts: &[Act]) -> Report {
+    let site = Site::new(&settings.binaries, settings.deadline, acts);
+    let is_one_node_encrypted = site.layout.is_encrypted("a") != site.layout.is_encrypted("b");
+    let mut walk = Walk {
+        site,
+        model: Model::default(),
+        view: View::default(),
+        causes: Causes { is_one_node_encrypted, ..Causes::default() },
+        report: Report::default(),
+        deadline: settings.deadline,
+        began: Instant::now(),
+        gateway: "a",
+        is_disturbed: false,
+        unreachable: BTreeSet::new(),
+        damaged: None,
+        killer: None,
+        pairing_token: String::new(),
+        plain_bytes: 0,
+    };
+    let result = walk.perform_all(acts, settings.until.as_deref());
+    walk.finish(result.err())
+}
+
+impl Walk {
+    fn perform_all(&mut self, acts: &[Act], until: Option<&str>) -> Checked {
+        self.site.install(acts)?;
+        self.restore_redundancy()?;
+        for act in acts.iter().chain([&Act::new("audit")]) {
+            let outcome = self.perform(act)?.outcome;
+            self.report.outcomes.push(outcome);
+            if until.is_some_and(|signature| self.report.finding(signature).is_some()) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn perform(&mut self, act: &Act) -> Checked<Answer> {
+        check_interrupt().expect("interrupted");
+        self.trace(&format!("{}: {act}", self.report.outcomes.len()));
+        let answer = match act.words[0].as_str() {
+            _ if act.caller == "far" && !self.site.is_on("far") => Outcome::Inapplicable.into(),
+            "gemel" => self.command(act)?,
+            word => self.perform_other(word, act)?.into(),
+        };
+        if answer.outcome != Outcome::Accepted {
+            self.trace(&format!(
+                "    {:?} {} {} {}",
+                answer.outcome, answer.status, answer.code, answer.text
+            ));
+        }
+        self.report.counts.add_act(act.verb(), answer.outcome);
+        Ok(answer)
+    }
+
+    fn perform_other(&mut self, word: &str, act: &Act) -> Checked<Outcome> {
+        match word {
+            "with" => {}
+            "write" => return self.write(act),
+            "read" => return self.read(act),
+            "note-point" => return self.note_point(act),
+            "follow-advice" => return self.follow_advice(true),
+            "settle" => self.settle()?,
+            "audit" => self.audit()?,
+            "pass" => {
+                self.site.programs.advance(humantime::parse_duration(act.argument(0)).unwrap().as_secs());
+                self.refresh()?;
+            }
+            _ => return self.accident(act),
+        }
+        Ok(Outcome::Accepted)
+    }
+
+    /// Repeats `attempt` until it has no objection. At the deadline, its objection ends the walk.
+    fn eventually<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self, Duration) -> Checked<Checked<T>>,
+    ) -> Checked<T> {
+        let (began, mut last) = (Instant::now(), String::new());
+        loop {
+            check_interrupt().expect("interrupted");
+            self.site.restart_ended();
+            let waited = began.elapsed();
+            match attempt(self, waited)? {
+                Err(objection) if waited < self.deadline => {
+                    if objection.signature != last {
+                        self.trace(&format!("    waiting: {}: {}", objection.signature, objection.detail));
+                        last = objection.signature;
+                    }
+                    thread::sleep((Duration::from_millis(250) + waited / 3).min(Duration::from_secs(4)));
+                }
+                result => return result,
+            }
+        }
+    }
+
+    fn record(&mut self, violations: impl IntoIterator<Item = Violation>) {
+        for Violation { signature, detail } in violations {
+            if self.report.finding(&signature).is_none() {
+                self.trace(&format!("    VIOLATION {signature}: {detail}"));
+                self.report.findings.push(Finding {
+                    signature,
+                    detail,
+                    act_index: self.report.outcomes.len(),
+                });
+            }
+        }
+    }
+
+    fn trace(&mut self, line: &str) {
+        self.report.log += &format!("{:6.1} {line}\n", self.began.elapsed().as_secs_f64());
+    }
+
+    fn finish(mut self, last: Option<Violation>) -> Report {
+        self.await_kill();
+        self.record(last);
+        for name in self.site.names() {
+            let log = self.site.log(name);
+            let panic = log
+                .split_once("panicked at ")
+                .map(|(_, rest)| Vec::from_iter(rest.lines().take(2)).join(" "));
+            self.record(panic.map(|place| Violation::new("progress/panic", format!("{name}: {place}"))));
+            self.report.log += &format!("== log of {name}\n{log}");
+        }
+        self.report.log += &format!("== last status\n{}\n{}\n", self.view.status[0], self.view.status[1]);
+        self.report.counts.add_walk(self.began.elapsed(), &self.report.findings);
+        self.report
+    }
+}

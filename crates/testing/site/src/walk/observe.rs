@@ -1,0 +1,129 @@
+//! Takes a view of both clusters, and gives the step from the last view to the model and the oracles.
+
+use serde_json::Value;
+
+use super::{Checked, Walk};
+use crate::act::Act;
+use crate::model::Outcome;
+use crate::oracles::{Answer, Step, Violation, protection};
+use crate::site::FIRST_OF_VIEW;
+use crate::view::{CLUSTERS, Cluster, Fields, View, Volume};
+
+impl Walk {
+    /// Checks what has changed without a command.
+    pub(super) fn refresh(&mut self) -> Checked {
+        self.observe(&Act::new("wait"), &Outcome::Accepted.into())
+    }
+
+    pub(super) fn observe(&mut self, act: &Act, answer: &Answer) -> Checked {
+        let ended_ms = self.site.now_ms();
+        self.await_kill();
+        let after = self.eventually(|walk, _| {
+            Ok(walk.take_view(act).map_err(|error| Violation::new("progress/no-answer", error)))
+        })?;
+        let before = std::mem::replace(&mut self.view, after);
+        self.expect_growth(0);
+        self.model.follow(act, answer.outcome, ended_ms, &before, &self.view);
+        let step = Step { act, answer, before: &before, after: &self.view, causes: &self.causes };
+        for (wwid, new) in &self.view.volumes {
+            let (Some(old), point) = (before.volumes.get(wwid), &mut self.model.of(new).point) else {
+                continue;
+            };
+            point.take_if(|point| protection::may_lose_point(&step, old, new, point));
+            let has_window =
+                |view: &View, volume| view.policies_of(volume).any(|own| own.number("retention_seconds") > 0);
+            if let Some(point) = point {
+                point.has_lost_policy |=
+                    has_window(&before, old) && !has_window(&self.view, new) && !new.is_deleted();
+            }
+        }
+        let violations = step.check();
+        self.record(violations);
+        self.report.counts.add_check("views");
+        Ok(())
+    }
+
+    /// Notes whether so many more bytes could fill a pool.
+    pub(super) fn expect_growth(&mut self, bytes: u64) {
+        for cluster in CLUSTERS {
+            self.causes.was_short_of_space[cluster as usize] |= self.view.is_short_of_space(cluster, bytes);
+        }
+    }
+
+    /// The nodes of a cluster that may answer, the most likely first.
+    pub(super) fn nodes(&self, cluster: Cluster) -> Vec<&'static str> {
+        let mut nodes = match cluster {
+            Cluster::Pair => vec![self.gateway, if self.gateway == "a" { "b" } else { "a" }],
+            Cluster::Far => vec!["far"],
+        };
+        nodes.retain(|node| self.site.is_on(node) && !self.unreachable.contains(node));
+        nodes
+    }
+
+    /// The node that an act addresses. After an accident, people use the one that answers.
+    pub(super) fn node_for(&self, act: &Act) -> &'static str {
+        let nodes = self.nodes(act.cluster());
+        *nodes.iter().find(|node| **node == act.caller && !self.is_disturbed).unwrap_or(&nodes[0])
+    }
+
+    fn take_view(&mut self, act: &Act) -> Result<View, String> {
+        let mut view = View {
+            policies: self.view.policies.clone(),
+            remotes: self.view.remotes.clone(),
+            ..View::default()
+        };
+        let nodes = self.nodes(Cluster::Pair);
+        // If this attempt fails, the next goes to the other node.
+        self.gateway = nodes[nodes.len() - 1];
+        self.add_cluster(&mut view, Cluster::Pair, nodes[0])?;
+        if !view.policies.is_empty() || act.has("policy") {
+            view.policies = self.site.get(nodes[0], "/policies")?.list("policies").to_vec();
+        }
+        self.gateway = nodes[0];
+        if self.site.is_on("far") {
+            self.add_cluster(&mut view, Cluster::Far, "far")?;
+            view.remotes = self.site.get("far", "/remotes")?.list("remotes").to_vec();
+        } else {
+            view.volumes
+                .extend(self.view.of(Cluster::Far).map(|volume| (volume.wwid().to_owned(), volume.clone())));
+        }
+        view.now_ms = self.site.now_ms();
+        Ok(view)
+    }
+
+    fn add_cluster(&mut self, view: &mut View, cluster: Cluster, node: &str) -> Result<(), String> {
+        let deleted = self.site.call(node, FIRST_OF_VIEW, &Value::Null)?;
+        let status = self.site.get(node, "/status")?;
+        let is_up = |name: &Value| {
+            status.list("nodes").iter().any(|own| own["name"] == *name && own["state"] != "down")
+        };
+        let is_served = |facts: &Value| facts["state"] != "offline" && is_up(&facts["primary"]);
+        let all = status
+            .list("volumes")
+            .iter()
+            .all(is_served)
+            .then(|| self.site.get(node, "/snapshots").ok())
+            .flatten();
+        for facts in deleted.list("volumes").iter().chain(status.list("volumes")) {
+            let wwid = facts.text("wwid");
+            let snapshots = self.view.volumes.get(wwid).map(|old| old.snapshots.clone()).unwrap_or_default();
+            let mut volume = Volume { cluster, facts: facts.clone(), snapshots };
+            if !volume.is_deleted() && is_served(facts) {
+                let own = |all: &Value| {
+                    Vec::from_iter(
+                        all.list("snapshots").iter().filter(|own| own["volume"] == facts["name"]).cloned(),
+                    )
+                };
+                // The list of all snapshots leaves out a volume that has just gone offline.
+                let listed =
+                    all.as_ref().map(own).filter(|own| !own.is_empty() || volume.snapshots.is_empty());
+                let ask =
+                    || self.site.get(node, &format!("/volumes/{wwid}/snapshots")).ok().as_ref().map(own);
+                volume.snapshots = listed.or_else(ask).unwrap_or(volume.snapshots);
+            }
+            view.volumes.insert(wwid.to_owned(), volume);
+        }
+        view.status[cluster as usize] = status;
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! Ends all faults and waits for the site to recover. The walk repairs nothing but by the commands that the status advises.
+
+use std::time::Duration;
+
+use super::{Checked, Walk};
+use crate::act::Act;
+use crate::model::Outcome;
+use crate::oracles::{Violation, isolation, progress, truth};
+use crate::view::{CLUSTERS, Cluster, Fields, Volume};
+
+impl Walk {
+    /// Waits until the site can take the next accident. Other long work goes on.
+    pub(super) fn restore_redundancy(&mut self) -> Checked {
+        self.end_faults();
+        self.wait_for(Self::missing_redundancy)?;
+        if let Some(node) = self.damaged.take() {
+            let since_ms = self.site.now_ms();
+            self.wait_for(|walk| {
+                let scrub = &walk.view.pool(node)["scrub"];
+                if scrub.number("started_ms") >= since_ms {
+                    return walk.missing_redundancy();
+                }
+                vec![Violation::new("progress/scrub", walk.site.gemel(node, "pool scrub start").errors)]
+            })?;
+        }
+        self.is_disturbed = false;
+        Ok(())
+    }
+
+    /// Waits until all work has ended, and the status is true.
+    pub(super) fn settle(&mut self) -> Checked {
+        self.restore_redundancy()?;
+        self.wait_for(|walk| {
+            let (view, causes) = (&walk.view, &walk.causes);
+            let mut found = [
+                walk.missing_redundancy(),
+                progress::pending_work(view, causes),
+                truth::check_settled(view, causes),
+            ]
+            .concat();
+            if found.is_empty() && view.status(Cluster::Pair)["health"] != "ok" {
+                let status = walk.site.programs.run(&format!("{} status", walk.site.gemel_at(walk.gateway)));
+                found.extend(status.text.lines().next().and_then(truth::check_headline));
+            }
+            found
+        })?;
+        self.causes.was_short_of_space = CLUSTERS.map(|cluster| self.view.is_short_of_space(cluster, 0));
+        self.report.counts.add_check("settled states");
+        Ok(())
+    }
+
+    /// Runs the changing commands that the alerts advise. Those that provide space are run only with `gives_space`.
+    pub(super) fn follow_advice(&mut self, gives_space: bool) -> Checked<Outcome> {
+        let mut acts = vec![];
+        for (cluster, caller) in CLUSTERS.into_iter().zip(["", "far: "]) {
+            for alert in self.view.alerts(cluster) {
+                let node = alert.text("node");
+                acts.extend(progress::advice(alert).find_map(|line| {
+                    let line = match Act::new(line).verb().as_str() {
+                        "disk replace" if !line.contains("DISK") => line.replace("PATH", "NEW-DISK"),
+                        "node maintenance" | "node replace" | "volume adopt" | "host acknowledge" => {
+                            line.to_owned()
+                        }
+                        "volume set" if gives_space => line.replace("SIZE", "0"),
+                        "volume detach" if gives_space => line.to_owned(),
+                        "pool expand"
+                            if gives_space && alert["kind"] == "pool-filling" && !node.is_empty() =>
+                        {
+                            format!("gemel pool expand NEW-DISK NEW-DISK --node {node} --yes")
+                        }
+                        _ => return None,
+                    };
+                    Some(Act::new(&format!("{caller}{line}")))
+                }));
+            }
+        }
+        acts.dedup();
+        for act in &acts {
+            self.perform(act)?;
+            self.report.counts.add_check("advised commands");
+        }
+        Ok(if acts.is_empty() { Outcome::Inapplicable } else { Outcome::Accepted })
+    }
+
+    fn wait_for(&mut self, objections: impl Fn(&Self) -> Vec<Violation>) -> Checked {
+        self.eventually(|walk, waited| {
+            walk.refresh()?;
+            let Some(first) = objections(walk).into_iter().next() else { return Ok(Ok(())) };
+            let is_stuck = first.signature.starts_with("progress/") && waited > Duration::from_secs(5);
+            walk.follow_advice(is_stuck && walk.may_need_space())?;
+            Ok(Err(first))
+        })
+    }
+
+    /// Whether the results of the work may really not fit. Otherwise it has to end without more space.
+    fn may_need_space(&self) -> bool {
+        let is_limited =
+            |volume: &Volume| volume.facts.number("quota_bytes") + volume.facts.number("reserved_bytes") > 0;
+        let is_bulky = |volume: &Volume| volume.facts["compress"] == false && volume.space_bytes() > 4 << 20;
+        self.view.volumes.values().any(|volume| is_limited(volume) || is_bulky(volume))
+            || self.view.pools().any(|pool| self.plain_bytes * 3 > pool.number("capacity_bytes"))
+    }
+
+    fn missing_redundancy(&self) -> Vec<Violation> {
+        let mut found = progress::missing_redundancy(&self.view, &self.causes);
+        let failing = self.site.members.iter().find(|(_, member)| member.exits > 0);
+        if let Some((name, _)) =
+            failing.filter(|_| found.first().is_some_and(|own| own.signature == "progress/member"))
+        {
+            let log = self.site.log(name);
+            let last_words = log.lines().rfind(|line| line.starts_with("gemel")).unwrap_or_default();
+            found.insert(0, isolation::does_not_start(name, last_words, &self.causes));
+        }
+        if found.is_empty() && ["a", "b"].iter().any(|node| self.disks(node, "capacity").is_empty()) {
+            found.push(Violation::new("progress/member", "a node reports no disks"));
+        }
+        found
+    }
+}
