@@ -165,6 +165,21 @@ impl Volume {
         self.snapshots.iter().find(|snapshot| snapshot["name"] == name)
     }
 
+    /// Leaves out what a replica has received after the point that it shows. That becomes a recovery point only when its whole
+    /// group has arrived.
+    pub fn update_snapshots(&mut self, mut listed: Vec<Value>) {
+        if self.is_replica() {
+            let shown = listed.iter().position(|own| own["name"] == self.facts["replication"]["snapshot"]);
+            let later = listed.split_off(shown.map_or(0, |index| index + 1));
+            listed.extend(
+                later
+                    .into_iter()
+                    .filter(|own| own["kind"] != "received" || self.snapshot(own.text("name")).is_some()),
+            );
+        }
+        self.snapshots = listed;
+    }
+
     pub fn is_named_by(&self, act: &Act) -> bool {
         let by_label = act.source().0.strip_prefix("label:").is_some_and(|label| self.has_label(label));
         self.cluster == act.cluster() && (by_label || act.mentions(self.name()))

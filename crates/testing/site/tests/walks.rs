@@ -11,14 +11,41 @@ use gemel_counterparts::process::catch_interrupts;
 use gemel_site::{Act, Counts, Finding, OPEN_FAULTS, Report, Settings, draw, run, shrink};
 use gemel_test_support::sources::{files, root};
 
-/// Together they have every subject.
-const FIXED_SEEDS: &[u64] = &[1, 2, 3];
+/// Each with its number of acts.
+const FIXED_SEEDS: &[(u64, usize)] = &[(386, 33), (373, 70), (164, 38), (110, 27)];
 const ACTS: usize = 70;
 
 #[test]
 fn fixed_seeds_keep_the_rules() {
-    let walks = FIXED_SEEDS.iter().map(|seed| (format!("seed-{seed}"), draw(*seed, ACTS)));
+    let walks = FIXED_SEEDS.iter().map(|(seed, acts)| (format!("seed-{seed}"), draw(*seed, *acts)));
     assert!(check(walks, 0).is_mostly_accepted());
+}
+
+/// A change of the generators changes what the seeds draw. Then choose others that have these sequences.
+#[test]
+fn fixed_seeds_have_every_subject() {
+    let sequences = [
+        "write db, volume clone db, write db, lose-disks",
+        "kill, snapshot rollback, damage, replace",
+        "replication add, replication promote",
+        "policy attach, note-point, power-failure",
+        "volume export, volume import",
+        "write bulk",
+        "pve: gemel access allow",
+        "k8s: gemel volume clone",
+        "host add kvm1",
+        "user add",
+        "cut",
+        "pass",
+        "--protocol nvme, write",
+    ];
+    for sequence in sequences {
+        let has_it = |(seed, count): &(u64, usize)| {
+            let mut acts = draw(*seed, *count).into_iter();
+            sequence.split(", ").all(|part| acts.any(|act| act.to_string().contains(part)))
+        };
+        assert!(FIXED_SEEDS.iter().any(has_it), "{sequence}");
+    }
 }
 
 #[test]

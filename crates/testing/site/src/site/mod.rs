@@ -62,7 +62,7 @@ impl Site {
 
     pub fn start(&mut self, name: &str) {
         let (config, program) = (self.configure(name), if name == "w" { "gemel-witness" } else { "gemeld" });
-        let process = self.programs.start(program, &["--config", &config], &format!("{name}.log"));
+        let process = self.programs.start(program, &["--config", &config], name);
         let member = self.member(name);
         member.exits = if member.process.replace(process).is_some() { member.exits + 1 } else { 0 };
         member.started = Instant::now();

@@ -49,7 +49,7 @@ impl Programs {
             faketime: faketime.expect("libfaketime is missing: run `scripts/prerequisites.sh site`"),
             directory: TempDir::with_prefix_in("gemel-site-", parent).unwrap(),
         };
-        fs::write(programs.path("clock"), "+0\n").unwrap();
+        CLOCKS.iter().for_each(|file| fs::write(programs.path(file), "+0\n").unwrap());
         programs
     }
 
@@ -57,18 +57,24 @@ impl Programs {
         self.directory.path().join(name).to_str().unwrap().to_owned()
     }
 
-    /// Sets the wall clock forward, and waits until every program has the new time.
-    pub fn advance(&self, seconds: u64) {
+    /// Sets the wall clock forward, and waits until every program has the new time. The third site goes first, because it
+    /// would date a recovery point that arrives meanwhile by its old time.
+    pub fn advance(&self, seconds: u64, has_third_site: bool) {
         let ahead = self.clock.ahead_seconds.fetch_add(seconds, Ordering::Relaxed) + seconds;
-        fs::write(self.path("clock.new"), format!("+{ahead}\n")).unwrap();
-        fs::rename(self.path("clock.new"), self.path("clock")).unwrap();
-        // libfaketime counts the age of its cache in whole seconds.
-        thread::sleep(Duration::from_millis(2100));
+        for file in &CLOCKS[usize::from(!has_third_site)..] {
+            fs::write(self.path("clock.new"), format!("+{ahead}\n")).unwrap();
+            fs::rename(self.path("clock.new"), self.path(file)).unwrap();
+            // libfaketime counts the age of its cache in whole seconds.
+            thread::sleep(Duration::from_millis(2100));
+        }
     }
 
-    pub fn start(&self, program: &str, arguments: &[&str], log: &str) -> Process {
-        let log = File::options().create(true).append(true).open(self.path(log)).unwrap();
-        Process::spawn(self.command(program, arguments).stdout(log.try_clone().unwrap()).stderr(log))
+    pub fn start(&self, program: &str, arguments: &[&str], member: &str) -> Process {
+        let log =
+            File::options().create(true).append(true).open(self.path(&format!("{member}.log"))).unwrap();
+        let mut command = self.command(program, arguments);
+        command.env("FAKETIME_TIMESTAMP_FILE", self.path(CLOCKS[usize::from(member != "far")]));
+        Process::spawn(command.stdout(log.try_clone().unwrap()).stderr(log))
     }
 
     /// Runs a command line whose words have no spaces.
@@ -101,7 +107,7 @@ impl Programs {
     fn command(&self, program: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.binaries.join(program));
         command.args(arguments).current_dir(self.directory.path()).stdin(Stdio::null()).env_clear();
-        command.env("LD_PRELOAD", &self.faketime).env("FAKETIME_TIMESTAMP_FILE", self.path("clock"));
+        command.env("LD_PRELOAD", &self.faketime).env("FAKETIME_TIMESTAMP_FILE", self.path(CLOCKS[1]));
         command.envs(
             ["FAKETIME_CACHE_DURATION", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"].map(|key| (key, "1")),
         );
@@ -162,5 +168,7 @@ impl Output {
     }
 }
 
+/// The timestamp files of the third site, and of everything else.
+const CLOCKS: [&str; 2] = ["far.clock", "clock"];
 const MEMORY: &str = "/dev/shm";
 const COMMAND_LIMIT: Duration = Duration::from_secs(240);

@@ -128,7 +128,8 @@ impl Walk {
             "settle" => self.settle()?,
             "audit" => self.audit()?,
             "pass" => {
-                self.site.programs.advance(humantime::parse_duration(act.argument(0)).unwrap().as_secs());
+                let seconds = humantime::parse_duration(act.argument(0)).unwrap().as_secs();
+                self.site.programs.advance(seconds, self.site.members.contains_key("far"));
                 self.refresh()?;
             }
             _ => return self.accident(act),

@@ -119,7 +119,9 @@ impl Walk {
                     all.as_ref().map(own).filter(|own| !own.is_empty() || volume.snapshots.is_empty());
                 let ask =
                     || self.site.get(node, &format!("/volumes/{wwid}/snapshots")).ok().as_ref().map(own);
-                volume.snapshots = listed.or_else(ask).unwrap_or(volume.snapshots);
+                if let Some(listed) = listed.or_else(ask) {
+                    volume.update_snapshots(listed);
+                }
             }
             view.volumes.insert(wwid.to_owned(), volume);
         }
