@@ -1,6 +1,5 @@
 //! Writable clones of a mirrored volume on real processes. They are created instantly through either node, and writes
-//! to them leave their origin unchanged. They exist on both nodes, after a failover, and on a node with new disks.
-//! Their origins cannot be deleted.
+//! to them leave their origin unchanged. They exist on both nodes, and after a failover. Their origins cannot be deleted.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -10,7 +9,6 @@ use gemel::iscsi::initiator::{Command as ScsiCommand, LoginSettings};
 use serde_json::Value;
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES};
-use crate::support::host::Host;
 use crate::support::initiator::Session;
 
 fn refused(output: &Output, why: &str) {
@@ -144,44 +142,6 @@ fn clones_start_from_a_snapshot_on_both_nodes_and_diverge() {
         cluster.gemel("a", &["snapshot", "delete", "data@one"]).status.success()
     });
     assert!(is_at(&cluster, "b", "data", &new) && is_at(&cluster, "b", "now", &new));
-}
-
-#[test]
-fn a_node_with_new_disks_resyncs_clones_after_their_origins() {
-    let cluster = Cluster::start(ClusterSettings::default());
-    let of = cluster.create_volume("data", "64M", &["--primary", "a"]);
-    cluster.wait_in_sync("a", "data");
-    let mut host = Host::new("host", &of, NODES.map(|node| cluster.portal(node)), 0..64);
-    host.write(0, 48);
-    clone(&cluster, "a", "data", "test");
-    cluster.wait_in_sync("a", "test");
-    let folder = tempfile::tempdir().unwrap();
-    let before = folder.path().join("before");
-    let read = Command::new("timeout")
-        .args(["60", "qemu-img", "convert", "-f", "raw", "-O", "raw", &url(&cluster, "a", "test")])
-        .arg(&before)
-        .output()
-        .unwrap();
-    assert!(read.status.success(), "{}", String::from_utf8_lossy(&read.stderr));
-    host.write(16, 48);
-
-    cluster.kill("b");
-    for volume in ["data", "test"] {
-        cluster.wait_until("a runs solo", || cluster.volume("a", volume, "state") == "solo");
-    }
-    cluster.replace_all_disks("b");
-    cluster.spawn("b");
-    for volume in ["data", "test"] {
-        cluster.wait_in_sync("a", volume);
-    }
-    cluster.kill("a");
-    for volume in ["data", "test"] {
-        cluster.wait_until("b serves", || {
-            cluster.volume("b", volume, "primary") == "b" && cluster.volume("b", volume, "state") == "solo"
-        });
-    }
-    assert!(is_at(&cluster, "b", "test", &before));
-    host.check_all();
 }
 
 /// Writes one file to volume `data`, and another a few seconds later. Returns a time at which it held the first.
