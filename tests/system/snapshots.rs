@@ -261,6 +261,8 @@ fn a_schedule_takes_snapshots_by_itself() {
     cluster.wait_until("that takes one, too", || taken("auto-1d-").is_some());
     let name = format!("{VOLUME}@{}", taken("auto-1d-").unwrap());
     refused(&cluster.gemel("a", &["snapshot", "delete", &name]), "is protected until");
+    // An omitted protection stays.
+    cluster.administer("b", &["snapshot", "schedule", VOLUME, "--every", "1day", "--keep", "2"]);
     let show = || cluster.try_ask("b", &["volume", "show", VOLUME]).unwrap();
     let shown = show();
     assert_eq!(shown["snapshot_schedule"]["every_seconds"], 3600, "{shown}");

@@ -17,8 +17,8 @@ use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     CloneVolumeRequest, CreateSnapshotGroupRequest, CreateSnapshotRequest, DeleteSnapshotRequest,
-    ListSnapshotsRequest, RollBackSnapshotRequest, SetRetentionWindowRequest, SetSnapshotScheduleRequest,
-    Snapshot, SnapshotSchedule,
+    GetVolumeRequest, ListSnapshotsRequest, RollBackSnapshotRequest, SetRetentionWindowRequest,
+    SetSnapshotScheduleRequest, Snapshot, SnapshotSchedule,
 };
 use gemel_rpc::time::show_seconds;
 
@@ -273,11 +273,19 @@ pub(super) async fn run(
         }
         SnapshotVerb::Schedule { volumes, every, keep, protect_for, off: _ } => {
             let every_seconds = every.map_or(0, |every| every.as_secs());
-            let protect_seconds = protect_for.map_or(0, |length| length.as_secs());
-            let schedule = keep.map(|keep| SnapshotSchedule { every_seconds, keep, protect_seconds });
             // Zero means all schedules.
-            let ended = every.filter(|_| schedule.is_none()).map_or(0, |every| every.as_secs().max(1));
-            let set = async |client: &mut ManagementClient<Channel>, volume| {
+            let ended = every.filter(|_| keep.is_none()).map_or(0, |every| every.as_secs().max(1));
+            let set = async |client: &mut ManagementClient<Channel>, volume: String| {
+                let mut protect_seconds = protect_for.map_or(0, |length| length.as_secs());
+                // The request replaces the whole schedule, and an omitted protection has to stay.
+                if keep.is_some() && protect_for.is_none() {
+                    let known =
+                        client.get_volume(GetVolumeRequest { name: volume.clone() }).await?.into_inner();
+                    let schedules = known.schedules();
+                    let same = schedules.iter().find(|own| own.every_seconds == every_seconds);
+                    protect_seconds = same.map_or(0, |own| own.protect_seconds);
+                }
+                let schedule = keep.map(|keep| SnapshotSchedule { every_seconds, keep, protect_seconds });
                 let answer = client
                     .set_snapshot_schedule(SetSnapshotScheduleRequest {
                         volume,
