@@ -18,7 +18,11 @@ impl Walk {
             self.wait_for(|walk| {
                 let scrub = &walk.view.pool(node)["scrub"];
                 if scrub.number("started_ms") >= since_ms {
-                    return walk.missing_redundancy();
+                    // After a repair from the other node, the next scrub finds the blocks intact (disks.md, Scrub).
+                    let missing = walk.missing_redundancy();
+                    if !missing.is_empty() || scrub.number("unrecoverable") == 0 {
+                        return missing;
+                    }
                 }
                 vec![Violation::new("progress/scrub", walk.site.gemel(node, "pool scrub start").errors)]
             })?;
@@ -104,9 +108,7 @@ impl Walk {
     fn missing_redundancy(&self) -> Vec<Violation> {
         let mut found = progress::missing_redundancy(&self.view, &self.causes);
         let failing = self.site.members.iter().find(|(_, member)| member.exits > 0);
-        if let Some((name, _)) =
-            failing.filter(|_| found.first().is_some_and(|own| own.signature == "progress/member"))
-        {
+        if let Some((name, _)) = failing.filter(|_| self.view.status(Cluster::Pair).list("pools").len() < 2) {
             let log = self.site.log(name);
             let last_words = log.lines().rfind(|line| line.starts_with("gemel")).unwrap_or_default();
             found.insert(0, isolation::does_not_start(name, last_words, &self.causes));
