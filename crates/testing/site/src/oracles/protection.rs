@@ -70,10 +70,8 @@ fn check_volume(step: &Step, old: &Volume, new: Option<&Volume>) -> Option<&'sta
     if new.is_some_and(|new| !new.is_deleted()) {
         return None;
     }
-    if !old.is_deleted()
-        && !step.causes.purged.contains(old.wwid())
-        && !(verb == "volume delete" && old.is_named_by(step.act))
-    {
+    let is_asked = verb == "volume delete" && old.is_named_by(step.act);
+    if !(is_asked || old.is_deleted() || step.causes.purged.contains(old.wwid())) {
         return Some("volume-lost");
     }
     let may_be_purged = step.causes.purged.contains(old.wwid())

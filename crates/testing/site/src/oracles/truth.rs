@@ -79,6 +79,8 @@ fn neglected_protection(view: &View, volume: &Volume) -> Option<&'static str> {
         !volume.snapshots.iter().any(is_recent)
     };
     let replication = &volume.facts["replication"];
+    // Until it is accepted, a reversal goes to an incoming copy (disaster-recovery.md, Recover).
+    let is_destination = |far: &Volume| far.name().split("-incoming-").next() == Some(volume.remote_name());
     let has_point = |far: &Volume| {
         far.cluster != volume.cluster && far.snapshots.iter().any(|own| own["kind"] == "received")
     };
@@ -94,9 +96,7 @@ fn neglected_protection(view: &View, volume: &Volume) -> Option<&'static str> {
         Some("window")
     } else if replication.is_null() && policies().any(|policy| !policy.text("remote").is_empty()) {
         Some("replication")
-    } else if replication["state"] == "ok"
-        && !view.live().any(|far| far.name() == volume.remote_name() && has_point(far))
-    {
+    } else if replication["state"] == "ok" && !view.live().any(|far| is_destination(far) && has_point(far)) {
         Some("replica")
     } else {
         None

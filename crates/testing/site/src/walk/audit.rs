@@ -16,8 +16,9 @@ use crate::view::{Cluster, Fields, Volume};
 
 impl Walk {
     pub(super) fn audit(&mut self) -> Checked {
-        self.settle()?;
         for node in self.site.names().into_iter().filter(|name| *name != "w") {
+            // Each time, because the pause for the last copy may have caused a failover.
+            self.settle()?;
             self.read_copies(node)?;
         }
         for volume in

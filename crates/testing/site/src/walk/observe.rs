@@ -63,7 +63,7 @@ impl Walk {
     /// The node that an act addresses. After an accident, people use the one that answers.
     pub(super) fn node_for(&self, act: &Act) -> &'static str {
         let nodes = self.nodes(act.cluster());
-        *nodes.iter().find(|node| **node == act.caller && !self.is_disturbed).unwrap_or(&nodes[0])
+        nodes.iter().find(|node| **node == act.caller && !self.is_disturbed).unwrap_or(&nodes[0])
     }
 
     fn take_view(&mut self, act: &Act) -> Result<View, String> {
