@@ -84,8 +84,31 @@ impl BlockKey {
     /// Whether each block of `data` has its checksum.
     #[must_use]
     pub fn matches_all(&self, data: &[u8], checksums: &[Crc32]) -> bool {
+        let mut groups = data.chunks(GROUP_BLOCKS * BLOCK_SIZE).zip(checksums.chunks(GROUP_BLOCKS));
         data.len() == checksums.len() * BLOCK_SIZE
-            && data.chunks(BLOCK_SIZE).zip(checksums).all(|(block, checksum)| self.matches(block, *checksum))
+            && groups.all(|(data, checksums)| match self.0.get() {
+                Some(key) if checksums.len() == GROUP_BLOCKS => key.matches_group(data, checksums),
+                _ => data
+                    .chunks(BLOCK_SIZE)
+                    .zip(checksums)
+                    .all(|(block, checksum)| self.matches(block, *checksum)),
+            })
+    }
+}
+
+impl Derived {
+    /// Encrypting the hashes of a group together takes hardly longer than encrypting one.
+    fn matches_group(&self, data: &[u8], checksums: &[Crc32]) -> bool {
+        let (mut stored, mut tags) = ([0; GROUP_BLOCKS], [aes::Block::default(); GROUP_BLOCKS]);
+        for (index, block) in data.chunks(BLOCK_SIZE).enumerate() {
+            stored[index] = Crc32::of(block).0 ^ checksums[index].0;
+            tags[index] = (TAG_DOMAIN | u128::from(self.hash.of(block))).to_le_bytes().into();
+        }
+        self.cipher.encrypt_blocks(&mut tags);
+        stored
+            .into_iter()
+            .zip(tags)
+            .all(|(stored, tag)| stored == 0 || stored == u128::from_le_bytes(tag.into()) as u32)
     }
 }
 
@@ -155,6 +178,7 @@ fn encrypt(cipher: &Aes256, number: u128) -> u128 {
 
 /// Keeps the cipher's inputs for tags apart from those for the hash's key.
 const TAG_DOMAIN: u128 = 1 << 64;
+const GROUP_BLOCKS: usize = 8;
 
 #[cfg(test)]
 mod tests {
@@ -184,6 +208,19 @@ mod tests {
         let checksum = key.checksum(&page(0));
         assert!(key.matches(&page(0), checksum) && key.matches(&page(0), Crc32::of(&page(0))));
         assert!(!key.matches(&page(1), checksum) && !other.matches(&page(0), checksum));
+    }
+
+    #[test]
+    fn a_wrong_page_is_found_anywhere_among_many() {
+        let (key, pages) = (BlockKey::new([1; 32]), Vec::from_iter((0..19).map(page)));
+        let mut checksums = Vec::from_iter(pages.iter().map(|page| key.checksum(page)));
+        checksums[0] = Crc32::of(&pages[0]);
+        assert!(key.matches_all(&pages.concat(), &checksums));
+        for wrong in 1..pages.len() {
+            let mut pages = pages.clone();
+            pages[wrong] = page(100);
+            assert!(!key.matches_all(&pages.concat(), &checksums));
+        }
     }
 
     #[test]
