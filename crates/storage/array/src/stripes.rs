@@ -44,6 +44,10 @@ impl Array {
             let _ = self.read_rows(segment, layout.data_slot(0), first_row, 1).await;
         }
         let height = columns[0].iter().map(Bytes::len).sum::<usize>() / BLOCK_SIZE;
+        debug_assert!(
+            columns.iter().all(|column| column.iter().map(Bytes::len).sum::<usize>() == height * BLOCK_SIZE),
+            "the columns of a stripe differ in height"
+        );
         let stripe = Arc::new((columns, self.buffers().clone()));
         let write = |(slot, column): (Slot, Option<usize>)| {
             let (rows, stripe) = (rows_of(slot), stripe.clone());

@@ -62,6 +62,7 @@ impl Slot {
     }
 
     /// The entry, if there is one.
+    #[inline]
     fn unpack(&self) -> Option<MapEntry> {
         let value = match self.place {
             ABSENT => return None,
@@ -223,6 +224,7 @@ impl MemoryMap {
             }
         }
         if page.iter().all(|slot| slot.unpack().is_none()) {
+            debug_assert_eq!(shadowed, 0, "older entries of {key:?} have no newest entry");
             self.pages.remove(&key);
         }
     }
@@ -247,6 +249,7 @@ impl MemoryMap {
         let total = self.mapped_blocks.entry(volume).or_default();
         *total = *total + mapped(new) - mapped(old);
         self.total_mapped_blocks = self.total_mapped_blocks + mapped(new) - mapped(old);
+        debug_assert!(*total <= self.total_mapped_blocks && self.total_mapped_blocks <= self.entry_count);
     }
 }
 
@@ -518,7 +521,8 @@ impl Map for MemoryMap {
             *left -= mapped;
         }
         if is_last {
-            self.mapped_blocks.remove(&volume);
+            let left = self.mapped_blocks.remove(&volume).unwrap_or(0);
+            assert_eq!(left, 0, "{volume:?} counts blocks, but has no entries");
         }
         !is_last
     }
@@ -543,8 +547,19 @@ impl Map for MemoryMap {
         &self,
         segment: SegmentIndex,
     ) -> impl Future<Output = Result<Vec<(VolumeId, BlockAddress, MapEntry)>, StoreError>> + use<> {
-        let inside = self.data_entries().filter(|(_, _, _, place)| place.segment() == segment);
-        ready(Ok(inside.map(|(volume, address, entry, _)| (volume, address, entry)).collect()))
+        let is_inside =
+            |entry: &MapEntry| entry.value.place().is_some_and(|place| place.segment() == segment);
+        let mut inside = Vec::new();
+        // Plain loops, because this visits every slot.
+        for ((volume, number), page) in &self.pages {
+            for (address, slot) in (number * PAGE_BLOCKS as u64..).zip(page.iter()) {
+                if let Some(entry) = slot.unpack().filter(is_inside) {
+                    inside.push((*volume, BlockAddress(address), entry));
+                }
+            }
+        }
+        inside.extend(self.older.iter().filter(|(.., entry)| is_inside(entry)));
+        ready(Ok(inside))
     }
 
     /// Scans at most [`PAGES_PER_STEP`] pages, and looks up [`HISTORY_PER_STEP`] older entries plus those of the last page.

@@ -102,6 +102,7 @@ impl OlderEntries {
         snapshots: &[Version],
         references: &mut impl References,
     ) {
+        assert!(entry.version < newest, "the newest entry is applied as an older one");
         if self.entries.is_empty() && snapshots.is_empty() {
             return;
         }
@@ -221,7 +222,8 @@ impl OlderEntries {
         keys.truncate(limit);
         keys.into_iter().for_each(|key| self.remove(key, references));
         if !has_more {
-            self.held_blocks.remove(&volume);
+            let left = self.held_blocks.remove(&volume).unwrap_or(0);
+            assert_eq!(left, 0, "{volume:?} counts held blocks, but has no older entries");
         }
         has_more
     }
@@ -237,6 +239,9 @@ impl OlderEntries {
             let held = self.held_blocks.entry(volume).or_default();
             *held = *held + more - less;
             self.total_held_blocks = self.total_held_blocks + more - less;
+            debug_assert!(
+                *held <= self.total_held_blocks && self.total_held_blocks <= self.entries.len() as u64
+            );
         }
     }
 }

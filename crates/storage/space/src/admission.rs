@@ -132,6 +132,7 @@ impl<P: PoolState> Space<P> {
 
     /// Releases the reservation of blocks that have settled.
     pub fn release(&self, volume: VolumeId, blocks: u64) {
+        assert!(blocks <= self.pending_blocks.get(), "more blocks are released than were reserved");
         self.pending_blocks.update(|pending| pending - blocks);
         // Blocks reserved before the rule existed were not counted.
         self.quotas.update_pending(volume, |pending| pending.saturating_sub(blocks));

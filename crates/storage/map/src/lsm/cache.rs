@@ -84,6 +84,7 @@ impl Cache {
     }
 
     fn bound_blocks(&mut self) {
+        debug_assert!(self.blocks.len() <= self.eviction_order.len(), "a cached block cannot be evicted");
         while self.blocks.len() * CACHED_BLOCK_BYTES
             > self.capacity.saturating_sub(self.index_bytes) + self.extra_bytes
         {

@@ -133,7 +133,7 @@ pub(super) async fn flush<S: TableStorage>(
         return Ok(Some(discard(made))); // another flush finished first
     }
     state.frozen.pop_front();
-    let turn = install_flush(&mut state, &memtable, made, storage.merges_ranges());
+    let turn = state.restructure(|state| install_flush(state, &memtable, made, storage.merges_ranges()));
     note_indexes(&state, cache);
     Ok(Some(turn))
 }
@@ -211,7 +211,7 @@ pub(super) async fn merge<S: TableStorage>(
     {
         return Ok(Some(discard(made)));
     }
-    let turn = install_merge(&mut state, &job, from, made);
+    let turn = state.restructure(|state| install_merge(state, &job, from, made));
     note_indexes(&state, cache);
     Ok(Some(turn))
 }
@@ -330,8 +330,10 @@ fn start(state: &mut State, inputs: Vec<u64>, level: u8) {
     let Some(first) = first else { return };
     let number = state.next_run;
     state.next_run += 1;
-    state.runs.insert(first, Run::new(number, level));
-    state.jobs.push(Job { inputs, output: number });
+    state.restructure(|state| {
+        state.runs.insert(first, Run::new(number, level));
+        state.jobs.push(Job { inputs, output: number });
+    });
 }
 
 /// Starts merging all runs into one, which makes the counts exact. Returns false if a merge is already in progress.

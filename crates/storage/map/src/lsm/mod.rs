@@ -19,6 +19,7 @@ mod collector;
 mod damage;
 mod extents;
 mod index;
+mod invariants;
 mod lookup;
 mod manifest;
 mod memtable;

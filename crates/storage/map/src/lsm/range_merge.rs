@@ -72,7 +72,7 @@ pub(super) async fn step<S: TableStorage>(
     if state.damage.discards != discards {
         return Ok((merge::discard(made), plan.keys.start));
     }
-    let done = plan.install(&mut state, made);
+    let done = state.restructure(|state| plan.install(state, made));
     merge::note_indexes(&state, cache);
     Ok(done)
 }

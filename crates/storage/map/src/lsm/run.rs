@@ -124,6 +124,13 @@ impl Run {
         is_valid
     }
 
+    /// Whether its tables and gaps are in order, and its rows are counted.
+    pub(super) fn is_consistent(&self) -> bool {
+        self.tables.is_sorted_by(|one, next| one.meta.last < next.meta.first)
+            && self.gaps.is_sorted_by(|one, next| one.end < next.start)
+            && self.rows == self.tables.iter().map(|table| table.meta.rows).sum::<u64>()
+    }
+
     pub(super) fn has(&self, table: &Table) -> bool {
         let position = self.tables.partition_point(|own| own.meta.last < table.meta.first);
         self.tables.get(position).is_some_and(|own| own.meta.id == table.meta.id)

@@ -55,6 +55,7 @@ impl SortedRows {
             self.split(key);
             self.last = self.chunk_of(key);
         }
+        debug_assert!(self.chunks[self.last].keys.start <= key, "a row is before its chunk");
         let rows = &mut self.chunks[self.last].rows;
         if rows.len() == rows.capacity() {
             rows.reserve_exact(GROWTH_ROWS.max(rows.len() / 4));
@@ -68,6 +69,8 @@ impl SortedRows {
         let same = rows[..end].iter().rev().take(max_rows).take_while(|other| other.key() == key).count();
         if same > 1 {
             let kept = thin_out(&rows[end - same..end]);
+            assert!(kept.len() <= same, "resolving has added rows");
+            debug_assert!(kept.iter().all(|row| row.key() == key) && kept.is_sorted_by_key(|row| row.order));
             self.count -= same - kept.len();
             rows.splice(end - same..end, kept);
         }
@@ -85,6 +88,7 @@ impl SortedRows {
     /// middle.
     fn split(&mut self, key: Key) {
         let Chunk { keys, rows } = &mut self.chunks[self.last];
+        debug_assert!(rows.is_sorted_by_key(|row| (row.key(), row.order)));
         let (first, last) = (rows[0].key(), rows[rows.len() - 1].key());
         let is_in_sequence = key == (last.0, last.1 + 1);
         let start = if is_in_sequence { key } else { rows[rows.len() / 2].key().max((first.0, first.1 + 1)) };

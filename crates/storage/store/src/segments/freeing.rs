@@ -9,7 +9,7 @@ use gemel_array::{Array, SegmentIndex, Tier};
 use gemel_base::runtime::{Instant, RuntimeHandle};
 
 use super::Segments;
-use super::table::Segment;
+use super::table::{Segment, SegmentState};
 
 impl Segments {
     /// The segments that a checkpoint frees if its replay starts after batch `replay_from`, in ascending order: those
@@ -58,6 +58,7 @@ impl Segments {
         // If a read has it pinned, the next checkpoint frees it.
         segments.retain(|segment| self.get(*segment).readers == 0);
         for segment in &segments {
+            assert_ne!(self.get(*segment).state, SegmentState::Open, "the log still writes to {segment:?}");
             self.table.borrow_mut().end_use(*segment);
             array.proven(*segment);
         }
@@ -96,6 +97,7 @@ impl Segments {
     }
 
     fn make_available(&self, segments: &[SegmentIndex]) {
+        assert!(segments.iter().all(|segment| self.get(*segment).state == SegmentState::Free));
         segments.iter().for_each(|segment| self.table.borrow_mut().may_be_taken(*segment));
         self.work.notify();
     }

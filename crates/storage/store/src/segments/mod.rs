@@ -82,16 +82,20 @@ impl Segments {
 
     /// Records that writing to an allocated segment begins, across `members`.
     pub(crate) fn open(&self, segment: SegmentIndex, members: MemberSet) {
+        debug_assert_eq!(self.get(segment).live_blocks, 0, "{segment:?} changes its members under data");
         self.table.borrow_mut().get_mut(segment).members = members;
     }
 
     /// Records that batch `number` of the log goes to a segment.
     pub(crate) fn note_batch(&self, segment: SegmentIndex, number: u64) {
+        assert_eq!(self.get(segment).state, SegmentState::Open, "a batch goes to {segment:?}");
+        debug_assert!(self.get(segment).last_batch <= number, "the batches of {segment:?} are out of order");
         self.table.borrow_mut().get_mut(segment).last_batch = number;
     }
 
     /// Records that the log has left a segment.
     pub(crate) fn seal(&self, segment: SegmentIndex) {
+        assert_eq!(self.get(segment).state, SegmentState::Open, "{segment:?} is sealed");
         self.table.borrow_mut().get_mut(segment).state = SegmentState::Sealed;
     }
 

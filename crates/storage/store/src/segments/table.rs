@@ -357,6 +357,20 @@ impl SegmentTable {
 
     /// The current contents of the table. Later changes do not affect them.
     pub(crate) fn capture(&self) -> Vec<Chunk> {
+        debug_assert_eq!(
+            self.reclaimable().count(),
+            self.iter().filter(|(_, own)| own.is_reclaimable()).count()
+        );
+        debug_assert_eq!(
+            self.savings,
+            self.chunks
+                .iter()
+                .flat_map(|chunk| chunk.iter())
+                .map(|(_, saved)| u64::from(*saved))
+                .sum::<u64>()
+        );
+        let mut free = self.free.iter().flat_map(|list| &list.segments);
+        debug_assert!(free.all(|segment| self.get(*segment).state == SegmentState::Free));
         self.chunks.clone()
     }
 
