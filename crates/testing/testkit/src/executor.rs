@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use foldhash::HashMap;
 use futures::channel::oneshot;
 
 use super::random::{Random, mix};
@@ -31,7 +32,7 @@ impl Executor {
     pub fn new(seed: u64) -> Self {
         let random = Random::new(seed);
         let state = State {
-            tasks: BTreeMap::new(),
+            tasks: HashMap::default(),
             timers: BTreeMap::new(),
             worlds: Vec::new(),
             next_task: MAIN_TASK + 1,
@@ -288,7 +289,7 @@ struct Shared {
 
 struct State {
     /// By number. Numbers are never reused, so a late wake-up cannot reach another task.
-    tasks: BTreeMap<TaskNumber, Task>,
+    tasks: HashMap<TaskNumber, Task>,
     /// By deadline, then in order of creation.
     timers: BTreeMap<TimerKey, Timer>,
     worlds: Vec<WorldState>,
@@ -306,8 +307,7 @@ struct WorldState {
 struct Task {
     world: usize,
     /// None while the task is being polled.
-    future: Option<LocalBoxFuture<'static, ()>>,
-    waker: Waker,
+    future: Option<(LocalBoxFuture<'static, ()>, Waker)>,
 }
 
 struct Timer {
@@ -344,7 +344,7 @@ impl Shared {
         state.next_task += 1;
         let waker = self.waker(number);
         waker.wake_by_ref();
-        state.tasks.insert(number, Task { world, future: Some(future), waker });
+        state.tasks.insert(number, Task { world, future: Some((future, waker)) });
     }
 
     /// Takes one of the ready tasks at random.
@@ -374,16 +374,13 @@ impl Shared {
             return;
         }
         queued.store(false, Ordering::Relaxed);
-        let taken = self.state.borrow_mut().tasks.get_mut(&number).and_then(|task| {
-            let future = task.future.take()?;
-            Some((future, task.waker.clone()))
-        });
+        let taken = self.state.borrow_mut().tasks.get_mut(&number).and_then(|task| task.future.take());
         let Some((mut future, waker)) = taken else { return };
         let outcome = future.as_mut().poll(&mut Context::from_waker(&waker));
         let mut state = self.state.borrow_mut();
         let finished = match state.tasks.get_mut(&number) {
             Some(task) if outcome.is_pending() => {
-                task.future = Some(future);
+                task.future = Some((future, waker));
                 return;
             }
             // Complete, or its world crashed while it ran.
@@ -403,11 +400,12 @@ impl Shared {
         }
         self.now.set(deadline.max(self.now.get()));
         self.trace(self.now.get().0);
-        let later = state.timers.split_off(&(Instant(self.now.get().0 + 1), 0));
-        let due = std::mem::replace(&mut state.timers, later);
-        drop(state);
-        for timer in due.into_values() {
+        while let Some(due) = state.timers.first_entry().filter(|timer| timer.key().0 <= self.now.get()) {
+            let timer = due.remove();
+            // Without the borrow: a waker may own a future whose destructor cancels a sleep.
+            drop(state);
             timer.waker.wake();
+            state = self.state.borrow_mut();
         }
         true
     }
@@ -415,9 +413,9 @@ impl Shared {
     fn crash(&self, world: usize) {
         let mut state = self.state.borrow_mut();
         state.worlds[world].alive = false;
-        let tasks = std::mem::take(&mut state.tasks).into_iter();
-        let (dead_tasks, tasks): (Vec<_>, Vec<_>) = tasks.partition(|(_, task)| task.world == world);
-        state.tasks = tasks.into_iter().collect();
+        let mut dead_tasks = Vec::from_iter(state.tasks.extract_if(|_, task| task.world == world));
+        // The order of their destructors is part of the trace.
+        dead_tasks.sort_unstable_by_key(|(number, _)| *number);
         state.timers.retain(|_, timer| timer.world != world);
         drop(state);
         self.trace(world as u64);
@@ -512,17 +510,14 @@ impl Future for Sleep {
         let shared = self.shared.clone();
         let mut state = shared.state.borrow_mut();
         let alive = state.worlds[self.world].alive;
-        let timer = Timer { world: self.world, waker: context.waker().clone() };
-        match self.timer {
-            Some(key) if state.timers.contains_key(&key) => {
-                state.timers.insert(key, timer);
-            }
+        match self.timer.map(|key| state.timers.get_mut(&key)) {
+            Some(Some(timer)) => timer.waker.clone_from(context.waker()),
             // The timer has fired. If its world crashed instead, the sleep never ends.
-            Some(_) if alive => return Poll::Ready(()),
+            Some(None) if alive => return Poll::Ready(()),
             None if alive => {
                 let key = (self.deadline, state.next_timer);
                 state.next_timer += 1;
-                state.timers.insert(key, timer);
+                state.timers.insert(key, Timer { world: self.world, waker: context.waker().clone() });
                 self.timer = Some(key);
             }
             _ => {}

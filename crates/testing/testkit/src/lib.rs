@@ -6,6 +6,7 @@
 pub mod disk;
 pub mod executor;
 pub mod fault;
+pub mod features;
 pub mod linearizability;
 pub mod medium;
 pub mod memory_store;

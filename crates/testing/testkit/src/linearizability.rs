@@ -5,8 +5,10 @@
 //! caller was dropped, or the node crashed) takes effect at most once. The checker walks the history in time order and
 //! keeps the set of all possible states, so it handles long histories if few operations overlap.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::hash::Hash;
+
+use foldhash::HashMap;
 
 /// One operation on an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +109,7 @@ struct PossibleStates<S> {
 
 impl<S: Clone + Eq + Hash> PossibleStates<S> {
     fn new(initial: S) -> Self {
-        let explained = HashMap::from([((0, initial), vec![0])]);
+        let explained = HashMap::from_iter([((0, initial), vec![0])]);
         Self { explained, open: Vec::new(), optional: 0, untried: 0 }
     }
 

@@ -7,10 +7,12 @@
 //! unreadable until it is rewritten. `disk` handles timing and operations.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
+
+use foldhash::{HashMap, HashSet};
 
 use super::fault::{Counters, Fault, FaultList, Strike};
 use super::random::Random;
@@ -30,7 +32,7 @@ pub struct SimulatedMedium {
 
 /// A copy of a medium's contents, like one made by `dd` or a hypervisor snapshot.
 #[derive(Clone)]
-pub struct MediumCopy(BTreeMap<u64, Rc<Page>>);
+pub struct MediumCopy(HashMap<u64, Rc<Page>>);
 
 impl SimulatedMedium {
     /// An empty medium of `size_bytes` (rounded down to pages), alone in its flush group.
@@ -143,7 +145,7 @@ impl SimulatedMedium {
         let end = bytes / PAGE_BYTES;
         state.stable.split_off(&end);
         state.cache.split_off(&end);
-        state.allocated.split_off(&end);
+        state.allocated.retain(|number| *number < end);
         state.end_page = Some(end);
     }
 
@@ -226,7 +228,9 @@ impl SimulatedMedium {
         }
         let skipped = usize::try_from(range.start % PAGE_BYTES).expect("less than a page");
         let length = usize::try_from(range.end - range.start).expect("fits memory");
-        bytes[skipped..skipped + length].to_vec()
+        bytes.truncate(skipped + length);
+        bytes.drain(..skipped);
+        bytes
     }
 
     /// Writes to cache that no flush has covered yet, in pages.
@@ -511,7 +515,7 @@ struct State {
     /// Writes submitted and not yet visible.
     in_flight: BTreeMap<u64, Write>,
     /// Pages that take space.
-    allocated: BTreeSet<u64>,
+    allocated: HashSet<u64>,
     space_limit_pages: Option<u64>,
     /// Where a truncated file ends.
     end_page: Option<u64>,
@@ -560,7 +564,7 @@ impl State {
 /// The pages that survive every crash; those never written are zeros.
 #[derive(Default)]
 struct Stable {
-    pages: BTreeMap<u64, Rc<Page>>,
+    pages: HashMap<u64, Rc<Page>>,
 }
 
 impl Stable {
@@ -574,7 +578,7 @@ impl Stable {
     }
 
     fn split_off(&mut self, end: &u64) {
-        self.pages.split_off(end);
+        self.pages.retain(|number, _| number < end);
     }
 
     /// Overwrites the sectors in `mask` (bit 0 is the first) with those of `source`.
