@@ -104,7 +104,8 @@ fn a_linux_host_loses_nothing_over_nvme() {
         "for path in /sys/class/nvme/*; do [ $(cat $path/cntrltype) != io ] || echo {key} >$path/dhchap_secret; done"
     ));
     cluster.wait_until("the former key is revoked", || {
-        let events = cluster.gemel("a", &["event", "list", "--json"]).stdout;
+        // The node that confirms last reports it.
+        let events = NODES.map(|node| cluster.gemel(node, &["event", "list", "--json"]).stdout).concat();
         String::from_utf8_lossy(&events).contains("chap-cleared")
     });
     write_more(host);
