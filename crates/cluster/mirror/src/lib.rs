@@ -29,6 +29,7 @@ mod reconcile;
 mod replica;
 mod resync;
 mod resync_target;
+mod snapshot_hold;
 mod snapshots;
 mod stages;
 mod stream;

@@ -43,6 +43,7 @@ use super::coverage::VOLUME_END;
 use super::mutant::{self, Mutant};
 use super::primary::Mirror;
 use super::resync_target::{ResyncTarget, StreamEnded};
+use super::snapshot_hold::SnapshotHold;
 use super::stages::{HistorySent, Report, StageChanges, Stages};
 use super::throttle::ResyncThrottle;
 use gemel_base::runtime::{Instant, RuntimeHandle, yield_now};
@@ -324,6 +325,7 @@ type CopyInFlight = (BlockAddress, u64, LocalBoxFuture<'static, Result<(), Strea
 struct Plan {
     /// The snapshot list for which the plan is valid.
     snapshots: Rc<Vec<Version>>,
+    hold: Option<SnapshotHold>,
     stages: Stages,
     /// The replica's changes.
     there: StageChanges,
@@ -334,11 +336,12 @@ struct Plan {
 impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
     /// Resyncs a range in which both nodes are identical through `common`.
     async fn sweep(&mut self, blocks: Range<u64>, common: Version) -> Result<(), ResyncError> {
-        let mut at = blocks.start;
+        let (mut at, mut restarts) = (blocks.start, 0);
         while at < blocks.end {
-            let plan = self.plan(common, at).await?;
+            let plan = self.plan(common, at, restarts >= SnapshotHold::MAX_RESTARTS).await?;
             let end = blocks.end.min(plan.until);
-            at = self.sweep_by(&plan, at..end).await?;
+            let reached = self.sweep_by(&plan, at..end).await?;
+            (at, restarts) = (reached, if reached > at { 0 } else { restarts + 1 });
             if at < end {
                 // Drain first: the next plan does not know for which blocks history was sent, and the replica reports
                 // only settled writes.
@@ -350,8 +353,8 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
 
     /// Plans the stages and asks the replica for its changes. Every existing snapshot has been sent to it, and none is
     /// deleted in the meantime.
-    async fn plan(&self, common: Version, from: u64) -> Result<Plan, ResyncError> {
-        let _held = self.resync.volume.hold_snapshots().await.ok_or(ResyncError::Closed)?;
+    async fn plan(&self, common: Version, from: u64, is_starved: bool) -> Result<Plan, ResyncError> {
+        let held = self.resync.volume.hold_snapshots().await.ok_or(ResyncError::Closed)?;
         let snapshots = self.resync.snapshots()?;
         let stages = Stages::new(&snapshots, common);
         let (mut there, mut until) = (StageChanges::default(), u64::MAX);
@@ -369,7 +372,8 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             }
             view = newest.checked_sub(1);
         }
-        Ok(Plan { snapshots, stages, there, until })
+        let hold = is_starved.then(|| SnapshotHold::new(Rc::new(held), &self.resync.runtime));
+        Ok(Plan { snapshots, hold, stages, there, until })
     }
 
     /// Copies for as long as the plan is valid, and returns the address reached.
@@ -386,6 +390,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
                 }
                 None => blocks.end,
             };
+            plan.hold.iter().for_each(SnapshotHold::end);
             self.drain(MAX_COPIES, BlockAddress(at)).await?;
         }
         Ok(at)
@@ -489,7 +494,10 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             self.joiner.room().await?;
             // Acquired before any lock, because other volumes may keep the window full for a while.
             let place = resync.pace.place(CHUNK_BLOCKS * BLOCK_SIZE as u64).await;
-            let snapshots = resync.volume.hold_snapshots().await.ok_or(ResyncError::Closed)?;
+            let snapshots = match plan.hold.as_ref().and_then(SnapshotHold::guard) {
+                Some(guard) => guard,
+                None => Rc::new(resync.volume.hold_snapshots().await.ok_or(ResyncError::Closed)?),
+            };
             if resync.snapshots()? != plan.snapshots {
                 return Ok(None);
             }
