@@ -16,7 +16,8 @@ nextest="cargo nextest run --locked --workspace --profile full --no-fail-fast"
 # These only compute, so they run beside the others, which mostly wait. Their output follows at the end.
 searches() {
     # A seed of a cluster takes several times as long as one of a store.
-    step sim idle sh -c "$make sim WORLD=store SEEDS=$seeds && $make sim WORLD='cluster compressed map-repair replication' SEEDS=$((seeds * 3 / 10))"
+    # Each search goes on until it has reached every rare path and pair of features.
+    step sim idle env COVERAGE=1 sh -c "$make sim WORLD=store SEEDS=$seeds && $make sim WORLD='cluster replication' SEEDS=$((seeds * 3 / 10))"
     step sim-parts idle env SEEDS=$((seeds / 4)) $nextest \
         -E 'package(gemel-mirror) & test(random_runs) | package(gemel-scsi) & test(random_runs_keep)'
     step mutants idle $make mutants
@@ -30,6 +31,8 @@ proofs() {
 }
 
 step build cargo test --locked --workspace --no-run || exit
+# In the background, this build would lock the other steps out of the build directory.
+step build-sim scripts/sim.sh --build || exit
 # A background job ignores Ctrl-C.
 trap 'trap "" TERM; kill 0; exit 130' INT
 searches >"$summary.searches" 2>&1 &

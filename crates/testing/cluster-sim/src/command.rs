@@ -95,14 +95,21 @@ pub(super) fn miscompare(response: &Response) -> Option<usize> {
 /// The contents of the sectors from `first` on after the writes with these numbers. Number zero gives zeros.
 pub(super) fn sectors(volume: VolumeId, first: u64, numbers: &[u64]) -> Bytes {
     let mut data = AlignedBuf::zeroed((numbers.len() * SECTOR).next_multiple_of(4096));
-    for (index, number) in numbers.iter().enumerate().filter(|(_, number)| **number > 0) {
-        let sector = &mut data[index * SECTOR..][..SECTOR];
-        for (word, bytes) in sector.chunks_exact_mut(8).enumerate() {
-            bytes.copy_from_slice(&word_of(volume, first + index as u64, *number, word).to_be_bytes());
-        }
-        append_crc(sector, *number);
+    for ((bytes, sector), number) in data.as_chunks_mut().0.iter_mut().zip(first..).zip(numbers) {
+        *bytes = contents(volume, sector, *number);
     }
     data.freeze().slice(..numbers.len() * SECTOR)
+}
+
+fn contents(volume: VolumeId, sector: u64, number: u64) -> [u8; SECTOR] {
+    let mut contents = [0; SECTOR];
+    if number > 0 {
+        for (word, bytes) in contents.as_chunks_mut().0.iter_mut().enumerate() {
+            *bytes = word_of(volume, sector, number, word).to_be_bytes();
+        }
+        append_crc(&mut contents, number);
+    }
+    contents
 }
 
 /// Makes the pages of three writes in four end in their own CRC-32. All such pages have the same CRC-32, and so do all
@@ -134,7 +141,7 @@ fn word_of(volume: VolumeId, sector: u64, number: u64, word: usize) -> u64 {
 pub(super) fn numbers_in(volume: VolumeId, first: u64, data: &[u8]) -> Result<Vec<u64>, String> {
     let number_of = |(index, bytes): (usize, &[u8])| {
         let number = be_u64(&bytes[..8]);
-        let expected = sectors(volume, first + index as u64, &[number]);
+        let expected = contents(volume, first + index as u64, number);
         match bytes == expected {
             true => Ok(number),
             false => Err(format!(

@@ -2,14 +2,11 @@
 
 use std::rc::Rc;
 
-use super::room::DISKS;
 use super::{Cluster, NAMES, VOLUMES};
 use gemel_array::superblock::Uuid;
 use gemel_array::{NewDisks, Tier};
 use gemel_base::runtime::Runtime;
-use gemel_disk::Disk;
 use gemel_store_api::pool::TierPolicy;
-use gemel_testkit::disk::SimulatedDisk;
 
 /// Sometimes begins an expansion or changes a tier policy. The fault that follows may interrupt that.
 pub(super) fn maybe_grow(cluster: &Rc<Cluster>, node: usize) {
@@ -25,25 +22,24 @@ pub(super) fn maybe_grow(cluster: &Rc<Cluster>, node: usize) {
         let policy = [TierPolicy::Auto, TierPolicy::Fast, TierPolicy::Capacity][random.index(3)];
         data.store.set_tier_policy(VOLUMES[random.index(2)], policy);
     }
-    let (tier, disks) =
-        if random.coin() { (Tier::Capacity, DISKS..DISKS + 1) } else { (Tier::Fast, DISKS + 1..DISKS + 3) };
-    let is_done = array.slots(tier).width() > if tier == Tier::Fast { 0 } else { DISKS };
+    let (tier, disks) = if random.coin() {
+        (Tier::Capacity, room.disks..room.disks + 1)
+    } else {
+        (Tier::Fast, room.disks + 1..room.media.len())
+    };
+    let is_done = array.slots(tier).width() > if tier == Tier::Fast { 0 } else { room.disks };
     if is_done
-        || random.below(12) > 0
+        || random.below(7) > 0
         || room.expanded_by.replace(Some(incarnation.number)) == Some(incarnation.number)
     {
         return;
     }
     cluster.trace(|| format!("{} expands its {tier:?} tier", NAMES[node]));
-    let open = |disk: usize| -> (Rc<dyn Disk>, Uuid) {
-        (
-            SimulatedDisk::open(&room.media[disk], incarnation.world.clone()),
-            Uuid(u128::from(random.next()).to_le_bytes()),
-        )
-    };
-    let new = NewDisks { tier, disks: disks.map(open).collect(), overwrite_foreign: true, unused_bytes: 0 };
     let adds_parity = tier == Tier::Capacity && incarnation.number % 2 == 0;
-    incarnation.world.spawn(Box::pin(async move {
+    incarnation.world.clone().spawn(Box::pin(async move {
+        let identify = |disk| (disk, Uuid(u128::from(data.cluster.random.next()).to_le_bytes()));
+        let disks = incarnation.open_disks(disks).await.into_iter().map(identify).collect();
+        let new = NewDisks { tier, disks, overwrite_foreign: true, unused_bytes: 0 };
         if data.store.expand_with_parity(new, adds_parity).await.is_ok() {
             data.cluster.count_event("pools expanded");
         }

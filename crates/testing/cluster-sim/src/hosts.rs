@@ -4,36 +4,32 @@
 //! uses NVMe.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 
 use super::command::{self, compare_and_write, read, unmap, write};
+use super::nvme;
 use super::oracle::{Kind, Operation, Outcome};
 use super::reservations::{Action, Answer, Entry};
-use super::room::Incarnation;
-use super::unit::{Device, portal_group, target_port};
-use super::{Cluster, VOLUMES, micros};
-use super::{nvme, transport};
+use super::sessions::{Luns, Session};
+use super::unit::{portal_group, target_port};
+use super::{Cluster, Feature, VOLUMES, micros};
 use gemel_base::runtime::Runtime;
 use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
 use gemel_nvme::queue::Controllers;
 use gemel_scsi::command::{Command, Response};
-use gemel_scsi::forward::Management;
 use gemel_scsi::identity::{InitiatorPort, Nexus};
-use gemel_scsi::session::{self, Inventory, Presence};
-use gemel_scsi::target::lun_field;
-use gemel_scsi::task_set::TaskAttribute;
+use gemel_scsi::session;
 
 pub(super) const HOSTS: usize = 3;
 /// Queue depth of one host on one volume.
 const DEPTH: usize = 2;
-/// The ranges of a volume that hosts use, as first block and block count. A block has eight sectors.
-pub(super) const USED: [(u64, u64); 2] = [(0, 12), (1500, 12)];
+/// The length of the longest commands.
+pub(super) const MAX_COMMAND_BLOCKS: u64 = 24;
 
 const UNIT_ATTENTION: u8 = 6;
 const MEDIUM_ERROR: u8 = 3;
@@ -60,50 +56,12 @@ pub(super) struct Host {
     pub timeout: Cell<Option<Duration>>,
 }
 
-/// A session of a host with a node.
-struct Session {
-    incarnation: Rc<Incarnation>,
-    units: Rc<session::Session<Device>>,
-    controller: Option<nvme::Controller>,
-    collecting: transport::Collecting,
-    luns: Luns,
-    /// The commands that the removal of their LUN has ended.
-    removed: RefCell<BTreeSet<u64>>,
-    /// The host has abandoned the session.
-    is_left: Cell<bool>,
-    /// With their LUNs.
-    open: RefCell<BTreeMap<u64, (u16, Rc<Operation>)>>,
-    /// The node has noticed that.
-    is_noticed: Cell<bool>,
-    /// The node has acknowledged the end of the session.
-    is_over: Cell<bool>,
-    over: Signal,
-}
-
-/// The LUNs of a session.
-#[derive(Clone)]
-struct Luns {
-    incarnation: Weak<Incarnation>,
-    /// `None` while the LUN is removed.
-    volumes: Rc<RefCell<Vec<Option<VolumeId>>>>,
-}
-
-impl Inventory<Device> for Luns {
-    fn luns(&self) -> Vec<u16> {
-        (0..).zip(&*self.volumes.borrow()).filter_map(|(lun, volume)| volume.map(|_| lun)).collect()
-    }
-
-    fn find(&self, lun: u16) -> Presence<Device> {
-        let Some(volume) = self.volumes.borrow()[usize::from(lun)] else { return Presence::Missing };
-        let data = self.incarnation.upgrade().and_then(|incarnation| incarnation.data());
-        let unit = data.and_then(|data| Some(data.luns.borrow().get(&volume)?.unit.clone()));
-        unit.map_or(Presence::Offline, |unit| Presence::Online(volume, unit))
-    }
-}
-
 impl Hosts {
     pub(super) fn start(cluster: &Rc<Cluster>) -> Self {
         let (is_ending, working) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(0)));
+        let random = &cluster.random;
+        let idle = cluster.has(Feature::IdleVolume).then(|| VOLUMES[random.index(2)]);
+        let idle_from = cluster.clock.now().0 + random.below(4) * 40_000_000;
         for index in 0..HOSTS {
             let shared = Rc::default();
             for volume in VOLUMES {
@@ -117,7 +75,8 @@ impl Hosts {
                     working.set(working.get() + 1);
                     let (host, is_ending, working) = (host.clone(), is_ending.clone(), working.clone());
                     cluster.clock.spawn(Box::pin(async move {
-                        while !is_ending.get() {
+                        let is_idle = || idle == Some(volume) && host.cluster.clock.now().0 >= idle_from;
+                        while !is_ending.get() && !is_idle() {
                             host.cluster.clock.sleep(micros(host.cluster.random.below(1500))).await;
                             host.random_operation().await;
                         }
@@ -165,7 +124,7 @@ impl Host {
     }
 
     pub(super) fn uses_nvme(&self) -> bool {
-        self.cluster.setting.has_nvme && self.luns.len() > 1 && self.index == HOSTS - 1
+        self.cluster.has(Feature::Nvme) && self.luns.len() > 1 && self.index == HOSTS - 1
     }
 
     fn lun(&self) -> u16 {
@@ -184,12 +143,15 @@ impl Host {
     async fn random_operation(self: &Rc<Self>) {
         let random = &self.cluster.random;
         let node = self.choose_node();
-        let (first_block, blocks) = USED[usize::from(random.below(4) == 0)];
+        let (first_block, blocks) = self.cluster.used()[usize::from(random.below(3) == 0)];
         // A few hot blocks make the hosts contend.
         let blocks = if random.below(3) == 0 { 3 } else { blocks };
         let block = random.below(blocks - 1);
         let (first, count) = match random.below(3) {
             0 => (block * 8 + random.below(8), 1 + random.below(8)),
+            1 if blocks > MAX_COMMAND_BLOCKS => {
+                (block * 8, 8 * (1 + random.below(MAX_COMMAND_BLOCKS)).min(blocks - block))
+            }
             _ => (block * 8, 8 * (1 + random.below(2).min(blocks - block - 1))),
         };
         let range = (first_block * 8 + first, count);
@@ -549,137 +511,5 @@ impl Host {
         if let Either::Right(_) = select(session.clone().abort(self.lun(), operation), timeout).await {
             session.leave();
         }
-    }
-}
-
-impl Session {
-    fn delay(&self) -> Duration {
-        micros(10 + self.incarnation.cluster.random.below(60))
-    }
-
-    fn submit(
-        self: Rc<Self>,
-        lun: u16,
-        operation: &Rc<Operation>,
-        command: Command,
-    ) -> oneshot::Receiver<Response> {
-        let (sender, answer) = oneshot::channel();
-        let operation = operation.clone();
-        self.open.borrow_mut().insert(operation.number, (lun, operation.clone()));
-        let world = self.incarnation.world.clone();
-        world.spawn(Box::pin(async move {
-            self.incarnation.world.sleep(self.delay()).await;
-            operation.has_arrived.set(true);
-            let response = self.execute(lun, &operation, command).await;
-            self.incarnation.world.sleep(self.delay()).await;
-            self.open.borrow_mut().remove(&operation.number);
-            let is_removed = self.removed.borrow_mut().remove(&operation.number);
-            if let Some(response) = response.filter(|_| !is_removed) {
-                // The host may have stopped waiting.
-                let _ = sender.send(response);
-            }
-        }));
-        answer
-    }
-
-    async fn execute(&self, lun: u16, operation: &Rc<Operation>, command: Command) -> Option<Response> {
-        let oracle = &self.incarnation.cluster.oracle;
-        let random = &self.incarnation.cluster.random;
-        if let Some(controller) = &self.controller {
-            let execution =
-                controller.execute((lun, operation.number), command, (&self.incarnation, &self.collecting));
-            return oracle.execute(vec![operation.clone()], execution).await;
-        }
-        let attribute = match random.below(60) {
-            0 => TaskAttribute::Ordered,
-            1 => TaskAttribute::HeadOfQueue,
-            _ => TaskAttribute::Simple,
-        };
-        let task = match self.units.admit(lun_field(lun), operation.number, attribute, &command) {
-            Ok(task) => task,
-            Err(response) => return Some(response),
-        };
-        // The command's data is still in transit.
-        if random.below(8) == 0 {
-            self.incarnation.world.sleep(micros(random.below(500))).await;
-        }
-        let execution = transport::execute(task, command, (&self.incarnation, &self.collecting));
-        oracle.execute(vec![operation.clone()], execution).await
-    }
-
-    /// Sends ABORT TASK. The receiver completes when the node has responded.
-    fn abort(self: Rc<Self>, lun: u16, operation: &Rc<Operation>) -> oneshot::Receiver<()> {
-        let (sender, answer) = oneshot::channel();
-        let operation = operation.clone();
-        let world = self.incarnation.world.clone();
-        world.spawn(Box::pin(async move {
-            self.incarnation.world.sleep(self.delay()).await;
-            while !operation.has_arrived.get() {
-                self.incarnation.world.sleep(micros(20)).await;
-            }
-            let is_aborted = match &self.controller {
-                Some(controller) => controller.abort(operation.number).await,
-                None => match self.units.manage(lun_field(lun), Management::AbortTask(operation.number)) {
-                    Some(aborted) => aborted.await,
-                    None => false,
-                },
-            };
-            if !is_aborted {
-                return;
-            }
-            self.incarnation.cluster.acknowledge_end(&operation);
-            let _ = sender.send(());
-        }));
-        answer
-    }
-
-    /// Removes a LUN as `access deny` does, and maps it again once the node has confirmed the removal.
-    fn remove_for_a_moment(self: &Rc<Self>, lun: u16) {
-        let session = self.clone();
-        self.incarnation.world.spawn(Box::pin(async move {
-            let slot =
-                |volume| std::mem::replace(&mut session.luns.volumes.borrow_mut()[usize::from(lun)], volume);
-            let Some(volume) = slot(None).filter(|_| !session.is_left.get()) else { return };
-            let open = session.open.borrow().clone().into_values();
-            let arrived: Vec<_> =
-                open.filter(|(own, operation)| *own == lun && operation.has_arrived.get()).collect();
-            session.removed.borrow_mut().extend(arrived.iter().map(|(_, operation)| operation.number));
-            for drain in session.units.drop_stale_paths(|_| true) {
-                drain.wait().await;
-            }
-            session.incarnation.cluster.count_event("LUNs removed");
-            arrived.iter().for_each(|(_, operation)| session.incarnation.cluster.acknowledge_end(operation));
-            slot(Some(volume));
-            session.units.luns_changed();
-        }));
-    }
-
-    fn acknowledge_end(&self) {
-        self.open
-            .borrow()
-            .values()
-            .for_each(|(_, operation)| self.incarnation.cluster.acknowledge_end(operation));
-    }
-
-    /// Abandons the session. The node notices after a delay and ends the session's commands.
-    fn leave(self: &Rc<Self>) {
-        if self.is_left.replace(true) {
-            return;
-        }
-        let session = self.clone();
-        self.incarnation.world.spawn(Box::pin(async move {
-            session.incarnation.world.sleep(session.delay()).await;
-            match session.controller.as_ref().map(nvme::Controller::close) {
-                Some(closed) => {
-                    session.is_noticed.set(true);
-                    session.over.notify();
-                    closed.await;
-                }
-                None => session.units.close().await,
-            }
-            session.acknowledge_end();
-            session.is_over.set(true);
-            session.over.notify();
-        }));
     }
 }

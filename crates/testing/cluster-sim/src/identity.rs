@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use super::full_pool::FILLER;
 use super::room::{DataPlane, Incarnation, Room, recorded_coverage};
 use super::{Cluster, NAMES, VOLUMES, micros, name};
 use gemel_array::Array;
@@ -96,7 +97,8 @@ impl DataPlane {
                 let copy = StoredCopy { newest: newest.into(), is_partial, ..StoredCopy::default() };
                 (id, StoredVolume { label: None, is_replica: true, copy })
             };
-            let volumes = self.store.volumes().into_iter().map(describe).collect();
+            let volumes =
+                self.store.volumes().into_iter().filter(|(id, ..)| *id != FILLER).map(describe).collect();
             let pool = ClusterUuid(self.store.array().pool().0);
             let (state, inventory) = (
                 incarnation.member.state(),
@@ -148,7 +150,9 @@ pub(super) async fn discard_unknown_volumes(cluster: &Cluster) -> bool {
         let Some(incarnation) = cluster.incarnation(node) else { continue };
         let state = incarnation.member.state();
         let stored = incarnation.data().map(|data| data.store.volumes()).unwrap_or_default();
-        for (volume, ..) in stored.into_iter().rev().filter(|(id, ..)| !state.knows_volume(*id)) {
+        for (volume, ..) in
+            stored.into_iter().rev().filter(|(id, ..)| *id != FILLER && !state.knows_volume(*id))
+        {
             let label = VolumeLabel {
                 name: format!("unknown-{}", volume.0).parse().unwrap(),
                 uuid: state.derived_uuid(volume),

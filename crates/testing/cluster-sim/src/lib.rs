@@ -22,12 +22,16 @@
 
 mod command;
 mod detach;
+mod faults;
+mod features;
+mod full_pool;
 mod growth;
 mod hosts;
 mod identity;
 mod map_repair;
 mod member;
 mod mutants;
+mod pool;
 
 mod network;
 mod nvme;
@@ -38,6 +42,7 @@ mod reservations;
 mod room;
 mod runs;
 mod scenarios;
+mod sessions;
 mod snapshots;
 
 mod transport;
@@ -50,6 +55,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use self::features::Feature;
 use self::network::Network;
 use self::oracle::Oracle;
 use self::reservations::Reservations;
@@ -91,22 +97,6 @@ fn micros(count: u64) -> Duration {
 struct RunSettings {
     /// No random faults or delays, so that a scenario runs as written.
     is_orderly: bool,
-    /// Volumes are rolled back now and then.
-    rolls_back: bool,
-    /// Snapshots are cloned.
-    has_clones: bool,
-    /// Volumes have a retention window.
-    has_window: bool,
-    /// The first volume has snapshot schedules.
-    has_schedules: bool,
-    /// All members start on an older release and are upgraded at random times.
-    is_upgraded: bool,
-    /// The last host uses NVMe.
-    has_nvme: bool,
-    /// The pools compress all volumes.
-    compresses: bool,
-    /// Pools with a map on disk behave as large ones.
-    is_large: bool,
     /// Maximum message latency, in microseconds.
     latency: u64,
     /// Maximum delay between the quorum thread and the data plane, in microseconds.
@@ -125,6 +115,9 @@ struct Cluster {
     reservations: Reservations,
     snapshots: Snapshots,
     setting: RunSettings,
+    features: Vec<Feature>,
+    /// Whether random faults are being injected.
+    has_faults: Cell<bool>,
     /// By node: how long its next epoch proposal is delayed.
     hold_next_proposal: [Cell<Option<Duration>>; 2],
     /// The same, for the first volume only.
@@ -146,31 +139,25 @@ struct Cluster {
 
 impl Cluster {
     /// Three machines that are switched off.
-    fn new(seed: u64, is_orderly: bool) -> Rc<Self> {
+    fn new(seed: u64, is_orderly: bool, features: &[Feature]) -> Rc<Self> {
         let executor = Rc::new(Executor::new(seed));
         let random = Random::new(seed ^ 0x9a12);
         let setting = RunSettings {
             is_orderly,
-            rolls_back: seed.is_multiple_of(4),
-            has_clones: !is_orderly && seed % 4 == 1,
-            has_window: !is_orderly && seed.is_multiple_of(3),
-            has_schedules: !is_orderly && seed % 16 == 15,
-            is_upgraded: !is_orderly && seed % 5 == 3,
-            has_nvme: seed % 7 >= 5,
-            compresses: seed & gemel_store_sim::COMPRESSED_SEEDS != 0,
-            is_large: seed & gemel_store_sim::LARGE_SEEDS != 0,
             latency: if is_orderly { 60 } else { [30, 100, 100, 500][random.index(4)] },
             handling: if is_orderly { 50 } else { [20, 200, 2000][random.index(3)] },
         };
         let cluster = Rc::new(Self {
             clock: executor.world("around"),
             executor,
-            rooms: std::array::from_fn(|member| Room::new(member, seed, &random)),
+            rooms: std::array::from_fn(|member| Room::new(member, seed, features, &random)),
             network: Network::default(),
             oracle: Oracle::default(),
             reservations: Reservations::default(),
             snapshots: Snapshots::default(),
             setting,
+            features: features.to_vec(),
+            has_faults: Cell::default(),
             random,
             hold_next_proposal: Default::default(),
             hold_next_of_first: Default::default(),
@@ -184,7 +171,7 @@ impl Cluster {
             history: RefCell::default(),
             coverage_counts: RefCell::default(),
         });
-        if cluster.setting.is_upgraded {
+        if cluster.has(Feature::Upgrade) {
             (0..3).for_each(|member| cluster.network.install(member, upgrade::older_release()));
         }
         cluster.clock.spawn(Box::pin(network::maintain_connections(cluster.clone())));
@@ -330,6 +317,22 @@ impl Cluster {
 
     // Queries.
 
+    fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// The ranges of a volume that hosts use, as first block and block count. A block has eight sectors.
+    fn used(&self) -> [(u64, u64); 2] {
+        [(0, 12), if self.has(Feature::WideHosts) { (1800, 400) } else { (1500, 12) }]
+    }
+
+    /// Some of those blocks.
+    fn some_used(&self) -> (u64, u64) {
+        let (first, count) = self.used()[self.random.index(2)];
+        let skipped = self.random.below(count);
+        (first + skipped, (count - skipped).min(hosts::MAX_COMMAND_BLOCKS))
+    }
+
     /// The newest record of a volume that any member has applied.
     fn record(&self, volume: VolumeId) -> Option<VolumeRecord> {
         self.newest_state.borrow().volume_by_id(volume).cloned()
@@ -397,7 +400,11 @@ impl Cluster {
     }
 
     fn count_event(&self, what: &'static str) {
-        *self.coverage_counts.borrow_mut().entry(what).or_insert(0) += 1;
+        let count =
+            *self.coverage_counts.borrow_mut().entry(what).and_modify(|count| *count += 1).or_insert(1);
+        if count.is_power_of_two() {
+            self.trace(|| format!("{what}: {count} so far"));
+        }
     }
 
     fn trace(&self, what: impl FnOnce() -> String) {

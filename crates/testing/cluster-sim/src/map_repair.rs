@@ -2,38 +2,26 @@
 
 use std::rc::Rc;
 
-use super::hosts::Hosts;
 use super::room::Incarnation;
-use super::runs::{CoverageCounts, finish, run_seeds, run_with};
-use super::{Cluster, NAMES, VOLUMES, micros, planned, snapshots, verification};
+use super::{Cluster, NAMES, VOLUMES, micros, planned, pool};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_mirror::Coverage;
 use gemel_store::Store;
 use gemel_store::segments::SegmentState;
 use gemel_store_api::SnapshotStore;
-use gemel_store_sim::{LARGE_SEEDS, TREE_SEEDS};
 
-#[test]
-fn random_runs_of_map_repairs_lose_nothing() {
-    run_seeds("map-repair", CI_SEEDS, &["resyncs for a damaged map", "crashes during a map repair"], run);
-}
-
-fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
-    run_with(seed | TREE_SEEDS | (seed % 2 * LARGE_SEEDS), false, async |cluster| {
-        cluster.bootstrap().await?;
-        let (hosts, node) = (Hosts::start(&cluster), cluster.random.index(2));
-        hosts.spawn_alongside(|is_ending, working| snapshots::run_workload(&cluster, is_ending, working));
-        hosts.spawn_alongside(|is_ending, _| verification::run_workload(&cluster, is_ending));
-        cluster.clock.sleep(micros(50_000 + cluster.random.below(200_000))).await;
-        // The daemon hands the volumes over too.
-        planned::set_maintenance(&cluster, node, true);
-        let is_replica = |volume| cluster.server(volume) == Some(1 - node) && cluster.in_sync(volume) == 2;
-        cluster.until("the node serves nothing", 2000, || VOLUMES.into_iter().all(is_replica)).await?;
-        damage(&cluster, node).await;
-        repair(&cluster, node).await?;
-        finish(cluster, hosts).await
-    })
+pub(super) async fn damage_and_repair(cluster: &Rc<Cluster>) -> Result<(), String> {
+    let node = cluster.random.index(2);
+    cluster.clock.sleep(micros(50_000 + cluster.random.below(200_000))).await;
+    // The daemon hands the volumes over too.
+    planned::set_maintenance(cluster, node, true);
+    let is_replica = |volume| cluster.server(volume) == Some(1 - node) && cluster.in_sync(volume) == 2;
+    cluster.until("the node serves nothing", 2000, || VOLUMES.into_iter().all(is_replica)).await?;
+    damage(cluster, node).await;
+    repair(cluster, node).await?;
+    planned::set_maintenance(cluster, node, false);
+    Ok(())
 }
 
 /// Destroys some rows of one table on all disks.
@@ -42,7 +30,8 @@ async fn damage(cluster: &Cluster, node: usize) {
     data.store.renew_checkpoint().await.unwrap();
     let tables =
         Vec::from_iter(data.store.segments().into_iter().filter(|(_, own)| own.state == SegmentState::Table));
-    let start = data.store.array().offset(tables[cluster.random.index(tables.len())].0, 0);
+    let start = pool::first_byte(&cluster.features)
+        + data.store.array().offset(tables[cluster.random.index(tables.len())].0, 0);
     cluster.trace(|| format!("{} loses a table", NAMES[node]));
     let end = start + (1 + cluster.random.below(3)) * BLOCK_SIZE as u64;
     cluster.rooms[node].media.iter().for_each(|medium| medium.rot(start..end));
@@ -105,5 +94,3 @@ pub(super) async fn wait_for_merges(
         node.world.sleep(micros(500)).await;
     }
 }
-
-const CI_SEEDS: u64 = 12;

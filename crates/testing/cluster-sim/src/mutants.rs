@@ -3,8 +3,8 @@
 
 use std::fmt::{self, Debug, Formatter};
 
-use super::runs::run;
-use super::{planned, scenarios};
+use super::runs::{run, run_features};
+use super::{Feature, planned, scenarios};
 use gemel_base::read_plan as plan;
 use gemel_cluster::mutant as cluster;
 use gemel_mirror::mutant as mirror;
@@ -184,6 +184,7 @@ fn the_mutants_of_planned_reads_are_found_by_scenarios() {
 /// The other mutants of NVMe need a keep-alive timer, or an admin queue that outlives its I/O queue. Their own crate finds them.
 #[test]
 fn an_nvme_controller_that_does_not_wait_for_its_predecessor_is_found() {
+    let run = |seed| run_features(seed, &[Feature::Nvme, Feature::Partitions, Feature::Stalls]);
     let fails = |seed| gemel_nvme::with(gemel_nvme::Mutant::SuccessorDoesNotWait, || run(seed)).is_err();
-    assert!((5..400).step_by(7).any(|seed| fails(seed) && run(seed).is_ok()));
+    assert!((1..60).any(|seed| fails(seed) && run(seed).is_ok()));
 }

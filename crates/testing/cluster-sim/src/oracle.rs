@@ -213,7 +213,12 @@ impl Oracle {
             sector.0.push(event);
             sector.1.push(None);
         }
+        let mut checked = None;
         for ((volume, sector), (events, of)) in &sectors {
+            // The sectors of a block often have the same history.
+            if checked.replace(events) == Some(events) {
+                continue;
+            }
             if let Some(index) = first_contradiction(0, events) {
                 let (event, operation) = (&events[index], of[index]);
                 let near = |other: &&Event| {

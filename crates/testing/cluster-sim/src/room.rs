@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use super::member::{Clock, File, Member};
 use super::unit::ExportedLun;
-use super::{Cluster, NAMES, VOLUMES, WITNESS, micros, name, network};
-use gemel_array::superblock::{LogKey, Uuid};
-use gemel_array::{Array, FormatOptions, pool_of};
+use super::{Cluster, Feature, NAMES, VOLUMES, WITNESS, micros, name, network, pool};
+use gemel_array::superblock::Uuid;
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
 use gemel_base::signal::Signal;
@@ -17,33 +16,29 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::volume::{Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
-use gemel_disk::{Disk, Operation};
+use gemel_disk::Operation;
 use gemel_mirror::{Coverage, ReplicaMetadata};
 use gemel_pair::{ClusterContext, Node, NodeServices, Timeouts};
 use gemel_store::{Store, StoreOptions};
-use gemel_store_sim::options_in_a_pair;
-use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::executor::World;
 use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
 use gemel_testkit::random::Random;
 use gemel_volume::snapshot::SnapshotRecord;
 
-/// The disks that a pool is formatted on. A room has three more, for `growth`.
-pub(super) const DISKS: usize = 3;
-const DISK_BYTES: u64 = 33 << 20;
-
 /// The state of a machine that survives a restart.
 pub(super) struct Room {
     pub media: Vec<Rc<SimulatedMedium>>,
+    /// How many of them the pool is formatted on. The others are for `growth`.
+    pub disks: usize,
     /// The last incarnation that began to expand the pool.
     pub expanded_by: Cell<Option<u64>>,
     pub file: File,
     pub clock: Clock,
     pub was_started: Cell<bool>,
     /// The options with which the store is opened.
-    options: StoreOptions,
-    is_formatted: Cell<bool>,
+    pub options: StoreOptions,
+    pub is_formatted: Cell<bool>,
     has_disks: Cell<bool>,
     stalled_until: Cell<Instant>,
     pub promised: RefCell<BTreeMap<VolumeId, u32>>,
@@ -95,18 +90,20 @@ pub(super) struct DataPlane {
 }
 
 impl Room {
-    pub(super) fn new(member: usize, seed: u64, random: &Random) -> Self {
-        let medium =
-            |disk| SimulatedMedium::new(&format!("{}{disk}", NAMES[member]), DISK_BYTES, random.next());
+    pub(super) fn new(member: usize, seed: u64, features: &[Feature], random: &Random) -> Self {
+        let (disks, bytes) =
+            (3 + usize::from(features.contains(&Feature::DoubleParity)), pool::disk_bytes(features));
+        let medium = |disk| SimulatedMedium::new(&format!("{}{disk}", NAMES[member]), bytes, random.next());
         let extra =
-            |disk| SimulatedMedium::new(&format!("{}{disk}", NAMES[member]), DISK_BYTES, seed ^ disk as u64);
-        let media = (0..DISKS).map(medium).chain((DISKS..DISKS + 3).map(extra));
+            |disk| SimulatedMedium::new(&format!("{}{disk}", NAMES[member]), bytes, seed ^ disk as u64);
+        let media = (0..disks).map(medium).chain((disks..2 * disks).map(extra));
         Self {
             media: if member == WITNESS { Vec::new() } else { media.collect() },
             expanded_by: Cell::default(),
             file: File::new(random),
             clock: Clock::new(random),
-            options: options_in_a_pair(seed, random),
+            disks,
+            options: pool::options(seed, features, random),
             was_started: Cell::new(false),
             is_formatted: Cell::new(false),
             has_disks: Cell::new(true),
@@ -182,68 +179,6 @@ impl Room {
             medium.clear_faults();
         }
         self.is_formatted.set(false);
-    }
-
-    async fn open_store(&self, incarnation: &Incarnation) -> Result<Store, String> {
-        let (world, index) = (&incarnation.world, incarnation.index);
-        let disks = || -> Vec<Rc<dyn Disk>> {
-            let open = |medium| -> Rc<dyn Disk> { SimulatedDisk::open(medium, world.clone()) };
-            self.media.iter().map(open).collect()
-        };
-        if !self.is_formatted.get() {
-            let options = FormatOptions {
-                // Map tables need segments of their own.
-                segment_bytes: Some(if self.options.map_memory_bytes == 0 { 1 << 17 } else { 1 << 20 }),
-                overwrite_foreign: true,
-                ..FormatOptions::default()
-            };
-            let uuid = Uuid([index as u8 + 1; 16]);
-            let formatted = Array::format(&disks()[..DISKS], &options, uuid, LogKey([7; 16])).await;
-            formatted.map_err(|error| format!("format: {error}"))?;
-        }
-        let sink = Rc::new(|_| {});
-        let mut found = disks()[..DISKS].to_vec();
-        // Like the daemon, ignore a disk that was being added and got no superblock.
-        for disk in disks().into_iter().skip(DISKS).filter(|_| self.expanded_by.get().is_some()) {
-            found.extend(pool_of(&disk).await.map(|_| disk));
-        }
-        let opened = Array::open(found, world.clone(), BufferPool::new(1 << 20), sink.clone()).await;
-        let (array, _) = opened.map_err(|error| format!("open: {error}"))?;
-        let is_stale = incarnation.verify_pool(&array)?;
-        let opened = Store::open(array, world.clone(), self.options.clone(), sink).await;
-        let (store, _) = opened.map_err(|error| format!("open: {error}"))?;
-        self.is_formatted.set(true);
-        incarnation.claim_pool(&store, is_stale).await?;
-        // Small, so that most reads still meet the disks' faults.
-        store.set_cache_bytes(48 << 10);
-        let cluster = &incarnation.cluster;
-        store.set_pair_secret(BLOCK_SECRET);
-        store.confirm_unkeyed_reads(true);
-        if cluster.setting.is_upgraded {
-            // Each node gets its key at another time, and converts its pool while it serves.
-            let (delay, store) =
-                (world.sleep(Duration::from_millis(cluster.random.below(300))), store.clone());
-            world.spawn(Box::pin(async move {
-                delay.await;
-                store.use_keyed_checksums(BLOCK_SECRET).await;
-            }));
-        } else {
-            store.use_keyed_checksums(BLOCK_SECRET).await;
-        }
-        if cluster.setting.is_large {
-            store.set_nominal_size(1 << 40);
-        }
-        if cluster.setting.compresses {
-            store.set_cold_age(Duration::from_millis(30));
-            // Clones have the numbers after those of the first volumes.
-            (0..32).for_each(|volume| {
-                store.set_compression(VolumeId(volume), gemel_store_api::outlook::Compression::On)
-            });
-        }
-        if store.compression().saved_bytes > 0 {
-            cluster.count_event("pools opened with savings");
-        }
-        Ok(store)
     }
 }
 
@@ -353,8 +288,12 @@ impl DataPlane {
         *incarnation.data.borrow_mut() = Some(data.clone());
         incarnation.world.spawn(Box::pin(network::connect_mirrors(data.clone())));
         incarnation.world.spawn(Box::pin(data.clone().report_pool()));
-        if cluster.setting.has_clones {
+        if cluster.has(Feature::Clones) {
             incarnation.world.spawn(Box::pin(data.clone().detach_clones()));
+        }
+        if cluster.has(Feature::FullPool) {
+            incarnation.world.spawn(Box::pin(data.clone().report_space()));
+            incarnation.world.spawn(Box::pin(data.clone().fill_and_empty()));
         }
         incarnation.world.spawn(Box::pin(data.follow()));
         Ok(())
@@ -599,6 +538,3 @@ impl ReplicaMetadata for ReplicaRecords {
         Some(of.has_given_up(snapshot))
     }
 }
-
-/// Both pools have the same.
-const BLOCK_SECRET: [u8; 32] = [7; 32];

@@ -9,6 +9,7 @@
 mod clones;
 mod recovery_points;
 mod schedules;
+mod workload;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -19,8 +20,8 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 
 pub(super) use self::schedules::YEAR_MS;
-use super::hosts::USED;
-use super::{Cluster, NAMES, VOLUMES, command, micros};
+pub(super) use self::workload::run_workload;
+use super::{Cluster, NAMES, command, micros};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_pair::ServedStore;
@@ -28,7 +29,7 @@ use gemel_store::Store;
 use gemel_store_api::{ChangeLog, SnapshotStore};
 use gemel_testkit::linearizability::{Action, Event};
 use gemel_volume::snapshot::{RecoveryPointKind, SnapshotKind, SnapshotRecord};
-use gemel_volume::{PruneRule, SnapshotError, Volume};
+use gemel_volume::{SnapshotError, Volume};
 
 /// All snapshots that were ever requested.
 #[derive(Default)]
@@ -233,16 +234,19 @@ impl Cluster {
 
     /// Reads all of a snapshot, then rolls the volume back to it. Returns whether the rollback was acknowledged.
     pub(super) async fn roll_back(&self, volume: VolumeId, to: Version) -> bool {
+        self.roll_back_keeping(volume, to).await.is_some()
+    }
+
+    /// The same, but returns the snapshot of the former state.
+    async fn roll_back_keeping(&self, volume: VolumeId, to: Version) -> Option<Version> {
         let there = self.snapshots.of(volume, State::There);
-        let Some(target) = there.into_iter().find(|known| known.version.get() == Some(to)) else {
-            return false;
-        };
-        for blocks in USED {
+        let target = there.into_iter().find(|known| known.version.get() == Some(to))?;
+        for blocks in self.used() {
             if !self.read_snapshot(&target, blocks).await {
-                return false;
+                return None;
             }
         }
-        let Some(served) = self.served(volume) else { return false };
+        let served = self.served(volume)?;
         let (known, record) = self.register_snapshot(volume, &served);
         let rolled_back = Rc::new(RolledBack {
             volume,
@@ -260,13 +264,13 @@ impl Cluster {
         };
         let outcome = self.with_served(&served, roll_back).await;
         self.trace(|| format!("volume {} is rolled back to {to:?}: {outcome:?}", volume.0));
-        let Some(Ok(version)) = outcome else { return false };
+        let version = outcome?.ok()?;
         self.count_event("rollbacks");
         rolled_back.acknowledged.set(Some(self.oracle.tick()));
         known.acknowledged.set(rolled_back.acknowledged.get());
         known.state.set(State::There);
         known.version.set(Some(version));
-        true
+        Some(version)
     }
 
     /// Waits until the volume has no rollback in progress.
@@ -288,7 +292,8 @@ impl Cluster {
         let Some(served) = self.served(volume) else { return false };
         let there = self.snapshots.of(volume, State::There);
         let known = there.into_iter().find(|known| known.version.get() == Some(version));
-        let Some(known) = known else { return false };
+        // The control plane keeps the origin of a clone.
+        let Some(known) = known.filter(|known| !known.is_cloned.get()) else { return false };
         known.state.set(State::DropAsked);
         self.trace(|| format!("dropping snapshot {} of volume {}: {version:?}", known.name, volume.0));
         let under_way = PendingRequest::new(&known, &served);
@@ -407,7 +412,7 @@ impl Cluster {
             }
         }
         for known in self.snapshots.of(volume, State::There) {
-            for blocks in USED {
+            for blocks in self.used() {
                 let mut tries = 0;
                 while !self.read_snapshot(&known, blocks).await {
                     self.clock.sleep(micros(1000)).await;
@@ -476,7 +481,7 @@ impl Cluster {
             return Err(format!("{NAMES:?} have different snapshots of {volume:?}: {versions:?} (I24)"));
         }
         for at in lists[0].iter().map(|entry| entry.version) {
-            for (first, count) in USED {
+            for (first, count) in self.used() {
                 let view = async |store: &Store| {
                     let read = store.read_at(volume, at, BlockAddress(first), count).await;
                     let runs = store.allocation_at(volume, at, BlockAddress(first), count, 1000).await;
@@ -504,70 +509,5 @@ impl Cluster {
     }
 }
 
-/// Runs random snapshot operations on each volume until `is_ending`.
-pub(super) fn run_workload(cluster: &Rc<Cluster>, is_ending: &Rc<Cell<bool>>, working: &Rc<Cell<usize>>) {
-    for volume in VOLUMES {
-        working.set(working.get() + 1);
-        let (cluster, is_ending, working) = (cluster.clone(), is_ending.clone(), working.clone());
-        cluster.clock.clone().spawn(Box::pin(async move {
-            while !is_ending.get() {
-                cluster.clock.sleep(micros(cluster.random.below(20_000))).await;
-                random_operation(&cluster, volume).await;
-            }
-            working.set(working.get() - 1);
-        }));
-    }
-    if cluster.setting.has_schedules {
-        working.set(working.get() + 1);
-        let (cluster, is_ending, working) = (cluster.clone(), is_ending.clone(), working.clone());
-        cluster.clock.clone().spawn(Box::pin(async move {
-            schedules::run_workload(&cluster, VOLUMES[0], &is_ending).await;
-            working.set(working.get() - 1);
-        }));
-    }
-}
-
-async fn random_operation(cluster: &Cluster, volume: VolumeId) {
-    let random = &cluster.random;
-    let there = cluster.snapshots.of(volume, State::There);
-    let chosen = || there.get(random.index(there.len().max(1)));
-    match random.below(10) {
-        0..4 if there.len() < MAX_SNAPSHOTS => drop(cluster.take_snapshot(volume).await),
-        4 => {
-            if let Some(version) =
-                chosen().filter(|known| !known.is_cloned.get()).and_then(|known| known.version.get())
-            {
-                cluster.drop_snapshot(volume, version).await;
-            }
-        }
-        5 => drop(cluster.check_list(volume).await),
-        _ if cluster.setting.has_window && random.below(3) == 0 => {
-            if random.below(4) > 0 {
-                cluster.take_recovery_point(volume).await;
-            } else {
-                let since_ms = (cluster.clock.now().0 / 1000).saturating_sub(random.below(100_000));
-                let rule = if random.below(8) > 0 { PruneRule::Before(since_ms) } else { PruneRule::All };
-                cluster.drop_recovery_points(volume, rule).await;
-            }
-        }
-        6 if cluster.setting.rolls_back => {
-            if let Some(version) = chosen().and_then(|known| known.version.get()) {
-                cluster.roll_back(volume, version).await;
-            }
-        }
-        6..9 if cluster.setting.has_clones => cluster.work_on_clones(volume).await,
-        _ => {
-            if let Some(known) = chosen() {
-                let (first, count) = USED[random.index(2)];
-                let skipped = random.below(count);
-                cluster.read_snapshot(known, (first + skipped, count - skipped)).await;
-            }
-        }
-    }
-}
-
 /// The timeout of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(60);
-
-/// The maximum number of snapshots per volume.
-const MAX_SNAPSHOTS: usize = 6;

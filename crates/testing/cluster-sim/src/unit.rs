@@ -37,7 +37,7 @@ pub(super) type Unit = LogicalUnit<Device>;
 pub(super) struct ExportedLun {
     pub unit: Rc<Unit>,
     saver_epoch: Rc<Cell<u32>>,
-    record: VolumeRecord,
+    pub record: VolumeRecord,
 }
 
 /// The portal group of a node.
@@ -194,6 +194,7 @@ impl HostAccess {
         let device = Device { volume, period, cluster: incarnation.cluster.clone() };
         let attached = lun.unit.attach_device(device, &reservations(&lun.record));
         lun.unit.set_access_states(&lun.access(incarnation.index, AccessState::ActiveOptimized));
+        incarnation.data().inspect(|data| data.store.bind_space(record.id, true));
         attached.map_err(|error| error.to_string())
     }
 }
@@ -216,6 +217,7 @@ impl Hosts<Store> for HostAccess {
             .cluster
             .trace(|| format!("{} stops serving volume {}", NAMES[incarnation.index], volume.0));
         lun.unit.set_access_states(&lun.access(incarnation.index, AccessState::Transitioning));
+        incarnation.data().inspect(|data| data.store.bind_space(volume, false));
         lun.unit.detach_device()
     }
 
@@ -332,6 +334,14 @@ impl Device {
         self.period
     }
 
+    /// A command that lacks space has no effect after that.
+    fn note_error(&self, using: &DeviceUse, error: &DeviceError) {
+        if let (DeviceError::OutOfSpace, [operation]) = (error, &using.0[..]) {
+            self.cluster.count_event("writes refused for lack of space");
+            self.cluster.oracle.rule_out(operation);
+        }
+    }
+
     /// Records that the commands that are executing start using the device.
     fn begin(&self) -> DeviceUse {
         let operations = self.cluster.oracle.executing();
@@ -371,8 +381,8 @@ impl BlockDevice for Device {
     }
 
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError> {
-        let _use = self.begin();
-        self.volume.write(address, data).await
+        let using = self.begin();
+        self.volume.write(address, data).await.inspect_err(|error| self.note_error(&using, error))
     }
 
     async fn write_together(&self, writes: &[(u64, &[Bytes])]) -> Option<Result<(), DeviceError>> {
@@ -391,13 +401,16 @@ impl BlockDevice for Device {
         compare: Bytes,
         data: Bytes,
     ) -> Result<CompareOutcome, DeviceError> {
-        let _use = self.begin();
-        self.volume.compare_and_write(address, compare, data).await
+        let using = self.begin();
+        self.volume
+            .compare_and_write(address, compare, data)
+            .await
+            .inspect_err(|error| self.note_error(&using, error))
     }
 
     async fn unmap(&self, address: u64, count: u64) -> Result<(), DeviceError> {
-        let _use = self.begin();
-        self.volume.unmap(address, count).await
+        let using = self.begin();
+        self.volume.unmap(address, count).await.inspect_err(|error| self.note_error(&using, error))
     }
 
     async fn flush(&self) -> Result<(), DeviceError> {

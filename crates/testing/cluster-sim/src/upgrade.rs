@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use super::Cluster;
+use super::{Cluster, Feature};
 use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::{Command, Settings};
 use gemel_cluster::versions::SupportedVersions;
@@ -28,7 +28,7 @@ pub(super) fn newest_command(percent: u8) -> Command {
 /// Occasionally proposes a command that only the current release supports.
 pub(super) fn maybe_propose_new_command(cluster: &Rc<Cluster>) {
     check_that_all_can_read(cluster);
-    if cluster.setting.is_upgraded
+    if cluster.has(Feature::Upgrade)
         && cluster.random.below(3) == 0
         && let Some(incarnation) = cluster.incarnation(cluster.random.index(2))
     {
@@ -46,7 +46,7 @@ fn check_that_all_can_read(cluster: &Rc<Cluster>) {
 
 /// Randomly upgrades a stopped member.
 pub(super) fn maybe_upgrade(cluster: &Rc<Cluster>, member: usize) {
-    if cluster.setting.is_upgraded && cluster.incarnation(member).is_none() && cluster.random.coin() {
+    if cluster.has(Feature::Upgrade) && cluster.incarnation(member).is_none() && cluster.random.coin() {
         cluster.count_event("members upgraded");
         cluster.network.install(member, SupportedVersions::default());
     }
@@ -54,7 +54,7 @@ pub(super) fn maybe_upgrade(cluster: &Rc<Cluster>, member: usize) {
 
 /// Upgrades a member that still has the older release.
 pub(super) fn finish_upgrade(cluster: &Rc<Cluster>, member: usize) {
-    if cluster.setting.is_upgraded && cluster.network.newest_format(member) < NEWEST_FORMAT {
+    if cluster.has(Feature::Upgrade) && cluster.network.newest_format(member) < NEWEST_FORMAT {
         cluster.kill(member);
         cluster.network.install(member, SupportedVersions::default());
     }

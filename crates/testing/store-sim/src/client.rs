@@ -30,6 +30,9 @@ pub(super) struct SharedState {
     compresses: bool,
     /// Whether the pool may lose its MACs. Only a keyed checksum then tells pages with equal CRCs apart.
     upgrades: bool,
+    overfills: bool,
+    loses_all_disks: bool,
+    has_idle_volume: bool,
     pub(super) oracle: RefCell<Oracle>,
     /// The first failure.
     pub(super) problem: RefCell<Option<String>>,
@@ -70,6 +73,9 @@ impl SharedState {
             stride,
             compresses,
             upgrades,
+            overfills: plan.overfills,
+            loses_all_disks: plan.loses_all_disks,
+            has_idle_volume: plan.has_idle_volume,
             oracle,
             problem,
             pending_blocks,
@@ -107,7 +113,7 @@ impl SharedState {
     pub(super) fn tolerates(&self, error: &StoreError) -> bool {
         match error {
             StoreError::Offline => {
-                matches!(self.theme, Theme::TwoFaults | Theme::AllDisksGone | Theme::Healing)
+                matches!(self.theme, Theme::TwoFaults | Theme::Healing) || self.loses_all_disks
             }
             StoreError::Medium { .. } => self.theme == Theme::TwoFaults,
             _ => false,
@@ -148,9 +154,9 @@ impl Client {
 
     /// Runs a random number of operations on the permanent volumes.
     pub(super) async fn work(self) {
-        let share = 20 + self.random.below(if self.site.theme == Theme::FullPool { 800 } else { 400 });
+        let share = 20 + self.random.below(if self.site.overfills { 800 } else { 400 });
         for _ in 0..share {
-            let extent = self.extent(self.random.below(super::VOLUMES) as u32, self.site.blocks);
+            let extent = self.extent(self.busy_volume(), self.site.blocks);
             let done = match self.random.below(10) {
                 _ if self.site.theme == Theme::WritesOnly => self.write(extent).await,
                 0 => self.unmap(extent).await,
@@ -161,6 +167,11 @@ impl Client {
                 return;
             }
         }
+    }
+
+    /// A permanent volume that is not idle.
+    fn busy_volume(&self) -> u32 {
+        self.random.below(super::VOLUMES - u64::from(self.site.has_idle_volume && self.epoch > 1)) as u32
     }
 
     /// Creates, uses and drops temporary volumes (tenants).
@@ -231,7 +242,7 @@ impl Client {
         let from = self.extent(tenant, blocks);
         let (volume, size) = match self.random.coin() {
             true => (tenant, blocks),
-            false => (self.random.below(super::VOLUMES) as u32, self.site.blocks),
+            false => (self.busy_volume(), self.site.blocks),
         };
         let extent = Extent { volume, address: self.random.below(size - from.count + 1), count: from.count };
         let distance = extent.address.abs_diff(from.address);

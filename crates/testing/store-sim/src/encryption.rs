@@ -18,6 +18,7 @@ use gemel_disk::encrypted::{EncryptedDisk, InitialKey, read_record};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::executor::World;
 use gemel_testkit::medium::SimulatedMedium;
+use gemel_testkit::random::Random;
 
 impl PoolUnderTest {
     /// All disks that are connected, in the order of [`PoolUnderTest::connected`].
@@ -36,26 +37,28 @@ impl PoolUnderTest {
     /// Opens a disk as the daemon does.
     pub(super) async fn open_on(&self, medium: &Rc<SimulatedMedium>, world: &Rc<World>) -> Rc<dyn Disk> {
         let disk: Rc<dyn Disk> = SimulatedDisk::open(medium, world.clone());
-        if !self.plan.encrypts {
-            return disk;
-        }
-        let buffers = BufferPool::new(1 << 20);
-        if let Ok(Ok(found)) = read_record(&disk).await {
-            let key = found.record.unwrap(&pool_key()).expect("all disks are under one key");
-            return Rc::new(EncryptedDisk::existing(disk, found, key, buffers));
-        }
-        // A power cut during the first write of the record may have left it unreadable. The disk holds nothing else
-        // then.
-        let mut key = DataKey::default();
-        key[..8].copy_from_slice(&self.endings.next().to_le_bytes());
-        let fresh = InitialKey { generation: 1, key, nonce: [0; 12], was_blank: true };
-        Rc::new(EncryptedDisk::fresh(disk, &pool_key(), &fresh, buffers))
+        if self.plan.encrypts { open_encrypted(disk, &self.endings).await } else { disk }
     }
 
     /// The byte offset on a medium at which the pool's data begins.
     pub(super) fn first_byte(&self) -> u64 {
         if self.plan.encrypts { DATA_START } else { 0 }
     }
+}
+
+/// Opens an encrypted disk, or prepares a blank one with a random key.
+pub async fn open_encrypted(disk: Rc<dyn Disk>, random: &Random) -> Rc<dyn Disk> {
+    let buffers = BufferPool::new(1 << 20);
+    if let Ok(Ok(found)) = read_record(&disk).await {
+        let key = found.record.unwrap(&pool_key()).expect("all disks are under one key");
+        return Rc::new(EncryptedDisk::existing(disk, found, key, buffers));
+    }
+    // A power cut during the first write of the record may have left it unreadable. The disk holds nothing else
+    // then.
+    let mut key = DataKey::default();
+    key[..8].copy_from_slice(&random.next().to_le_bytes());
+    let fresh = InitialKey { generation: 1, key, nonce: [0; 12], was_blank: true };
+    Rc::new(EncryptedDisk::fresh(disk, &pool_key(), &fresh, buffers))
 }
 
 /// Reads a range of a medium as the pool sees it. Returns `None` beyond the end.

@@ -69,22 +69,27 @@ impl PoolUnderTest {
         Ok(())
     }
 
+    /// A full file system is not a fault of the disk.
     pub(super) fn write_and_flush_errors(&self) -> Vec<u64> {
         let counters = self.media().into_iter().map(|medium| medium.counters());
-        counters.map(|counters| counters.write_errors + counters.flush_errors).collect()
+        counters
+            .map(|counters| counters.write_errors + counters.flush_errors - counters.no_space_errors)
+            .collect()
     }
 
     /// Injects the faults that affect all disks at once in this incarnation.
     pub(super) async fn inject_pool_fault(&self, executor: &Executor, random: &Random, lifetime: Duration) {
         let delay_at = |share: u64| lifetime.mul_f64(share as f64 / 100.0);
-        match self.plan.theme {
-            Theme::AllDisksGone if random.coin() => {
+        let vanishing = async {
+            if self.plan.loses_all_disks && random.coin() {
                 executor_sleep(executor, delay_at(random.below(100))).await;
                 let lose_cache = random.coin();
                 self.media().iter().for_each(|medium| medium.disappear(lose_cache));
                 self.note(|report| report.all_disks_gone += 1);
             }
-            Theme::NoSpaceUnderDisks => {
+        };
+        let starving = async {
+            if self.plan.starves {
                 let size = self.media()[0].size_bytes();
                 let reserved = self.first_byte() + (1 << 20);
                 let limit = reserved + (size - reserved) * random.below(100) / 100;
@@ -99,8 +104,8 @@ impl PoolUnderTest {
                 // Waiting writers retry every half second.
                 executor_sleep(executor, Duration::from_secs(2)).await;
             }
-            _ => {}
-        }
+        };
+        futures::future::join(vanishing, starving).await;
     }
 }
 

@@ -165,7 +165,7 @@ impl PoolUnderTest {
             .find(|(_, segment)| !segment.is_empty() && segment.live_blocks > 0 && segment.members == former)
         {
             // Segments that were written while the newest disk was missing are as narrow.
-            Some(left) if !self.plan.theme.loses_disks() => Err(format!("restriping left {left:?}")),
+            Some(left) if !self.plan.loses_disks() => Err(format!("restriping left {left:?}")),
             _ if !store.array().is_redundant() => Err("a restriped pool has no redundancy".to_owned()),
             _ => Ok(()),
         }

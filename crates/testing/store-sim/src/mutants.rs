@@ -3,7 +3,7 @@
 //! `MUTANT=Name` selects one mutant, `SEEDS=n` sets the maximum number of seeds for each, and `FIRST=n` the first seed.
 //! The unit tests of `gemel-store` find [`FOUND_BY_UNIT_TESTS`], and those of `gemel-map` [`FOUND_BY_MAP_TESTS`].
 
-use super::{GROWING_SEEDS, TREE_SEEDS, Theme, run_theme};
+use super::{Feature, Theme, run_features};
 use gemel_array::mutant::{FOUND_BY_MAP_TESTS, FOUND_BY_SCENARIOS, FOUND_BY_UNIT_TESTS, Mutant, with};
 use gemel_test_support::mutant_search::{self as search, Found};
 
@@ -19,9 +19,12 @@ fn every_mutant_is_found() {
 }
 
 fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
-    let offset = if TREE_MUTANTS.contains(&mutant) { TREE_SEEDS } else { 0 };
-    let offset = offset + if GROWTH_MUTANTS.contains(&mutant) { GROWING_SEEDS } else { 0 };
-    let run = |seed| run_theme(offset + seed, theme_for(mutant)).map(drop);
+    let run = |seed| {
+        let mut features = Feature::of(seed);
+        features.extend(TREE_MUTANTS.contains(&mutant).then_some(Feature::Tree));
+        features.extend(GROWTH_MUTANTS.contains(&mutant).then_some(Feature::Growth));
+        run_features(seed, theme_for(mutant), &features).map(drop)
+    };
     let first = search::first();
     Found::by_seed(first..=first + seeds - 1, |seed| with(mutant, || run(seed)), run)
 }

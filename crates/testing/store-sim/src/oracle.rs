@@ -167,18 +167,22 @@ impl Oracle {
     /// Fills a block so that every sector holds the volume, address, sequence number and its own position. Between none and
     /// all of the sectors are incompressible.
     pub(super) fn stamp(data: &mut [u8], volume: u32, address: u64, sequence: u64) {
-        for (sector, bytes) in data.chunks_mut(512).enumerate() {
-            let fields = [STAMP, u64::from(volume), address, sequence, sector as u64];
-            for (field, value) in fields.into_iter().enumerate() {
-                bytes[field * 8..field * 8 + 8].copy_from_slice(&value.to_le_bytes());
-            }
-            let noise =
-                (sequence << 32 ^ address << 8 ^ sector as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-            let is_noise = (sector as u64) < (sequence + address) % 9;
-            let step =
-                |word: &u64| Some(if is_noise { (word ^ word >> 29).wrapping_mul(noise) } else { *word });
-            for (bytes, word) in bytes[40..].chunks_mut(8).zip(std::iter::successors(Some(noise), step)) {
-                bytes.copy_from_slice(&word.to_le_bytes());
+        let words: &mut [[u8; 8]; BLOCK_SIZE / 8] = data.as_chunks_mut().0.try_into().expect("one block");
+        let seeds: [u64; 8] = std::array::from_fn(|sector| {
+            (sequence << 32 ^ address << 8 ^ sector as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1
+        });
+        for (sector, words) in words.as_chunks_mut::<64>().0.iter_mut().enumerate() {
+            *words = [seeds[sector].to_le_bytes(); 64];
+            words[..5].copy_from_slice(
+                &[STAMP, u64::from(volume), address, sequence, sector as u64].map(u64::to_le_bytes),
+            );
+        }
+        // The sectors advance together, so that their multiplications overlap.
+        let mut noise = seeds;
+        for index in 6..64 {
+            for (sector, word) in noise[..((sequence + address) % 9) as usize].iter_mut().enumerate() {
+                *word = (*word ^ *word >> 29).wrapping_mul(seeds[sector]);
+                words[sector * 64 + index] = word.to_le_bytes();
             }
         }
     }
@@ -330,9 +334,9 @@ impl Oracle {
         }
         let field = |at: usize| data[at..at + 8].try_into().map_or(0, u64::from_le_bytes);
         let written = Written { volume: field(8) as u32, address: field(16), sequence: field(24) };
-        let mut expected = vec![0; BLOCK_SIZE];
+        let mut expected = [0; BLOCK_SIZE];
         Self::stamp(&mut expected, written.volume, written.address, written.sequence);
-        if expected != data {
+        if expected.last_chunk::<4>() != data.last_chunk() {
             super::keying::end_in_own_crc(&mut expected);
         }
         let number = self.number(volume, address, written).filter(|_| expected == data);

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::Feature;
 use gemel_array::{Parity, Slot, Tier};
 use gemel_disk::{DiskErrorKind, Operation};
 use gemel_store::map::lsm::TreeOptions;
@@ -10,7 +11,8 @@ use gemel_testkit::fault::{Effect, Fault, Frequency};
 use gemel_testkit::medium::SimulatedMedium;
 use gemel_testkit::random::Random;
 
-/// The kind of faults and load in a run.
+/// The faults of a run, and the outcome that they allow. Except for `NoFault` and `WritesOnly`, a seed may add a full
+/// pool, a full file system and the loss of all disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Theme {
     /// Any fault on one disk, or on two with double parity, and crashes. No host may see an error.
@@ -67,11 +69,6 @@ impl Theme {
     pub(super) fn has_faults(self) -> bool {
         matches!(self, Self::OneFault | Self::TwoFaults)
     }
-
-    /// Whether disks may leave the pool.
-    pub(super) fn loses_disks(self) -> bool {
-        self.has_faults() || matches!(self, Self::Healing | Self::AllDisksGone)
-    }
 }
 
 /// The choices of one run.
@@ -105,8 +102,14 @@ pub(super) struct Plan {
     pub(super) discards: bool,
     /// Defragment when the write load is low.
     pub(super) defragments: bool,
-    /// The pool has space for the temporary volumes.
-    pub(super) has_room_for_tenants: bool,
+    /// Hosts write more than fits.
+    pub(super) overfills: bool,
+    /// The file system under the disks is full for a while.
+    pub(super) starves: bool,
+    /// All disks vanish at once.
+    pub(super) loses_all_disks: bool,
+    /// The last permanent volume is written only in the first incarnation.
+    pub(super) has_idle_volume: bool,
     /// Take, use and drop snapshots.
     pub(super) snapshots: bool,
     /// Roll volumes back to them.
@@ -150,7 +153,46 @@ impl Plan {
         self.disk_bytes(16 + random.below(40))
     }
 
-    pub(super) fn new(theme: Theme, random: &Random) -> Self {
+    /// Whether disks may leave the pool.
+    pub(super) fn loses_disks(&self) -> bool {
+        self.theme.has_faults() || self.theme == Theme::Healing || self.loses_all_disks
+    }
+
+    /// [`super::IMPOSSIBLE_PAIRS`] gives the reason for each exception.
+    pub(super) fn new(seed: u64, theme: Theme, features: &[Feature], random: &Random) -> Self {
+        let (has, may_read) = (|feature| features.contains(&feature), theme != Theme::WritesOnly);
+        let has_fault = |own, feature| theme == own || has(feature) && may_read && theme != Theme::NoFault;
+        let mut plan = Self::basic(theme, has_fault(Theme::FullPool, Feature::FullPool), random);
+        plan.starves = has_fault(Theme::NoSpaceUnderDisks, Feature::NoSpaceUnderDisks);
+        plan.loses_all_disks =
+            has_fault(Theme::AllDisksGone, Feature::AllDisksGone) && theme != Theme::LostBatch;
+        plan.rolls_back = has(Feature::Rollbacks) && plan.snapshots;
+        plan.tenants |= plan.rolls_back;
+        plan.has_idle_volume = has(Feature::IdleVolume);
+        plan.retires = has(Feature::Retirement);
+        plan.upgrades = has(Feature::Upgrade) && !plan.forges;
+        plan.defragments = has(Feature::Defragmentation) && may_read;
+        plan.encrypts = has(Feature::Encryption);
+        plan.compresses = has(Feature::Compression) && may_read && !plan.upgrades;
+        plan.is_large = has(Feature::Large) && !plan.upgrades;
+        if has(Feature::Tree) || plan.is_large {
+            with_tree(&mut plan, random);
+        }
+        if has(Feature::Growth) && may_read && theme != Theme::LostBatch {
+            with_growth(&mut plan, random);
+        }
+        plan.has_hard_disks |= has(Feature::HardDisks);
+        if has(Feature::DoubleParity) && !plan.upgrades {
+            with_double_parity(&mut plan, random);
+        }
+        if has(Feature::LateKey) || plan.upgrades {
+            plan.keyed_from = if may_read { 1 + (seed / 7) as u32 % plan.incarnations } else { u32::MAX };
+        }
+        plan
+    }
+
+    /// The pool's size, the crashes and the workloads.
+    fn basic(theme: Theme, overfills: bool, random: &Random) -> Self {
         let disks = match (theme, random.below(8)) {
             // Wide enough for several stripes in a row.
             (_, 7) => 7 + random.index(4),
@@ -164,7 +206,7 @@ impl Plan {
         let offered = (segments - 14) * super::SEGMENT_ROWS * columns * 84 / 100;
         // In tenths of what the pool offers.
         let tenths = match theme {
-            Theme::FullPool => 11 + random.below(6),
+            _ if overfills => 11 + random.below(6),
             Theme::WritesOnly => 1,
             Theme::OneFault | Theme::Healing => 1 + random.below(10),
             // The temporary volumes need space too.
@@ -199,7 +241,10 @@ impl Plan {
             slow_reads: theme != Theme::WritesOnly && random.below(5) == 0,
             tenants: theme != Theme::WritesOnly && tenths < 8 && random.coin(),
             snapshots: theme != Theme::WritesOnly && random.coin(),
-            has_room_for_tenants: theme != Theme::WritesOnly && tenths < 8,
+            overfills,
+            starves: false,
+            loses_all_disks: false,
+            has_idle_volume: false,
             rolls_back: false,
             upgrades: false,
             keyed_from: 0,
@@ -220,13 +265,13 @@ impl Plan {
 }
 
 /// Gives the pool an on-disk map (an LSM tree) and extra segments for it.
-pub(super) fn with_tree(plan: &mut Plan, random: &Random) {
+fn with_tree(plan: &mut Plan, random: &Random) {
     plan.segments = (plan.segments - 14) * 84 / 78 + 14 + 49;
     plan.tree = Some(small_tree(random));
 }
 
 /// Lets the pool grow. Half of the pools have a fast tier from the start, which may be what gets the faults.
-pub(super) fn with_growth(plan: &mut Plan, random: &Random) {
+fn with_growth(plan: &mut Plan, random: &Random) {
     (plan.grows, plan.has_hard_disks) = (true, random.coin());
     plan.later_tree = (plan.tree.is_none() && random.coin()).then(|| small_tree(random));
     if random.coin() {
@@ -239,9 +284,7 @@ pub(super) fn with_growth(plan: &mut Plan, random: &Random) {
 }
 
 /// Gives the pool double parity. Two in three of those that grow get it only with an expansion.
-pub(super) fn with_double_parity(plan: &mut Plan, random: &Random) {
-    // A release without MACs cannot open that format.
-    plan.upgrades = false;
+fn with_double_parity(plan: &mut Plan, random: &Random) {
     plan.converts = plan.grows && random.below(3) > 0;
     plan.is_double = !plan.converts;
     if plan.is_double {

@@ -125,7 +125,7 @@ impl Report {
         ]
     }
 
-    /// The counters of runs with [`crate::GROWING_SEEDS`].
+    /// The counters of runs whose pool grows.
     #[must_use]
     pub fn growth_counts(&self) -> [(&'static str, u64); 6] {
         [

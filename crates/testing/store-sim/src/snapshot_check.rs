@@ -4,7 +4,7 @@ use super::PoolUnderTest;
 use super::oracle::{Extent, Link};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store::Store;
-use gemel_store_api::SnapshotStore;
+use gemel_store_api::{BlockRun, SnapshotStore};
 
 impl PoolUnderTest {
     /// Checks the snapshots of a volume whose current blocks have been settled. `is_whole` says that all of those
@@ -89,7 +89,9 @@ impl PoolUnderTest {
         let mut changed = Vec::new();
         let mut next = Some(BlockAddress(0));
         while let Some(from) = next {
-            let part = match store.changed_between(VolumeId(volume), since, at, from, 7).await {
+            // Only the first pages are short, because each decodes blocks of the map again.
+            let limit = changed.len().max(7);
+            let part = match store.changed_between(VolumeId(volume), since, at, from, limit).await {
                 Ok(part) => part,
                 // Two faults can strike a block of the map that no read of data needs.
                 Err(error) if self.site.tolerates(&error) => return Ok(()),
@@ -101,6 +103,7 @@ impl PoolUnderTest {
         // Without its link, a clone starts empty, and what it inherited counts as a change.
         let is_unlinked = self.site.oracle.borrow().link(volume) != Link::Attached
             && store.origin(VolumeId(volume)).is_none();
+        let mut allocation = Vec::new();
         for address in 0..blocks {
             let block = self.site.block_address(address);
             let run = changed.iter().find(|run| run.address <= block && block < run.end());
@@ -125,14 +128,25 @@ impl PoolUnderTest {
                     "block {address} was {before:?} at {since:?} and is {now} at {at:?}, but is reported as {run:?}"
                 ));
             }
-            let runs = store.allocation_at(VolumeId(volume), at, block, 1, 1).await;
-            let runs = runs.map_err(|error| error.to_string())?;
-            if runs.len() != 1 || runs[0].mapped != (now != 0) {
-                return Err(format!("block {address} is {now} at {at:?}, and its allocation is {runs:?}"));
+            if is_mapped(&allocation, block).is_none() {
+                let count = self.site.block_address((address % 97).min(blocks - 1 - address)).0 + 1;
+                let runs = store.allocation_at(VolumeId(volume), at, block, count, 200).await;
+                allocation = runs.map_err(|error| error.to_string())?;
+            }
+            if is_mapped(&allocation, block) != Some(now != 0) {
+                return Err(format!(
+                    "block {address} is {now} at {at:?}, and its allocation is {allocation:?}"
+                ));
             }
         }
         Ok(())
     }
+}
+
+fn is_mapped(runs: &[BlockRun], block: BlockAddress) -> Option<bool> {
+    runs.iter()
+        .find(|run| run.address <= block && block < run.address.offset(run.count))
+        .map(|run| run.mapped)
 }
 
 /// Blocks that are read together.

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)] // a failure here fails the test
 
 pub mod mutant_search;
+pub mod search;
 mod skip;
 pub mod sources;
 

@@ -66,7 +66,7 @@ fn problem_of<E: Debug>(run: impl FnOnce() -> Result<(), E>) -> Option<String> {
     Some(problem.replace('\n', " ").chars().take(VERDICT_LENGTH).collect())
 }
 
-fn message(panic: Box<dyn Any + Send>) -> String {
+pub(crate) fn message(panic: Box<dyn Any + Send>) -> String {
     let message = panic.downcast_ref::<String>().cloned();
     message.or(panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
 }

@@ -29,7 +29,7 @@ use self::site::SimSite;
 use self::third::ThirdSite;
 use self::workload::{BLOCKS, Contents, Workload, contents_of};
 use super::runs::{self, CoverageCounts, compare, heal, until_caught_up};
-use super::{Cluster, NAMES, VOLUMES, micros};
+use super::{Cluster, NAMES, VOLUMES, faults, features, micros};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::{RemoteName, VolumeName};
@@ -43,6 +43,7 @@ use gemel_replication::mutant::{self, Mutant};
 use gemel_replication::{Activities, Failure, NewReplication, Pressure, Replicator, Settings};
 use gemel_store::Store;
 use gemel_test_support::mutant_search::{self as search, Found};
+use gemel_test_support::search::Search;
 use gemel_testkit::executor::World;
 use gemel_volume::Volume;
 use gemel_volume::device::BlockDevice;
@@ -60,6 +61,8 @@ const SECOND: Duration = Duration::from_millis(10);
 struct Sites {
     cluster: Rc<Cluster>,
     third: ThirdSite,
+    /// The node whose disks get faults.
+    failing: Option<usize>,
     replicators: [RefCell<Option<SimReplicator>>; 3],
     workload: Workload,
     is_linked: Cell<bool>,
@@ -83,7 +86,7 @@ struct Sites {
 
 fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
     with_sites(seed, false, async |sites| {
-        sites.verification.has_earlier_release.set(seed.is_multiple_of(5));
+        sites.verification.has_earlier_release.set(sites.cluster.random.below(5) == 0);
         live(sites).await
     })
 }
@@ -94,7 +97,8 @@ fn with_sites(
     live: impl AsyncFnOnce(Rc<Sites>) -> Result<(), String>,
 ) -> Result<(CoverageCounts, u64), String> {
     let made = RefCell::new(None);
-    let outcome = runs::run_with(seed, is_orderly, async |cluster| {
+    let features = if is_orderly { Vec::new() } else { features::draw(seed, features::OF_MACHINES) };
+    let outcome = runs::run_with(seed, is_orderly, &features, async |cluster| {
         let sites = Sites::new(cluster, seed);
         made.replace(Some(sites.clone()));
         sites.pair_up().await?;
@@ -161,7 +165,8 @@ async fn live(sites: Rc<Sites>) -> Result<(), String> {
 impl Sites {
     fn new(cluster: Rc<Cluster>, seed: u64) -> Rc<Self> {
         Rc::new(Self {
-            third: ThirdSite::new(seed, &cluster.random),
+            third: ThirdSite::new(seed, &cluster.features, &cluster.random),
+            failing: faults::choose_failing(&cluster),
             cluster,
             replicators: Default::default(),
             workload: Workload::default(),
@@ -217,7 +222,7 @@ impl Sites {
                 self.check_shown(is_to_third).await?;
             }
             match random.below(16) {
-                0..5 => runs::inject_fault(cluster, None).await?,
+                0..5 => faults::inject_fault(cluster, self.failing).await?,
                 5..7 => self.crash(THIRD),
                 7..11 => {
                     cluster.count_event("broken links");
@@ -230,7 +235,7 @@ impl Sites {
                 _ => {}
             }
             cluster.clock.sleep(micros(random.below(10_000))).await;
-            runs::repair_some(cluster)?;
+            faults::repair_some(cluster)?;
             if random.below(4) > 0 {
                 self.repair_remote();
             }
@@ -370,7 +375,7 @@ fn set_remote(name: RemoteName, key: u8) -> ReplicationCommand {
 
 #[test]
 fn random_runs_of_two_sites_lose_nothing() {
-    let required = [
+    let rare_paths = vec![
         "recovery points read",
         "incremental transfers",
         "full comparisons",
@@ -385,7 +390,16 @@ fn random_runs_of_two_sites_lose_nothing() {
         "failovers",
         "moves",
     ];
-    runs::run_seeds("replication", 20, &required, run);
+    let search = Search {
+        world: "replication",
+        default_seeds: 16,
+        long_seeds: 500,
+        features: features::names(features::OF_MACHINES),
+        impossible: &[],
+        rare_paths,
+        run: |seed| Ok(features::exercised(&features::draw(seed, features::OF_MACHINES), run(seed)?.0)),
+    };
+    search.run_selected();
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::SimVolume;
-use crate::micros;
+use crate::{Feature, micros, pool};
 use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{Array, FormatOptions};
 use gemel_base::buffer::BufferPool;
@@ -28,6 +28,7 @@ use gemel_volume::{Volume, VolumeParameters, VolumeServices};
 pub(super) struct ThirdSite {
     media: Vec<Rc<SimulatedMedium>>,
     options: StoreOptions,
+    features: Vec<Feature>,
     is_formatted: Cell<bool>,
     pub state: RefCell<ControlState>,
     pub world: RefCell<Option<Rc<World>>>,
@@ -36,7 +37,7 @@ pub(super) struct ThirdSite {
 }
 
 impl ThirdSite {
-    pub(super) fn new(seed: u64, random: &Random) -> Self {
+    pub(super) fn new(seed: u64, features: &[Feature], random: &Random) -> Self {
         let create = Command::CreateCluster {
             name: "dr".parse().unwrap(),
             uuid: ClusterUuid([9; 16]),
@@ -48,8 +49,9 @@ impl ThirdSite {
                 .collect(),
             options: StoreOptions {
                 forget_holes_through: StoreOptions::default().forget_holes_through,
-                ..gemel_store_sim::options_in_a_pair(seed, random)
+                ..pool::options(seed, features, random)
             },
+            features: features.to_vec(),
             is_formatted: Cell::new(false),
             state: RefCell::new(
                 ControlState::founded([create, Command::AddNode { name: "d".parse().unwrap() }]).unwrap(),
@@ -79,6 +81,7 @@ impl ThirdSite {
             Array::open(disks(), world.clone(), BufferPool::new(1 << 20), sink.clone()).await.unwrap();
         let (store, _) = Store::open(array, world.clone(), self.options.clone(), sink).await.unwrap();
         store.use_keyed_checksums([8; 32]).await;
+        pool::configure(&store, &self.features);
         self.is_formatted.set(true);
         self.store.replace(Some(Rc::new(store)));
         let known: Vec<_> = self.state.borrow().volumes().map(|record| record.id).collect();

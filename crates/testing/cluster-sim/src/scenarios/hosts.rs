@@ -39,17 +39,18 @@ fn scenario_26_a_preemption_outlives_its_primary() {
 #[test]
 fn a_reservation_belongs_to_a_path_in_scsi_and_to_a_host_in_nvme() {
     for (seed, is_nvme) in [(1, false), (5, true)] {
-        let outcome = try_scenario(seed, |cluster| async move {
-            let host = Host::last(&cluster, VOLUME);
-            assert_eq!(host.uses_nvme(), is_nvme);
-            host.register(P).await;
-            assert!(host.take_reservation(P).await);
-            cluster.crash(P);
-            until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
-            assert_eq!(host.take_reservation(S).await, is_nvme);
-            assert!(host.release(S).await);
-            assert_eq!(host.read_reservation(S).await.unwrap().is_empty(), is_nvme);
-        });
+        let outcome =
+            try_scenario_with(seed, is_nvme.then_some(Feature::Nvme).as_slice(), |cluster| async move {
+                let host = Host::last(&cluster, VOLUME);
+                assert_eq!(host.uses_nvme(), is_nvme);
+                host.register(P).await;
+                assert!(host.take_reservation(P).await);
+                cluster.crash(P);
+                until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
+                assert_eq!(host.take_reservation(S).await, is_nvme);
+                assert!(host.release(S).await);
+                assert_eq!(host.read_reservation(S).await.unwrap().is_empty(), is_nvme);
+            });
         outcome.unwrap_or_else(|problem| panic!("{problem}"));
     }
 }

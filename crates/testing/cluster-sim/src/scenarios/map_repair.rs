@@ -3,7 +3,6 @@
 use super::rooms::force_stale_node;
 use super::snapshots::limit_resync;
 use super::*;
-use crate::hosts::USED;
 use crate::room::DataPlane;
 use gemel_base::units::Version;
 use gemel_store::segments::SegmentState;
@@ -17,7 +16,7 @@ fn a_replica_that_discards_rows_during_a_resync_is_not_in_sync_without_them() {
     let outcome = try_scenario(TREE_SEEDS + 1, |cluster| async move {
         let host = host(&cluster, 0);
         let write = async |parity: u64| {
-            let blocks = USED.into_iter().flat_map(|(first, count)| first..first + count);
+            let blocks = cluster.used().into_iter().flat_map(|(first, count)| first..first + count);
             for block in blocks.filter(|block| block % 2 == parity) {
                 assert!(host.write(P, sectors(block)).await);
             }

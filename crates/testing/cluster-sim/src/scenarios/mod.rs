@@ -44,7 +44,7 @@ pub(super) use self::snapshots::{
 };
 use super::hosts::Host;
 use super::runs::{compare, heal, read_all_blocks, run_with, until_caught_up};
-use super::{Cluster, VOLUMES, WITNESS, micros, name};
+use super::{Cluster, Feature, VOLUMES, WITNESS, micros, name};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_cluster::state::Command;
@@ -68,7 +68,15 @@ pub(super) fn try_scenario<F: Future<Output = ()>>(
     seed: u64,
     run: impl FnOnce(Rc<Cluster>) -> F,
 ) -> Result<(), String> {
-    let outcome = run_with(seed, true, |cluster| async move {
+    try_scenario_with(seed, &[], run)
+}
+
+fn try_scenario_with<F: Future<Output = ()>>(
+    seed: u64,
+    features: &[Feature],
+    run: impl FnOnce(Rc<Cluster>) -> F,
+) -> Result<(), String> {
+    let outcome = run_with(seed, true, features, |cluster| async move {
         cluster.bootstrap().await?;
         cluster
             .until("the first node serves", 200, || cluster.serves(P, VOLUME) && cluster.in_sync(VOLUME) == 2)

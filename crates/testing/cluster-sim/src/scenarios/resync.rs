@@ -84,7 +84,7 @@ fn scenario_17_a_write_behind_the_cursor_while_the_link_flaps() {
 fn scenario_18_a_node_that_is_back_at_once_gets_what_it_missed() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
-        crate::runs::stop_cleanly(&cluster, S).await;
+        crate::faults::stop_cleanly(&cluster, S).await;
         for block in 0..6 {
             assert!(one.write(P, sectors(block)).await);
         }

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use super::super::runs::{compare, until_caught_up};
 use super::super::{Cluster, micros};
-use super::{KnownSnapshot, State, USED};
+use super::{KnownSnapshot, State};
 use crate::command;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
@@ -59,9 +59,7 @@ impl Cluster {
             return;
         }
         let (record, known) = &clones[self.random.index(clones.len())];
-        let (first, count) = USED[self.random.index(2)];
-        let skipped = self.random.below(count);
-        let blocks = (first + skipped, count - skipped);
+        let blocks = self.some_used();
         if record.origin.is_some() && self.random.below(6) == 0 {
             let detach =
                 Command::SetDetaching { volume: record.name.clone(), is_on: self.random.below(5) > 0 };
@@ -174,7 +172,7 @@ impl Cluster {
                     ));
                 }
             }
-            for blocks in USED {
+            for blocks in self.used() {
                 let mut tries = 0;
                 while !self.read_clone(clone, &known, blocks).await {
                     self.clock.sleep(micros(1000)).await;

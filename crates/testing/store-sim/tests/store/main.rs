@@ -5,6 +5,7 @@
 mod amplification;
 mod hard_disks;
 mod scenarios;
+mod search;
 mod seeds;
 
 /// The allocator of `gemeld`. Simulations allocate heavily.

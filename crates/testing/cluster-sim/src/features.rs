@@ -1,0 +1,121 @@
+//! The features and the kinds of fault that a seed draws. Every pair of them is possible.
+
+use super::runs::CoverageCounts;
+use gemel_test_support::search::Exercised;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Feature {
+    /// The pools keep their maps on disk.
+    Tree,
+    /// They behave as pools of 1 TiB.
+    Large,
+    DoubleParity,
+    /// The stores treat their disks as hard disks.
+    HardDisks,
+    Encryption,
+    Compression,
+    /// Pools are expanded, and volumes get tier policies.
+    Growth,
+    /// All members start on an older release, and are upgraded at random times.
+    Upgrade,
+    Partitions,
+    Crashes,
+    /// Members are paused, and all disks of a node are slow at once.
+    Stalls,
+    /// Moves, clean stops, maintenance and cluster shutdowns.
+    PlannedStops,
+    /// Consensus logs become unwritable.
+    LogFaults,
+    /// Pools vanish, and are swapped or outdated.
+    PoolLoss,
+    /// As many disks of one node misbehave as its parity covers.
+    DiskFaults,
+    /// A node loses a table of its map, before the other faults.
+    MapDamage,
+    FullPool,
+    /// The last host uses NVMe.
+    Nvme,
+    /// Hosts use hundreds of blocks, in longer commands.
+    WideHosts,
+    /// Hosts stop using one volume, or never use it.
+    IdleVolume,
+    Rollbacks,
+    /// Rollbacks whose snapshot of the former state is dropped at once.
+    FinalRollbacks,
+    Clones,
+    /// Volumes have a retention window.
+    Window,
+    /// The first volume has snapshot schedules.
+    Schedules,
+}
+
+/// Features with their chances in percent.
+type Chances = [(Feature, u64)];
+
+/// Those of the machines, which suit any workload.
+pub(super) const OF_MACHINES: &Chances = ALL.split_at(15).0;
+
+pub(super) const ALL: &Chances = &[
+    (Feature::Tree, 30),
+    (Feature::Large, 20),
+    (Feature::DoubleParity, 35),
+    (Feature::HardDisks, 35),
+    (Feature::Encryption, 20),
+    (Feature::Compression, 35),
+    (Feature::Growth, 60),
+    (Feature::Upgrade, 20),
+    (Feature::Partitions, 80),
+    (Feature::Crashes, 80),
+    (Feature::Stalls, 80),
+    (Feature::PlannedStops, 80),
+    (Feature::LogFaults, 70),
+    (Feature::PoolLoss, 70),
+    (Feature::DiskFaults, 35),
+    (Feature::MapDamage, 15),
+    (Feature::FullPool, 25),
+    (Feature::Nvme, 30),
+    (Feature::WideHosts, 30),
+    (Feature::IdleVolume, 25),
+    (Feature::Rollbacks, 30),
+    (Feature::FinalRollbacks, 25),
+    (Feature::Clones, 35),
+    (Feature::Window, 35),
+    (Feature::Schedules, 25),
+];
+
+/// The features of a seed, and those that they need.
+pub(super) fn draw(seed: u64, chances: &Chances) -> Vec<Feature> {
+    let mut features = gemel_testkit::features::draw(seed, chances);
+    let has = |feature| features.contains(&feature);
+    if (has(Feature::Large) || has(Feature::MapDamage)) && !has(Feature::Tree) {
+        features.push(Feature::Tree);
+    }
+    features
+}
+
+pub(super) fn names(chances: &Chances) -> Vec<String> {
+    chances.iter().map(|(feature, _)| format!("{feature:?}")).collect()
+}
+
+/// Where a counter shows the effect of a feature, being drawn is not enough.
+pub(super) fn exercised(features: &[Feature], counts: CoverageCounts) -> Exercised {
+    let took_effect = |feature: &&Feature| {
+        counts.contains_key(match feature {
+            Feature::Compression => "pools opened with savings",
+            Feature::Growth => "pools expanded",
+            Feature::Partitions => "cuts",
+            Feature::LogFaults => "unwritable logs",
+            Feature::DiskFaults => "disk faults",
+            Feature::MapDamage => "resyncs for a damaged map",
+            Feature::FullPool => "writes refused for lack of space",
+            Feature::Rollbacks => "rollbacks",
+            Feature::FinalRollbacks => "rollback markers renewed",
+            Feature::Clones => "clones made",
+            Feature::Window => "recovery points taken",
+            Feature::Schedules => "snapshots taken by schedule",
+            _ => return true,
+        })
+    };
+    let features = features.iter().filter(took_effect).map(|feature| format!("{feature:?}")).collect();
+    Exercised { features, counts: counts.into_iter().collect() }
+}

@@ -1,0 +1,153 @@
+//! The features and faults of a run, and the pairs of them that no run can have.
+
+use super::plan::Plan;
+use super::{Report, Theme};
+
+/// What a seed switches on, whatever its theme. `Plan::new` draws the pool's size and the workloads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // the fields of `Plan` describe them
+pub enum Feature {
+    Tree,
+    Large,
+    Encryption,
+    Compression,
+    DoubleParity,
+    HardDisks,
+    Growth,
+    Rollbacks,
+    Retirement,
+    Upgrade,
+    LateKey,
+    Defragmentation,
+    IdleVolume,
+    FullPool,
+    NoSpaceUnderDisks,
+    AllDisksGone,
+}
+
+impl Feature {
+    /// The features of a seed.
+    #[must_use]
+    pub fn of(seed: u64) -> Vec<Self> {
+        let mut features = gemel_testkit::features::draw(seed, &Self::CHANCES);
+        let bits =
+            [(TREE_SEEDS, Self::Tree), (ENCRYPTED_SEEDS, Self::Encryption), (GROWING_SEEDS, Self::Growth)];
+        features.extend(bits.into_iter().filter(|(bit, _)| seed & bit != 0).map(|(_, feature)| feature));
+        features
+    }
+
+    const CHANCES: [(Self, u64); 16] = [
+        (Self::Tree, 30),
+        (Self::Large, 30),
+        (Self::Encryption, 20),
+        (Self::Compression, 30),
+        (Self::DoubleParity, 40),
+        (Self::HardDisks, 25),
+        (Self::Growth, 30),
+        (Self::Rollbacks, 50),
+        (Self::Retirement, 50),
+        (Self::Upgrade, 15),
+        (Self::LateKey, 25),
+        (Self::Defragmentation, 33),
+        (Self::IdleVolume, 25),
+        (Self::FullPool, 10),
+        (Self::NoSpaceUnderDisks, 8),
+        (Self::AllDisksGone, 8),
+    ];
+}
+
+/// The names under which a search reports features and faults.
+pub fn feature_names() -> impl Iterator<Item = &'static str> {
+    EXERCISED.iter().map(|(name, _)| *name)
+}
+
+/// Those that a run has exercised.
+pub(super) fn exercised(plan: &Plan, report: &Report) -> Vec<&'static str> {
+    EXERCISED.iter().filter(|(_, holds)| holds(plan, report)).map(|(name, _)| *name).collect()
+}
+
+type Condition = fn(&Plan, &Report) -> bool;
+
+/// Where a counter shows the effect of a feature, being drawn is not enough.
+const EXERCISED: &[(&str, Condition)] = &[
+    ("one fault", |plan, _| plan.theme == Theme::OneFault && !plan.victims.is_empty()),
+    ("two faults", |plan, _| plan.theme == Theme::TwoFaults),
+    ("healing", |plan, _| plan.theme == Theme::Healing),
+    ("lost batch", |plan, _| plan.theme == Theme::LostBatch),
+    ("writes only", |plan, _| plan.theme == Theme::WritesOnly),
+    ("full pool", |plan, report| plan.overfills && report.refused_for_space > 0),
+    ("no space under disks", |plan, _| plan.starves),
+    ("all disks gone", |_, report| report.all_disks_gone > 0),
+    ("interrupted opens", |_, report| report.interrupted_openings > 0),
+    ("slow reads", |plan, _| plan.slow_reads),
+    ("forgeries", |plan, _| plan.forges),
+    ("map in memory", |plan, _| plan.tree.is_none()),
+    ("map on disk", |plan, _| plan.tree.is_some()),
+    ("large pool", |plan, _| plan.is_large),
+    ("encryption", |plan, _| plan.encrypts),
+    ("compression", |_, report| report.saved_blocks > 0),
+    ("double parity", |plan, _| plan.is_double),
+    ("hard disks", |plan, _| plan.has_hard_disks),
+    ("expansion", |_, report| report.expansions > 0),
+    ("fast tier", |plan, _| plan.fast_disks > 0),
+    ("discards", |plan, _| plan.discards),
+    ("defragmentation", |plan, _| plan.defragments),
+    ("upgrade", |plan, _| plan.upgrades),
+    ("unkeyed checksums", |plan, _| plan.keyed_from > 0),
+    ("sparse volumes", |plan, _| plan.stride > 1),
+    ("idle volume", |plan, report| plan.has_idle_volume && report.crashes > 2),
+    ("snapshots", |_, report| report.snapshots > 0),
+    ("clones", |_, report| report.clones > 0),
+    ("rollbacks", |_, report| report.rollbacks > 0),
+    ("shared blocks", |_, report| report.shared_blocks > 0),
+];
+
+/// No name of the first list occurs with another of the second, for the reason given.
+pub const IMPOSSIBLE_PAIRS: &[(&[&str], &[&str], &str)] = &[
+    (THEMES, THEMES, "each theme requires another outcome"),
+    (
+        &["map in memory"],
+        &["map on disk", "large pool"],
+        "a pool has one map, and a large pool has it on disk",
+    ),
+    (
+        &["upgrade"],
+        &["double parity", "compression", "large pool"],
+        "a release without MACs cannot open their formats",
+    ),
+    (&["upgrade"], &["forgeries"], "only MACs tell every forgery from a torn stripe"),
+    (
+        &["writes only"],
+        &[
+            "full pool",
+            "no space under disks",
+            "all disks gone",
+            "slow reads",
+            "forgeries",
+            "compression",
+            "expansion",
+            "fast tier",
+            "defragmentation",
+            "snapshots",
+            "clones",
+            "rollbacks",
+            "shared blocks",
+        ],
+        "that theme allows nothing that can lead to a disk read",
+    ),
+    (
+        &["lost batch"],
+        &["expansion", "fast tier"],
+        "the search for a batch on the media assumes the pool's first shape",
+    ),
+    (&["lost batch"], &["all disks gone"], "the newest batches on the media must have been acknowledged"),
+];
+
+const THEMES: &[&str] = &["one fault", "two faults", "healing", "lost batch", "writes only"];
+
+/// Seeds with this bit always keep their map on disk.
+pub const TREE_SEEDS: u64 = 1 << 32;
+/// Seeds with this bit always use encrypted disks.
+pub const ENCRYPTED_SEEDS: u64 = 1 << 33;
+/// Seeds with this bit always expand their pool, if their theme allows it.
+pub const GROWING_SEEDS: u64 = 1 << 34;
