@@ -1,7 +1,7 @@
 //! Damages a sample pool as arbitrary bytes describe, and checks rescue on the result. This is the fuzz target.
 //!
 //! The first byte selects the sample. Each following group of eight is one edit: the action, the kind of block, the
-//! block (2), the offset in it (2), a value, and flags.
+//! block (2), the offset in it (2), a value, and flags. If bytes are left over, the sample is compressed.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,8 @@ use gemel_base::units::BLOCK_SIZE;
 /// If rescue panics, writes to a disk or returns wrong data.
 pub fn rescue(input: &[u8]) -> Option<Verdict> {
     let (choice, edits) = input.split_first()?;
-    let sample = Shape::ALL[usize::from(*choice) % Shape::ALL.len()].sample();
+    let shape = Shape::ALL[usize::from(*choice) % Shape::ALL.len()];
+    let sample = if edits.len().is_multiple_of(8) { shape.sample() } else { shape.compressed_sample() };
     let (mut images, mut trust) = (sample.images.clone(), Trust::Checksums);
     for [action, kind, low, high, offset_low, offset_high, value, flags] in
         edits.as_chunks().0.iter().copied().take(MAX_EDITS)

@@ -41,11 +41,17 @@ impl Shape {
     /// The sample, which is written once.
     #[must_use]
     pub fn sample(self) -> &'static Sample {
-        static SAMPLES: LazyLock<[Sample; 5]> = LazyLock::new(|| Shape::ALL.map(Shape::write));
+        static SAMPLES: LazyLock<[Sample; 5]> = LazyLock::new(|| Shape::ALL.map(|shape| shape.write(false)));
         &SAMPLES[self as usize]
     }
 
-    fn write(self) -> Sample {
+    /// The same, but most of its data is compressed.
+    pub(crate) fn compressed_sample(self) -> &'static Sample {
+        static SAMPLES: LazyLock<[Sample; 5]> = LazyLock::new(|| Shape::ALL.map(|shape| shape.write(true)));
+        &SAMPLES[self as usize]
+    }
+
+    fn write(self, compresses: bool) -> Sample {
         let tree = TreeOptions { block_rows: 8, ..TreeOptions::within(64 << 20) };
         let mut pool = match self {
             Self::MapInMemory => Writer::new('a', 4, StoreOptions::default()),
@@ -74,6 +80,9 @@ impl Shape {
         pool.write(2, [5, 4095]);
         pool.write(3, 0..8);
         let target = pool.snapshot(3, "good", SnapshotKind::Manual);
+        if compresses {
+            pool.compress();
+        }
         if self != Self::LogOnly {
             pool.checkpoint();
         }

@@ -18,6 +18,7 @@ use gemel_data_plane::data::volume_records::Record;
 use gemel_disk::Disk;
 use gemel_mirror::Coverage;
 use gemel_store::{Store, StoreOptions};
+use gemel_store_api::outlook::Compression;
 use gemel_store_api::{BlockStore, BlockWrite};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::executor::{Executor, World};
@@ -150,6 +151,15 @@ impl Writer {
     /// Writes a checkpoint.
     pub fn checkpoint(&self) {
         self.run(self.store.renew_checkpoint()).unwrap();
+    }
+
+    /// Compresses what all volumes hold now.
+    pub(crate) fn compress(&self) {
+        for (volume, ..) in self.store.volumes() {
+            self.store.set_compression(volume, Compression::On);
+        }
+        self.run(self.store.compress()).unwrap();
+        assert!(self.store.compression().saved_bytes > 0, "nothing was compressed");
     }
 
     /// Adds a disk and the second parity, and waits for the conversion.

@@ -19,6 +19,14 @@ fn damage_with_valid_checksums_causes_no_panic_and_no_hang() {
     run(|random| if random.below(8) == 0 { random.below(8) as u8 } else { 8 });
 }
 
+#[test]
+fn every_compressed_sample_is_whole_without_a_disk() {
+    for shape in 0..5 {
+        let verdict = damage::rescue(&[shape, 7, 0, 0, 0, 0, 0, 0, 0, 0]).unwrap();
+        assert_eq!(verdict.outcome, Outcome::Whole, "{}", verdict.report);
+    }
+}
+
 fn run(action: impl Fn(&Random) -> u8) {
     let seeds = std::env::var("RESCUE_SEEDS").unwrap_or_else(|_| "0..200".to_owned());
     let (first, end) = seeds.split_once("..").unwrap();
@@ -32,6 +40,8 @@ fn run(action: impl Fn(&Random) -> u8) {
             edit[6] = [edit[6], edit[6], 0, 1, 0x7f, 0xff][random.index(6)];
             input.extend(edit);
         }
+        // Half of the pools are compressed.
+        input.extend(random.coin().then_some(0));
         let ((sender, receiver), copy) = (mpsc::channel(), input.clone());
         std::thread::spawn(move || sender.send(damage::rescue(&copy).unwrap().outcome));
         match receiver.recv_timeout(Duration::from_secs(30)) {
