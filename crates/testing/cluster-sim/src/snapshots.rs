@@ -224,7 +224,7 @@ impl Cluster {
         let record = SnapshotRecord {
             id: known.asked,
             name: known.name.clone(),
-            taken_unix_ms: schedules::BEGIN_MS + self.clock.now().0 / 1000,
+            taken_unix_ms: self.unix_ms(served.node),
             protected_until_unix_ms: None,
             kind: SnapshotKind::Manual,
             group: None,

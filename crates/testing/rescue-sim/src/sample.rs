@@ -80,9 +80,6 @@ impl Shape {
         pool.write(2, [5, 4095]);
         pool.write(3, 0..8);
         let target = pool.snapshot(3, "good", SnapshotKind::Manual);
-        if compresses {
-            pool.compress();
-        }
         if self != Self::LogOnly {
             pool.checkpoint();
         }
@@ -94,6 +91,9 @@ impl Shape {
         pool.snapshot(1, "point", RecoveryPointKind { kept_since_unix_ms: 0 });
         pool.unmap(2, 0..3);
         pool.share(1, 2, 10..20);
+        if compresses {
+            pool.compress();
+        }
         pool.write(3, 4..12);
         pool.unmap(3, 0..2);
         pool.snapshot(3, "good", SnapshotKind::Rollback { to: target });

@@ -145,9 +145,9 @@ impl Cluster {
     /// The clocks of a running node.
     fn clocks(&self, node: usize) -> Option<Clocks> {
         let incarnation = self.incarnation(node)?.number;
-        let Schedules { ahead_ms, steady, .. } = &self.snapshots.schedules;
+        let steady = &self.snapshots.schedules.steady;
         let uptime_ms = self.true_ms();
-        let unix_ms = BEGIN_MS + uptime_ms + ahead_ms[node].get();
+        let unix_ms = self.unix_ms(node);
         let now = match steady[node].get() {
             Some((of, last)) if of == incarnation => last,
             // The node cannot know how long it was down.
@@ -162,6 +162,11 @@ impl Cluster {
     /// The wall clock of the node that serves a volume.
     fn wall_ms(&self, volume: VolumeId) -> Option<u64> {
         Some(self.clocks(self.server(volume)?)?.unix_ms)
+    }
+
+    /// A node's wall clock, which dates all snapshots that it takes.
+    pub(super) fn unix_ms(&self, node: usize) -> u64 {
+        BEGIN_MS + self.true_ms() + self.snapshots.schedules.ahead_ms[node].get()
     }
 
     fn true_ms(&self) -> u64 {
@@ -193,5 +198,5 @@ pub(super) async fn run_workload(cluster: &Rc<Cluster>, volume: VolumeId, is_end
 }
 
 /// Some day in the year 2027.
-pub(super) const BEGIN_MS: u64 = 1_800_000_000_000;
+const BEGIN_MS: u64 = 1_800_000_000_000;
 pub(in super::super) const YEAR_MS: u64 = 365 * 86_400_000;
