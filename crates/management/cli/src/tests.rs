@@ -104,7 +104,8 @@ fn documents_name_valid_commands() {
 /// The name and text of every source file and English catalogue, without comments.
 fn texts_with_messages() -> Vec<(String, String)> {
     let mut texts = Vec::new();
-    for source in sources::all() {
+    // The site test's generators are templates, which its walks expand and run.
+    for source in sources::all().into_iter().filter(|source| source.name() != "site/draw/table.rs") {
         let lines = source.code().lines().map(str::trim_start).filter(|line| !line.starts_with("//"));
         // Join strings that continue on the next line.
         texts.push((source.name(), lines.collect::<Vec<_>>().join("\n").replace("\\\n", "")));
