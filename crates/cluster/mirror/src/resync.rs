@@ -50,7 +50,9 @@ use gemel_base::runtime::{Instant, RuntimeHandle, yield_now};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::outlook::CopyTarget;
-use gemel_store_api::{BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, SnapshotStore, StoreError};
+use gemel_store_api::{
+    BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, SnapshotStore, StoreError, overlay_of,
+};
 use gemel_volume::{HOLE_BLOCKS, Volume};
 
 /// The resync of a volume's replica, for as long as this node is the volume's primary.
@@ -358,6 +360,8 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         let snapshots = self.resync.snapshots()?;
         let stages = Stages::new(&snapshots, common);
         let (mut there, mut until) = (StageChanges::default(), u64::MAX);
+        let mut overlays = self.resync.local.snapshots(self.resync.volume.id())?;
+        overlays.retain(|entry| overlay_of(&entry.record).is_some());
         let mut view = Some(stages.head());
         while let Some(asked) = view {
             let reported = self.joiner.report(stages.common(), stages.at(asked), BlockAddress(from)).await?;
@@ -365,6 +369,11 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             // Nothing changed between the newest entry and this view, so ask next for the view before that entry.
             let stage_of = |run: &ChangedRun| stages.of(run.version).min(asked);
             let Some(newest) = reported.runs.iter().map(stage_of).max() else { break };
+            // A view that shows a rollback reports the holes of earlier views as data.
+            if newest < asked && overlays.iter().any(|entry| Some(entry.version) == stages.at(asked)) {
+                view = Some(newest);
+                continue;
+            }
             for run in reported.runs.iter().filter(|run| stage_of(run) == newest) {
                 if !stages.is_overlooked(newest, run) {
                     there.add(newest, *run);

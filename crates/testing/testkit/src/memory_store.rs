@@ -25,7 +25,7 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, MAX_RECOVERY_POINTS, MAX_SNAPSHOTS,
-    Prepared, SharedBlocks, SnapshotEntry, SnapshotStore, StoreError, WriteScope, set_aside_of,
+    Prepared, SharedBlocks, SnapshotEntry, SnapshotStore, StoreError, WriteScope, overlay_of, set_aside_of,
 };
 
 /// An in-memory store. Every volume exists in it, initially empty, until it is removed.
@@ -355,7 +355,11 @@ impl SnapshotStore for MemoryStore {
         limit: usize,
     ) -> Result<Changes, StoreError> {
         let at = self.shared.view(volume, Some(at).filter(|at| *at != Version::GREATEST))?;
-        Ok(self.shared.changes(volume, since, at, from, limit))
+        let mut changes = self.shared.changes(volume, since, at, from, limit);
+        let mark =
+            self.shared.snapshots.borrow().get(&volume).and_then(|all| Some(overlay_of(all.get(&at)?)?.1));
+        changes.runs.iter_mut().for_each(|run| run.is_mapped |= Some(run.version) <= mark);
+        Ok(changes)
     }
 
     async fn checksum(

@@ -511,6 +511,24 @@ fn an_unmap_is_repeated_above_the_history_that_an_earlier_plan_has_sent() {
     assert_eq!((pair.view(&pair.there, snapshot)[1], pair.blocks(&pair.there, 2)[1]), (1, 0));
 }
 
+/// The repair of a map turns an entry whose data is gone into a hole of the same version.
+#[test]
+fn a_hole_in_place_of_data_is_found_below_a_snapshot_that_shows_a_rollback() {
+    let pair = Pair::new(16, Requirement::Local);
+    let [to, written, before, mark] = [2, 3, 4, 5].map(|sequence| Version { epoch: EPOCH - 1, sequence });
+    let overlay = gemel_store_api::overlay_record(to, mark, &record("during").encode());
+    pair.append_on_both(2, &[statement("target")]);
+    pair.append_on_both(3, &[block(1, 1)]);
+    pair.append_on_both(4, &[statement("before")]);
+    pair.append_on_both(6, &[BlockWrite::Snapshot { record: overlay.into() }]);
+    pair.append_on_both(9, &[block(1, 2)]);
+    let hole = vec![BlockWrite::Hole { address: BlockAddress(1), count: 1 }];
+    pair.run(pair.there.start_append_at(VOLUME, written, hole).unwrap()).unwrap();
+    *pair.fence.coverage.borrow_mut() = Coverage::through(Version::default());
+    pair.resync(&pair.volume(), kept);
+    assert_eq!(pair.view(&pair.there, before)[1], 1);
+}
+
 /// The source's list arrives in two parts. Deleting the snapshots that the first lacks would undo the store's
 /// preparation.
 #[test]
