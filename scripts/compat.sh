@@ -11,7 +11,8 @@ tree=$PWD
 # Prints the release's manifest, changed to build against this tree.
 manifest() {
     # Another name and version keep its packages apart from this tree's, in the lock file and in target/.
-    # With this tree's test-support and one profile, both releases select the same features and share what is compiled.
+    # With this tree's test-support and one profile, all releases select the same features and share what is compiled.
+    # Tests that name the product's crates pass them the library's types, so those crates are this tree's too.
     sed -e "0,/^name = \"gemel\"\$/s//name = \"gemel-$revision\"/" \
         -e 's/^version = ".*"$/version = "0.0.0"/' \
         -e '/^\[lib\]$/,/^$/d' \
@@ -20,6 +21,7 @@ manifest() {
         -e "s|^\[dependencies\]\$|&\npresent = { package = \"gemel\", path = \"$tree\" }|" \
         -e "s|^\[dev-dependencies\]\$|&\npresent-support = { package = \"gemel-test-support\", path = \"$tree/crates/testing/test-support\" }|" \
         -e 's|^memory-pool = .*|memory-pool = ["present/memory-pool"]|' \
+        -e "\\|crates/testing/|!s|path = \"\(crates/[a-z]*/[a-z-]*\)\"|path = \"$tree/\1\"|" \
         -e '/^members = /d' "$release/Cargo.toml"
     printf '\n[lib]\nname = "gemel"\n'
     grep -q '^\[workspace\]$' "$release/Cargo.toml" || printf '\n[workspace]\n'
@@ -31,7 +33,7 @@ for revision in $releases; do
     rm -rf "$place"
     mkdir -p "$place/src" "$place/examples"
     # Its crates supply only the helpers of its tests: the load generator and test-support.
-    for part in benches crates deploy docs locales tests src/bin; do
+    for part in benches crates deploy docs locales proto tests src/bin; do
         [ ! -e "$release/$part" ] || cp -R "$release/$part" "$place/$part"
     done
     cp Cargo.lock "$place"
@@ -42,6 +44,7 @@ for revision in $releases; do
         "$place"/src/bin/*.rs
     # A fuzz target is one closure. As a constant it has the same type, and needs no libFuzzer.
     for target in "$release"/fuzz/fuzz_targets/*.rs; do
+        grep -q 'gemel::' "$target" || continue # it does not use the library
         sed 's/libfuzzer_sys::fuzz_target!(\(.*\));$/const _: fn(\&[u8]) = \1;/' "$target" \
             >"$place/examples/$(basename "$target")"
     done
