@@ -77,8 +77,8 @@ impl Store {
     /// Whether `block` is the data for which the other node has `checksum`.
     pub(super) fn has_peer_checksum(&self, block: &[u8], checksum: Crc32) -> bool {
         let mut keys = self.shared().keying.pair_key().into_iter().chain([self.array().block_key()]);
-        // A plain CRC counts only while the other node may run a release that has nothing better.
-        checksum != CRC_RESIDUE && keys.any(|key| key.checksum(block) == checksum)
+        // A plain CRC proves nothing. A resync then goes by versions alone.
+        keys.any(|key| key.is_set() && key.checksum(block) == checksum)
     }
 }
 
@@ -152,6 +152,3 @@ async fn run(shared: Rc<Shared>) {
     shared.keying.run.set(None);
     report("pool-checksums-converted", message!("store-checksums-converted"));
 }
-
-/// The CRC-32 of all data that ends in its own CRC-32. As the checksum of an unconverted block, it identifies nothing.
-const CRC_RESIDUE: Crc32 = Crc32(0x2144_df1c);

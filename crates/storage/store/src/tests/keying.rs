@@ -70,6 +70,7 @@ fn only_the_same_page_restores_a_block_or_stands_in_for_it() {
     write_all(&pool, 0);
     let checksum = || pool.block_on(pool.store.checksum(VOLUME, None, BlockAddress(5))).unwrap().unwrap();
     assert!(!peer.store.is_peer_block(&page(6), checksum()));
+    assert!(!peer.store.is_peer_block(&[1; BLOCK_SIZE], Crc32::of(&[1; BLOCK_SIZE])));
     convert(&pool);
     peer.store.set_pair_secret(SECRET);
     assert_eq!([5, 6].map(|number| peer.store.is_peer_block(&page(number), checksum())), [true, false]);
