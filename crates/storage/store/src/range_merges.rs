@@ -68,7 +68,8 @@ fn changes(shared: &Shared) -> u64 {
         + shared.contents.borrow().tree().map_or(0, |map| map.tree().runs_created())
 }
 
-fn has_deleted(shared: &Shared, max_unmapped: u64) -> bool {
+/// Whether merges have yet to release a snapshot, a volume, or more than `max_unmapped` blocks.
+pub(super) fn has_deleted(shared: &Shared, max_unmapped: u64) -> bool {
     shared.contents.borrow().tree().is_some_and(|map| map.tree().has_given_up(max_unmapped))
 }
 

@@ -13,6 +13,7 @@ use crate::compaction;
 use crate::compression::pressure;
 use crate::map::Map;
 use crate::pool::Store;
+use crate::range_merges::has_deleted;
 
 /// Space in the pool, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +78,11 @@ impl Store {
         }
         pressure::review(self.shared());
         let headroom = space.headroom();
-        if space.peer.poll_full_merge(headroom, self.shared().runtime.now()) {
+        // The peer refuses writes in this pool's place, so no refusal here would ask for the space of deletions.
+        let is_refusing = headroom.free_bytes <= 2 * headroom.margin_bytes();
+        if space.peer.poll_full_merge(headroom, self.shared().runtime.now())
+            || is_refusing && has_deleted(self.shared(), 0)
+        {
             compaction::request_merge(self.shared(), compaction::Effort::Thorough);
         }
         Some(headroom)

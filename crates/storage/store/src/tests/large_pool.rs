@@ -56,6 +56,18 @@ fn unmapped_space_of_a_full_pool_returns_without_a_pass_over_the_map() {
 }
 
 #[test]
+fn a_full_replica_reports_unmapped_space_within_seconds() {
+    let (pool, _) = full();
+    let free = || {
+        pool.wait(Duration::from_millis(500));
+        pool.store.room().unwrap().free_bytes
+    };
+    let before = (0..8).map(|_| free()).last().unwrap();
+    pool.append(VOLUME, vec![BlockWrite::Hole { address: BlockAddress(0), count: 200 }]).unwrap();
+    assert!((0..8).any(|_| free() >= before + 200 * 4096));
+}
+
+#[test]
 fn unmapped_space_returns_by_itself_in_a_pool_with_room() {
     let pool = large(16, 3000, 1);
     pool.write(VOLUME, 0..20_000).unwrap();
