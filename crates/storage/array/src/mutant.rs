@@ -149,6 +149,7 @@ pub const FOUND_BY_UNIT_TESTS: &[Mutant] = &[
     Mutant::RebuildSkipsOpenSegment,
     Mutant::RebuildFromUnproven,
     Mutant::ScrubNotFlushed,
+    Mutant::ScrubRepairsFromGarbage,
     Mutant::TableNotRebuilt,
     Mutant::SnapshotsBeforeMapInCheckpoint,
     Mutant::HoleForgottenUnderLateWrite,

@@ -41,7 +41,7 @@ fn theme_for(mutant: Mutant) -> Theme {
         | Mutant::RebuildingCountsAsWhole
         | Mutant::NarrowStripeRebuiltAsFull
         | Mutant::SpareTwice => Theme::Healing,
-        Mutant::ScrubRepairsFromGarbage => Theme::TwoFaults,
+
         Mutant::ReservationLeaks | Mutant::OverwriteNeedsSpace | Mutant::ReleaseUnderReaders => {
             Theme::FullPool
         }

@@ -186,6 +186,21 @@ pub(crate) fn what_a_scrub_has_repaired_stays_so_when_the_power_fails() {
 }
 
 #[test]
+pub(crate) fn a_scrub_repairs_nothing_from_rotten_parity() {
+    // One of these pairs has the row's parity.
+    for disks in [0..2, 2..4] {
+        let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+        pool.write(VOLUME, 0..200).unwrap();
+        pool.wait(Duration::from_secs(1));
+        let index = pool.full_segments()[0];
+        let row = pool.store.array().offset(index, 8)..pool.store.array().offset(index, 9);
+        pool.media[disks].iter().for_each(|medium| medium.rot(row.clone()));
+        let report = pool.block_on(pool.store.scrub_segment(index)).unwrap();
+        assert!(report.found > 0 && report.repaired == 0, "{report:?}");
+    }
+}
+
+#[test]
 fn a_temporarily_unreadable_pool_opens_completely_or_not_at_all() {
     for has_checkpoint in [false, true] {
         let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());

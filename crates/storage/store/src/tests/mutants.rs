@@ -34,6 +34,7 @@ fn find(mutant: Mutant) -> Option<Found> {
         Mutant::RebuildSkipsOpenSegment => healing::what_the_log_is_writing_to_is_rebuilt_too,
         Mutant::RebuildFromUnproven => healing::a_rebuild_does_not_overwrite_a_later_batch,
         Mutant::ScrubNotFlushed => healing::what_a_scrub_has_repaired_stays_so_when_the_power_fails,
+        Mutant::ScrubRepairsFromGarbage => healing::a_scrub_repairs_nothing_from_rotten_parity,
         Mutant::TableNotRebuilt => healing::tables_of_the_map_are_rebuilt_too,
         Mutant::SuperblockOverUnflushed => {
             superblocks::a_disk_is_flushed_before_its_older_superblock_is_overwritten
