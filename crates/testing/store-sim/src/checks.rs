@@ -1,5 +1,7 @@
 //! Checks an opened pool: its members, every block, and the space accounting.
 
+use super::client::blocks_of;
+use super::oracle::Extent;
 use super::{PoolUnderTest, Theme, forger, oracle, plan};
 use gemel_array::MemberSet;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
@@ -39,26 +41,12 @@ impl PoolUnderTest {
         let existing = self.site.oracle.borrow_mut().settle_volumes(&found)?;
         let mut is_whole = true;
         for (volume, blocks) in existing {
-            for address in 0..blocks {
-                let floor = self.site.oracle.borrow().floor(volume, address);
-                let block = self.site.block_address(address);
-                let data = match store.read(VolumeId(volume), block, 1).await {
-                    Ok(data) => data.concat(),
-                    Err(error) if self.site.tolerates(&error) => {
-                        self.site.oracle.borrow_mut().doubt(volume, address);
-                        is_whole = false;
-                        continue;
-                    }
-                    Err(error) => {
-                        return Err(format!(
-                            "incarnation {incarnation}, check of {volume}/{address}: {error}"
-                        ));
-                    }
-                };
-                let mut oracle = self.site.oracle.borrow_mut();
-                let checked = oracle.check(volume, address, floor, &data);
-                checked.map_err(|problem| format!("incarnation {incarnation}: {problem}"))?;
-                oracle.settle_permanently(volume, address);
+            let step = if self.site.is_dense() { BLOCKS_PER_READ } else { 1 };
+            for address in (0..blocks).step_by(step as usize) {
+                let checked = self
+                    .check_extent(store, Extent { volume, address, count: step.min(blocks - address) })
+                    .await;
+                is_whole &= checked.map_err(|problem| format!("incarnation {incarnation}: {problem}"))?;
             }
             let checked = self.check_snapshots(store, volume, blocks, is_whole).await;
             checked.map_err(|problem| format!("incarnation {incarnation}, volume {volume}: {problem}"))?;
@@ -92,6 +80,37 @@ impl PoolUnderTest {
         store.audit().await.map_err(|problem| format!("incarnation {incarnation}: audit: {problem}"))
     }
 
+    /// Checks and settles these blocks. Returns whether all were readable.
+    async fn check_extent(&self, store: &Store, extent: Extent) -> Result<bool, String> {
+        let (mut unread, mut is_whole) = (vec![extent], true);
+        while let Some(Extent { volume, address, count }) = unread.pop() {
+            let read = store.read(VolumeId(volume), self.site.block_address(address), count).await;
+            let mut oracle = self.site.oracle.borrow_mut();
+            match read {
+                Ok(pieces) => {
+                    for (address, block) in (address..).zip(blocks_of(&pieces, count)) {
+                        let floor = oracle.floor(volume, address);
+                        oracle.check(volume, address, floor, block)?;
+                        oracle.settle_permanently(volume, address);
+                    }
+                }
+                Err(error) if !self.site.tolerates(&error) => {
+                    return Err(format!("check of {extent:?}: {error}"));
+                }
+                Err(_) if count > 1 => unread.extend((address..address + count).map(|address| Extent {
+                    volume,
+                    address,
+                    count: 1,
+                })),
+                Err(_) => {
+                    oracle.doubt(volume, address);
+                    is_whole = false;
+                }
+            }
+        }
+        Ok(is_whole)
+    }
+
     /// Merges the whole map, after which its counters must be exact.
     pub(super) async fn merge_map(&self, store: &Store) -> Result<(), String> {
         self.phase.set("merging the map");
@@ -103,3 +122,5 @@ impl PoolUnderTest {
         }
     }
 }
+
+const BLOCKS_PER_READ: u64 = 16;

@@ -395,8 +395,8 @@ impl Client {
         let floor = |n| self.site.oracle.borrow().floor(extent.volume, extent.address + n);
         let floors: Vec<u64> = (0..extent.count).map(floor).collect();
         let (volume, address) = (VolumeId(extent.volume), self.site.block_address(extent.address));
-        let data = match self.read_as_host(volume, address, extent.count).await {
-            Ok(data) => data.concat(),
+        let pieces = match self.read_as_host(volume, address, extent.count).await {
+            Ok(pieces) => pieces,
             Err(error) => {
                 if matches!(error, StoreError::Medium { .. }) && self.site.tolerates(&error) {
                     self.site.medium_errors.set(self.site.medium_errors.get() + 1);
@@ -405,7 +405,7 @@ impl Client {
                 return self.expect(Err(error), "read");
             }
         };
-        for ((n, block), floor) in (0..).zip(data.chunks(BLOCK_SIZE)).zip(floors) {
+        for ((n, block), floor) in (0..).zip(blocks_of(&pieces, extent.count)).zip(floors) {
             let checked =
                 self.site.oracle.borrow_mut().check(extent.volume, extent.address + n, floor, block);
             checked.map_err(End::Problem)?;
@@ -420,6 +420,12 @@ impl Client {
             Err(error) => Err(End::Problem(format!("{what}: {error}"))),
         }
     }
+}
+
+/// The `count` blocks that a read has returned.
+pub(super) fn blocks_of(pieces: &[Bytes], count: u64) -> impl Iterator<Item = &[u8]> {
+    assert_eq!(pieces.iter().map(Bytes::len).sum::<usize>(), count as usize * BLOCK_SIZE);
+    pieces.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE))
 }
 
 /// Most writes of consecutive blocks as an extent, in pieces of one or three blocks.

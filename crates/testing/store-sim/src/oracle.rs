@@ -296,6 +296,7 @@ impl Oracle {
     pub(super) fn refuse(&mut self, extent: Extent, sequence: u64) {
         for block in self.blocks(extent) {
             block.candidates.remove(&sequence);
+            block.returned.remove(&sequence);
         }
     }
 
@@ -405,14 +406,14 @@ impl Oracle {
     pub(super) fn check(&mut self, volume: u32, address: u64, floor: u64, data: &[u8]) -> Result<(), String> {
         let seen = self.seen(volume, address, data)?;
         let block = &mut self.blocks(Extent { volume, address, count: 1 })[0];
-        let at = format!("block {volume}/{address}");
+        let at = || format!("block {volume}/{address}");
         let returned = block.returned_as(seen, floor);
         let is_own = seen >= floor && seen != block.origin;
         let sequence = if let Some(sequence) = returned.filter(|returned| !is_own || *returned < seen) {
             sequence
         } else if seen == block.origin && seen != 0 {
             if floor > 0 {
-                return Err(format!("{at} has its origin's data, but {floor} was settled"));
+                return Err(format!("{} has its origin's data, but {floor} was settled", at()));
             }
             0
         } else if seen == 0 {
@@ -421,14 +422,18 @@ impl Oracle {
             let floor = floor.max(u64::from(block.origin != 0));
             let past = block.past_holes.range(floor..).next();
             let hole = block.candidates.range(floor..).find(|(_, is_hole)| **is_hole).map(|(hole, _)| hole);
-            *past.or(hole).ok_or(format!("{at} is zeros, but {floor} was settled"))?
+            *past.or(hole).ok_or_else(|| format!("{} is zeros, but {floor} was settled", at()))?
         } else {
             let sequence = seen;
             if sequence < floor {
-                return Err(format!("{at} went back to {sequence}, but {floor} was settled"));
+                return Err(format!("{} went back to {sequence}, but {floor} was settled", at()));
             }
             if block.candidates.get(&sequence) != Some(&false) && sequence >= block.floor {
-                return Err(format!("{at} is {sequence}, which is not a candidate: {:?}", block.candidates));
+                return Err(format!(
+                    "{} is {sequence}, which is not a candidate: {:?}",
+                    at(),
+                    block.candidates
+                ));
             }
             sequence
         };
@@ -475,7 +480,10 @@ impl Block {
     /// The oldest candidate, `floor` or newer, through which a rollback shows this stamp.
     fn returned_as(&self, stamp: u64, floor: u64) -> Option<u64> {
         let of_stamp = |(sequence, returned): &(&u64, &u64)| {
-            **returned == stamp && stamp != 0 && self.candidates.contains_key(*sequence)
+            // A newer write may have settled since the read began.
+            **returned == stamp
+                && stamp != 0
+                && (self.candidates.contains_key(*sequence) || **sequence < self.floor)
         };
         self.returned.range(floor..).find(of_stamp).map(|(sequence, _)| *sequence)
     }

@@ -106,7 +106,9 @@ impl PoolUnderTest {
         let mut allocation = Vec::new();
         for address in 0..blocks {
             let block = self.site.block_address(address);
-            let run = changed.iter().find(|run| run.address <= block && block < run.end());
+            let run = changed
+                .get(changed.partition_point(|run| run.end() <= block))
+                .filter(|run| run.address <= block);
             let certain = |view| self.site.oracle.borrow().past(volume).certain(view, address);
             let Some(now) = certain(at) else { continue };
             let is_first = since == Version::default();

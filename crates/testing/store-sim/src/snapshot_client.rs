@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use super::client::{Client, End};
+use super::client::{Client, End, blocks_of};
 use super::oracle::{Extent, Link};
 use super::snapshot_oracle::{self, SnapshotState};
 
 use gemel_base::checksum::Crc32;
-use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
+use gemel_base::units::{Version, VolumeId};
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
 
 impl Client {
@@ -190,8 +190,8 @@ impl super::client::SharedState {
             let age = |address| self.oracle.borrow().past(extent.volume).age(snapshot, address);
             let ages: Vec<usize> = (first..first + step).map(age).collect();
             let read = store.read_at(volume, snapshot, self.block_address(first), step).await;
-            let data = read.map_err(Ok)?.concat();
-            for ((address, block), age) in (first..).zip(data.chunks(BLOCK_SIZE)).zip(ages) {
+            let pieces = read.map_err(Ok)?;
+            for ((address, block), age) in (first..).zip(blocks_of(&pieces, step)).zip(ages) {
                 let oracle = self.oracle.borrow();
                 let stamp = oracle.seen(extent.volume, address, block).map_err(Err)?;
                 oracle.past(extent.volume).check(snapshot, address, age, stamp).map_err(Err)?;

@@ -74,13 +74,13 @@ impl Executor {
         let mut stuck = StuckDetector::default();
         loop {
             match self.shared.pick() {
-                Some((MAIN_TASK, queued)) => {
-                    queued.store(false, Ordering::Relaxed);
+                Some(woken) if woken.task == MAIN_TASK => {
+                    woken.queued.store(false, Ordering::Relaxed);
                     if let Poll::Ready(output) = main.as_mut().poll(&mut Context::from_waker(&waker)) {
                         return Ok(output);
                     }
                 }
-                Some((task, queued)) => self.shared.run(task, &queued),
+                Some(woken) => self.shared.run(woken),
                 None if self.shared.advance(None) => {}
                 None => return Err(self.shared.deadlock()),
             }
@@ -144,7 +144,7 @@ impl Executor {
         let mut stuck = StuckDetector::default();
         loop {
             match self.shared.pick() {
-                Some((task, queued)) => self.shared.run(task, &queued),
+                Some(woken) => self.shared.run(woken),
                 None if self.shared.advance(Some(end)) => {}
                 None => return Ok(()),
             }
@@ -160,6 +160,8 @@ impl Drop for Executor {
         for world in 0..worlds {
             self.shared.crash(world);
         }
+        // So do the list and its wakers.
+        self.shared.ready.lock().clear();
     }
 }
 
@@ -301,13 +303,13 @@ struct WorldState {
     name: String,
     alive: bool,
     /// While it is paused: tasks that would be ready.
-    held: Option<Vec<(TaskNumber, Arc<AtomicBool>)>>,
+    held: Option<Vec<Arc<TaskWaker>>>,
 }
 
 struct Task {
     world: usize,
     /// None while the task is being polled.
-    future: Option<(LocalBoxFuture<'static, ()>, Waker)>,
+    future: Option<LocalBoxFuture<'static, ()>>,
 }
 
 struct Timer {
@@ -329,7 +331,7 @@ impl Shared {
     }
 
     fn waker(&self, task: TaskNumber) -> Waker {
-        let queued = Arc::new(AtomicBool::new(false));
+        let queued = AtomicBool::new(false);
         Waker::from(Arc::new(TaskWaker { task, queued, ready: self.ready.clone() }))
     }
 
@@ -342,45 +344,42 @@ impl Shared {
         }
         let number = state.next_task;
         state.next_task += 1;
-        let waker = self.waker(number);
-        waker.wake_by_ref();
-        state.tasks.insert(number, Task { world, future: Some((future, waker)) });
+        self.waker(number).wake();
+        state.tasks.insert(number, Task { world, future: Some(future) });
     }
 
     /// Takes one of the ready tasks at random.
-    fn pick(&self) -> Option<(TaskNumber, Arc<AtomicBool>)> {
+    fn pick(&self) -> Option<Arc<TaskWaker>> {
         let mut ready = self.ready.lock();
         if ready.is_empty() {
             return None;
         }
         let chosen = self.scheduling.index(ready.len());
-        let (task, queued) = ready.swap_remove(chosen);
-        self.trace(task);
-        Some((task, queued))
+        let woken = ready.swap_remove(chosen);
+        self.trace(woken.task);
+        Some(woken)
     }
 
-    /// Defers the task if its world is paused. Returns whether it did.
-    fn hold(&self, number: TaskNumber, queued: &Arc<AtomicBool>) -> bool {
-        let mut state = self.state.borrow_mut();
-        let Some(world) = state.tasks.get(&number).map(|task| task.world) else { return false };
-        let Some(held) = &mut state.worlds[world].held else { return false };
-        held.push((number, queued.clone()));
-        true
-    }
-
-    /// Polls one task once, if it still exists.
-    fn run(&self, number: TaskNumber, queued: &Arc<AtomicBool>) {
-        if self.hold(number, queued) {
-            return;
-        }
-        queued.store(false, Ordering::Relaxed);
-        let taken = self.state.borrow_mut().tasks.get_mut(&number).and_then(|task| task.future.take());
-        let Some((mut future, waker)) = taken else { return };
+    /// Polls one task once, if it still exists. Defers it if its world is paused.
+    fn run(&self, woken: Arc<TaskWaker>) {
+        let number = woken.task;
+        let mut future = {
+            let state = &mut *self.state.borrow_mut();
+            let Some(task) = state.tasks.get_mut(&number) else {
+                return woken.queued.store(false, Ordering::Relaxed);
+            };
+            if let Some(held) = &mut state.worlds[task.world].held {
+                return held.push(woken);
+            }
+            task.future.take().expect("one task runs at a time")
+        };
+        woken.queued.store(false, Ordering::Relaxed);
+        let waker = Waker::from(woken);
         let outcome = future.as_mut().poll(&mut Context::from_waker(&waker));
         let mut state = self.state.borrow_mut();
         let finished = match state.tasks.get_mut(&number) {
             Some(task) if outcome.is_pending() => {
-                task.future = Some((future, waker));
+                task.future = Some(future);
                 return;
             }
             // Complete, or its world crashed while it ran.
@@ -467,11 +466,11 @@ impl StuckDetector {
 struct ReadyList {
     // A lock only because wakers must be usable from any thread. The simulation has one thread, so the order of entries
     // is deterministic.
-    tasks: Mutex<Vec<(TaskNumber, Arc<AtomicBool>)>>,
+    tasks: Mutex<Vec<Arc<TaskWaker>>>,
 }
 
 impl ReadyList {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<(TaskNumber, Arc<AtomicBool>)>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Arc<TaskWaker>>> {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -479,7 +478,7 @@ impl ReadyList {
 struct TaskWaker {
     task: TaskNumber,
     /// Whether the task is in the ready list, so that it is there at most once.
-    queued: Arc<AtomicBool>,
+    queued: AtomicBool,
     ready: Arc<ReadyList>,
 }
 
@@ -490,7 +489,7 @@ impl Wake for TaskWaker {
 
     fn wake_by_ref(self: &Arc<Self>) {
         if !self.queued.swap(true, Ordering::Relaxed) {
-            self.ready.lock().push((self.task, self.queued.clone()));
+            self.ready.lock().push(self.clone());
         }
     }
 }

@@ -542,7 +542,7 @@ impl State {
         self.end_page = self.end_page.map(|old| old.max(end));
         for (page_number, page) in (write.first_page..).zip(write.pages) {
             let version = CachedPage { write: number, page, completed: write.completed.clone() };
-            self.cache.entry(page_number).or_default().push(version);
+            self.cache.entry(page_number).or_insert_with(|| Vec::with_capacity(1)).push(version);
         }
     }
 
