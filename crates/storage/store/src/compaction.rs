@@ -43,6 +43,8 @@ pub(super) struct Compaction {
     awaits_checkpoint: Cell<bool>,
     /// The last step failed because a block of the map is unreadable.
     has_failed: Cell<bool>,
+    /// Since when every step has met such a block.
+    failing_since: Cell<Option<Instant>>,
     was_reported: Cell<bool>,
     /// SSTable segments in which a scrub found unrecoverable blocks.
     beyond_parity: RefCell<BTreeSet<SegmentIndex>>,
@@ -64,6 +66,11 @@ impl Compaction {
     /// Whether compaction cannot continue, because a block of the map is unreadable.
     pub(super) fn has_failed(&self) -> bool {
         self.has_failed.get()
+    }
+
+    /// Since when every step has met an unreadable block.
+    pub(super) fn failing_since(&self) -> Option<Instant> {
+        self.failing_since.get()
     }
 
     /// Records that all known damage has been discarded.
@@ -153,7 +160,7 @@ fn is_full_merge_due(shared: &Shared, map: &TreeMap) -> bool {
 }
 
 async fn run(shared: Rc<Shared>) {
-    let mut failing_since = None;
+    let failing_since = &shared.compaction.failing_since;
     loop {
         let progress = shared.progress.wait();
         if shared.is_stopped() {
@@ -162,13 +169,12 @@ async fn run(shared: Rc<Shared>) {
         let began = shared.runtime.now();
         let stepped = step(&shared).await;
         let has_failed = matches!(stepped, Err(StoreError::Medium { .. }));
-        if has_failed != failing_since.is_some() {
+        if has_failed != failing_since.get().is_some() {
             // The other node can replace the rows before the pool has to stop. Or they may have become readable.
             map_repair::look_again(&shared);
         }
-        if !has_failed {
-            failing_since = None;
-        } else if began.since(*failing_since.get_or_insert(began)) < TRANSIENT_ERROR_LIMIT {
+        failing_since.set(has_failed.then(|| failing_since.get().unwrap_or(began)));
+        if failing_since.get().is_some_and(|since| began.since(since) < TRANSIENT_ERROR_LIMIT) {
             // The read error may be transient.
             shared.runtime.sleep(RETRY).await;
             continue;

@@ -40,7 +40,7 @@ mod image;
 mod keying;
 mod liveness;
 mod log;
-mod map_repair;
+pub mod map_repair;
 mod options;
 mod planned_read;
 mod pool;

@@ -1,7 +1,8 @@
 //! Replaces unreadable rows of the map with what the other node has for their blocks.
 //!
 //! The store finds the blocks that such rows may be for, and discards the rows when a resync is about to compare those blocks.
-//! Until the resync has ended, reading them fails, also after a restart. Rows of a deleted volume are discarded at once.
+//! Until the resync has ended, reading them fails, also after a restart. Rows of a deleted volume are discarded at once, and
+//! those of a local volume when they block the merges that other volumes need.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +65,28 @@ impl Store {
         all.dedup();
         all
     }
+}
+
+/// For how long unreadable rows have been blocking merges.
+#[must_use]
+pub fn merges_blocked_for(store: &Store) -> Duration {
+    let since = store.shared().compaction.failing_since();
+    since.map_or(Duration::ZERO, |since| store.shared().runtime.now().since(since))
+}
+
+/// Lets merges continue without the unreadable rows of a volume that has no other copy. Reading their blocks keeps failing until
+/// they are overwritten. Does nothing while a disk is missing or being rebuilt, because the disk that has the rows may return.
+///
+/// # Errors
+/// [`StoreError::Offline`].
+pub async fn abandon_lost_rows(store: &Store, volume: VolumeId) -> Result<(), StoreError> {
+    let (shared, array) = (store.shared(), store.array());
+    let has_all_disks = || array.live().difference(array.rebuilding()) == array.geometry().all_slots();
+    if has_all_disks() && replaceable(shared).iter().any(|rows| rows.volume == volume) {
+        locate(shared).await?;
+        discard_if(shared, |rows| rows.volume == volume && has_all_disks());
+    }
+    Ok(())
 }
 
 /// The unreadable rows that may be discarded. Earlier releases cannot read a map with discarded rows.

@@ -3,6 +3,7 @@
 //!
 //! A refused write must have no later effect. Once the space is back, all resyncs and rollbacks must end.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use super::room::DataPlane;
@@ -16,6 +17,8 @@ use gemel_store_api::{BlockStore, BlockWrite, StoreError};
 
 /// The local volume, which the control state does not know.
 pub(super) const FILLER: VolumeId = VolumeId(1000);
+
+const FILLER_BLOCK: [u8; BLOCK_SIZE] = [0xf1; BLOCK_SIZE];
 
 impl DataPlane {
     /// Runs until the incarnation ends.
@@ -47,8 +50,7 @@ impl DataPlane {
         {
             return;
         }
-        let data = AlignedBuf::copy_of(&[0xf1; BLOCK_SIZE]).freeze();
-        let checksum = Crc32::of(&data);
+
         // Each incarnation has its own addresses.
         let (mut end, mut is_empty) = (incarnation.number << 20, self.store.volume_used_bytes(FILLER) == 0);
         loop {
@@ -63,12 +65,7 @@ impl DataPlane {
                 is_empty = false;
                 for count in [256, 32, 4] {
                     while self.cluster.has_faults.get() {
-                        let write = |block| BlockWrite::Data {
-                            address: BlockAddress(block),
-                            data: data.clone(),
-                            checksum,
-                        };
-                        if self.append_to_filler((end..end + count).map(write).collect()).await.is_err() {
+                        if self.write_filler(end..end + count).await.is_err() {
                             break;
                         }
                         end += count;
@@ -78,6 +75,13 @@ impl DataPlane {
             self.cluster
                 .trace(|| format!("the pool of {} has {:?}", NAMES[incarnation.index], self.store.usage()));
         }
+    }
+
+    pub(super) async fn write_filler(&self, blocks: Range<u64>) -> Result<(), StoreError> {
+        let data = AlignedBuf::copy_of(&FILLER_BLOCK).freeze();
+        let checksum = Crc32::of(&data);
+        let write = |block| BlockWrite::Data { address: BlockAddress(block), data: data.clone(), checksum };
+        self.append_to_filler(blocks.map(write).collect()).await
     }
 
     async fn append_to_filler(&self, writes: Vec<BlockWrite>) -> Result<(), StoreError> {

@@ -2,12 +2,14 @@
 
 use std::rc::Rc;
 
+use super::full_pool::FILLER;
 use super::room::Incarnation;
 use super::{Cluster, NAMES, VOLUMES, micros, planned, pool};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_mirror::Coverage;
 use gemel_store::Store;
+use gemel_store::map_repair::abandon_lost_rows;
 use gemel_store::segments::SegmentState;
 use gemel_store_api::SnapshotStore;
 
@@ -27,6 +29,9 @@ pub(super) async fn damage_and_repair(cluster: &Rc<Cluster>) -> Result<(), Strin
 /// Destroys some rows of one table on all disks.
 async fn damage(cluster: &Cluster, node: usize) {
     let Some(data) = cluster.incarnation(node).and_then(|incarnation| incarnation.data()) else { return };
+    if data.store.newest(FILLER).is_some() {
+        data.write_filler(0..8).await.unwrap();
+    }
     data.store.renew_checkpoint().await.unwrap();
     let tables =
         Vec::from_iter(data.store.segments().into_iter().filter(|(_, own)| own.state == SegmentState::Table));
@@ -53,7 +58,13 @@ async fn repair(cluster: &Rc<Cluster>, node: usize) -> Result<(), String> {
             let _ = data.store.scrub_segment(index).await;
         }
         cluster.clock.sleep(micros(5000)).await;
-        let damaged = data.store.volumes_with_damaged_map();
+        let mut damaged = data.store.volumes_with_damaged_map();
+        if damaged.pop_if(|volume| *volume == FILLER).is_some() {
+            cluster.count_event("damaged maps of a local volume");
+            abandon_lost_rows(&data.store, FILLER).await.map_err(|error| error.to_string())?;
+            // The daemon does that again after a restart; the faults that follow here would not.
+            data.store.renew_checkpoint().await.map_err(|error| error.to_string())?;
+        }
         for volume in &damaged {
             let (blocks, aside) = (data.store.suspect_blocks(*volume), data.store.set_aside(*volume).len());
             let state = data.node.report(*volume).map(|report| report.state);

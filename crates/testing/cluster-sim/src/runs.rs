@@ -228,6 +228,7 @@ pub(super) async fn compare(cluster: &Rc<Cluster>, volume: VolumeId) -> Result<(
 /// The situations that a full set of seeds must reach at least once.
 const REQUIRED_COVERAGE: &[&str] = &[
     "crashes during a map repair",
+    "damaged maps of a local volume",
     "rollback markers renewed without the replica",
     "volumes verified",
     "snapshots taken during a rollback",

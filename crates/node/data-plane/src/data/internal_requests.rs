@@ -89,6 +89,13 @@ impl<P: Pool> DataThread<P> {
             }
             InternalRequest::RepairMap(id, reply) => {
                 let Some(mirrored) = self.mirrored.clone() else { return answer(reply, Ok(false)) };
+                if self.device(id).is_ok() && mirrored.node().report(id).is_none() {
+                    // A local volume has no copy to be repaired from.
+                    let pool = self.pool.clone();
+                    return self.spawn_request(reply, async move {
+                        Ok(pool.unblock_merges(id).await.map(|()| false)?)
+                    });
+                }
                 let is_leaving =
                     mirrored.node().hand_over(id, &String::from(message!("handover-for-map-repair")));
                 // Failback would return the volume before the next request.

@@ -75,6 +75,11 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     async fn recount(&self) -> Result<(), PoolError> {
         Ok(())
     }
+    /// Lets the map do without the unreadable rows of a local volume, if they block the merges that other volumes need.
+    #[doc(hidden)]
+    async fn unblock_merges(&self, _volume: VolumeId) -> Result<(), PoolError> {
+        Ok(())
+    }
     /// Whether a volume is a clone that is linked to its origin in this pool.
     fn is_linked(&self, _volume: VolumeId) -> bool {
         false

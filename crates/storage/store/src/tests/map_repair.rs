@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
 use crate::StoreOptions;
 use crate::cleaner::Round;
+use crate::map_repair::{abandon_lost_rows, has_lost_rows, merges_blocked_for};
 use crate::segments::SegmentState;
 use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::units::{BlockAddress, Version};
@@ -39,6 +40,32 @@ fn lost_rows_are_replaced_by_range() {
     (0..3).for_each(|_| pool.write(VOLUME, 0..BLOCKS).unwrap());
     pool.fill(OTHER, 0);
     pool.read(0..BLOCKS);
+}
+
+#[test]
+fn lost_rows_of_a_local_volume_cost_only_their_blocks() {
+    let (mut pool, lost) = with_lost_rows();
+    pool.write(OTHER, 0..10).unwrap();
+    assert!(pool.block_on(pool.store.merge_map()).is_err());
+    assert!(merges_blocked_for(&pool.store) >= Duration::from_secs(30));
+    pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
+    (0..8).for_each(|_| pool.write(OTHER, 0..3000).unwrap());
+    pool.block_on(pool.store.merge_map()).unwrap();
+    pool.restart();
+    let is_lost = |address: &u64| lost.iter().any(|blocks| blocks.contains(address));
+    let read = |address| pool.block_on(pool.store.read(VOLUME, BlockAddress(address), 1));
+    assert!((0..BLOCKS).all(|address| read(address).is_err() == is_lost(&address)));
+    assert!(pool.store.unreadable_map().contains_key(&VOLUME));
+    pool.write(VOLUME, (0..BLOCKS).filter(is_lost)).unwrap();
+    pool.read(0..BLOCKS);
+}
+
+#[test]
+fn rows_are_not_abandoned_while_a_disk_is_missing() {
+    let (pool, _) = with_lost_rows();
+    pool.block_on(pool.store.array().fail(gemel_array::Slot(0), "test")).unwrap();
+    pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
+    assert!(has_lost_rows(pool.store.shared()));
 }
 
 #[test]
