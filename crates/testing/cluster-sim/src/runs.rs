@@ -19,7 +19,7 @@ use super::{
     snapshots, upgrade, verification,
 };
 use gemel_base::runtime::Runtime;
-use gemel_base::units::{BlockAddress, VolumeId};
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_store_api::BlockStore;
 use gemel_test_support::search::Search;
@@ -216,8 +216,11 @@ pub(super) async fn compare(cluster: &Rc<Cluster>, volume: VolumeId) -> Result<(
             ));
         }
         if contents[0] != contents[1] {
+            let [one, other] = [0, 1].map(|node| contents[node].0.chunks(BLOCK_SIZE));
+            let different = (first..).zip(one.zip(other)).filter(|(_, (one, other))| one != other);
+            let blocks = Vec::from_iter(different.map(|(block, _)| block));
             return Err(format!(
-                "the replicas of volume {} differ in the range from block {first} (I24)",
+                "the replicas of volume {} differ in allocation, or in the blocks {blocks:?} (I24)",
                 volume.0
             ));
         }
