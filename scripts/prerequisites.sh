@@ -1,6 +1,6 @@
 #!/bin/sh
 # Lists and installs the missing Debian packages that a make target needs.
-# Usage: prerequisites.sh demo|site|test|bench|deb|deny|api
+# Usage: prerequisites.sh demo|site|test|full|bench|deb|deny|api
 #
 # No installed package is removed. Where QEMU's iSCSI module cannot be added to the installed QEMU, Debian's qemu-utils
 # and the module are unpacked below target/tools/ and used from there.
@@ -28,6 +28,13 @@ cargo_tool() {
 if [ "$1" = deny ]; then
     cargo_tool cargo-deny
     exit
+fi
+
+# `full` is `test`, and what only `make test-full` uses.
+is_full=false
+if [ "$1" = full ]; then
+    is_full=true
+    set -- test
 fi
 
 missing=""
@@ -148,7 +155,7 @@ fi
 # the packages would start services.
 samba="samba samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind"
 # shellcheck disable=SC2086 # a list of packages
-if [ "$1" = test ] && [ ! -x target/tools/samba/usr/sbin/samba ]; then
+if $is_full && [ ! -x target/tools/samba/usr/sbin/samba ]; then
     # The tests use this folder if it exists.
     rm -rf target/tools/samba
     # A file server has only some of the packages.
@@ -163,7 +170,7 @@ fi
 is_host_current() {
     [ -e target/tools/linux-host/initrd ] && cmp -s scripts/linux-host.sh target/tools/linux-host/built-by
 }
-if [ "$1" = test ] && [ "$(uname -m)" = x86_64 ] && ! is_host_current; then
+if $is_full && [ "$(uname -m)" = x86_64 ] && ! is_host_current; then
     echo "prerequisites: building a Linux host from Debian's kernel and open-iscsi in target/tools/linux-host (130 MB to download)"
     update_once
     scripts/linux-host.sh prepare

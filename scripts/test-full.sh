@@ -3,7 +3,7 @@
 # shellcheck disable=SC2086 # $make and $nextest are commands with arguments
 set -u
 cd "$(dirname "$0")/.."
-scripts/prerequisites.sh test && scripts/prerequisites.sh deny && scripts/prerequisites.sh api && scripts/platform-tools.sh || exit
+scripts/prerequisites.sh full && scripts/prerequisites.sh deny && scripts/prerequisites.sh api && scripts/platform-tools.sh || exit
 # shellcheck source=scripts/steps.sh
 . scripts/steps.sh
 

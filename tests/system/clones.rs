@@ -158,6 +158,7 @@ fn write_temporarily(cluster: &Cluster, node: &str, first: &Path, second: &Path)
 /// Any second of the retention window can be restored, through either node and after a failover, until the window is
 /// disabled.
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn a_retention_window_allows_point_in_time_recovery() {
     let cluster = Cluster::start(ClusterSettings::default());
     cluster.create_volume("data", "64M", &["--primary", "a"]);

@@ -570,6 +570,7 @@ fn uuid_of(site: &Site) -> gemel::cluster::state::ClusterUuid {
 }
 
 #[test]
+#[ignore = "waits for half a minute; make test-full runs it"]
 fn a_permanently_lost_member_is_removed_and_replaced() {
     let mut site = Site::complete();
     succeed(site.administer("a", &["volume", "create", "data", "--size", "16M", "--primary", "b"]));

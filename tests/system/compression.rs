@@ -33,6 +33,7 @@ fn a_chosen_volume_is_compressed_with_its_snapshots_and_clones() {
 }
 
 #[test]
+#[ignore = "writes and resyncs more than a pool holds; make test-full runs it"]
 fn a_replaced_pool_takes_more_than_it_could_hold_uncompressed() {
     let cluster =
         Cluster::start(ClusterSettings { disk_bytes: 48 << 20, ..ClusterSettings::on_plain_files() });

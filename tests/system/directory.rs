@@ -258,7 +258,7 @@ impl ActiveDirectory {
         let sources = Path::new(env!("CARGO_MANIFEST_DIR"));
         let unpacked = sources.join("target/tools/samba");
         let programs = if unpacked.exists() { unpacked } else { PathBuf::from("/") };
-        assert!(programs.join("usr/sbin/samba").exists(), "samba is missing: scripts/prerequisites.sh test");
+        assert!(programs.join("usr/sbin/samba").exists(), "samba is missing: scripts/prerequisites.sh full");
         let number = std::process::id();
         let address = format!("127.77.{}.{}", number >> 8 & 255, number & 255 | 1);
         let (certificate, key) = self_signed(std::slice::from_ref(&address), next_year()).unwrap();
@@ -299,6 +299,7 @@ impl Drop for ActiveDirectory {
 }
 
 #[test]
+#[ignore = "provisions a Samba domain; make test-full runs it"]
 fn active_directory_accepts_members_of_nested_groups() {
     let place = tempfile::tempdir().unwrap();
     let Some(directory) = ActiveDirectory::start(place.path()) else { return };

@@ -69,6 +69,7 @@ fn check_instant(third: &Service) -> usize {
 }
 
 #[test]
+#[ignore = "takes a minute; make test-full runs it"]
 fn a_pair_that_is_destroyed_under_load_is_rebuilt_from_the_third_site() {
     let mut third = Service::new(4);
     third.format();

@@ -160,6 +160,7 @@ fn rot(path: &Path) -> u64 {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn a_disk_that_died_is_replaced_and_rebuilt_under_load_and_kills() {
     let mut site = Site::start();
     let mut filled = site.filled(12_000);

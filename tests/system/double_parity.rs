@@ -14,6 +14,7 @@ use crate::support::service::{Service, wait_until};
 use crate::support::site::{Site, gemel, succeed};
 
 #[test]
+#[ignore = "fills and restripes a pool under load; make test-full runs it"]
 fn a_full_pool_is_converted_under_load_and_then_loses_two_disks() {
     convert_a_full_pool(None);
 }

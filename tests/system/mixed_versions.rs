@@ -104,6 +104,7 @@ fn host(cluster: &Cluster, target: &str, number: u64, blocks: u64) -> Host {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_30_a_rolling_upgrade_meets_a_crash_and_is_rolled_back() {
     let site = Site::start();
     for member in ["b", "w"] {
@@ -128,6 +129,7 @@ fn scenario_30_a_rolling_upgrade_meets_a_crash_and_is_rolled_back() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_30_an_incompatible_node_is_excluded_and_loses_nothing() {
     let site = Site::start();
     site.install("b", foreign());

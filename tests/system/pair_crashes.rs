@@ -155,6 +155,7 @@ fn scenario_01_a_primary_dies_before_the_other_node_has_a_second_write() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_06_a_primary_that_is_paused_comes_back_with_writes_that_nobody_gets() {
     let site = Site::start();
     let load = site.load();
@@ -223,6 +224,7 @@ fn scenario_08_both_rooms_die_and_come_back_one_after_the_other() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_09_only_the_stale_node_comes_back() {
     let site = Site::start();
     let load = site.load();

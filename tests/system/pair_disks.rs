@@ -284,6 +284,7 @@ impl Site {
 
 /// Phantom and misdirected writes. Only the checksum, which covers the address and the version, can detect them.
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_22_phantom_and_misdirected_writes_are_found_and_repaired() {
     let site = Site::start();
     let mut filled = site.host(2, 4096);
@@ -455,6 +456,7 @@ fn both_nodes_report_a_volume_that_one_cannot_serve() {
 
 /// Following the action in the status is enough to recover.
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn a_node_that_loses_two_disks_hands_over_and_is_resynced() {
     let site = Site::start();
     let mut filled = site.host(2, 2048);
@@ -674,6 +676,7 @@ fn formatting_a_pool_needs_a_confirmation_of_what_is_lost() {
 
 /// The control state lists the node that lost its disks as in sync, in an epoch that has never changed.
 #[test]
+#[ignore = "waits for many seconds; make test-full runs it"]
 fn a_node_with_new_disks_never_serves_what_only_its_peer_has() {
     for lost in ["b", "a"] {
         let site = Site::start();

@@ -91,6 +91,7 @@ fn scenario_02_the_rooms_lose_sight_of_each_other() {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_03_a_primary_that_only_its_hosts_can_reach() {
     let Some(site) = Site::start() else { return };
     assert_eq!(site.serving(), "a");

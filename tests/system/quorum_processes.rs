@@ -4,6 +4,7 @@ use crate::support::pair::Pair;
 use crate::support::service::{errors, wait_until};
 
 #[test]
+#[ignore = "the peer crate's tests have this scenario; make test-full runs it"]
 fn changes_reach_both_nodes_and_two_members_work_without_the_third() {
     let pair = Pair::start();
     pair.create("a", "one");

@@ -1,5 +1,5 @@
 //! Options of real initiators against a real `gemeld`: CHAP and mutual CHAP, digests, IPv6, 4 KiB sectors and an online
-//! resize. Also tests the thread-based disk engine.
+//! resize.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -144,19 +144,6 @@ fn a_portal_may_have_an_ipv6_address() {
     }
     let steps = ["-f", "raw", "-c", "write -P 0x41 0 1M", "-c", "read -P 0x41 0 1M"];
     assert_verified(&run("qemu-io", &[&steps[..], &[&url]].concat()));
-}
-
-#[test]
-fn the_thread_engine_serves_and_survives_sigkill() {
-    let settings = NodeSettings { pool: "engine = \"threads\"".to_owned(), ..NodeSettings::default() };
-    let (folder, mut node) = start(settings);
-    convert_in_and_out(&node, folder.path(), 32 << 20);
-    node.kill();
-    node.restart();
-    let source = folder.path().join("source.raw");
-    let url = node.url(0, "disk");
-    let compared = run("qemu-img", &["compare", "-f", "raw", "-F", "raw", path(&source), &url]);
-    assert!(succeeded(&compared).contains("identical"));
 }
 
 #[test]

@@ -95,6 +95,7 @@ fn snapshots_are_known_to_both_nodes_and_outlive_the_one_that_took_them() {
 
 /// An administrator forces the node that was down when the snapshot was taken.
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn a_protected_snapshot_outlives_a_force() {
     let (cluster, mut host) = start();
     host.write(0, 32);
@@ -329,6 +330,7 @@ fn is_restored(cluster: &Cluster, node: &str) -> bool {
 }
 
 #[test]
+#[ignore = "the simulator has this scenario; make test-full runs it"]
 fn a_rollback_and_its_undo_survive_a_failover() {
     let cluster = Cluster::start(ClusterSettings::default());
     let target = cluster.create_volume(VOLUME, "64M", &["--primary", "a"]);

@@ -164,6 +164,7 @@ fn a_backup_server_reads_a_volume_and_a_snapshot_and_cannot_write() {
 }
 
 #[test]
+#[ignore = "the store's simulator and the site test also detach clones; make test-full runs it"]
 fn an_independent_clone_outlives_its_origin_on_both_nodes() {
     let pair = Pair::start();
     let mut origin = with_data(&pair);

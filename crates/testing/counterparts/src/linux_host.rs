@@ -37,7 +37,7 @@ impl LinuxHost {
     fn start_with(variables: &[(&str, &str)], programs: &[&str]) -> Self {
         let sources = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../.."));
         let is_made = sources.join("target/tools/linux-host/initrd").exists();
-        assert!(is_made, "the Linux host is missing: scripts/prerequisites.sh test");
+        assert!(is_made, "the Linux host is missing: scripts/prerequisites.sh full");
         let place = tempfile::tempdir().unwrap();
         let mut machine = Command::new("setpriv")
             .args(["--pdeathsig", "KILL"])
