@@ -1,5 +1,5 @@
 //! The console in a real browser, against a real pair: the first visit, routine and destructive actions, a phone screen,
-//! keyboard use, no JavaScript, and accessibility. Screenshots are saved in target/screenshots.
+//! keyboard use, no JavaScript, and accessibility. `SCREENSHOTS=1` fills target/screenshots.
 
 use std::time::{Duration, SystemTime};
 

@@ -41,11 +41,11 @@ fn put(cluster: &Cluster, node: &str, volume: &str, file: &Path) {
 }
 
 /// A file of 64 MiB whose first `full` MiB hold data.
-fn file(folder: &Path, name: &str, seed: u64, full: u64) -> PathBuf {
-    let mut data: Vec<u8> = (0..full << 20).map(|n| (n * seed + n / 4096 * 7) as u8 | 1).collect();
-    data.resize(64 << 20, 0);
+pub(crate) fn file(folder: &Path, name: &str, seed: u64, full: usize) -> PathBuf {
+    let period: Vec<u8> = (0..1_u64 << 20).map(|n| (n * seed + n / 4096 * 7) as u8 | 1).collect();
     let path = folder.join(name);
-    std::fs::write(&path, data).unwrap();
+    std::fs::write(&path, period.repeat(full)).unwrap();
+    std::fs::File::options().write(true).open(&path).unwrap().set_len(64 << 20).unwrap();
     path
 }
 
@@ -220,7 +220,8 @@ fn a_retention_window_allows_point_in_time_recovery() {
 /// the blocks on both nodes, so no data crosses any network.
 #[test]
 fn offloaded_copies_are_on_both_nodes() {
-    let cluster = Cluster::start(ClusterSettings::on_plain_files());
+    let cluster =
+        Cluster::start(ClusterSettings { disk_bytes: 128 << 20, ..ClusterSettings::on_plain_files() });
     let folder = tempfile::tempdir().unwrap();
     for volume in ["data", "copy", "token"] {
         cluster.create_volume(volume, "64M", &["--primary", "a"]);

@@ -70,7 +70,7 @@ fn formatting_keeps_existing_data_unless_forced() {
     std::fs::write(&service.disks[1], vec![0x5a; 256 << 20]).unwrap();
     let text = failing_start(&service, &["format"]);
     assert!(text.contains("disk-1") && text.contains("force"), "{text}");
-    assert!(std::fs::read(&service.disks[1]).unwrap().iter().all(|byte| *byte == 0x5a));
+    assert!(std::fs::read(&service.disks[1]).unwrap() == vec![0x5a_u8; 256 << 20]);
     assert!(service.gemeld(&["format", "--force"]).status.success());
     let text = failing_start(&service, &["format"]);
     assert!(text.contains("pool") && text.contains("force"), "our own pool is protected too: {text}");
@@ -204,6 +204,7 @@ fn a_damaged_superblock_on_one_disk_does_not_stop_the_pool() {
 #[test]
 fn a_disk_of_a_newer_format_is_refused_and_nothing_is_changed() {
     let mut service = Service::new(3);
+    service.disks.iter().for_each(|disk| create_disk(disk, 64 << 20));
     service.format();
     service.start();
     service.succeed(&["volume", "create", "data", "--size", "64M"]);
@@ -222,6 +223,7 @@ fn a_disk_of_a_newer_format_is_refused_and_nothing_is_changed() {
         assert!(expected.iter().all(|part| text.contains(part)), "{text}");
         assert!(contents(&service.disks) == before, "a start that is refused has written to a disk");
         let mut other = Service::new(3);
+        other.disks.iter().for_each(|disk| create_disk(disk, 64 << 20));
         other.disks[0] = service.disks[1].clone();
         other.configure();
         let text = failing_start(&other, &["format"]);

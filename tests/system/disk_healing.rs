@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use crate::support::host::{Host, Load};
 use crate::support::node::{Node, NodeSettings};
+use crate::support::sparse::allocated_blocks;
 
 const VOLUME: &str = "data";
 const DISK_BYTES: u64 = 256 << 20;
@@ -147,10 +148,10 @@ fn rot(path: &Path) -> u64 {
     let file = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
     let end = file.metadata().unwrap().len() / BLOCK_SIZE as u64;
     let (mut block, mut flipped) = (AlignedBuf::zeroed(BLOCK_SIZE), 0);
-    for number in 256..end {
+    for number in allocated_blocks(&file, 256..end) {
         let offset = number * BLOCK_SIZE as u64;
         file.read_exact_at(&mut block, offset).unwrap();
-        if block.iter().any(|byte| *byte != 0) {
+        if block[..] != [0; BLOCK_SIZE] {
             block[number as usize * 7 % BLOCK_SIZE] ^= 0x10;
             file.write_all_at(&block, offset).unwrap();
             flipped += 1;

@@ -114,7 +114,9 @@ fn gemeld(arguments: &[&str]) -> Result<String, String> {
 }
 
 fn shows_plaintext(disk: &Path) -> bool {
-    std::fs::read(disk).unwrap().chunks(PATTERN.len()).any(|bytes| bytes == PATTERN)
+    let contents = std::fs::read(disk).unwrap();
+    let mut written = contents.chunks(4096).filter(|block| **block != [0; 4096]);
+    written.any(|block| block.chunks(PATTERN.len()).any(|bytes| bytes == PATTERN))
 }
 
 #[test]

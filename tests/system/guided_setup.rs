@@ -1,5 +1,5 @@
 //! The setup wizard in a real browser: `gemel setup` on two nodes and a witness, from blank machines to an administrator
-//! who is signed in. The test starts the services in place of systemd. Screenshots are saved in target/screenshots.
+//! who is signed in. The test starts the services in place of systemd. `SCREENSHOTS=1` fills target/screenshots.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;

@@ -50,14 +50,14 @@ impl Site {
     }
 
     /// Asserts that the import fails, both into a new volume and into `old`.
+    /// The volume `old` must hold 8 MiB of nines.
     fn assert_refuses(&self, file: &str, cause: &str) {
-        let before = self.service.contents("old");
         for volume in ["new", "old --confirm old"] {
             let refusal = self.volume(&format!("import {file} {volume}")).expect_err(file);
             assert!(refusal.contains(cause), "{file}: {refusal}");
         }
         assert!(self.volume("show new").is_err(), "{file} has left a volume");
-        assert!(self.service.contents("old") == before, "{file} has changed the volume");
+        assert!(self.service.contents("old") == vec![9; 8 << 20], "{file} has changed the volume");
         assert_eq!(self.service.succeed(&["--json", "snapshot", "list", "old"]), "");
     }
 }

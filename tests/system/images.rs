@@ -17,13 +17,15 @@ const MIB: u64 = 1 << 20;
 
 /// Creates an image file with data at the given offsets.
 fn image(folder: &Path, name: &str, size: u64, pieces: &[(u64, usize, u8)]) -> PathBuf {
+    const PERIOD: usize = 7 << 20;
     let path = folder.join(name);
     let file = std::fs::File::create(&path).unwrap();
     file.set_len(size).unwrap();
     for (offset, length, seed) in pieces {
-        let data: Vec<u8> =
-            (0..*length).map(|n| (n as u64 * 31 / 7 + n as u64 / 4096 + u64::from(*seed)) as u8).collect();
-        file.write_all_at(&data, *offset).unwrap();
+        let data: Vec<u8> = (0..PERIOD.min(*length))
+            .map(|n| (n as u64 * 31 / 7 + n as u64 / 4096 + u64::from(*seed)) as u8)
+            .collect();
+        file.write_all_at(&data.repeat(length.div_ceil(PERIOD))[..*length], *offset).unwrap();
     }
     path
 }

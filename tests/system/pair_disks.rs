@@ -15,6 +15,7 @@ use gemel::store::map::lsm::{TableId, TreeOptions, is_intact};
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, holds_within, other};
 use crate::support::host::{Host, Load};
+use crate::support::sparse::allocated_blocks;
 
 const VOLUME: &str = "data";
 const DISKS: usize = 4;
@@ -95,10 +96,10 @@ impl Site {
         let file = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
         let end = file.metadata().unwrap().len() / BLOCK_SIZE as u64 - SUPERBLOCKS;
         let (mut block, mut flipped) = (AlignedBuf::zeroed(BLOCK_SIZE), 0);
-        for number in SUPERBLOCKS..end {
+        for number in allocated_blocks(&file, SUPERBLOCKS..end) {
             let offset = number * BLOCK_SIZE as u64;
             file.read_exact_at(&mut block, offset).unwrap();
-            if block.iter().any(|byte| *byte != 0) {
+            if block[..] != [0; BLOCK_SIZE] {
                 block[number as usize * 7 % BLOCK_SIZE] ^= 0x10;
                 file.write_all_at(&block, offset).unwrap();
                 flipped += 1;
@@ -275,9 +276,9 @@ impl Site {
         let read = |number: u64| {
             let mut block = AlignedBuf::zeroed(BLOCK_SIZE);
             file.read_exact_at(&mut block, number * BLOCK_SIZE as u64).unwrap();
-            block.iter().any(|byte| *byte != 0).then_some((number, block))
+            (block[..] != [0; BLOCK_SIZE]).then_some((number, block))
         };
-        let blocks = (SUPERBLOCKS..end).filter_map(read).collect();
+        let blocks = allocated_blocks(&file, SUPERBLOCKS..end).filter_map(read).collect();
         (file, blocks)
     }
 }

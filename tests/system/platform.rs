@@ -23,7 +23,7 @@ fn send(pair: &Pair, volume: &str, command: &Command) -> Vec<u8> {
 }
 
 fn write(pair: &Pair, volume: &str, block: u64, bytes: &[u8]) {
-    let data: Bytes = bytes.iter().flat_map(|byte| [*byte; 4096]).collect();
+    let data = Bytes::from(Vec::from_iter(bytes.iter().map(|byte| vec![*byte; 4096])).concat());
     send(pair, volume, &write_command(0, block * 8, bytes.len() as u32 * 8, data));
 }
 

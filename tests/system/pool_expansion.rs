@@ -341,7 +341,7 @@ pub(crate) fn number(object: &Value, field: &str) -> u64 {
 
 /// 4 MiB in which each block is `word` and its number.
 pub(crate) fn blocks(word: &str) -> Vec<u8> {
-    (0..1024).flat_map(|block| format!("{:<4096}", format!("{word} {block}")).into_bytes()).collect()
+    crate::rescue::blocks(word, 1024)
 }
 
 fn head_of(disk: &Path) -> Vec<u8> {

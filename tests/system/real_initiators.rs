@@ -150,9 +150,14 @@ fn nothing_acknowledged_is_lost_by_sigkill() {
         node.restart();
         // A block that was in flight is old or new, and must not change after it has been read.
         let mut session = open(&node);
-        for (number, expected) in blocks.iter_mut().enumerate() {
-            let data = session.execute(read_command(0, number as u64 * 8, 8, 4096)).expect("answered").data;
-            let found = stamp_of(&data).unwrap_or_else(|| panic!("round {round}: block {number} is torn"));
+        let mut contents: Vec<u8> = Vec::new();
+        for first in (0..BLOCKS as u64).step_by(64) {
+            let read = session.execute(read_command(0, first * 8, 64 * 8, 64 * 4096)).expect("answered");
+            assert_eq!(read.data.len(), 64 * 4096, "round {round}: blocks from {first} on");
+            contents.extend_from_slice(&read.data);
+        }
+        for (number, (expected, data)) in blocks.iter_mut().zip(contents.chunks(4096)).enumerate() {
+            let found = stamp_of(data).unwrap_or_else(|| panic!("round {round}: block {number} is torn"));
             let allowed = found == expected.acknowledged || Some(found) == expected.in_flight;
             assert!(allowed, "round {round}: block {number} holds {found}, not {}", expected.acknowledged);
             *expected = Expected { acknowledged: found, in_flight: None };
@@ -185,7 +190,7 @@ fn submit(
 /// The stamp that fills the whole block; `None` when it holds several.
 fn stamp_of(data: &[u8]) -> Option<u64> {
     let first: [u8; 8] = data.first_chunk().copied()?;
-    data.chunks(8).all(|chunk| chunk == first).then(|| u64::from_le_bytes(first))
+    (data == first.repeat(data.len() / 8)).then(|| u64::from_le_bytes(first))
 }
 
 fn open(node: &Node) -> Session {
@@ -207,7 +212,7 @@ fn start(volume: &str, size: &str) -> (tempfile::TempDir, Node) {
 fn stamps(length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     for (number, sector) in bytes.chunks_mut(512).enumerate().filter(|(number, _)| number % 1000 > 200) {
-        sector.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&(number as u64).to_le_bytes()));
+        sector.copy_from_slice(&(number as u64).to_le_bytes().repeat(64));
     }
     bytes
 }

@@ -273,7 +273,7 @@ fn convert_in_and_out(node: &Node, folder: &Path, length: usize) {
     let (source, back) = (folder.join("source.raw"), folder.join("back.raw"));
     let mut image = vec![0; length];
     for (number, block) in image.chunks_mut(4096).enumerate().filter(|(number, _)| number % 100 > 20) {
-        block.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&(number as u64 | 1 << 40).to_le_bytes()));
+        block.copy_from_slice(&(number as u64 | 1 << 40).to_le_bytes().repeat(512));
     }
     std::fs::write(&source, &image).expect("the image can be written");
     let url = node.url(0, "disk");
@@ -281,7 +281,10 @@ fn convert_in_and_out(node: &Node, folder: &Path, length: usize) {
     succeeded(&run("qemu-img", &[&formats[..], &["-n", path(&source), &url]].concat()));
     succeeded(&run("qemu-img", &[&formats[..], &[&url, path(&back)]].concat()));
     let back = std::fs::read(&back).expect("readable");
-    assert!(back.starts_with(&image) && back[length..].iter().all(|byte| *byte == 0), "the copy differs");
+    assert!(
+        back.starts_with(&image) && back[length..] == vec![0_u8; back.len() - length],
+        "the copy differs"
+    );
 }
 
 /// Runs an initiator.

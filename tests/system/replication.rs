@@ -317,12 +317,12 @@ fn older_records_undo_neither_a_recovery_point_nor_a_promotion() {
 #[test]
 fn an_incoming_copy_gives_way_before_the_deleted_volumes_of_the_source() {
     let (source, third) = paired(&[]);
-    let mut expected = start(&source);
+    start(&source);
     source.fill("old", &noise(2, MIB));
     source.succeed(&["volume", "delete", "old"]);
     third.succeed(&["replication", "promote", "db", "--confirm", "db"]);
     third.succeed(&["volume", "resize", "db", "64M"]);
-    expected.resize(64 * MIB, 0);
+    let mut expected = vec![0; 64 * MIB];
     write(&third, &mut expected, 0, &noise(3, 64 * MIB));
     wait_until("the hosts have left", || {
         third.gemel(&["replication", "reverse", "db", "--wait"]).status.success()

@@ -219,6 +219,11 @@ fn image(word: &str) -> Vec<u8> {
 }
 
 /// Each block is `word` and its number, as in `scripts/pool-fixture.sh`.
-fn blocks(word: &str, count: usize) -> Vec<u8> {
-    (0..count).flat_map(|block| format!("{:<4096}", format!("{word} {block}")).into_bytes()).collect()
+pub(crate) fn blocks(word: &str, count: usize) -> Vec<u8> {
+    let mut data = vec![b' '; count * 4096];
+    for (number, block) in data.chunks_mut(4096).enumerate() {
+        let label = format!("{word} {number}");
+        block[..label.len()].copy_from_slice(label.as_bytes());
+    }
+    data
 }

@@ -78,7 +78,7 @@ impl Site {
 
     /// Whether any file in a member's state directory contains this text.
     fn is_kept(&self, member: &str, text: &str) -> bool {
-        holds(&self.cluster.state_directory(member), text.as_bytes())
+        holds(&self.cluster.state_directory(member), text)
     }
 
     fn restart(&self, member: &str, release: Release) {
@@ -94,12 +94,12 @@ impl Site {
     }
 }
 
-fn holds(place: &Path, text: &[u8]) -> bool {
-    if place.is_dir() {
-        return std::fs::read_dir(place).unwrap().any(|entry| holds(&entry.unwrap().path(), text));
-    }
-    // A socket, or a file that has just been replaced by another one, has nothing to read.
-    std::fs::read(place).is_ok_and(|bytes| bytes.windows(text.len()).any(|window| window == text))
+fn holds(place: &Path, text: &str) -> bool {
+    let mut grep = Command::new("grep");
+    grep.env("LC_ALL", "C").args(["-RqaF", "-D", "skip", "--", text]).arg(place);
+    // The search fails, with status 2, if a file is renamed meanwhile.
+    let code = (0..5).find_map(|_| grep.status().unwrap().code().filter(|code| *code < 2));
+    code.expect("the directory can be searched") == 0
 }
 
 #[test]

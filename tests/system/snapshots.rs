@@ -336,14 +336,7 @@ fn a_rollback_and_its_undo_survive_a_failover() {
     let target = cluster.create_volume(VOLUME, "64M", &["--primary", "a"]);
     cluster.wait_in_sync("a", VOLUME);
     let folder = tempfile::tempdir().unwrap();
-    let file = |name: &str, seed: u64| {
-        let data: Vec<u8> = (0..8u64 << 20).map(|n| (n * seed + n / 4096 * 7) as u8 | 1).collect();
-        let path = folder.path().join(name);
-        let mut whole = data;
-        whole.resize(64 << 20, 0);
-        std::fs::write(&path, whole).unwrap();
-        path
-    };
+    let file = |name: &str, seed| crate::clones::file(folder.path(), name, seed, 8);
     let (old, new) = (file("old", 3), file("new", 5));
     put(&cluster, "a", &target, &old);
     cluster.administer("a", &["snapshot", "create", "data@one"]);

@@ -154,7 +154,7 @@ impl Visit {
         assert_eq!(problems, Value::Array(vec![]), "{}: {problems:#}", self.browser.url());
     }
 
-    /// Checks every page in English on a light desktop and in French on a dark phone, and keeps screenshots.
+    /// Checks every page in English on a light desktop and in French on a dark phone, with screenshots on request.
     pub fn check_all_pages(&self, occasion: &str) {
         let address =
             |page: &str, code| format!("{page}{}lang={code}", if page.contains('?') { '&' } else { '?' });

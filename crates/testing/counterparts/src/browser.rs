@@ -103,7 +103,7 @@ impl Browser {
                 return element;
             }
             assert!(began.elapsed() < LIMIT, "no {css} at {}:\n{}", self.url(), self.source());
-            std::thread::sleep(Duration::from_millis(20));
+            std::thread::sleep(Duration::from_millis(50));
         }
     }
 
@@ -193,9 +193,12 @@ impl Browser {
         self.command("POST", "/goog/cdp/execute", &json!({ "cmd": command, "params": parameters }));
     }
 
-    /// Saves a screenshot in `target/screenshots`.
+    /// Saves a screenshot in `target/screenshots`, if `SCREENSHOTS` is set.
     pub fn keep_screenshot(&self, name: &str) {
         use base64::Engine;
+        if std::env::var_os("SCREENSHOTS").is_none() {
+            return;
+        }
         let encoded = self.command("GET", "/screenshot", &Value::Null);
         let picture = base64::engine::general_purpose::STANDARD.decode(encoded.as_str().unwrap()).unwrap();
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/screenshots");

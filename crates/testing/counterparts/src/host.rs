@@ -200,11 +200,15 @@ impl Host {
 
 /// Every sector contains its stamp and its address.
 fn contents(stamp: u64, block: u64) -> Vec<u8> {
-    let sector = |number: u64| match stamp {
-        0 => vec![0; 512],
-        _ => [stamp.to_le_bytes(), (block * SECTORS + number).to_le_bytes()].concat().repeat(32),
-    };
-    (0..SECTORS).map(sector).collect::<Vec<_>>().concat()
+    if stamp == 0 {
+        return vec![0; BLOCK_BYTES];
+    }
+    let mut data = Vec::with_capacity(BLOCK_BYTES);
+    for sector in block * SECTORS..(block + 1) * SECTORS {
+        let unit = (u128::from(sector) << 64) | u128::from(stamp);
+        data.extend_from_slice(&unit.to_le_bytes().repeat(32));
+    }
+    data
 }
 
 fn within_limit(session: &mut Session, command: Command) -> Result<Outcome, SessionError> {

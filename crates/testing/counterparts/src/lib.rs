@@ -12,6 +12,7 @@ pub mod ports;
 pub mod process;
 pub mod rooms;
 pub mod slow_link;
+pub mod sparse;
 pub mod volatile_disks;
 pub mod web;
 pub mod webhook;
