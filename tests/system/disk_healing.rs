@@ -12,6 +12,7 @@ use gemel::base::units::BLOCK_SIZE;
 use gemel::disk::file::{Allocation, create};
 use serde_json::Value;
 
+use crate::support::cluster::pause_since;
 use crate::support::host::{Host, Load};
 use crate::support::node::{Node, NodeSettings};
 use crate::support::sparse::allocated_blocks;
@@ -111,7 +112,7 @@ impl Site {
         let began = Instant::now();
         while !holds(self) {
             assert!(began.elapsed() < limit, "not within {limit:?}: {what}: {}", self.pool());
-            std::thread::sleep(Duration::from_millis(50));
+            pause_since(began);
         }
     }
 
@@ -273,6 +274,7 @@ fn a_working_disk_is_replaced() {
     // And back, over a restart.
     site.node.administer(&["disk", "replace", &new, &old]);
     site.node.kill();
+    load.pace();
     site.node.restart();
     load.settle();
     site.wait_until_redundant();
@@ -321,6 +323,7 @@ fn a_disk_that_collects_errors_is_retired_while_a_spare_waits() {
     let mut site = Site::start();
     let mut filled = site.filled(4_000);
     let load = site.load();
+    load.pace();
     let spare = site.new_disk("spare.img", DISK_BYTES);
     site.node.administer(&["disk", "spare", "add", &spare]);
     let (old, path) = (site.disk(2), site.node.disk_path(2));

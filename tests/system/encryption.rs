@@ -10,6 +10,7 @@ use gemel::disk::file::{Allocation, create};
 use gemel::iscsi::initiator::LoginSettings;
 use serde_json::Value;
 
+use crate::support::cluster::pause_since;
 use crate::support::initiator::Session;
 use crate::support::node::{Node, NodeSettings, bounded};
 
@@ -95,7 +96,7 @@ impl Site {
         let began = Instant::now();
         while !holds(self) {
             assert!(began.elapsed() < Duration::from_secs(90), "not within 90 s: {what}");
-            std::thread::sleep(Duration::from_millis(100));
+            pause_since(began);
         }
     }
 

@@ -132,6 +132,7 @@ fn scenario_30_a_rolling_upgrade_meets_a_crash_and_is_rolled_back() {
 #[ignore = "the simulator has this scenario; make test-full runs it"]
 fn scenario_30_an_incompatible_node_is_excluded_and_loses_nothing() {
     let site = Site::start();
+    site.load.pace();
     site.install("b", foreign());
     site.assert_io_continues("b is incompatible");
     site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
@@ -173,6 +174,7 @@ fn scenario_30_an_incompatible_node_is_excluded_and_loses_nothing() {
 #[test]
 fn scenario_30_an_incompatible_mirror_protocol_is_reported() {
     let site = Site::start();
+    site.load.pace();
     site.install("b", Release::Claiming(vec!["mirror=8..9"]));
     site.assert_io_continues("b refuses mirror connections");
     site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
@@ -212,6 +214,7 @@ fn upgrade_from(older: &Release) {
     let newest = format!("format {NEWEST_FORMAT}");
     let release = older.clone();
     let site = Site::start_with(ClusterSettings { format: 8, release, ..ClusterSettings::default() });
+    site.load.pace();
     let set = |node: &str| site.cluster.gemel(node, &["cluster", "set", "--space-error", "95"]);
     let steps = [("w", true), ("b", true), ("b", false), ("b", true), ("a", true)];
     for (number, (member, is_present)) in steps.into_iter().enumerate() {

@@ -352,6 +352,7 @@ fn scenario_18_a_replica_stops_cleanly_and_is_back_within_seconds() {
 fn the_loss_of_the_witness_stops_nothing_before_or_after_the_peer() {
     let site = Site::start();
     let load = site.load();
+    load.pace();
     site.cluster.kill("w");
     std::thread::sleep(Duration::from_secs(4));
     let stall = load.take_longest_stall();

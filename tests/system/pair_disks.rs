@@ -420,6 +420,7 @@ fn a_node_whose_disks_are_all_new_is_resynced_from_its_peer() {
     let mut filled = site.host(2, FILLED_BLOCKS);
     filled.fill();
     let load = site.load(0..2);
+    load.pace();
     for node in ["b", "a"] {
         site.cluster.kill(node);
         load.settle();

@@ -30,6 +30,7 @@ impl Site {
         cluster.wait_in_sync("a", VOLUME);
         let hosts = (0..3).map(|number| host(&cluster, &target, number)).collect();
         let load = Load::start(hosts, enter);
+        load.pace();
         load.settle();
         Some(Self { cluster, load, target })
     }
@@ -243,6 +244,7 @@ fn a_floating_address_follows_the_volume() {
         Host::new(&format!("single-{number}"), &target, floating, first..first + 200)
     };
     let load = Load::start((0..2).map(single).collect(), enter);
+    load.pace();
     load.settle();
     let mut moves = Vec::new();
     for round in 0..3 {

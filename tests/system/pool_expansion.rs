@@ -43,6 +43,7 @@ fn a_full_pool_grows_under_load_and_then_loses_a_disk() {
     late.fill();
     // The configuration still lists four disks.
     node.kill();
+    load.pace();
     node.restart();
     node.administer(&["pool", "rebuild-priority", "high"]);
     wait_until("restriping has ended", || pool(&node)["restripe"].is_null());
@@ -267,6 +268,7 @@ fn each_node_of_a_pair_grows_by_itself_and_the_status_names_the_smaller() {
     let load =
         Load::start(vec![Host::new("host", &target, NODES.map(|node| cluster.portal(node)), 0..2000)], || {});
     load.settle();
+    load.pace();
     // Node b keeps its map on disk, so it starts with less capacity.
     for (node, limiting) in [("b", "a"), ("a", "b")] {
         let [one, two, three] =

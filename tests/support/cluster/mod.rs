@@ -596,7 +596,7 @@ pub fn holds_within(limit: Duration, mut condition: impl FnMut() -> bool) -> boo
 
 /// Sleeps between two checks of a condition, longer as the wait goes on: most checks start a program.
 pub fn pause_since(started: Instant) {
-    std::thread::sleep((started.elapsed() / 4).clamp(Duration::from_millis(20), Duration::from_millis(200)));
+    std::thread::sleep((started.elapsed() / 4).clamp(Duration::from_millis(40), Duration::from_millis(400)));
 }
 
 /// The other data node.

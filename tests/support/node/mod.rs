@@ -158,11 +158,12 @@ impl Node {
             .expect("gemeld can be started");
         self.child = Some(child);
         let deadline = Instant::now() + Duration::from_secs(60);
-        while self.gemel(&["status"]).status.code().is_none_or(|code| code >= 64)
-            || TcpStream::connect(self.portals[0]).is_err()
+        while TcpStream::connect(self.portals[0]).is_err()
+            || self.gemel(&["status"]).status.code().is_none_or(|code| code >= 64)
         {
             let ended = self.child.as_mut().and_then(|child| child.try_wait().ok()).flatten();
             assert!(ended.is_none() && Instant::now() < deadline, "gemeld does not serve: {}", self.log());
+            // No back-off: benchmarks time this.
             std::thread::sleep(Duration::from_millis(20));
         }
     }

@@ -227,6 +227,7 @@ fn within_limit(session: &mut Session, command: Command) -> Result<Outcome, Sess
 /// Hosts that generate load, each on its own thread.
 pub struct Load {
     ends: Arc<AtomicBool>,
+    is_paced: Arc<AtomicBool>,
     operations: Arc<AtomicUsize>,
     stalls: Arc<Mutex<Vec<Duration>>>,
     threads: Vec<JoinHandle<Host>>,
@@ -236,11 +237,11 @@ impl Load {
     /// Starts the hosts. Each thread calls `prepare` first.
     pub fn start(hosts: Vec<Host>, prepare: impl Fn() + Clone + Send + 'static) -> Self {
         let (ends, operations, stalls) = (Arc::default(), Arc::default(), Arc::default());
-        let mut load = Self { ends, operations, stalls, threads: Vec::new() };
+        let mut load = Self { ends, is_paced: Arc::default(), operations, stalls, threads: Vec::new() };
         for mut host in hosts {
             let (ends, operations, stalls) =
                 (load.ends.clone(), load.operations.clone(), load.stalls.clone());
-            let prepare = prepare.clone();
+            let (prepare, is_paced) = (prepare.clone(), load.is_paced.clone());
             load.threads.push(std::thread::spawn(move || {
                 prepare();
                 let mut turn = 0;
@@ -250,12 +251,21 @@ impl Load {
                     stalls.lock().expect("the lock is not poisoned").push(host.longest_stall);
                     operations.fetch_add(1, Ordering::Relaxed);
                     turn += 1;
+                    if is_paced.load(Ordering::Relaxed) {
+                        std::thread::sleep(Duration::from_millis(10));
+                    }
                 }
                 host.check_all();
                 host
             }));
         }
         load
+    }
+
+    /// Makes the hosts pause between commands from now on, which saves processor time while a test waits. A pause does not
+    /// count as a stall. Not for a fault that must meet a write in flight.
+    pub fn pace(&self) {
+        self.is_paced.store(true, Ordering::Relaxed);
     }
 
     /// Operations so far.
