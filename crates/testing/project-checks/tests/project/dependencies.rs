@@ -108,6 +108,21 @@ fn no_crate_is_too_large() {
     }
 }
 
+/// Cargo would leave them out without a warning.
+#[test]
+fn a_crate_that_disables_unit_tests_has_none() {
+    for (name, folder) in packages() {
+        if manifest(&folder).get("lib").and_then(|lib| lib.get("test")?.as_bool()) != Some(false) {
+            continue;
+        }
+        for file in files(&folder.join("src"), "rs") {
+            let text = fs::read_to_string(&file).unwrap();
+            let has_test = text.contains("#[test]") || text.contains("#[tokio::test");
+            assert!(!has_test, "{name} has `test = false`, so the tests in {} never run", file.display());
+        }
+    }
+}
+
 #[test]
 fn the_code_map_has_every_crate() {
     let architecture = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
