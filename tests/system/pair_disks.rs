@@ -678,7 +678,6 @@ fn formatting_a_pool_needs_a_confirmation_of_what_is_lost() {
 
 /// The control state lists the node that lost its disks as in sync, in an epoch that has never changed.
 #[test]
-#[ignore = "waits for many seconds; make test-full runs it"]
 fn a_node_with_new_disks_never_serves_what_only_its_peer_has() {
     for lost in ["b", "a"] {
         let site = Site::start();
