@@ -397,6 +397,14 @@ impl Contents {
             (Content::Lost, _) => map.apply_move(volume, address, at(MapValue::Lost), segments),
             (Content::Unreadable, _) => map.apply(volume, address, at(MapValue::Lost), snapshots, segments),
             (Content::Hole { count }, _) => {
+                let is_copied =
+                    |(first, latest)| first < version && version <= latest && count <= MAX_COPIED_BLOCKS;
+                if matches!(map, StoreMap::Memory(_)) && state.snapshots.renewed_markers().any(is_copied) {
+                    // This map records no hole that hides nothing.
+                    for block in (0..count).map(|offset| address.offset(offset)) {
+                        map.apply(volume, block, at(MapValue::Hole), snapshots, segments);
+                    }
+                }
                 let covered = HoleContext { snapshots, ancestors: &ancestors };
                 let (address, count) = map.apply_hole(volume, address, count, version, covered, segments)?;
                 return Some(Entry { address, content: Content::Hole { count }, ..entry.clone() });
@@ -443,9 +451,12 @@ impl VolumeState {
     pub(super) fn is_passed(&self, hole: Version) -> bool {
         let late = self.late.iter().flatten().filter(|_| !mutant::is(Mutant::HoleForgottenUnderLateWrite));
         let may_go = self.parent.is_none() || mutant::is(Mutant::CloneHoleForgotten);
-        may_go && hole <= self.passed && late.min().is_none_or(|late| hole < *late)
+        let is_needed = self.snapshots.renewed_markers().any(|(first, _)| first < hole);
+        may_go && !is_needed && hole <= self.passed && late.min().is_none_or(|late| hole < *late)
     }
 }
 
 /// Writes stall when the number of level 0 runs reaches this multiple of the number that is merged together.
 const MAX_BEHIND: usize = 2;
+/// A resync copies blocks with data in chunks of this size.
+const MAX_COPIED_BLOCKS: u64 = 64;

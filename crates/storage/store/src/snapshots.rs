@@ -62,6 +62,14 @@ impl Snapshots {
         Some(*newest).filter(|rollback| self.contains(rollback.to))
     }
 
+    /// The first and the latest marker of each rollback whose marker was renewed.
+    ///
+    /// A renewed marker shows the target, so a resync copies a discarded block that the target lacks as a hole between the two. That
+    /// hole hides nothing, but must be kept: it alone makes this node rewrite the block, which the other node still has.
+    pub(super) fn renewed_markers(&self) -> impl Iterator<Item = (Version, Version)> {
+        self.rollbacks.iter().map(|(own, rollback)| (rollback.mark, *own)).filter(|(first, own)| first < own)
+    }
+
     /// The rollback that a view shows.
     pub(super) fn rollback_at(&self, at: Version) -> Option<Rollback> {
         match at {

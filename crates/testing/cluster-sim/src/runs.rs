@@ -330,6 +330,13 @@ fn a_resync_ends_although_the_snapshots_change_faster_than_it_copies_a_chunk() {
 }
 
 #[test]
+fn a_resynced_node_completes_a_rollback_for_blocks_that_only_the_other_node_has() {
+    use Feature::*;
+    let faults = [Partitions, Crashes, Stalls, PlannedStops, LogFaults, PoolLoss, DiskFaults, FullPool];
+    run_features(1856, &[&faults[..], &[Encryption, Growth, WideHosts, FinalRollbacks]].concat()).unwrap();
+}
+
+#[test]
 fn a_cluster_run_is_deterministic() {
     for seed in 1..=4 {
         assert_eq!(run(seed).unwrap().1, run(seed).unwrap().1);

@@ -79,7 +79,7 @@ impl Store {
         pressure::review(self.shared());
         let headroom = space.headroom();
         // The peer refuses writes in this pool's place, so no refusal here would ask for the space of deletions.
-        let is_refusing = headroom.free_bytes <= 2 * headroom.margin_bytes();
+        let is_refusing = headroom.is_nearly_full();
         if space.peer.poll_full_merge(headroom, self.shared().runtime.now())
             || is_refusing && has_deleted(self.shared(), 0)
         {
