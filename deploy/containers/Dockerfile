@@ -3,7 +3,7 @@
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked --bins
+RUN scripts/build-release.sh
 
 FROM debian:bookworm-slim
 COPY --from=build /source/target/release/gemel /source/target/release/gemeld /source/target/release/gemel-witness /usr/bin/

@@ -3,7 +3,7 @@
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked -p gemel-csi && strip target/release/gemel-csi
+RUN CARGO_PROFILE_RELEASE_LTO=false cargo build --release --locked -p gemel-csi && strip target/release/gemel-csi
 
 # Newer tools would create file systems that the kernels of older nodes cannot mount.
 FROM debian:bookworm-slim
