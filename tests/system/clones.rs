@@ -220,8 +220,7 @@ fn a_retention_window_allows_point_in_time_recovery() {
 /// the blocks on both nodes, so no data crosses any network.
 #[test]
 fn offloaded_copies_are_on_both_nodes() {
-    let cluster =
-        Cluster::start(ClusterSettings { disk_bytes: 128 << 20, ..ClusterSettings::on_plain_files() });
+    let cluster = Cluster::start(ClusterSettings::on_plain_files());
     let folder = tempfile::tempdir().unwrap();
     for volume in ["data", "copy", "token"] {
         cluster.create_volume(volume, "64M", &["--primary", "a"]);
