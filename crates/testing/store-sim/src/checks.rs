@@ -74,7 +74,10 @@ impl PoolUnderTest {
             }
         }
         let usage = store.usage();
-        if usage.used_bytes > usage.capacity_bytes && store.map_usage().is_none() {
+        // A compressed block that is lost counts as a whole one again, so that there is space to restore it.
+        let regrown =
+            u64::from(self.plan.compresses) * store.statistics().lost_blocks.get() * BLOCK_SIZE as u64;
+        if usage.used_bytes > usage.capacity_bytes + regrown && store.map_usage().is_none() {
             return Err(format!("incarnation {incarnation}: usage exceeds capacity: {usage:?}"));
         }
         store.audit().await.map_err(|problem| format!("incarnation {incarnation}: audit: {problem}"))
