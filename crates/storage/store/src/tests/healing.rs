@@ -196,7 +196,7 @@ pub(crate) fn a_scrub_repairs_nothing_from_rotten_parity() {
         let row = pool.store.array().offset(index, 8)..pool.store.array().offset(index, 9);
         pool.media[disks].iter().for_each(|medium| medium.rot(row.clone()));
         let report = pool.block_on(pool.store.scrub_segment(index)).unwrap();
-        assert!(report.found > 0 && report.repaired == 0, "{report:?}");
+        assert!(!report.unrecoverable.is_empty(), "{report:?}");
     }
 }
 

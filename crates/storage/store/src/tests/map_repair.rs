@@ -49,7 +49,8 @@ fn lost_rows_of_a_local_volume_cost_only_their_blocks() {
     assert!(pool.block_on(pool.store.merge_map()).is_err());
     assert!(merges_blocked_for(&pool.store) >= Duration::from_secs(30));
     pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
-    (0..8).for_each(|_| pool.write(OTHER, 0..3000).unwrap());
+    let some = (pool.capacity_blocks() - BLOCKS) / 4;
+    (0..BLOCKS / some).for_each(|_| pool.write(OTHER, 0..some).unwrap());
     pool.block_on(pool.store.merge_map()).unwrap();
     pool.restart();
     let is_lost = |address: &u64| lost.iter().any(|blocks| blocks.contains(address));
