@@ -22,7 +22,7 @@ use gemel_base::runtime::{Runtime, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 
 use super::batch::{SegmentUse, put_segment_use, read_segment_use};
-use super::map::lsm::{TableId, TableStorage, is_intact};
+use super::map::lsm::{TableId, TableStorage, is_intact, scramble_checksum};
 use super::segments::{SegmentState, SegmentTable};
 use super::shared::Shared;
 use super::statistics::add;
@@ -256,6 +256,9 @@ impl PoolTables {
             let mut buffer = self.0.array.buffers().get(blocks.len() * BLOCK_SIZE);
             for (target, block) in buffer.chunks_mut(BLOCK_SIZE).zip(&blocks) {
                 target.copy_from_slice(block);
+                if self.0.array.block_key().is_set() {
+                    scramble_checksum(target);
+                }
             }
             let bytes = buffer.freeze();
             let block = |n: usize| match n < blocks.len() {

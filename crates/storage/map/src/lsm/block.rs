@@ -6,7 +6,7 @@
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 4 | CRC-32 of table, block number and the rest |
+//! | 4 | CRC-32 of table, block number and the rest; see [`scramble_checksum`] |
 //! | 1 | format: 1, or 2 with runs |
 //! | 1 | 0 |
 //! | 2 | rows |
@@ -46,7 +46,22 @@ fn checksum(table: TableId, number: u32, rest: &[u8]) -> u32 {
 #[must_use]
 pub fn is_intact(table: TableId, number: u32, bytes: &[u8]) -> bool {
     let Some((stored, rest)) = bytes.split_first_chunk::<4>() else { return false };
-    bytes.len() == BLOCK_SIZE && checksum(table, number, rest) == u32::from_le_bytes(*stored)
+    let plain = checksum(table, number, rest);
+    bytes.len() == BLOCK_SIZE && [scrambled(plain), plain].contains(&u32::from_le_bytes(*stored))
+}
+
+/// Makes a block's checksum nonlinear, which pools have from format 8.
+///
+/// The XOR of three blocks has a valid CRC. So a reconstruction from the parity of an earlier table, which a dropped write has
+/// left in place, would pass a plain one.
+pub fn scramble_checksum(bytes: &mut [u8]) {
+    let stored = bytes.first_chunk_mut().expect("a whole block");
+    *stored = scrambled(u32::from_le_bytes(*stored)).to_le_bytes();
+}
+
+/// A permutation. It is part of the format.
+fn scrambled(crc: u32) -> u32 {
+    (0..3).fold(crc, |bits, _| (bits ^ bits >> 15).wrapping_mul(0x9e37_79b1))
 }
 
 /// Computes and stores a block's checksum.

@@ -45,7 +45,7 @@ use std::rc::Rc;
 
 use super::{HoleContext, Lineage, Map, MapEntry, MapExtent, References, SavePosition};
 use crate::KeyedSince;
-pub use block::is_intact;
+pub use block::{is_intact, scramble_checksum};
 use cache::Cache;
 #[doc(hidden)]
 pub use damage::LostRows;

@@ -58,6 +58,12 @@ fn a_pool_opens_while_the_disks_of_a_header_and_of_its_parity_are_being_rebuilt(
 }
 
 #[test]
+fn a_table_is_not_reconstructed_from_outdated_parity() {
+    run_features(11018, Theme::OneFault, &[Feature::Large, Feature::Compression, Feature::DoubleParity])
+        .unwrap();
+}
+
+#[test]
 fn a_seed_run_twice_gives_the_same_trace() {
     for (seed, theme) in (1..).zip(Theme::ALL.repeat(2)) {
         assert_eq!(run_theme(seed, theme).unwrap(), run_theme(seed, theme).unwrap(), "{theme:?}");

@@ -98,3 +98,19 @@ fn arbitrary_bytes_do_not_panic() {
         let _ = rows_overlapping(&bytes, &(random.next()..u64::MAX), drop);
     }
 }
+
+#[test]
+fn a_block_reconstructed_from_the_parity_of_another_table_is_not_intact() {
+    let reconstructed = |finish: fn(&mut [u8])| {
+        let blocks = [(5, 0), (5, 1), (9, 1)].map(|(table, number)| {
+            let mut bytes = vec![table + number; BLOCK_SIZE];
+            sign(TableId(table.into()), number.into(), &mut bytes);
+            finish(&mut bytes);
+            assert!(is_intact(TableId(table.into()), number.into(), &bytes));
+            bytes
+        });
+        Vec::from_iter((0..BLOCK_SIZE).map(|at| blocks.iter().fold(0, |sum, block| sum ^ block[at])))
+    };
+    assert!(is_intact(TableId(9), 0, &reconstructed(|_| ())), "a plain CRC is linear");
+    assert!(!is_intact(TableId(9), 0, &reconstructed(scramble_checksum)));
+}
