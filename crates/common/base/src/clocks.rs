@@ -58,7 +58,8 @@ impl ExpiryCutoff {
     /// certainly elapsed.
     pub fn before_ms(&mut self, clocks: Clocks, kept_ms: u64) -> u64 {
         let behind_ms = clocks.unix_ms.saturating_sub(clocks.steady_ms);
-        if behind_ms > self.behind_ms + CLOCK_TOLERANCE_MS {
+        // A clock that is less ahead than before may have been right in between.
+        if behind_ms.abs_diff(self.behind_ms) > CLOCK_TOLERANCE_MS {
             (self.behind_ms, self.behind_since_ms) = (behind_ms, Some(clocks.uptime_ms));
         }
         self.behind_ms = self.behind_ms.min(behind_ms);
@@ -71,3 +72,18 @@ impl ExpiryCutoff {
 
 /// Allows for the clocks not being read at the same instant.
 const CLOCK_TOLERANCE_MS: u64 = 1000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_smaller_jump_after_a_larger_one_expires_nothing_early() {
+        let at =
+            |now_ms, ahead_ms| Clocks { unix_ms: now_ms + ahead_ms, steady_ms: now_ms, uptime_ms: now_ms };
+        let mut cutoff = ExpiryCutoff::default();
+        assert_eq!(cutoff.before_ms(at(100_000, 900_000), 60_000), 40_000);
+        assert_eq!(cutoff.before_ms(at(200_000, 30_000), 60_000), 140_000);
+        assert_eq!(cutoff.before_ms(at(260_000, 30_000), 60_000), 230_000);
+    }
+}
