@@ -49,7 +49,8 @@ impl PoolUnderTest {
                 is_whole &= checked.map_err(|problem| format!("incarnation {incarnation}: {problem}"))?;
             }
             let checked = self.check_snapshots(store, volume, blocks, is_whole).await;
-            checked.map_err(|problem| format!("incarnation {incarnation}, volume {volume}: {problem}"))?;
+            let has_whole_snapshots = checked
+                .map_err(|problem| format!("incarnation {incarnation}, volume {volume}: {problem}"))?;
             // Read both at the same instant, because a merge may find superseded versions at any time.
             let (mapped, used) =
                 (self.site.oracle.borrow().mapped_blocks(volume), store.volume_used_bytes(VolumeId(volume)));
@@ -63,7 +64,9 @@ impl PoolUnderTest {
                 None => mapped * BLOCK_SIZE as u64 != used,
                 // Overwritten blocks may be counted until they are merged.
                 Some(_) => {
-                    let all = mapped + self.site.oracle.borrow().held_blocks(volume);
+                    // The oracle cannot tell which version an unreadable block of a snapshot has.
+                    let all = mapped
+                        + u64::from(has_whole_snapshots) * self.site.oracle.borrow().held_blocks(volume);
                     all * BLOCK_SIZE as u64 > used + store.volume_snapshot_bytes(VolumeId(volume))
                 }
             };

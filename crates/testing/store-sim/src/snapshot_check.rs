@@ -8,14 +8,14 @@ use gemel_store_api::{BlockRun, SnapshotStore};
 
 impl PoolUnderTest {
     /// Checks the snapshots of a volume whose current blocks have been settled. `is_whole` says that all of those
-    /// blocks were readable.
+    /// blocks were readable. Returns whether those of the snapshots were too.
     pub(super) async fn check_snapshots(
         &self,
         store: &Store,
         volume: u32,
         blocks: u64,
         is_whole: bool,
-    ) -> Result<(), String> {
+    ) -> Result<bool, String> {
         let found = store.snapshots(VolumeId(volume)).map_err(|error| error.to_string())?;
         let settled = self.site.oracle.borrow_mut().past_mut(volume).settle(&found)?;
         self.note(|report| {
@@ -28,7 +28,7 @@ impl PoolUnderTest {
             is_whole &= self.check_blocks(store, entry.version, volume, blocks).await?;
         }
         if !is_whole {
-            return Ok(());
+            return Ok(false);
         }
         let mut since = Version::default();
         for entry in &found {
@@ -45,7 +45,7 @@ impl PoolUnderTest {
         if is_exact && held != used && self.site.oracle.borrow().is_tracked(volume) {
             Err(format!("{held} blocks are held for snapshots, and {used} are used"))
         } else {
-            Ok(())
+            Ok(true)
         }
     }
 

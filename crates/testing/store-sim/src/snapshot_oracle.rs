@@ -199,12 +199,10 @@ impl SnapshotOracle {
     }
 
     /// The number of versions of a block whose data only snapshots reference, where `newest` is the current version.
-    /// Data that a clone inherits from its origin is not counted, nor is data that a late write may have replaced.
+    /// Data that a clone inherits from its origin is not counted.
     pub(super) fn held(&self, block: u64, newest: u64) -> u64 {
         let shown = self.snapshots.values().map(|snapshot| &snapshot.view[block as usize]);
-        let held = shown.filter(|shown| {
-            shown.late.is_none() && shown.stamp != 0 && ![0, newest].contains(&shown.version)
-        });
+        let held = shown.filter(|shown| shown.stamp != 0 && ![0, newest].contains(&shown.version));
         held.map(|shown| shown.version).collect::<BTreeSet<_>>().len() as u64
     }
 }
