@@ -202,6 +202,8 @@ async fn flush_map(shared: &Rc<Shared>) -> Result<(), StoreError> {
         };
         let Some(step) = flushing.await? else { return Ok(()) };
         shared.contents.borrow_mut().apply_merge_step(&step, &mut shared.segments.references());
+        // Writes may have been waiting for the memtable.
+        shared.log.work().notify();
     }
 }
 

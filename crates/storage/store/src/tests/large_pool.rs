@@ -62,7 +62,7 @@ fn a_full_replica_reports_unmapped_space_within_seconds() {
         pool.wait(Duration::from_millis(500));
         pool.store.room().unwrap().free_bytes
     };
-    let before = (0..8).map(|_| free()).last().unwrap();
+    let before = (0..8).map(|_| free()).max().unwrap();
     pool.append(VOLUME, vec![BlockWrite::Hole { address: BlockAddress(0), count: 200 }]).unwrap();
     assert!((0..8).any(|_| free() >= before + 200 * 4096));
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
 use crate::StoreOptions;
 use crate::cleaner::Round;
+use crate::map::lsm::{TableStorage, is_intact};
 use crate::map_repair::{abandon_lost_rows, has_lost_rows, merges_blocked_for};
 use crate::segments::SegmentState;
 use gemel_array::{MemberSet, SegmentIndex, Tier};
@@ -160,6 +161,22 @@ pub(super) fn a_pool_stops_if_lost_rows_leave_it_no_space() {
         pool.store.append(OTHER, version, (0..256).map(|address| block(address, version)).collect());
     assert_eq!(pool.within(Duration::from_secs(300), writing), Some(Err(StoreError::Offline)));
     assert!(pool.was_reported("pool-map-lost"));
+}
+
+/// That sum is what a reconstruction gives if a dropped write has left zeros in place of the parity.
+#[test]
+fn the_sum_of_three_blocks_of_a_table_is_not_taken_for_the_fourth() {
+    let pool = Pool::with_double_parity(6, 32, 200, uncached());
+    pool.write(VOLUME, 0..3000).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    let (table, reading) = {
+        let contents = pool.store.shared().contents.borrow();
+        let tree = contents.tree().unwrap().tree();
+        (tree.tables()[0], tree.storage().read(tree.tables()[0], 0, 3))
+    };
+    let blocks = pool.block_on(reading).unwrap();
+    let sum = Vec::from_iter((0..4096).map(|at| blocks[at] ^ blocks[4096 + at] ^ blocks[8192 + at]));
+    assert!(is_intact(table, 0, &blocks[..4096]) && !is_intact(table, 3, &sum));
 }
 
 fn uncached() -> StoreOptions {

@@ -58,9 +58,8 @@ fn a_pool_opens_while_the_disks_of_a_header_and_of_its_parity_are_being_rebuilt(
 }
 
 #[test]
-fn a_table_is_not_reconstructed_from_outdated_parity() {
-    run_features(11018, Theme::OneFault, &[Feature::Large, Feature::Compression, Feature::DoubleParity])
-        .unwrap();
+fn writes_resume_after_a_flush_that_frees_no_segment() {
+    run_features(11955, Theme::FullPool, &[Feature::Growth, Feature::Rollbacks]).unwrap();
 }
 
 #[test]
