@@ -185,6 +185,7 @@ policy-days-invalid = a schedule has a time from 00:00 to 23:59, and either week
 policy-too-many-snapshots = policy { $policy } may have { $schedules } schedules, which differ in interval or days, and keep { $snapshots } snapshots of a volume
 token-quota-exceeded = the volumes with the label { $scope } and their snapshots would have { $needed } MiB, but the token's quota is { $quota } MiB: delete some, or ask for a larger quota
 token-host-taken = { $host } exists, and does not belong to this token's scope
+scope-volume-limit-reached = the scope { $scope } may have { $limit } volumes, including deleted ones and exported snapshots: purge some, or raise the limit with `gemel user scope set { $scope } --max-volumes COUNT`
 token-too-many-calls = too many calls of this token are in progress: try again
 volume-limit-too-low = volume limits must be at least { $min_iops } operations and { $min_bytes } bytes per second, or hosts would time out; 0 means no limit
 volume-tier-invalid = "{ $tier }" is not a tier policy: use auto, fast or capacity

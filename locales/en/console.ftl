@@ -695,6 +695,9 @@ console-deferred = Even if clones depend on it; the space is freed after them
 console-needed-by = until clone { $clone } is gone
 console-done-defer = Volume { $name } deleted. Its space is freed after its clones, including { $clone }.
 console-token-scope = Only volumes with this label (KEY=VALUE)
+console-scopes = Token scopes
+console-scope-limit-title = Limit volumes…
+console-scope-limit = Maximum number of volumes (0 for the default)
 console-token-quota = Quota for these volumes, such as 2T
 console-sign-in-code = One-time code, if you have set one up
 console-one-time-code = Code from the app

@@ -184,6 +184,7 @@ policy-days-invalid = une planification a une heure de 00:00 à 23:59, et soit d
 policy-too-many-snapshots = la politique { $policy } peut avoir { $schedules } planifications, d’intervalles ou de jours différents, et conserver { $snapshots } instantanés d’un volume
 token-quota-exceeded = les volumes d’étiquette { $scope } et leurs instantanés auraient { $needed } Mio, mais le quota du jeton est de { $quota } Mio : en supprimer, ou demander un quota plus grand
 token-host-taken = { $host } existe, et n’appartient pas à la portée de ce jeton
+scope-volume-limit-reached = la portée { $scope } peut avoir { $limit } volumes, y compris les volumes supprimés et les instantanés exportés : en purger, ou relever la limite avec `gemel user scope set { $scope } --max-volumes COUNT`
 token-too-many-calls = trop d’appels de ce jeton sont en cours : réessayer
 volume-limit-too-low = les limites d’un volume doivent être d’au moins { $min_iops } opérations et { $min_bytes } octets par seconde, sinon les délais des hôtes expireraient ; 0 signifie sans limite
 volume-tier-invalid = « { $tier } » n’est pas une politique de placement : utiliser auto, fast ou capacity

@@ -695,6 +695,9 @@ console-deferred = Même si des clones en dépendent ; l’espace sera libéré 
 console-needed-by = jusqu’à la disparition du clone { $clone }
 console-done-defer = Volume { $name } supprimé. Son espace sera libéré après ses clones, dont { $clone }.
 console-token-scope = Seulement les volumes de cette étiquette (CLÉ=VALEUR)
+console-scopes = Portées des jetons
+console-scope-limit-title = Limiter les volumes…
+console-scope-limit = Nombre maximal de volumes (0 pour la valeur par défaut)
 console-token-quota = Quota de ces volumes, par exemple 2T
 console-sign-in-code = Code à usage unique, si vous en avez configuré un
 console-one-time-code = Code de l’application

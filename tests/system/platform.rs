@@ -266,6 +266,110 @@ fn a_scoped_token_reaches_its_own_volumes_and_hosts_and_nothing_else() {
 }
 
 #[test]
+fn a_platform_deletes_its_disks_keeps_its_hosts_and_stays_within_its_limits() {
+    let pair = Pair::start();
+    pair.list("a", &["user", "add", "plugins", "--role", "administrator", "--link"]);
+    let web = &mut tenant(&pair, "a", "one");
+    let new = json!({"name": "disk", "size_bytes": MIB, "primary": "b"});
+    let now_ms = || u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+    let wwid = call(web, 200, "POST volumes", new.clone())["wwid"].as_str().unwrap().to_owned();
+    write(&pair, "disk", 0, &[7]);
+    let until_ms = now_ms() + 7 * 86_400_000;
+    call(web, 200, "POST volumes/disk/snapshots", json!({"name": "s", "protected_until_ms": until_ms}));
+    assert!(pair.refusal("a", &["volume", "delete", "disk", "--force", "--deferred"]).contains("protected"));
+    call(web, 409, "DELETE volumes/disk?force=true", Value::Null);
+    let delete = "DELETE volumes/disk?force=true&deferred=true&purge=true";
+    assert_eq!(call(web, 200, delete, Value::Null)["purge_ms"], until_ms);
+    assert!(pair.refusal("b", &["volume", "purge", "disk"]).contains("protected"));
+    let deleted = || pair.list("a", &["volume", "list", "--deleted"]);
+    wait_until("a knows it", || deleted().len() == 1);
+    call(web, 200, "POST volumes", new);
+    call(web, 200, "POST volumes/disk/snapshots", json!({"protected_until_ms": now_ms() + 3000}));
+    call(web, 200, delete, Value::Null);
+
+    check_host_stays_usable(&pair, web);
+    pair.kill("b");
+    pair.restart("b");
+    wait_until("all are in sync", || pair.ask("a", &["status"])["health"] == "ok");
+    wait_until("the second disk is purged", || deleted().len() == 1);
+    assert_eq!(names(&pair.list("b", &["snapshot", "list"])), ["s"]);
+    call(web, 200, &format!("GET volumes/{wwid}/snapshots/s"), Value::Null);
+    call(&mut tenant(&pair, "a", "two"), 404, &format!("GET volumes/{wwid}/snapshots"), Value::Null);
+    call(web, 200, &format!("POST volumes/{wwid}/clone"), json!({"name": "disk", "snapshot": "s"}));
+    assert_eq!(read(&pair, "disk", 0, 1), [7]);
+    check_limits(&pair, web);
+    pair.demo.interrupt();
+}
+
+fn check_host_stays_usable(pair: &Pair, web: &mut Web) {
+    let secret = json!({"incoming": {"user": "u", "secret": "twelve-letters"}});
+    let connect = |web: &mut Web| {
+        call(web, 200, "POST named-hosts", json!({"name": "k1", "initiators": ["iqn.2026-01.org:k1"]}));
+        call(web, 200, "PUT chap/host:k1", secret.clone());
+        call(web, 200, "POST named-hosts/k1/luns/release", json!({"luns": []}));
+        call(web, 200, "GET named-hosts/k1/luns", Value::Null)["luns"].clone()
+    };
+    call(web, 404, "GET named-hosts/k1/luns", Value::Null);
+    connect(web);
+    let token = pair.ask("a", &["user", "token", "create", "plugins", "all"]);
+    let administrator = &mut pair.console("a").script(token["token"].as_str().unwrap());
+    let other = json!({"incoming": {"user": "u", "secret": "other-letters"}});
+    for (request, body) in [
+        ("PUT host-groups/room", json!({"initiators": ["host:k1"]})),
+        ("PUT chap/group:room", other.clone()),
+        ("PUT chap/host:k1", other.clone()),
+        ("PUT chap/iqn.2026-01.org:k1", other.clone()),
+        ("PATCH named-hosts/k1", json!({"added": ["iqn.2026-01.org:second"]})),
+        ("PUT volumes/demo/access/host:k1?lun=auto", Value::Null),
+    ] {
+        call(administrator, 200, request, body);
+        connect(web);
+    }
+    call(administrator, 404, "GET chap/iqn.2026-01.org:k1", Value::Null);
+    assert_eq!(connect(web)[0]["volume"], pair.ask("a", &["volume", "show", "demo"])["wwid"]);
+    call(web, 403, "PATCH named-hosts/k1", json!({"added": ["iqn.2026-01.org:mine"]}));
+    call(web, 403, "DELETE chap/host:k1", Value::Null);
+    call(administrator, 200, "PUT chap/host:k1", other);
+    call(web, 403, "PUT chap/host:k1", secret.clone());
+}
+
+/// The scope has a held volume, and its clone of 1 MiB.
+fn check_limits(pair: &Pair, web: &mut Web) {
+    let has_used = |web: &mut Web, bytes: u64| {
+        wait_until("the quota follows", || {
+            call(web, 200, "GET capacity", Value::Null)["used_bytes"] == bytes
+        });
+    };
+    call(
+        web,
+        200,
+        "POST volumes",
+        json!({"name": "local", "size_bytes": MIB, "mirrored": false, "primary": "b"}),
+    );
+    has_used(web, 2 * MIB);
+    write(pair, "local", 0, &[1; 256]);
+    call(web, 200, "POST volumes/local/snapshots?name=s", Value::Null);
+    write(pair, "local", 0, &[2; 256]);
+    has_used(web, 3 * MIB);
+
+    // The last clone frees an origin that takes space beyond it.
+    call(web, 200, "POST volumes/local/clone", json!({"name": "restored", "snapshot": "s"}));
+    call(web, 200, "DELETE volumes/local?force=true&deferred=true", Value::Null);
+    has_used(web, 2 * MIB);
+    assert_eq!(read(pair, "restored", 0, 256), [1; 256]);
+
+    call(web, 403, "PATCH scopes/tenant=one", json!({"max_volumes": 4096}));
+    assert_eq!(
+        pair.ask("a", &["user", "scope", "set", "tenant=one", "--max-volumes", "5"])["volume_count"],
+        4
+    );
+    call(web, 200, "POST volumes/disk/snapshots?name=t", Value::Null);
+    call(web, 200, "PUT volumes/disk@t/access/host:k1?lun=auto", Value::Null);
+    let refusal = call(web, 409, "POST volumes", json!({"name": "more", "size_bytes": MIB}));
+    assert_eq!(refusal["code"], "scope-volume-limit-reached");
+}
+
+#[test]
 fn a_second_factor_is_needed_on_both_nodes_and_each_code_works_once() {
     let pair = Pair::start();
     let (password, file) = ("correct horse battery", pair.dir.join("password"));

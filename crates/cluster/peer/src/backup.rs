@@ -487,6 +487,26 @@ mod tests {
     }
 
     #[test]
+    fn a_restore_keeps_holds_and_the_settings_of_scopes() {
+        let before =
+            ControlState::decode(include_bytes!("../../cluster/src/state/fixtures/state-21.json")).unwrap();
+        let deleted_unix_ms = before.volume_by_id(VolumeId(2)).unwrap().deleted_unix_ms;
+        let commands = serde_json::json!([
+            {"raise_format": {"format": 22}},
+            {"defer": {"retain": {"volume": 2, "deleted_unix_ms": deleted_unix_ms, "retained": {"protected_until_ms": 9}}}},
+            {"scopes": {"limit_volumes": {"label": "app=epr", "limit": 1}}},
+            {"scopes": {"mark_chap": {"entry": "host:h", "is_foreign": true}}},
+        ]);
+        let before =
+            before.beginning_with(serde_json::from_value::<Vec<Command>>(commands).unwrap()).unwrap();
+        let backup =
+            Backup::new(&before, Vec::new(), &Authority::create(ClusterUuid([7; 16])).unwrap()).unwrap();
+        let after = Backup::decode(&backup.encode().unwrap()).unwrap().state().unwrap();
+        assert!(after.is_held(VolumeId(2)) && after.has_foreign_chap(&"host:h".parse().unwrap()));
+        assert_eq!(after.volume_limit_of("app=epr"), Some(1));
+    }
+
+    #[test]
     fn a_restore_keeps_remotes_and_replicas_and_pauses_sources() {
         let before =
             ControlState::decode(include_bytes!("../../cluster/src/state/fixtures/state-19.json")).unwrap();

@@ -12,8 +12,9 @@ use super::error::CliError;
 use super::show::table;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
-    AddUserRequest, ApiToken, ApiTokenFacts, CreateApiTokenRequest, ListUsersRequest, RemoveApiTokenRequest,
-    RemoveUserRequest, SetPasswordRequest, SetUserRoleRequest, User, UserAccess,
+    AddUserRequest, ApiToken, ApiTokenFacts, CreateApiTokenRequest, ListScopesRequest, ListUsersRequest,
+    RemoveApiTokenRequest, RemoveUserRequest, SetPasswordRequest, SetScopeRequest, SetUserRoleRequest,
+    TokenScope, User, UserAccess,
 };
 use gemel_rpc::time::show_seconds;
 
@@ -63,6 +64,24 @@ pub enum UserVerb {
     /// Manage API tokens, which let scripts use the REST API as a user.
     #[command(subcommand)]
     Token(TokenVerb),
+    /// Manage the scopes of API tokens.
+    #[command(subcommand)]
+    Scope(ScopeVerb),
+}
+
+/// `gemel user scope`
+#[derive(Debug, Subcommand)]
+pub enum ScopeVerb {
+    /// List the scopes, with the number of their volumes.
+    List,
+    /// Set how many volumes a scope may have.
+    Set {
+        /// The scope, as KEY=VALUE.
+        label: String,
+        /// Limit, including deleted volumes and exported snapshots; 0 for the default.
+        #[arg(long, value_name = "COUNT")]
+        max_volumes: u32,
+    },
 }
 
 /// `gemel user token`
@@ -174,6 +193,16 @@ pub(super) async fn run(
             )
         }
         UserVerb::Token(verb) => token(client, output, verb).await,
+        UserVerb::Scope(ScopeVerb::List) => {
+            output.list(&client.list_scopes(ListScopesRequest {}).await?.into_inner().scopes, scopes)
+        }
+        UserVerb::Scope(ScopeVerb::Set { label, max_volumes }) => {
+            let scope = client
+                .set_scope(SetScopeRequest { label, max_volumes: Some(max_volumes) })
+                .await?
+                .into_inner();
+            output.one(&scope, |scope| scopes(std::slice::from_ref(scope)))
+        }
     }
 }
 
@@ -250,6 +279,14 @@ fn typed() -> Result<String, CliError> {
         return Err(CliError::Usage("the password is empty; use --link to let the user set one".to_owned()));
     }
     Ok(password)
+}
+
+fn scopes(scopes: &[TokenScope]) -> String {
+    let rows = scopes.iter().map(|scope| {
+        let note = if scope.default_limit { " (default)" } else { "" };
+        vec![scope.label.clone(), scope.volume_count.to_string(), format!("{}{note}", scope.max_volumes)]
+    });
+    table(&["SCOPE", "VOLUMES", "LIMIT"], rows)
 }
 
 fn users(users: &[User]) -> String {

@@ -16,7 +16,8 @@ use super::widgets::{card, facts, row_actions};
 use gemel_cluster::state::user::Role;
 use gemel_control::accounts::SignInError;
 use gemel_message::ToMessage;
-use gemel_rpc::management::User;
+use gemel_rpc::management::management_server::Management;
+use gemel_rpc::management::{ListScopesRequest, TokenScope, User};
 
 /// The roles up to this one.
 fn role_field(page: &Page, most: Role) -> Field {
@@ -38,7 +39,12 @@ pub async fn users(page: Page) -> Response {
         page.label("console-api-tokens"),
         "",
     ];
-    let main = html! { section.card { p.muted { (page.label("console-roles-help")) } (table(page.view(), &head, &rows)) } };
+    let scopes = page.console.calls.look().list_scopes(tonic::Request::new(ListScopesRequest {})).await;
+    let scopes = scopes.map(|listed| listed.into_inner().scopes).unwrap_or_default();
+    let main = html! {
+        section.card { p.muted { (page.label("console-roles-help")) } (table(page.view(), &head, &rows)) }
+        @if !scopes.is_empty() { (scope_part(&page, &scopes)) }
+    };
     let add = page.dialog("add_user", "console-add-user-title", "console-add").primary().fields([
         Field::text("name", "console-name"),
         role_field(&page, Role::Administrator),
@@ -50,6 +56,24 @@ pub async fn users(page: Page) -> Response {
         main,
         ..Content::default()
     })
+}
+
+fn scope_part(page: &Page, scopes: &[TokenScope]) -> Markup {
+    let row = |scope: &TokenScope| {
+        let limit = if scope.default_limit { 0 } else { scope.max_volumes };
+        let change =
+            page.dialog("set_scope", "console-scope-limit-title", "console-save").about(&scope.label);
+        let change = change
+            .hidden("label", &scope.label)
+            .field(Field::text("max_volumes", "console-scope-limit").value(limit));
+        vec![
+            cell(&scope.label),
+            cell(format!("{} / {}", scope.volume_count, scope.max_volumes)),
+            row_actions(change),
+        ]
+    };
+    let head = [page.label("console-name"), page.label("console-volumes"), ""];
+    card(page.label("console-scopes"), "", table(page.view(), &head, &Vec::from_iter(scopes.iter().map(row))))
 }
 
 fn user_row(page: &Page, user: &User) -> Vec<Markup> {

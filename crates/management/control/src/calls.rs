@@ -239,7 +239,10 @@ impl Calls {
         let Some(tenant) = self.tenant(actor)? else { return run(request).await };
         let control = &self.service.control;
         let claim = match request.get_mut().restrict(&tenant)? {
-            Some(need) => control.scopes.provide(&tenant.scope, need).await.map_err(status)?,
+            Some(need) => {
+                let peer = self.service.peer_usage(&tenant.scope);
+                control.scopes.provide(&tenant.scope, need, peer).boxed().await.map_err(status)?
+            }
             None => None,
         };
         request.extensions_mut().insert(tenant.scope.clone());

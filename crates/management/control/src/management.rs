@@ -7,6 +7,7 @@
 #[macro_use]
 mod forwarding;
 
+mod chap;
 mod cluster;
 mod configuration;
 mod credentials;
@@ -41,7 +42,7 @@ use super::calls::scope::{Allowed, Tenant};
 use super::calls::{Actor, Call, CallSource, role_of};
 use super::cluster_stop;
 use super::control::scopes::Need;
-use super::control::{Control, Refusal, lun_choice, properties_of};
+use super::control::{Control, Refusal, lun_choice, properties_of, retained_name};
 use super::history::History;
 use super::images::Answers;
 use super::replication::ReplicationHandle;

@@ -3,6 +3,7 @@
 //! [`management`] is generated from `proto/management.proto`. The command line's `--json` output is a serialisation of
 //! the same messages, so their field names are a stable interface: fields are only ever added.
 
+pub mod claims;
 pub mod error;
 pub mod images;
 pub mod json;

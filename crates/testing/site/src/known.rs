@@ -35,23 +35,8 @@ pub const OPEN_FAULTS: &[OpenFault] = &[
         summary: "an operator or a scope starts replication by setting a label",
     },
     OpenFault {
-        signature: "isolation/policy-blocks-deletion/snapshot-still-protected",
-        walk: "policy-blocks-deletion.walk",
-        summary: "a policy's protected snapshots keep a platform from deleting its disk",
-    },
-    OpenFault {
         signature: "isolation/old-replica-blocks-policy",
         walk: "old-replica-blocks-policy.walk",
         summary: "a volume that reuses a name is not replicated",
-    },
-    OpenFault {
-        signature: "isolation/host-locked-out/token-out-of-scope",
-        walk: "host-in-group-locked-out.walk",
-        summary: "a platform loses its host when that is put in a group",
-    },
-    OpenFault {
-        signature: "isolation/deleted-origins-use-quota/token-quota-exceeded",
-        walk: "deleted-origins-use-quota.walk",
-        summary: "deleted volumes that have clones use up a token's quota",
     },
 ];

@@ -113,7 +113,8 @@ impl Model {
     fn source_of(&self, act: &Act, view: &View) -> Contents {
         let file = |name: &str| self.files.get(name).cloned().unwrap_or_default();
         let (name, snapshot) = act.source();
-        let volume = view.find(act.cluster(), name);
+        // The snapshots of a deleted volume may still be cloned.
+        let volume = view.of(act.cluster()).find(|volume| volume.name() == name);
         match act.input() {
             Some((name, bytes)) => file(name).cut_at(bytes as u64),
             None if act.verb() == "volume import" => file(name),

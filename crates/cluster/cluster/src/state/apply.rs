@@ -150,6 +150,9 @@ impl ControlState {
 
     fn apply_batch(&mut self, incarnation: u64, commands: Vec<Command>) -> Result<Outcome, Rejection> {
         let (mut next, mut is_changed) = (self.clone(), false);
+        let is_creation = commands
+            .iter()
+            .any(|own| matches!(own, Command::CreateVolume { .. } | Command::CloneVolume { .. }));
         for command in commands {
             if let Command::BeginEpoch { .. }
             | Command::ForcePrimary { .. }
@@ -160,6 +163,9 @@ impl ControlState {
             }
             next.check_format(&command)?;
             is_changed |= next.apply_command(incarnation, command)? != Outcome::Unchanged;
+        }
+        if is_creation {
+            next.check_volume_limits(self.last_volume_id)?;
         }
         *self = next;
         Ok(Outcome::of(is_changed))

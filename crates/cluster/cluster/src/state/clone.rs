@@ -94,7 +94,7 @@ impl ControlState {
     pub(super) fn clone_volume(&mut self, new: NewClone) -> Result<Outcome, Rejection> {
         let NewClone { name, origin, expected_epoch, created_unix_ms } = new;
         let of = self.volume_by_id(origin.volume).ok_or(Rejection::NoSuchVolumeId(origin.volume))?.clone();
-        if of.is_deleted() {
+        if of.is_deleted() && self.retained(of.id).is_none() {
             return Err(Rejection::NoSuchVolume(of.name));
         }
         of.check_epoch(expected_epoch)?;

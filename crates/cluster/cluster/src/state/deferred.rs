@@ -1,7 +1,8 @@
 //! Deferred deletions: volumes and snapshots that are deleted, and are freed once no clone needs them. Since format 21.
-//! Since format 22 also the cursors of rollbacks, whose rewriting is deferred.
+//! Since format 22 also deleted volumes that are retained for their snapshots, and the cursors of rollbacks, whose rewriting is deferred.
 //!
-//! Invariant: no command purges a volume while a volume that is not deleted descends from it.
+//! Invariant: no command purges a volume that is held for protected snapshots, or while such a volume or one that is not
+//! deleted descends from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +27,19 @@ pub(super) struct Deferred {
     /// The marker and the cursor of each volume's last long rollback. Discarding acknowledged writes removes the entry.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) rollbacks: BTreeMap<VolumeId, (Watermark, u64)>,
+    /// Deleted volumes whose snapshots can still be listed and cloned.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) retained: BTreeMap<VolumeId, Retained>,
+}
+
+/// How long a deleted volume stays for its snapshots, in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Retained {
+    /// The last date of their protection. The volume is held until its primary has found that elapsed, and clears this.
+    pub protected_until_ms: Option<u64>,
+    /// When the last scheduled one expires. The volume may be purged earlier, like any deleted one.
+    pub expires_ms: Option<u64>,
 }
 
 /// A change of deferred work.
@@ -42,6 +56,15 @@ pub enum DeferCommand {
         purge: bool,
         /// The time, in milliseconds since the Unix epoch.
         deleted_unix_ms: u64,
+    },
+    /// Sets how long a deleted volume stays. The first belongs in one batch with the deletion. Since format 22.
+    Retain {
+        /// The volume.
+        volume: VolumeId,
+        /// When it was deleted. A command for another deletion changes nothing.
+        deleted_unix_ms: u64,
+        /// The times.
+        retained: Retained,
     },
     /// Hides a snapshot, which the volume's primary drops later. Idempotent.
     DeleteSnapshot {
@@ -90,15 +113,41 @@ impl ControlState {
         self.deferred.purged.contains(&volume)
     }
 
-    /// The deleted volumes that cannot be purged, each with a volume that descends from it and is not deleted.
+    /// How long a deleted volume stays for its snapshots, if it does.
+    #[must_use]
+    pub fn retained(&self, volume: VolumeId) -> Option<Retained> {
+        self.deferred.retained.get(&volume).copied()
+    }
+
+    /// Whether a deleted volume is held for protected snapshots.
+    #[must_use]
+    pub fn is_held(&self, volume: VolumeId) -> bool {
+        self.retained(volume).is_some_and(|own| own.protected_until_ms.is_some())
+    }
+
+    /// The deleted volumes that stay for their snapshots, by number.
+    pub fn retained_volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
+        self.deferred.retained.keys().filter_map(|id| self.volume_by_id(*id))
+    }
+
+    /// The volume with this name, if its snapshots can be listed and cloned: it is not deleted, or is retained.
+    #[must_use]
+    pub fn snapshot_source(&self, name: &VolumeName) -> Option<&VolumeRecord> {
+        self.volume(name).or_else(|| self.retained_volumes().find(|record| record.name == *name))
+    }
+
+    /// The deleted volumes that cannot be purged, each with a descendant in use, or else with itself if it is held.
     #[must_use]
     pub fn needed_volumes(&self) -> BTreeMap<VolumeId, &VolumeRecord> {
         let mut needed = self.ancestors_in_use();
         needed.retain(|id, _| self.volume_by_id(*id).is_some_and(VolumeRecord::is_deleted));
+        for record in self.retained_volumes().filter(|record| self.is_held(record.id)) {
+            needed.entry(record.id).or_insert(record);
+        }
         needed
     }
 
-    /// The volumes whose data hosts can read: those that are not deleted, and the deleted ones that they descend from.
+    /// The volumes whose data must be kept: those that are held or not deleted, and the deleted ones that they descend from.
     pub fn volumes_in_use(&self) -> impl Iterator<Item = &VolumeRecord> {
         let needed = self.deleted_volumes().next().map(|_| self.needed_volumes()).unwrap_or_default();
         self.volumes().filter(move |record| !record.is_deleted() || needed.contains_key(&record.id))
@@ -112,25 +161,31 @@ impl ControlState {
             .filter(move |record| !needed.contains_key(&record.id) && unknown <= Some(record.id))
     }
 
-    /// The commands that restore the deferred deletions of snapshots.
+    /// The commands that restore the deferred deletions of snapshots, and how long deleted volumes stay.
     pub fn deferral_commands(&self) -> impl Iterator<Item = Command> {
         let deleted =
             self.deferred.snapshots.iter().flat_map(|(volume, all)| all.iter().map(move |id| (*volume, *id)));
-        deleted.map(|(volume, snapshot)| Command::Defer(DeferCommand::DeleteSnapshot { volume, snapshot }))
+        let retained = self.deferred.retained.iter().filter_map(|(&volume, &retained)| {
+            let deleted_unix_ms = self.volume_by_id(volume)?.deleted_unix_ms?;
+            Some(DeferCommand::Retain { volume, deleted_unix_ms, retained })
+        });
+        let deleted = deleted.map(|(volume, snapshot)| DeferCommand::DeleteSnapshot { volume, snapshot });
+        deleted.chain(retained).map(Command::Defer)
     }
 
-    /// A volume that descends from this one and is not deleted.
+    /// A volume that descends from this one, and is held or not deleted.
     #[must_use]
     pub fn descendant_in_use(&self, volume: VolumeId) -> Option<&VolumeRecord> {
         self.ancestors_in_use().remove(&volume)
     }
 
-    /// Every ancestor of a volume that is not deleted, with one such descendant.
+    /// Every ancestor of a volume that is held or not deleted, with one such descendant.
     fn ancestors_in_use(&self) -> BTreeMap<VolumeId, &VolumeRecord> {
         let mut needed: BTreeMap<VolumeId, &VolumeRecord> = BTreeMap::new();
         // A clone has a higher number than its origin.
         for record in self.volumes_of(VolumeKind::Clone).rev() {
-            let user = if record.is_deleted() { needed.get(&record.id).copied() } else { Some(record) };
+            let is_unused = record.is_deleted() && !self.is_held(record.id);
+            let user = if is_unused { needed.get(&record.id).copied() } else { Some(record) };
             if let (Some(user), Some(origin)) = (user, &record.origin) {
                 needed.insert(origin.volume, user);
             }
@@ -138,11 +193,11 @@ impl ControlState {
         needed
     }
 
-    /// Whether a volume is an ancestor of one that is not deleted, or may turn out to be: the origin of a volume in recovery
+    /// Whether a volume is held, is an ancestor of one in use, or may turn out to be: the origin of a volume in recovery
     /// is not known.
     #[must_use]
     pub fn may_be_needed(&self, id: VolumeId) -> bool {
-        self.last_in_recovery() > Some(id) || self.ancestors_in_use().contains_key(&id)
+        self.is_held(id) || self.last_in_recovery() > Some(id) || self.ancestors_in_use().contains_key(&id)
     }
 
     fn last_in_recovery(&self) -> Option<VolumeId> {
@@ -162,6 +217,11 @@ impl ControlState {
                     self.deferred.purged.insert(id);
                 }
                 true
+            }
+            DeferCommand::Retain { volume, deleted_unix_ms, retained } => {
+                self.volume_by_id(volume)
+                    .is_some_and(|record| record.deleted_unix_ms == Some(deleted_unix_ms))
+                    && self.deferred.retained.insert(volume, retained) != Some(retained)
             }
             DeferCommand::DeleteSnapshot { volume, snapshot } => {
                 self.volume_by_id(volume).ok_or(Rejection::NoSuchVolumeId(volume))?;

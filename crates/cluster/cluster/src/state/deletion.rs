@@ -19,6 +19,9 @@ use gemel_base::units::VolumeId;
 /// How long a deleted volume is kept.
 pub const KEEP_DELETED_MS: u64 = 24 * 3600 * 1000;
 
+/// The label with which the Kubernetes driver marks the volume of a deleted claim.
+pub const RETIRED_LABEL: &str = "csi.gemel.io/deleted";
+
 /// A purged volume whose space some node has not freed yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tombstone {
@@ -38,6 +41,13 @@ impl VolumeRecord {
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.deleted_unix_ms.is_some()
+    }
+
+    /// Whether its claim is deleted and no host has access, so that it exists only for its snapshots.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.access.is_empty() && self.labels.contains_key(RETIRED_LABEL)
     }
 }
 
@@ -113,6 +123,7 @@ impl ControlState {
         let id = record.id;
         self.volume_by_id_mut(id)?.deleted_unix_ms = None;
         self.deferred.purged.remove(&id);
+        self.deferred.retained.remove(&id);
         self.raise_revision(id, 1);
         Ok(Outcome::Changed)
     }
@@ -166,6 +177,7 @@ impl ControlState {
         self.hosts.nvme.volumes.remove(&id);
         self.detach_policies(id);
         self.deferred.purged.remove(&id);
+        self.deferred.retained.remove(&id);
         self.deferred.snapshots.remove(&id);
         let tombstone = Tombstone {
             name: record.name.clone(),

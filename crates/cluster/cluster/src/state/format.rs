@@ -13,6 +13,7 @@ use super::portals::PORTALS_FORMAT;
 use super::recovery::IDENTITY_FORMAT;
 use super::retention::RETENTION_FORMAT;
 use super::schedule::SCHEDULES_FORMAT;
+use super::scope::ScopeCommand;
 use super::secret::{SEALING_FORMAT, Secret, URL_SEALING_FORMAT};
 use super::{Command, ControlState, Outcome, Rejection};
 
@@ -106,6 +107,10 @@ impl Command {
         match self {
             Self::RaiseFormat { format } => *format,
             _ if self.names_nvme_host() => SITE_FORMAT,
+            Self::Defer(super::deferred::DeferCommand::Retain { .. })
+            | Self::Scopes(ScopeCommand::LimitVolumes { .. } | ScopeCommand::MarkChap { .. }) => {
+                INTEGRITY_FORMAT
+            }
             Self::Hosts(HostCommand::FormerChap(_)) => INTEGRITY_FORMAT,
             Self::Batch(commands) if commands.iter().any(|own| own.format() == INTEGRITY_FORMAT) => {
                 INTEGRITY_FORMAT

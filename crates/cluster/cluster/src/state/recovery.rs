@@ -238,6 +238,7 @@ impl ControlState {
         }
         record.deleted_unix_ms = None;
         self.deferred.purged.remove(&record.id);
+        self.deferred.retained.remove(&record.id);
         if copy.revision - record.revision >= PROMOTION_REVISIONS {
             self.redo_promotion(record.id);
         }

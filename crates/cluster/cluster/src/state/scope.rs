@@ -4,18 +4,21 @@
 //! volumes that it is given later.
 //!
 //! A call that adds to a scope's size first claims that size here. So calls on both nodes cannot exceed the quota together.
+//! Since format 22, the batch that creates a volume in a scope is refused beyond the scope's number of volumes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
 use super::access::AllowedInitiator;
+use super::format::INTEGRITY_FORMAT;
 use super::naming::is_label;
 use super::rejection::Category;
-use super::volume::VolumeRecord;
+use super::volume::{MAX_VOLUMES, VolumeRecord};
 use super::{Command, ControlState, Outcome, Rejection, is_zero};
 use crate::name::{TokenName, UserName, VolumeName};
+use gemel_base::units::VolumeId;
 
 /// The part of the state that describes scopes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +32,12 @@ pub(super) struct Scopes {
     /// By a random number.
     #[serde(skip_serializing_if = "is_zero")]
     claims: BTreeMap<u64, Claim>,
+    /// By label, so that a limit outlasts the replacement of a token. Since format 22.
+    #[serde(skip_serializing_if = "is_zero")]
+    volume_limits: BTreeMap<String, u32>,
+    /// The hosts of scopes whose CHAP credentials were last set from outside their scope. Since format 22.
+    #[serde(skip_serializing_if = "is_zero")]
+    foreign_chap: BTreeSet<AllowedInitiator>,
 }
 
 /// The volumes that a token may use.
@@ -83,14 +92,37 @@ pub enum ScopeCommand {
         id: u64,
         /// The claim.
         claim: Claim,
-        /// The space of the scope's snapshots.
+        /// What the scope stores beyond its sizes: [`ControlState::scope_extra_bytes`].
         snapshot_bytes: u64,
+    },
+    /// Sets how many volumes a scope may have. Since format 22.
+    LimitVolumes {
+        /// The scope's label, as `KEY=VALUE`.
+        label: String,
+        /// `None` for the default.
+        limit: Option<u32>,
+    },
+    /// Records who has set the CHAP credentials of a scope's host. Since format 22.
+    MarkChap {
+        /// The host.
+        entry: AllowedInitiator,
+        /// Whether the caller was outside the scope.
+        is_foreign: bool,
     },
     /// Ends a claim. Idempotent.
     Release {
         /// Its number.
         id: u64,
     },
+}
+
+/// The space that a volume takes in a pool, before compression.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// Its own current data, without what a clone inherits.
+    pub used_bytes: u64,
+    /// What only its snapshots have.
+    pub snapshot_bytes: u64,
 }
 
 impl Scope {
@@ -141,6 +173,52 @@ impl ControlState {
         self.scopes.owners.get(entry)
     }
 
+    /// Whether the CHAP credentials of a scope's host were last set from outside the scope.
+    #[must_use]
+    pub fn has_foreign_chap(&self, entry: &AllowedInitiator) -> bool {
+        self.scopes.foreign_chap.contains(entry)
+    }
+
+    /// Whether a volume is in a scope. The export of a snapshot belongs to its volume's scope.
+    #[must_use]
+    pub fn is_in_scope(&self, scope: &Scope, record: &VolumeRecord) -> bool {
+        let origin = record.origin.as_ref().filter(|_| record.is_snapshot_export);
+        scope.contains(origin.and_then(|origin| self.volume_by_id(origin.volume)).unwrap_or(record))
+    }
+
+    /// The limit that an administrator has set for the number of a scope's volumes.
+    #[must_use]
+    pub fn volume_limit_of(&self, label: &str) -> Option<u32> {
+        self.scopes.volume_limits.get(label).copied()
+    }
+
+    /// The number of a scope's volumes, with deleted ones and exports, and its limit. The default is seven eighths of what
+    /// the others leave, so some always remain for them.
+    #[must_use]
+    pub fn scope_volumes(&self, scope: &Scope) -> (usize, usize) {
+        let count = self.volumes().filter(|record| self.is_in_scope(scope, record)).count();
+        let default = MAX_VOLUMES.saturating_sub(self.volumes.len() - count) * 7 / 8;
+        (count, self.volume_limit_of(&scope.label()).map_or(default, |limit| limit as usize))
+    }
+
+    /// Refuses if a volume with a number above `last_id` is one too many for its scope.
+    pub(super) fn check_volume_limits(&self, last_id: u32) -> Result<(), Rejection> {
+        if self.format < INTEGRITY_FORMAT {
+            return Ok(());
+        }
+        let new = Vec::from_iter(
+            (last_id..self.last_volume_id).filter_map(|id| self.volume_by_id(VolumeId(id + 1))),
+        );
+        for scope in self.scopes().filter(|scope| new.iter().any(|record| self.is_in_scope(scope, record))) {
+            let (count, limit) = self.scope_volumes(scope);
+            if count > limit {
+                let reason = message!("scope-volume-limit-reached", scope = scope.label(), limit);
+                return Err(Category::Conflict.because(reason));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether `entry` names a host or group that exists.
     #[must_use]
     pub fn has_entry(&self, entry: &AllowedInitiator) -> bool {
@@ -160,29 +238,73 @@ impl ControlState {
             .map(|(entry, label)| Command::Scopes(ScopeCommand::Own { entry, label }))
     }
 
-    /// The sum of the sizes in a scope, with its claims and with deleted volumes that clones need.
+    /// The sum of the sizes in a scope, with its claims. Before format 22, deleted volumes that clones need count too.
     #[must_use]
     pub fn scope_bytes(&self, scope: &Scope) -> u64 {
-        let needed = self.needed_volumes();
-        let own = self.volumes().filter(|record| scope.contains(record));
+        let own =
+            self.volumes_in_use().filter(|record| scope.contains(record) && self.counts_by_size(record));
         let (deleted, live): (Vec<_>, Vec<_>) = own.partition(|record| record.is_deleted());
         let mut sizes: BTreeMap<_, _> = live.iter().map(|record| (&record.name, record.size_bytes)).collect();
         for claim in self.scopes.claims.values().filter(|claim| claim.scope.label() == scope.label()) {
             let size = sizes.entry(&claim.volume).or_default();
             *size = claim.size_bytes.max(*size);
         }
-        let kept =
-            deleted.iter().filter(|record| needed.contains_key(&record.id)).map(|record| record.size_bytes);
-        sizes.into_values().chain(kept).fold(0, u64::saturating_add)
+        sizes.into_values().chain(deleted.iter().map(|record| record.size_bytes)).fold(0, u64::saturating_add)
+    }
+
+    /// What a scope stores beyond [`Self::scope_bytes`]: snapshots, and the data of volumes that stay only for their clones or
+    /// snapshots. A clone's size pays for what it may inherit from those. `heir` is a volume whose data is about to be
+    /// paid for by a claim, and that claim's size.
+    #[must_use]
+    pub fn scope_extra_bytes(
+        &self,
+        scope: &Scope,
+        heir: Option<(VolumeId, u64)>,
+        usage: impl Fn(&VolumeRecord) -> Usage,
+    ) -> u64 {
+        let (mut paid, mut extra_bytes) = (BTreeMap::from_iter(heir), 0);
+        let own = Vec::from_iter(self.volumes_in_use().filter(|record| scope.contains(record)));
+        // A clone has a higher number than its origin.
+        for record in own.into_iter().rev() {
+            let Usage { used_bytes, snapshot_bytes } = usage(record);
+            let unspent_bytes = if self.counts_by_size(record) {
+                extra_bytes += snapshot_bytes;
+                record.size_bytes.saturating_sub(used_bytes)
+            } else {
+                let (stored_bytes, paid_bytes) =
+                    (used_bytes + snapshot_bytes, paid.remove(&record.id).unwrap_or(0));
+                extra_bytes += stored_bytes.saturating_sub(paid_bytes);
+                paid_bytes.saturating_sub(stored_bytes)
+            };
+            if let Some(origin) = &record.origin {
+                let paid_bytes = paid.entry(origin.volume).or_default();
+                *paid_bytes = paid_bytes.saturating_add(unspent_bytes);
+            }
+        }
+        extra_bytes
+    }
+
+    /// Whether a quota counts a volume's size, because its data can grow, and not only its data.
+    fn counts_by_size(&self, record: &VolumeRecord) -> bool {
+        let is_idle = record.is_retired() && record.detach.is_none() && record.limits.reserved_bytes == 0;
+        self.format < INTEGRITY_FORMAT || !(record.is_deleted() || is_idle)
     }
 
     /// The commands that restore the scopes.
     pub fn scope_commands(&self) -> impl Iterator<Item = Command> {
-        self.scopes.tokens.clone().into_iter().flat_map(|(user, tokens)| {
-            tokens.into_iter().map(move |(name, scope)| {
-                Command::Scopes(ScopeCommand::Restrict { user: user.clone(), name, scope })
+        let Scopes { tokens, volume_limits, foreign_chap, .. } = self.scopes.clone();
+        let tokens = tokens.into_iter().flat_map(|(user, tokens)| {
+            tokens.into_iter().map(move |(name, scope)| ScopeCommand::Restrict {
+                user: user.clone(),
+                name,
+                scope,
             })
-        })
+        });
+        let limits = volume_limits
+            .into_iter()
+            .map(|(label, limit)| ScopeCommand::LimitVolumes { label, limit: Some(limit) });
+        let marks = foreign_chap.into_iter().map(|entry| ScopeCommand::MarkChap { entry, is_foreign: true });
+        tokens.chain(limits).chain(marks).map(Command::Scopes)
     }
 
     pub(super) fn change_scopes(&mut self, command: ScopeCommand) -> Result<Outcome, Rejection> {
@@ -216,8 +338,33 @@ impl ControlState {
                 scope.check_quota(next.scope_bytes(&scope).saturating_add(snapshot_bytes))?;
                 *self = next;
             }
+            ScopeCommand::LimitVolumes { label, limit } => return self.limit_volumes(label, limit),
+            ScopeCommand::MarkChap { entry, is_foreign } => {
+                return Ok(Outcome::of(match is_foreign && self.owner_of(&entry).is_some() {
+                    true => self.scopes.foreign_chap.insert(entry),
+                    false => self.scopes.foreign_chap.remove(&entry),
+                }));
+            }
             ScopeCommand::Release { id } => return Ok(Outcome::of(self.scopes.claims.remove(&id).is_some())),
         }
+        Ok(Outcome::Changed)
+    }
+
+    fn limit_volumes(&mut self, label: String, limit: Option<u32>) -> Result<Outcome, Rejection> {
+        let Some(limit) = limit else {
+            return Ok(Outcome::of(self.scopes.volume_limits.remove(&label).is_some()));
+        };
+        if !(1..=MAX_VOLUMES).contains(&(limit as usize)) {
+            return Err(Rejection::BadSetting { name: "max_volumes", least: 1, most: MAX_VOLUMES as u64 });
+        }
+        if self.volume_limit_of(&label) == Some(limit) {
+            return Ok(Outcome::Unchanged);
+        }
+        if self.scopes.volume_limits.len() >= MAX_UNUSED_LIMITS {
+            let used = BTreeSet::from_iter(self.scopes().map(Scope::label));
+            self.scopes.volume_limits.retain(|label, _| used.contains(label));
+        }
+        self.scopes.volume_limits.insert(label, limit);
         Ok(Outcome::Changed)
     }
 
@@ -233,6 +380,7 @@ impl ControlState {
     pub(super) fn prune_scopes(&mut self) {
         let owners = std::mem::take(&mut self.scopes.owners);
         self.scopes.owners = owners.into_iter().filter(|(entry, _)| self.has_entry(entry)).collect();
+        self.scopes.foreign_chap.retain(|entry| self.scopes.owners.contains_key(entry));
         let users = &self.users;
         self.scopes.tokens.retain(|user, scopes| {
             scopes.retain(|name, _| users.get(user).is_some_and(|user| user.tokens.contains_key(name)));
@@ -245,3 +393,5 @@ impl ControlState {
 const CLAIM_MS: u64 = 5 * 60_000;
 /// For one scope.
 const MAX_CLAIMS: usize = 256;
+/// With this many limits, those of scopes that have no token are forgotten.
+const MAX_UNUSED_LIMITS: usize = 1024;

@@ -1,7 +1,8 @@
 //! What a token with a scope may do. A call is refused unless its [`super::Call::restrict`] allows it.
 //!
 //! Guarantees: to the token, a volume outside its scope does not exist. It cannot bring such a volume into its scope, or one of
-//! its own out of it. It cannot change a host through which other volumes are reached, or learn their names from an answer.
+//! its own out of it. It cannot change the initiators of a host through which other volumes are reached, replace secrets
+//! that an administrator has set for it, or learn those volumes' names from an answer. It can go on using such a host.
 
 #![allow(clippy::result_large_err)] // the type that tonic requires
 
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 use tonic::{Code, Status};
 
+use crate::control::retained_name;
 use crate::control::scopes::Need;
 use crate::management::status;
 use gemel_cluster::name::{InitiatorName, VolumeName};
@@ -60,6 +62,19 @@ impl Tenant {
     /// Allows a call for one of the scope's volumes.
     pub(crate) fn own(&self, name: &str) -> Allowed {
         self.volume(name).map(|_| None)
+    }
+
+    /// Allows a call after which a volume's data can grow. The quota has counted only the data of a retired one.
+    pub(crate) fn in_use(&self, name: &str) -> Allowed {
+        let record = self.volume(name)?;
+        let is_counted = name.contains('@') || !record.is_retired();
+        Ok((!is_counted).then(|| Need::Inherited(record.name.clone(), record.size_bytes, record.id)))
+    }
+
+    /// The scope's deleted volume with this name or WWID, if it is retained for its snapshots.
+    pub(crate) fn retained(&self, text: &str) -> Option<&VolumeRecord> {
+        let record = self.state.snapshot_source(&retained_name(&self.state, text).parse().ok()?)?;
+        (record.is_deleted() && self.contains(record)).then_some(record)
     }
 
     /// Allows a query about one of them or an export, or about all if `name` is empty.
@@ -136,15 +151,6 @@ impl Tenant {
             }
         }
         volume.replication.iter_mut().for_each(|own| own.group.retain(|name| self.visible(name).is_ok()));
-    }
-
-    /// Refuses a volume that is not mirrored under a quota in a pair: only its node knows its snapshots' space.
-    pub(crate) fn check_local(&self, is_local: bool) -> Result<(), Status> {
-        if is_local && self.scope.quota_bytes.is_some() && self.state.nodes().count() > 1 {
-            self.denied(message!("scope-local"))
-        } else {
-            Ok(())
-        }
     }
 
     /// Allows a volume to get this size.
@@ -236,6 +242,7 @@ impl Tenant {
         let own: BTreeSet<&str> = self
             .state
             .live_volumes()
+            .chain(self.state.retained_volumes())
             .filter(|record| self.contains(record))
             .map(|record| record.name.as_str())
             .collect();
@@ -252,6 +259,55 @@ impl Tenant {
                 .foreign_entries()
                 .any(|other| is_others(&other) && self.state.members(&other).contains(&initiator)),
             entry => !entry.is_ok_and(|entry| is_others(&entry)),
+        }
+    }
+
+    /// Whether the scope has created a host or group.
+    fn has_created(&self, entry: &str) -> bool {
+        entry.parse().is_ok_and(|entry| self.state.owner_of(&entry) == Some(&self.scope.label()))
+    }
+
+    /// Whether this is a host of the scope, or a group that it manages.
+    pub(crate) fn may_use(&self, entry: &str) -> bool {
+        entry.starts_with("host:") && self.has_created(entry) || self.own_host(entry).is_ok()
+    }
+
+    /// Allows what a host does to connect its disks, whatever else an administrator has given it.
+    pub(crate) fn use_host(&self, name: &str) -> Allowed {
+        let host = name.trim_start_matches("host:");
+        let entry = format!("host:{host}");
+        if !self.state.has_entry(&parsed(&entry)?) {
+            return Err(error::status(Code::NotFound, message!("named-host-not-found", host)));
+        }
+        if self.has_created(&entry) { Ok(None) } else { self.denied(message!("scope-host", host = entry)) }
+    }
+
+    /// Whether a host of the scope has all these initiators and, if `is_exact`, no others.
+    pub(crate) fn is_registered(&self, entry: &str, initiators: &[String], is_exact: bool) -> bool {
+        let wanted: Result<BTreeSet<InitiatorName>, _> = initiators.iter().map(|name| name.parse()).collect();
+        let (Ok(host), Ok(wanted)) = (entry.parse::<AllowedInitiator>(), wanted) else { return false };
+        let members = self.state.members(&host);
+        self.has_created(entry)
+            && wanted.iter().all(|name| members.contains(name))
+            && (!is_exact || wanted.len() == members.len())
+    }
+
+    /// Allows new CHAP secrets, which a host sets before its first login. They must not replace an administrator's that guard
+    /// other volumes.
+    pub(crate) fn set_chap(&self, entry: &str) -> Allowed {
+        let (host, state) = (parsed::<AllowedInitiator>(entry)?, &self.state);
+        if !matches!(host, AllowedInitiator::Host(_)) || !self.has_created(entry) {
+            return self.own_host(entry);
+        }
+        let (in_force, mut guarded) = (state.chap_in_force(), state.members(&host));
+        guarded.retain(|initiator| {
+            in_force.get(initiator).is_some_and(|(owner, _)| *owner != host || state.has_foreign_chap(owner))
+        });
+        let others = state.volumes().filter(|record| !self.contains(record));
+        let allowed = BTreeSet::from_iter(others.flat_map(|record| &record.access));
+        match allowed.into_iter().all(|other| state.members(other).is_disjoint(&guarded)) {
+            true => Ok(None),
+            false => self.denied(message!("scope-chap", host)),
         }
     }
 
@@ -305,11 +361,8 @@ impl Tenant {
         if self.manages(&entry) { Ok(None) } else { self.denied(message!("scope-host", host = entry)) }
     }
 
-    /// The export of a snapshot belongs to its volume's scope.
     fn contains(&self, record: &VolumeRecord) -> bool {
-        let origin = record.origin.as_ref().filter(|_| record.is_snapshot_export);
-        self.scope
-            .contains(origin.and_then(|origin| self.state.volume_by_id(origin.volume)).unwrap_or(record))
+        self.state.is_in_scope(&self.scope, record)
     }
 
     /// The entries that have access to other volumes, or were set up outside the scope.

@@ -238,16 +238,35 @@ impl Core {
         self.look(|state| state.volume(&name).map(|record| record.primary.clone()))
     }
 
+    /// The same, also for a deleted volume that is retained for its snapshots.
+    pub(crate) fn primary_of_source(&self, name: &str) -> Option<NodeName> {
+        let name: VolumeName = name.parse().ok()?;
+        self.look(|state| state.snapshot_source(&name).map(|record| record.primary.clone()))
+    }
+
+    /// A volume that this node serves, which may be deleted and retained for its snapshots.
+    pub(super) fn find_source(&self, name: &VolumeName) -> Result<VolumeRecord, Refusal> {
+        self.look(|state| self.served_here(name, state.snapshot_source(name)).cloned())
+    }
+
     /// The ID and size of a volume that this node serves.
     pub(super) fn find(&self, name: &VolumeName) -> Result<(VolumeId, u64), Refusal> {
         self.look(|state| {
-            let record = state.volume(name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
-            if record.primary != self.node {
-                let message = message!("volume-served-by-other-node", volume = name, node = record.primary);
-                return Err(Refusal::Elsewhere(message.into()));
-            }
-            Ok((record.id, record.size_bytes))
+            self.served_here(name, state.volume(name)).map(|record| (record.id, record.size_bytes))
         })
+    }
+
+    fn served_here<'a>(
+        &self,
+        name: &VolumeName,
+        record: Option<&'a VolumeRecord>,
+    ) -> Result<&'a VolumeRecord, Refusal> {
+        let record = record.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
+        if record.primary != self.node {
+            let message = message!("volume-served-by-other-node", volume = name, node = record.primary);
+            return Err(Refusal::Elsewhere(message.into()));
+        }
+        Ok(record)
     }
 }
 

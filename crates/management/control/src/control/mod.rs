@@ -52,6 +52,7 @@ pub(crate) use self::remotes::checked_addresses;
 pub(crate) use self::remotes::replicas::ServedVolume;
 pub(crate) use self::volumes::properties::properties_of;
 pub use self::volumes::quotas;
+pub(crate) use self::volumes::retained::retained_name;
 pub(crate) use self::volumes::status::identity;
 pub use gemel_node::volume_spec::volume_spec;
 

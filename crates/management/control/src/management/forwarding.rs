@@ -138,16 +138,24 @@ impl ManagementService {
         (snapshots, silent)
     }
 
-    /// Refuses while a node has, or may have, protected set-aside snapshots of the volume.
-    pub(super) async fn check_no_set_aside_snapshots(&self, volume: &str) -> Result<(), Refusal> {
+    /// Refuses while a node has, or may have, protected set-aside snapshots of a volume that is to be deleted. If the volume
+    /// can be held for them, returns when their protection ends.
+    pub(super) async fn check_set_aside_snapshots(
+        &self,
+        request: &messages::DeleteVolumeRequest,
+    ) -> Result<Option<u64>, Refusal> {
+        let volume = request.name.as_str();
         let (aside, silent) = self.set_aside(volume).await;
+        if silent.is_none() && self.control.volumes.may_retain(request) {
+            return Ok(aside.iter().filter_map(|own| own.protected_until_ms).max());
+        }
         let why = match (aside.first(), silent) {
             (Some(messages::Snapshot { name, only_on, protected_until_ms, .. }), _) => {
                 let until = show_seconds(protected_until_ms.unwrap_or_default());
                 message!("volume-delete-set-aside-snapshot", node = only_on, volume, snapshot = name, until)
             }
             (None, Some(node)) => message!("volume-delete-set-aside-unknown", node, volume),
-            (None, None) => return Ok(()),
+            (None, None) => return Ok(None),
         };
         Err(Refusal::Impossible(why.into()))
     }

@@ -1,7 +1,6 @@
 //! The calls for hosts: their sessions, load, reservations and access.
 
 use super::*;
-use gemel_cluster::state::former_chap::FORMER_PREFIX;
 
 impl Call for messages::ListHostsRequest {
     const ROUTES: &[Route] = &[
@@ -72,6 +71,14 @@ impl Call for messages::ChangeHostRequest {
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         let entry = format!("host:{}", self.name.trim_start_matches("host:"));
+        if self.added.is_empty()
+            && self.removed.is_empty()
+            && tenant.is_registered(&entry, &self.initiators, !self.create)
+        {
+            // A host registers before each attachment. That leaves it as an administrator may have changed it.
+            self.initiators.clear();
+            return Ok(None);
+        }
         if self.existing {
             tenant.own_host(&entry)?;
         }
@@ -290,7 +297,7 @@ impl Call for messages::AllowAccessRequest {
         if !tenant.may_map_to(&self.initiator) || (self.force && tenant.own_host(&self.initiator).is_err()) {
             return tenant.denied(message!("scope-host", host = self.initiator));
         }
-        tenant.own(&self.volume)
+        tenant.in_use(&self.volume)
     }
 
     async fn run(
@@ -353,7 +360,7 @@ impl Call for messages::DenyAccessRequest {
     }
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        self.release_lun &= tenant.own_host(&self.initiator).is_ok();
+        self.release_lun &= tenant.may_use(&self.initiator);
         tenant.visible(&self.volume).map(|_| None)
     }
 
@@ -496,65 +503,6 @@ impl Call for messages::RemoveHostGroupRequest {
     ) -> Answer<messages::RemoveHostGroupResponse> {
         let removed = service.control.hosts.remove_host_group(&request.into_inner().name).await;
         service.confirmed(removed.map(|()| messages::RemoveHostGroupResponse {})).await
-    }
-}
-
-impl Call for messages::SetChapRequest {
-    const ROUTES: &[Route] = &[put("/chap/{initiator}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
-
-    fn audit(&self) -> Option<String> {
-        audited(format!("access chap set {}", self.initiator))
-    }
-
-    fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        tenant.own_host(&self.initiator)
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::SetChapResponse> {
-        service.refresh_hosts().await;
-        let set = service.control.hosts.set_chap(request.into_inner()).await;
-        service.confirmed(set.map(|()| messages::SetChapResponse {})).await
-    }
-}
-
-impl Call for messages::ListChapRequest {
-    const ROUTES: &[Route] = &[
-        get("/chap").list("credentials", &["initiator"]),
-        get("/chap/{initiator}").item("get_chap", &[("credentials", BY_INITIATOR)]),
-    ];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Viewer
-    }
-
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<messages::ListChapResponse> {
-        answer(Ok(messages::ListChapResponse { credentials: service.control.hosts.chap_users() }))
-    }
-}
-
-impl Call for messages::ClearChapRequest {
-    const ROUTES: &[Route] = &[delete("/chap/{initiator}")];
-
-    fn role(&self, _: &Actor) -> Role {
-        Role::Operator
-    }
-
-    fn audit(&self) -> Option<String> {
-        audited(format!("access chap clear {}", self.initiator))
-    }
-
-    fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        tenant.own_host(self.initiator.strip_prefix(FORMER_PREFIX).unwrap_or(&self.initiator))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::ClearChapResponse> {
-        service.refresh_hosts().await;
-        let cleared = service.control.hosts.clear_chap(request.into_inner()).await;
-        service.confirmed(cleared.map(|()| messages::ClearChapResponse {})).await
     }
 }
 

@@ -1,8 +1,10 @@
-//! The calls with which a platform's driver learns what it may do, and a host connects its own disks.
+//! The calls with which a platform's driver learns what it may do, and a host connects its own disks. Also those
+//! that limit a platform's scope.
 
 use super::*;
+use crate::control::scopes::PeerUsage;
 use gemel_cluster::state::format::SITE_FORMAT;
-use gemel_cluster::state::scope::Scope;
+use gemel_cluster::state::scope::{Scope, Usage};
 use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
 
 impl Call for messages::GetCallerRequest {
@@ -48,8 +50,12 @@ impl Call for messages::GetCapacityRequest {
             Vec::from_iter(pools.map(|pool| limit("pool", pool.capacity_bytes, pool.used_bytes)));
         let mut max_volume_bytes = MAX_VOLUME_BYTES;
         if let Some(scope @ Scope { quota_bytes: Some(quota_bytes), .. }) = request.extensions().get() {
-            let quota =
-                limit("quota", *quota_bytes, service.control.scopes.used_bytes(scope).await.map_err(status)?);
+            let peer = service.peer_usage(scope).await;
+            let quota = limit(
+                "quota",
+                *quota_bytes,
+                service.control.scopes.used_bytes(scope, peer).await.map_err(status)?,
+            );
             max_volume_bytes = max_volume_bytes.min(quota.available_bytes);
             limits.push(quota);
         }
@@ -121,7 +127,14 @@ impl Call for messages::GetHostLunsRequest {
     }
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        own_host(tenant, &self.name)
+        tenant.use_host(&self.name)
+    }
+
+    // The host would remove a disk that is not listed. It can read the WWID from the disk.
+    fn filter(answer: &mut Self::Response, tenant: &Tenant) {
+        for lun in answer.luns.iter_mut().filter(|lun| tenant.visible(&lun.volume).is_err()) {
+            lun.volume.clone_from(&lun.wwid);
+        }
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::HostLuns> {
@@ -142,7 +155,7 @@ impl Call for messages::ReleaseLunsRequest {
     }
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        own_host(tenant, &self.name)
+        tenant.use_host(&self.name)
     }
 
     async fn run(
@@ -154,9 +167,67 @@ impl Call for messages::ReleaseLunsRequest {
     }
 }
 
-#[allow(clippy::result_large_err)] // the type that tonic requires
-fn own_host(tenant: &Tenant, name: &str) -> Allowed {
-    tenant.own_host(&format!("host:{}", name.trim_start_matches("host:")))
+impl Call for messages::ListScopesRequest {
+    const ROUTES: &[Route] = &[get("/scopes").list("scopes", &["label"])];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    fn restrict(&mut self, _: &Tenant) -> Allowed {
+        Ok(None)
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::ListScopesResponse> {
+        let (mut scopes, own) = (service.control.scopes.list(), request.extensions().get::<Scope>());
+        scopes.retain(|scope| own.is_none_or(|own| own.label() == scope.label));
+        answer(Ok(messages::ListScopesResponse { scopes }))
+    }
+}
+
+impl Call for messages::SetScopeRequest {
+    const ROUTES: &[Route] = &[patch("/scopes/{label}")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        let limit = self.max_volumes.map(|limit| limit.to_string()).unwrap_or_default();
+        audited(format!("user scope set {}{}", self.label, option("max-volumes", &limit)))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::TokenScope> {
+        answer(service.control.scopes.set(request.into_inner()).await)
+    }
+}
+
+impl ManagementService {
+    /// The space of a scope's volumes that only the other node has, if that node responds.
+    pub(crate) async fn peer_usage(&self, scope: &Scope) -> PeerUsage {
+        let (state, mut usage) = (self.control.core.state(), PeerUsage::new());
+        for deleted in [false, true] {
+            let is_any = state.volumes_in_use().any(|record| {
+                record.is_deleted() == deleted
+                    && self.control.scopes.is_only_on_peer(record)
+                    && scope.contains(record)
+            });
+            if !is_any {
+                continue;
+            }
+            let labels = [(scope.key.clone(), scope.value.clone())].into();
+            let wanted = forwarded(messages::ListVolumesRequest { labels, deleted, ..Default::default() });
+            let theirs = self.ask_other(|mut other| async move { other.list_volumes(wanted).await }).await;
+            for messages::Volume { id, used_bytes, snapshot_bytes, .. } in theirs.unwrap_or_default().volumes
+            {
+                usage.insert(VolumeId(id), Usage { used_bytes, snapshot_bytes });
+            }
+        }
+        usage
+    }
 }
 
 fn limit(limited_by: &str, capacity_bytes: u64, used_bytes: u64) -> messages::Capacity {

@@ -97,7 +97,7 @@ impl Call for messages::ListSnapshotsRequest {
     }
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        tenant.own_or_all(&self.volume)
+        if tenant.retained(&self.volume).is_some() { Ok(None) } else { tenant.own_or_all(&self.volume) }
     }
 
     fn filter(answer: &mut Self::Response, tenant: &Tenant) {
@@ -110,9 +110,10 @@ impl Call for messages::ListSnapshotsRequest {
 
     async fn run(
         service: &ManagementService,
-        request: Request<Self>,
+        mut request: Request<Self>,
     ) -> Answer<messages::ListSnapshotsResponse> {
-        let volume = request.get_ref().volume.clone();
+        let volume = retained_name(&service.control.core.state(), &request.get_ref().volume);
+        request.get_mut().volume.clone_from(&volume);
         if request.get_ref().only_here {
             let snapshots = service.control.snapshots.set_aside(&volume).await.map_err(status)?;
             return Ok(Response::new(messages::ListSnapshotsResponse { snapshots }));
@@ -140,7 +141,7 @@ impl Call for messages::ListSnapshotsRequest {
                 service,
                 request,
                 list_snapshots,
-                |message| service.control.core.primary_of(&message.volume),
+                |message| service.control.core.primary_of_source(&message.volume),
                 list
             );
             listed?.into_inner().snapshots
@@ -174,8 +175,14 @@ impl Call for messages::DeleteSnapshotRequest {
         request: Request<Self>,
     ) -> Answer<messages::DeleteSnapshotResponse> {
         service.require_site_format(request.get_ref().deferred)?;
-        let delete = async |message| {
+        let delete = async |message: Self| {
+            let volume = message.volume.clone();
             let deleted = service.control.retention.delete_snapshot(message).await;
+            if deleted.is_ok()
+                && let Err(error) = service.delete_if_retired(volume).await
+            {
+                tracing::warn!(%error, "cannot delete the volume of a deleted claim");
+            }
             deleted.map(|()| messages::DeleteSnapshotResponse {})
         };
         route_call!(

@@ -2,6 +2,7 @@
 
 use super::volumes::settings;
 use super::*;
+use gemel_rpc::claims;
 
 impl Call for messages::DeleteVolumeRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{name}")];
@@ -16,7 +17,10 @@ impl Call for messages::DeleteVolumeRequest {
     }
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        tenant.deletion(tenant.visible(&self.name)?, false)
+        let record = tenant.visible(&self.name)?;
+        // A deleted clone outside the scope keeps its day.
+        self.purge &= tenant.deletion(record, false).is_ok();
+        tenant.deletion(record, self.deferred)
     }
 
     fn filter(answer: &mut Self::Response, tenant: &Tenant) {
@@ -36,17 +40,52 @@ impl Call for messages::DeleteVolumeRequest {
         if sessions > 0 {
             return Err(failed_precondition(message!("volume-delete-has-sessions", volume = name, sessions)));
         }
+        let is_person = |actor: &Actor| matches!(actor.way, CallSource::CommandLine | CallSource::Console);
+        if request.get_ref().deferred && request.extensions().get().is_some_and(is_person) {
+            // Only a platform defers a deletion for protected snapshots. These are checked before the clones.
+            match service
+                .delete_on_primary(Request::new(Self { deferred: false, ..request.get_ref().clone() }))
+                .await
+            {
+                Err(refusal) if error::code(&refusal) == "volume-has-clones" => {}
+                answered => return answered,
+            }
+        }
+        service.delete_on_primary(request).await
+    }
+}
+
+impl ManagementService {
+    async fn delete_on_primary(
+        &self,
+        request: Request<messages::DeleteVolumeRequest>,
+    ) -> Answer<messages::DeleteVolumeResponse> {
         let delete = async |message: messages::DeleteVolumeRequest| {
-            service.check_no_set_aside_snapshots(&message.name).await?;
-            service.control.volumes.delete_or_purge_volume(message).await
+            let until_ms = self.check_set_aside_snapshots(&message).await?;
+            self.control.volumes.delete_with_set_aside(message, until_ms).await
         };
         route_call!(
-            service,
+            self,
             request,
             delete_volume,
-            |message| service.control.core.primary_of(&message.name),
+            |message| self.control.core.primary_of(&message.name),
             delete
         )
+    }
+
+    /// Deletes a volume that this node serves, if it is retired and no snapshot keeps it. The driver does not learn that an
+    /// administrator has deleted the last one.
+    pub(super) async fn delete_if_retired(&self, name: String) -> Result<(), Status> {
+        let volume = name.parse().map_err(invalid_name)?;
+        if !self.control.core.state().volume(&volume).is_some_and(|record| record.is_retired()) {
+            return Ok(());
+        }
+        let snapshots = self.control.snapshots.snapshots(&name).await.map_err(status)?;
+        if !snapshots.iter().any(|own| claims::keeps_volume(&own.kind, &own.name)) {
+            let delete = messages::DeleteVolumeRequest { name, deferred: true, ..Default::default() };
+            self.delete_volume(Request::new(delete)).await?;
+        }
+        Ok(())
     }
 }
 
@@ -63,7 +102,7 @@ impl Call for messages::UndeleteVolumeRequest {
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         let record = tenant.deleted_volume(&self.name)?;
-        Ok(Some(Need::Size(record.name.clone(), record.size_bytes)))
+        Ok(Some(Need::Inherited(record.name.clone(), record.size_bytes, record.id)))
     }
 
     fn filter(answer: &mut Self::Response, tenant: &Tenant) {
@@ -127,14 +166,23 @@ impl Call for messages::CloneVolumeRequest {
     }
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
+        let origin = match tenant.retained(&self.volume) {
+            Some(record) => record,
+            None => tenant.volume(&self.volume)?,
+        };
         if self.size_bytes == 0 {
-            self.size_bytes = tenant.volume(&self.volume)?.size_bytes;
+            self.size_bytes = origin.size_bytes;
         }
-        tenant.own(&self.volume)?;
-        tenant.new_volume(&self.name, self.size_bytes, &mut self.labels, &mut self.if_not_exists)
+        Ok(
+            match tenant.new_volume(&self.name, self.size_bytes, &mut self.labels, &mut self.if_not_exists)? {
+                Some(Need::Size(name, size_bytes)) => Some(Need::Inherited(name, size_bytes, origin.id)),
+                need => need,
+            },
+        )
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<messages::Volume> {
+        request.get_mut().volume = retained_name(&service.control.core.state(), &request.get_ref().volume);
         service
             .require_site_format(request.get_ref().size_bytes > 0 || !request.get_ref().labels.is_empty())?;
         let was_forwarded = is_forwarded(&request);
@@ -142,7 +190,7 @@ impl Call for messages::CloneVolumeRequest {
             service,
             request,
             clone_volume,
-            |message| service.control.core.primary_of(&message.volume),
+            |message| service.control.core.primary_of_source(&message.volume),
             |message| service.control.volumes.clone_volume(message)
         )?;
         if was_forwarded { Ok(created) } else { service.when_usable(created).await }
@@ -161,7 +209,7 @@ impl Call for messages::DetachCloneRequest {
     }
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        tenant.own(&self.name)
+        if self.cancel { tenant.own(&self.name) } else { tenant.in_use(&self.name) }
     }
 
     fn filter(answer: &mut Self::Response, tenant: &Tenant) {

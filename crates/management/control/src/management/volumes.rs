@@ -1,13 +1,15 @@
 //! The calls for volumes and clones.
 
 use super::*;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_rpc::claims;
 
 impl Call for messages::CreateVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes")];
 
     // Shortening a retention window deletes data.
     fn role(&self, _: &Actor) -> Role {
-        if self.retention_seconds > 0 { Role::Administrator } else { Role::Operator }
+        if self.retention_seconds > 0 || retires(&self.labels) { Role::Administrator } else { Role::Operator }
     }
 
     fn audit(&self) -> Option<String> {
@@ -21,7 +23,6 @@ impl Call for messages::CreateVolumeRequest {
     }
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
-        tenant.check_local(self.local || self.mirrored == Some(false))?;
         tenant.check_reserve(self.reserved_bytes, self.size_bytes)?;
         tenant.check_automatic_snapshots(self.retention_seconds > 0)?;
         if let Some(known) = tenant.volume(&self.name).ok().filter(|_| self.if_not_exists) {
@@ -170,11 +171,20 @@ fn check_limits(
     .try_for_each(|(present, wanted)| tenant.check_limit(present, wanted))
 }
 
+/// Whether these labels mark a volume's claim as deleted, which ends its scheduled snapshots.
+fn retires(labels: &std::collections::BTreeMap<String, String>) -> bool {
+    labels.get(claims::DELETED).is_some_and(|value| !value.is_empty())
+}
+
 impl Call for messages::SetVolumeRequest {
     const ROUTES: &[Route] = &[patch("/volumes/{name}")];
 
     fn role(&self, _: &Actor) -> Role {
-        if self.retention_seconds.is_some() { Role::Administrator } else { Role::Operator }
+        if self.retention_seconds.is_some() || retires(&self.labels) {
+            Role::Administrator
+        } else {
+            Role::Operator
+        }
     }
 
     fn audit(&self) -> Option<String> {
@@ -187,14 +197,25 @@ impl Call for messages::SetVolumeRequest {
         tenant.check_automatic_snapshots(self.retention_seconds > Some(0))?;
         check_limits(tenant, tenant.volume(&self.name)?, self)?;
         tenant.check_reserve(self.reserved_bytes.unwrap_or(0), size_bytes)?;
-        tenant.sized(&self.name, size_bytes)
+        match tenant.sized(&self.name, size_bytes)? {
+            None if self.reserved_bytes > Some(0)
+                || self.labels.get(claims::DELETED).is_some_and(String::is_empty) =>
+            {
+                tenant.in_use(&self.name)
+            }
+            need => Ok(need),
+        }
     }
 
     fn filter(answer: &mut Self::Response, tenant: &Tenant) {
         tenant.hide_others(answer);
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Volume> {
+    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<messages::Volume> {
+        if retires(&request.get_ref().labels) && service.control.core.check_format(INTEGRITY_FORMAT).is_ok() {
+            // The driver removes it so that older releases take no more snapshots. It stays for an undeletion.
+            request.get_mut().labels.remove(claims::POLICY);
+        }
         check_supported(service, request.get_ref(), false)?;
         check_may_limit(service, role_of(&request), request.get_ref())?;
         let set = async |message: messages::SetVolumeRequest| {

@@ -67,8 +67,9 @@ pub(super) async fn exchange<P: Pool>(
 }
 
 fn unmirrored_usage(pool: &impl Pool, state: &ControlState, own: &NodeName) -> UnmirroredUsage {
-    let is_in_use =
-        |record: &VolumeRecord| !record.is_deleted() || state.descendant_in_use(record.id).is_some();
+    let is_in_use = |record: &VolumeRecord| {
+        !record.is_deleted() || state.is_held(record.id) || state.descendant_in_use(record.id).is_some()
+    };
     let local =
         state.volumes_of(VolumeKind::Local).filter(|record| record.primary == *own && is_in_use(record));
     let stored = |id| (pool.used_bytes(id) + pool.snapshot_bytes(id)).saturating_sub(pool.saved_bytes(id));

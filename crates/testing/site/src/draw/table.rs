@@ -378,8 +378,9 @@ const ADMINISTRATION: Subject = Subject {
         ),
         (
             1,
-            "CreateApiToken RemoveApiToken",
-            "gemel user token create anne $day; (|gemel user token remove anne $day)",
+            "CreateApiToken RemoveApiToken SetScope",
+            "gemel user token create anne $day; (|gemel user token remove anne $day); \
+             gemel user scope set platform=pve --max-volumes 6",
         ),
         (
             1,

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::protection::VOLUME_SETTINGS;
+use super::protection::{VOLUME_SETTINGS, is_protected};
 use super::{Causes, Step, Violation};
 use crate::act::size;
 use crate::model::Outcome;
@@ -70,20 +70,22 @@ fn check_platform(step: &Step) -> Option<Violation> {
             "host-locked-out"
         }
         "volume delete" if token.role == "administrator" && act.has("--deferred") => {
-            let mut protected = named?.snapshots.iter().filter(|own| !own["protected_until_ms"].is_null());
-            protected.find(|own| own["policy"] != "").filter(|_| answer.code.contains("protected"))?;
+            named.filter(|own| !own.is_replica() && answer.code.contains("protected"))?;
             "policy-blocks-deletion"
         }
         "volume create" | "volume clone" if answer.code.contains("quota") => {
             let used: u64 =
                 own().map(|volume| volume.size_bytes() + volume.facts.number("snapshot_bytes")).sum();
             let wanted = act.option("--size").map(size).or(named.map(Volume::size_bytes))?;
-            let has_origins = step
-                .before
-                .volumes
-                .values()
-                .any(|own| own.is_in_scope(scope) && own.facts["needed_by"] != "");
-            if act.has("--local") || used + wanted > token.quota_bytes {
+            let deleted =
+                || step.before.of(Cluster::Pair).filter(|own| own.is_in_scope(scope) && own.is_deleted());
+            let has_origins = deleted().any(|own| own.facts["needed_by"] != "");
+            // A deleted volume that cannot be purged counts with its data at most.
+            let kept: u64 = deleted()
+                .filter(|own| own.facts["needed_by"] != "" || own.snapshots.iter().any(is_protected))
+                .map(|own| own.facts.number("used_bytes") + own.facts.number("snapshot_bytes"))
+                .sum();
+            if used + kept + wanted > token.quota_bytes {
                 return None;
             }
             if has_origins { "deleted-origins-use-quota" } else { "quota-with-room" }

@@ -106,7 +106,7 @@ fn is_lost(step: &Step, volume: &Volume, snapshot: &Value) -> bool {
 }
 
 /// Protection counts elapsed time, so none ends during a walk, whatever the date.
-fn is_protected(snapshot: &Value) -> bool {
+pub fn is_protected(snapshot: &Value) -> bool {
     !snapshot["protected_until_ms"].is_null()
 }
 

@@ -1,8 +1,10 @@
 //! Batches, deferred deletions, policies and scopes.
 
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::state::scope::Usage;
 
 fn command(json: Value) -> Command {
     serde_json::from_value(json).unwrap()
@@ -160,8 +162,111 @@ fn calls_in_progress_count_towards_a_quota() {
     machine.must(claim(2, "new", 1, 0));
     assert!(machine.apply(claim(3, "other", 1, 0)).is_err());
     machine.must(command(json!({"scopes": {"release": {"id": 1}}})));
-    // A deleted volume counts while a clone needs it.
+    // Before format 22, a deleted volume counts by its size while a clone needs it.
+    machine.state.format = 21;
     machine.must(defer("x"));
     assert!(machine.apply(claim(3, "other", 2, 0)).is_err());
     machine.must(claim(3, "other", 2, 3_600_000));
+}
+
+fn retain(volume: u32, protected_until_ms: Option<u64>) -> Command {
+    let retained = json!({"protected_until_ms": protected_until_ms, "expires_ms": null});
+    command(json!({"defer": {"retain": {"volume": volume, "deleted_unix_ms": 5, "retained": retained}}}))
+}
+
+#[test]
+fn no_sequence_of_deletions_purges_a_held_volume() {
+    let (mut held_count, mut purged_count) = (0, 0);
+    for seed in 0..60 {
+        let (mut random, mut machine) = (rand_chacha::ChaCha8Rng::seed_from_u64(seed), chain());
+        let mut held = BTreeSet::new();
+        for _ in 0..60 {
+            let id = random.random_range(1..=machine.state.last_volume_id());
+            let name =
+                machine.state.volume_by_id(VolumeId(id)).map_or("x".to_owned(), |own| own.name.to_string());
+            let (kind, exists) =
+                (random.random_range(0..10), machine.state.volume_by_id(VolumeId(id)).is_some());
+            let next = match kind {
+                _ if !exists => create(&name, 1 << 30, Redundancy::Mirrored, "a"),
+                0 => Command::Batch(vec![defer(&name), retain(id, Some(9))]),
+                1 => retain(id, None),
+                2 => Command::UndeleteVolume { name: name.parse().unwrap() },
+                3 => Command::DeleteVolume { name: name.parse().unwrap(), force: true, deleted_unix_ms: 5 },
+                4 => trash(&name),
+                5 => defer(&name),
+                6 => clone_of(id, ["x", "y", "z"][random.random_range(0..3)]),
+                7 => Command::RemoveNode { name: "b".parse().unwrap() },
+                _ => purge(id),
+            };
+            match (machine.apply(next).is_ok() && exists, kind) {
+                (true, 0) => held_count += usize::from(held.insert(VolumeId(id))),
+                (true, 1 | 2) => _ = held.remove(&VolumeId(id)),
+                _ => {}
+            }
+            let in_use = BTreeSet::from_iter(machine.state.volumes_in_use().map(|own| own.id));
+            assert!(held.is_subset(&in_use), "seed {seed}");
+            assert!(machine.state.disposable_volumes().all(|own| !in_use.contains(&own.id)), "seed {seed}");
+        }
+        purged_count += machine.state.tombstones().count();
+    }
+    assert!(held_count > 30 && purged_count > 30, "{held_count} held, {purged_count} purged");
+}
+
+/// [`chain`] in the scope of a token.
+fn scoped_chain() -> (Machine, scope::Scope) {
+    let mut machine = chain();
+    let token =
+        json!({"key": "07".repeat(32), "role": "operator", "created_unix_ms": 6, "until_unix_ms": null});
+    let scope = scope::Scope { key: "app".into(), value: "k8s".into(), quota_bytes: None };
+    machine.must(command(json!({"batch": [
+        {"add_user": {"name": "anne", "role": "operator", "password": null, "invitation": null}},
+        {"add_token": {"user": "anne", "name": "csi", "token": token}},
+        {"scopes": {"restrict": {"user": "anne", "name": "csi", "scope": scope}}},
+    ]})));
+    machine.must(Command::Batch(["x", "y", "z"].map(|name| label(name, "k8s")).into()));
+    (machine, scope)
+}
+
+#[test]
+fn a_quota_counts_the_data_of_deleted_volumes_that_no_clone_pays_for() {
+    let (mut machine, scope) = scoped_chain();
+    let charged_mib = |machine: &Machine, used_mib: [u64; 3]| {
+        let usage = |own: &VolumeRecord| Usage {
+            used_bytes: used_mib[own.id.0 as usize - 1] << 20,
+            snapshot_bytes: 0,
+        };
+        (machine.state.scope_bytes(&scope) + machine.state.scope_extra_bytes(&scope, None, usage)) >> 20
+    };
+    machine.must(Command::Batch(vec![defer("x"), defer("y")]));
+    assert_eq!(charged_mib(&machine, [900, 100, 24]), 1024);
+    assert_eq!(charged_mib(&machine, [1024, 1024, 100]), 2148);
+    machine.must(Command::Batch(vec![defer("z"), retain(2, Some(9))]));
+    assert_eq!(charged_mib(&machine, [10, 20, 40]), 30);
+    machine.must(retain(2, None));
+    assert_eq!(charged_mib(&machine, [10, 20, 40]), 0);
+}
+
+#[test]
+fn a_scope_has_a_limited_number_of_volumes() {
+    let (mut machine, scope) = scoped_chain();
+    let new = |name, app| Command::Batch(vec![create(name, 4096, Redundancy::Local, "a"), label(name, app)]);
+    let export = |name: &str| {
+        Command::Batch(vec![clone_of(1, name), Command::ExportSnapshot { volume: name.parse().unwrap() }])
+    };
+    assert_eq!(machine.state.scope_volumes(&scope), (3, 3584));
+    machine.must(new("other", "lab"));
+    machine.must(export("x.s"));
+    machine.must(trash("z"));
+    assert_eq!(machine.state.scope_volumes(&scope), (4, 3583));
+    machine.must(command(json!({"scopes": {"limit_volumes": {"label": "app=k8s", "limit": 4}}})));
+    for refused in [new("z", "k8s"), export("x.t"), Command::Batch(vec![clone_of(1, "c"), label("c", "k8s")])]
+    {
+        assert_eq!(machine.apply(refused).unwrap_err().to_message().id(), "scope-volume-limit-reached");
+    }
+    machine.must(new("another", "lab"));
+    machine.must(purge(3));
+    machine.must(new("z", "k8s"));
+    // A member of the previous release would accept it.
+    machine.state.format = 21;
+    machine.must(new("more", "k8s"));
 }

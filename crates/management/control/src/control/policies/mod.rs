@@ -229,7 +229,9 @@ impl Policies {
 
 /// The volumes of a policy, in the groups in which they are snapshotted and replicated.
 pub(crate) fn groups_of<'a>(state: &'a ControlState, policy: &Policy) -> Vec<Vec<&'a VolumeRecord>> {
-    let covered = state.live_volumes().filter(|record| policy.covers(record) && !state.is_replica(record.id));
+    let covered = state
+        .live_volumes()
+        .filter(|record| policy.covers(record) && !state.is_replica(record.id) && !record.is_retired());
     if !policy.rules.is_consistent {
         return covered.map(|record| vec![record]).collect();
     }

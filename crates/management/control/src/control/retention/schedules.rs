@@ -80,7 +80,9 @@ impl Retention {
         loop {
             tokio::time::sleep(TICK).await;
             let scheduled: Vec<(VolumeId, VolumeName, SnapshotSchedules)> = self.core.look(|state| {
-                let own = state.live_volumes().filter(|record| record.primary == self.core.node);
+                let own = state
+                    .live_volumes()
+                    .filter(|record| record.primary == self.core.node && !record.is_retired());
                 let scheduled = own
                     .filter(|record| !record.snapshot_schedules.is_empty() && !state.is_replica(record.id));
                 scheduled

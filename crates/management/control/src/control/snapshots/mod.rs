@@ -82,12 +82,15 @@ impl Snapshots {
     pub(crate) async fn snapshots(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
         let mut volumes: Vec<(VolumeId, VolumeName)> = if volume.is_empty() {
             self.core.look(|state| {
-                let own = state.live_volumes().filter(|record| record.primary == self.core.node);
+                let own = state
+                    .live_volumes()
+                    .chain(state.retained_volumes())
+                    .filter(|record| record.primary == self.core.node);
                 own.map(|record| (record.id, record.name.clone())).collect()
             })
         } else {
             let name: VolumeName = volume.parse()?;
-            vec![(self.core.find(&name)?.0, name)]
+            vec![(self.core.find_source(&name)?.id, name)]
         };
         if !volumes.is_empty() {
             // Listing may take as long as a failover, so first make sure that the data plane is not hung.
@@ -159,7 +162,7 @@ impl Snapshots {
     /// time.
     pub(crate) async fn measured_snapshots(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
         let name: VolumeName = volume.parse()?;
-        let (id, _) = self.core.find(&name)?;
+        let id = self.core.find_source(&name)?.id;
         self.data_plane.current_report().await?;
         let (listed, deadline) = (self.list(id, &name).await?, Instant::now() + MEASURING_TIME);
         let mut snapshots = Vec::new();

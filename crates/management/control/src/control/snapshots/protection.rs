@@ -121,7 +121,11 @@ impl Snapshots {
     pub(crate) fn forced_volumes(&self, name: &str) -> Vec<(VolumeId, VolumeName)> {
         self.core.look(|state| {
             let is_meant = |record: &&VolumeRecord| name.is_empty() || record.name.as_str() == name;
-            let forced = state.live_volumes().filter(is_meant).filter(|record| !record.forks.is_empty());
+            let forced = state
+                .live_volumes()
+                .chain(state.retained_volumes())
+                .filter(is_meant)
+                .filter(|record| !record.forks.is_empty());
             forced.map(|record| (record.id, record.name.clone())).collect()
         })
     }
@@ -134,22 +138,30 @@ impl Snapshots {
         Some(messages::Attention { node: self.core.node.to_string(), ..item })
     }
 
-    /// Refuses if a volume has a protected snapshot, or if that cannot be determined. For a local volume that is out of
-    /// service, the snapshot records are read from the pool, provided that the pool is online.
-    pub(crate) async fn check_unprotected(
+    /// The records of a volume's snapshots. For a local volume that is out of service, they are read from the pool, provided
+    /// that the pool is online.
+    pub(crate) async fn records(
         &self,
         id: VolumeId,
         volume: &VolumeName,
         report: &EngineReport,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Vec<SnapshotRecord>, Refusal> {
         let is_local = self.core.look(|state| {
             state.volume_by_id(id).is_some_and(|record| record.redundancy == Redundancy::Local)
         });
-        let records = if is_local && !report.pool.offline && report.volume(id).is_none() {
+        Ok(if is_local && !report.pool.offline && report.volume(id).is_none() {
             readable(volume, &self.data_plane.ask(|reply| Request::SnapshotRecords(id, reply)).await?)?
         } else {
             self.list(id, volume).await?.into_iter().map(|snapshot| snapshot.record).collect()
-        };
+        })
+    }
+
+    /// Refuses if one of these snapshots is protected.
+    pub(crate) fn check_unprotected(
+        &self,
+        volume: &VolumeName,
+        records: &[SnapshotRecord],
+    ) -> Result<(), Refusal> {
         match records.iter().find(|record| record.is_protected(self.time_for(record))) {
             Some(record) => Err(self.protected(volume, record)),
             None => Ok(()),

@@ -39,7 +39,7 @@ impl Volumes {
             let _ = self.snapshots.drop_unused_clone_snapshots(self.core.find(&volume)?.0, &volume).await;
         }
         let change_lock = self.core.change_lock().await;
-        let (id, size_bytes) = self.core.find(&volume)?;
+        let (id, size_bytes) = self.core.find_source(&volume).map(|of| (of.id, of.size_bytes))?;
         if let Ok(known) = self.core.record_of(&name) {
             let source = match request.at_ms {
                 Some(at_ms) => self.snapshots.recovery_point_at(id, &volume, at_ms).await?.record.name,
@@ -72,7 +72,7 @@ impl Volumes {
         if !is_taken {
             self.snapshots.check_snapshot_fits(&volume, size_bytes, &snapshot).await?;
         }
-        let of = self.core.record_of(&volume)?;
+        let of = self.core.find_source(&volume)?;
         let clone = Command::CloneVolume {
             name: name.clone(),
             origin: id,

@@ -1,17 +1,18 @@
 //! Deleting, undeleting and purging volumes.
 //!
 //! A deleted volume is kept for a day. Its space counts as free, and is reclaimed when it is needed
-//! ([`super::reclaim`]). Setting the clock forward does not purge it.
+//! ([`super::reclaim`]). Setting the clock forward does not purge it. [`super::retained`] keeps some for longer.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::Volumes;
+use super::retained::{crowded_volumes, purge_ms};
 use crate::control::core::changed;
 use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::deferred::DeferCommand;
-use gemel_cluster::state::deletion::KEEP_DELETED_MS;
+use gemel_cluster::state::deletion::{KEEP_DELETED_MS, RETIRED_LABEL};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, message};
@@ -19,6 +20,7 @@ use gemel_node::engine::{Request, VolumeSnapshot};
 use gemel_peer::quorum::{QuorumHandle, clock_ms};
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show as show_size;
+use gemel_rpc::time::show_seconds;
 
 impl Volumes {
     /// [`Self::delete_or_purge_volume`], without its result.
@@ -31,6 +33,15 @@ impl Volumes {
         &self,
         request: messages::DeleteVolumeRequest,
     ) -> Result<messages::DeleteVolumeResponse, Refusal> {
+        self.delete_with_set_aside(request, None).await
+    }
+
+    /// The same for a volume whose set-aside snapshots are protected until this time. It needs [`Self::may_retain`].
+    pub(crate) async fn delete_with_set_aside(
+        &self,
+        request: messages::DeleteVolumeRequest,
+        set_aside_until_ms: Option<u64>,
+    ) -> Result<messages::DeleteVolumeResponse, Refusal> {
         let name: VolumeName = request.name.parse()?;
         if !request.purge && self.core.look(|state| state.deleted_volumes().next().is_some()) {
             // Older deleted volumes give way before this one does. If that fails, the pool stays short of space.
@@ -39,7 +50,12 @@ impl Volumes {
         let _change_lock = self.core.change_lock().await;
         let (id, size_bytes) = self.core.find(&name)?;
         let (report, record) = (self.data_plane.report().await?, self.core.record_of(&name)?);
-        self.snapshots.check_unprotected(id, &name, &report).await?;
+        let snapshots = self.snapshots.records(id, &name, &report).await?;
+        let retained = match self.may_retain(&request) {
+            true => self.retention_for(&record, &snapshots, set_aside_until_ms),
+            false => self.snapshots.check_unprotected(&name, &snapshots).map(|()| None)?,
+        };
+        let held_until_ms = retained.and_then(|own| own.protected_until_ms);
         // A volume that cannot be served would hold up the recovery of its pool.
         let is_worth_keeping =
             !self.is_offline(&record, &report) && record.import.is_none() && !record.is_snapshot_export;
@@ -47,31 +63,37 @@ impl Volumes {
             && is_worth_keeping
             && self.core.check_lifecycle_format().is_ok()
             && !self.data_plane.is_pool_short_of_space().await;
-        let (force, deleted_unix_ms) = (request.force, now_ms());
+        // No host could remove the registrations of a retired volume.
+        let (force, deleted_unix_ms) = (request.force || record.is_retired(), now_ms());
         let needed_by =
             self.core.look(|state| state.descendant_in_use(id).map(|clone| clone.name.to_string()));
         let needed_by = needed_by.filter(|_| request.deferred);
-        let delete = match (&needed_by, is_kept) {
-            (Some(_), _) => Command::Defer(DeferCommand::DeleteVolume {
+        let delete = match (needed_by.is_some() || held_until_ms.is_some(), is_kept) {
+            (true, _) => Command::Defer(DeferCommand::DeleteVolume {
                 name: name.clone(),
                 force,
                 purge: request.purge,
                 deleted_unix_ms,
             }),
-            (None, true) => Command::TrashVolume { name: name.clone(), force, deleted_unix_ms },
-            (None, false) => Command::DeleteVolume { name: name.clone(), force, deleted_unix_ms },
+            (false, true) => Command::TrashVolume { name: name.clone(), force, deleted_unix_ms },
+            (false, false) => Command::DeleteVolume { name: name.clone(), force, deleted_unix_ms },
         };
-        self.core.apply(vec![delete]).await?;
+        let retain = retained.map(|retained| DeferCommand::Retain { volume: id, deleted_unix_ms, retained });
+        self.core.apply_together(std::iter::once(delete).chain(retain.map(Command::Defer)).collect()).await?;
+        let purge_ms =
+            self.core.look(|state| purge_ms(state, state.volume_by_id(id)?)).filter(|_| needed_by.is_none());
         self.data_plane.catch_up().await?;
         self.purge().await?;
         let size = show_size(size_bytes);
         let message = match (&needed_by, is_kept) {
+            _ if let Some(until_ms) = held_until_ms => {
+                message!("volume-deleted-and-held", volume = name, size, until = show_seconds(until_ms))
+            }
             (Some(clone), _) => message!("volume-deleted-and-needed", volume = name, size, clone),
             (None, true) => message!("volume-deleted-and-kept", volume = name, size),
             (None, false) => message!("volume-deleted", volume = name, size),
         };
         self.core.events.log_info("volume-deleted", message, &[]);
-        let purge_ms = (is_kept && needed_by.is_none()).then_some(deleted_unix_ms + KEEP_DELETED_MS);
         Ok(messages::DeleteVolumeResponse { purge_ms, needed_by: needed_by.unwrap_or_default() })
     }
 
@@ -79,7 +101,12 @@ impl Volumes {
     pub(crate) async fn undelete_volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
         let name: VolumeName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
-        self.core.apply(vec![Command::UndeleteVolume { name: name.clone() }]).await?;
+        let mut commands = vec![Command::UndeleteVolume { name: name.clone() }];
+        if self.core.look(|state| state.deleted_volume(&name).is_some_and(VolumeRecord::is_retired)) {
+            let labels = [(RETIRED_LABEL.to_owned(), String::new())].into();
+            commands.push(Command::DescribeVolume { volume: name.clone(), description: None, labels });
+        }
+        self.core.apply_together(commands).await?;
         // If the pool is offline, opening the volume stores the label.
         let _ = self.data_plane.store_labels(vec![self.core.record_of(&name)?.id]).await;
         self.data_plane.catch_up().await?;
@@ -93,6 +120,12 @@ impl Volumes {
         let name: VolumeName = name.parse()?;
         let record = self.core.look(|state| state.deleted_volume(&name).cloned());
         let record = record.ok_or_else(|| Rejection::NoDeletedVolume(name.clone()))?;
+        if let Some(until_ms) = self.core.look(|state| state.retained(record.id)?.protected_until_ms) {
+            let until = show_seconds(until_ms);
+            return Err(Refusal::Impossible(
+                message!("deleted-volume-protected", volume = name, until).into(),
+            ));
+        }
         if let Some(clone) = self.core.look(|state| Some(state.descendant_in_use(record.id)?.name.clone())) {
             return Err(Refusal::Impossible(message!("deleted-volume-needed", volume = name, clone).into()));
         }
@@ -109,7 +142,7 @@ impl Volumes {
             let needed = state.needed_volumes();
             let shown = |record: &VolumeRecord| match (
                 self.volume_message(state, record, &report),
-                needed.get(&record.id),
+                needed.get(&record.id).filter(|user| user.id != record.id),
             ) {
                 (volume, Some(clone)) => {
                     messages::Volume { needed_by: clone.name.to_string(), purge_ms: None, ..volume }
@@ -152,15 +185,17 @@ impl Volumes {
     }
 
     async fn purge_expired(&self) -> Result<(), Refusal> {
-        let is_expired = |record: &&VolumeRecord| {
+        let crowded = self.core.look(crowded_volumes);
+        let is_expired = |state: &ControlState, record: &VolumeRecord| {
+            let expires_ms = purge_ms(state, record).filter(|_| !crowded.contains(&record.id));
             let deleted_ms = record.deleted_unix_ms.unwrap_or_default();
             self.snapshots.protection_clock().read_for(deleted_ms, now_ms(), clock_ms())
-                >= deleted_ms.saturating_add(KEEP_DELETED_MS)
+                >= expires_ms.unwrap_or(deleted_ms.saturating_add(KEEP_DELETED_MS))
         };
         let due: Vec<VolumeRecord> = self.core.look(|state| {
             let expired = self
                 .purgeable(state)
-                .filter(|record| state.is_purge_deferred(record.id) || is_expired(record));
+                .filter(|record| state.is_purge_deferred(record.id) || is_expired(state, record));
             let mut due: BTreeSet<_> = expired.map(|record| record.id).collect();
             // Purging a volume takes its deleted clones with it, whose day may not be over. They have higher numbers.
             let records = Vec::from_iter(state.volumes());

@@ -53,9 +53,11 @@ impl Volumes {
         self.volume(volume.as_str()).await
     }
 
-    /// Carries out the steps that are due on this node, and follows its rollbacks, until the task is cancelled.
+    /// Carries out the steps that are due on this node, follows its rollbacks, and frees deleted volumes from their
+    /// clones and snapshots, until the task is cancelled.
     pub(crate) async fn detach_clones(&self) {
-        futures::future::join(self.take_due_steps(), self.follow_rollbacks()).await;
+        futures::future::join3(self.take_due_steps(), self.follow_rollbacks(), self.free_kept_volumes())
+            .await;
     }
 
     async fn take_due_steps(&self) {

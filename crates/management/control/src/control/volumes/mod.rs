@@ -10,6 +10,7 @@ pub(super) mod properties;
 pub mod quotas;
 pub(crate) mod rebalance;
 mod reclaim;
+pub(super) mod retained;
 mod rollbacks;
 mod snapshot_exports;
 pub(super) mod status;

@@ -6,7 +6,6 @@ use crate::control::monitor::redundancy::resync;
 use crate::control::remotes::status::replication_message;
 use crate::control::retention::schedules::schedule_message;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::deletion::KEEP_DELETED_MS;
 use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
@@ -94,7 +93,7 @@ impl Volumes {
             description: record.description.clone(),
             labels: record.labels.clone(),
             deleted_ms: record.deleted_unix_ms,
-            purge_ms: record.deleted_unix_ms.map(|deleted_ms| deleted_ms.saturating_add(KEEP_DELETED_MS)),
+            purge_ms: super::retained::purge_ms(state, record),
             detach: self.detach_message(record),
             snapshot_export: record.is_snapshot_export,
             replication: replication_message(&self.replication_activities, state, record),

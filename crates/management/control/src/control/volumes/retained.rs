@@ -1,0 +1,190 @@
+//! Deleted volumes that stay for their snapshots or clones, and how they come to be freed.
+//!
+//! Guarantees: a volume is held until its primary has found that none of its snapshots is protected any more. No clone is
+//! made independent unasked if the copy would bring this node's pool to its warning threshold.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::Volumes;
+use crate::control::{Refusal, identity, now_ms};
+use gemel_base::units::VolumeId;
+use gemel_cluster::state::deferred::{DeferCommand, Retained};
+use gemel_cluster::state::deletion::KEEP_DELETED_MS;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::volume::{MAX_VOLUMES, VolumeRecord};
+use gemel_cluster::state::{Command, ControlState, VolumeKind};
+use gemel_peer::quorum::clock_ms;
+use gemel_rpc::management::{DeleteVolumeRequest, DetachCloneRequest};
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+
+impl Volumes {
+    /// Whether a deletion may leave protected snapshots behind. A replica's must stay where a promotion finds them.
+    pub(crate) fn may_retain(&self, request: &DeleteVolumeRequest) -> bool {
+        request.deferred
+            && self.core.check_format(INTEGRITY_FORMAT).is_ok()
+            && request.name.parse().is_ok_and(|name| self.core.check_not_replica(&name).is_ok())
+    }
+
+    /// How long a volume that is being deleted has to stay for these snapshots, and for set-aside ones.
+    pub(super) fn retention_for(
+        &self,
+        record: &VolumeRecord,
+        snapshots: &[SnapshotRecord],
+        set_aside_until_ms: Option<u64>,
+    ) -> Option<Retained> {
+        let protected = snapshots.iter().filter(|own| own.is_protected(self.snapshots.time_for(own)));
+        let protected_until_ms =
+            protected.filter_map(|own| own.protected_until_unix_ms).chain(set_aside_until_ms).max();
+        // Kubernetes may know any snapshot of a claim by its handle.
+        let known = snapshots.iter().filter(|_| record.is_retired());
+        let expires_ms = self.core.look(|state| known.map(|own| expiry_ms(state, record, own)).max());
+        protected_until_ms.or(expires_ms).map(|_| Retained { protected_until_ms, expires_ms })
+    }
+
+    /// Ends holds and frees deleted origins, until the task is cancelled.
+    pub(super) async fn free_kept_volumes(&self) {
+        let mut started = BTreeSet::new();
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let state = self.core.state();
+            for record in state.retained_volumes().filter(|record| record.primary == self.core.node) {
+                if let Err(error) = self.end_hold(&state, record).await {
+                    tracing::debug!(volume = %record.name, %error, "the deleted volume is still held");
+                }
+            }
+            if let Err(error) = self.detach_last_clone(&mut started).await {
+                tracing::debug!(%error, "cannot free a deleted origin");
+            }
+        }
+    }
+
+    async fn end_hold(&self, state: &ControlState, record: &VolumeRecord) -> Result<(), Refusal> {
+        let (volume, deleted_unix_ms) = (record.id, record.deleted_unix_ms.unwrap_or_default());
+        let retained = state.retained(volume).unwrap_or_default();
+        // The snapshots' records decide, but the other node may have set some aside.
+        let time_ms = match record.forks.is_empty() {
+            true => now_ms(),
+            false => self.snapshots.protection_clock().read_for(deleted_unix_ms, now_ms(), clock_ms()),
+        };
+        if record.recovery.is_some() || retained.protected_until_ms.is_none_or(|until_ms| time_ms < until_ms)
+        {
+            return Ok(());
+        }
+        let listed = self.snapshots.list(volume, &record.name).await?;
+        self.snapshots
+            .check_unprotected(&record.name, &Vec::from_iter(listed.into_iter().map(|own| own.record)))?;
+        let retained = Retained { protected_until_ms: None, ..retained };
+        self.core
+            .apply(vec![Command::Defer(DeferCommand::Retain { volume, deleted_unix_ms, retained })])
+            .await?;
+        self.data_plane.catch_up().await
+    }
+
+    /// Starts to make a scope's clone independent, if it alone keeps deleted volumes, and these take space beyond its size or
+    /// form a chain. A platform has no other way to free them. Clones in `started` are skipped, so that cancelling lasts.
+    async fn detach_last_clone(&self, started: &mut BTreeSet<VolumeId>) -> Result<(), Refusal> {
+        let state = self.core.state();
+        started.retain(|id| state.volume_by_id(*id).is_some_and(|record| record.origin.is_some()));
+        let mut clones = last_clones(&state);
+        clones.retain(|(clone, _)| clone.primary == self.core.node && !started.contains(&clone.id));
+        if clones.is_empty() {
+            return Ok(());
+        }
+        let report = self.data_plane.current_report().await?;
+        let stored = |record: &VolumeRecord| {
+            report.volume(record.id).map_or(0, |own| own.used_bytes + own.snapshot_bytes)
+        };
+        let to_copy =
+            |clone: &VolumeRecord| ancestors(&state, clone).map(stored).sum::<u64>().min(clone.size_bytes);
+        let copying =
+            state.volumes_of(VolumeKind::Clone).filter(|own| own.detach.is_some() && !own.is_deleted());
+        let limit_bytes =
+            report.pool.capacity_bytes / 100 * u64::from(state.settings().space_warning_percent);
+        let free_bytes =
+            limit_bytes.saturating_sub(report.pool.used_bytes + copying.map(to_copy).sum::<u64>());
+        let due = clones.into_iter().find(|(clone, kept)| {
+            let used_bytes = report.volume(clone.id).map_or(0, |own| own.used_bytes);
+            let bytes = used_bytes + kept.iter().copied().map(stored).sum::<u64>();
+            (kept.len() > 1 || bytes > clone.size_bytes) && to_copy(clone) <= free_bytes
+        });
+        if let Some((clone, _)) = due {
+            self.detach_clone(DetachCloneRequest { name: clone.name.to_string(), cancel: false }).await?;
+            started.insert(clone.id);
+        }
+        Ok(())
+    }
+}
+
+/// The name of the retained volume that has `text` as its WWID. Otherwise `text` itself.
+pub(crate) fn retained_name(state: &ControlState, text: &str) -> String {
+    let found =
+        state.retained_volumes().find(|record| identity(state, record).wwid.eq_ignore_ascii_case(text));
+    found.map_or_else(|| text.to_owned(), |record| record.name.to_string())
+}
+
+/// When a deleted volume is purged, unless clones need it.
+pub(super) fn purge_ms(state: &ControlState, record: &VolumeRecord) -> Option<u64> {
+    let (deleted_ms, retained) = (record.deleted_unix_ms?, state.retained(record.id).unwrap_or_default());
+    let kept_ms = match state.is_purge_deferred(record.id) {
+        true => Some(deleted_ms),
+        false => Some(deleted_ms.saturating_add(KEEP_DELETED_MS)).max(retained.expires_ms),
+    };
+    kept_ms.max(retained.protected_until_ms)
+}
+
+/// The retained volumes whose scope or cluster has more than three quarters of the volumes that it may have. They are kept
+/// no longer than other deleted volumes, so that they do not prevent new ones.
+pub(super) fn crowded_volumes(state: &ControlState) -> BTreeSet<VolumeId> {
+    if state.retained_volumes().next().is_none() {
+        return BTreeSet::new();
+    }
+    let is_crowded = |(count, limit): (usize, usize)| count > limit * 3 / 4;
+    let are_all = is_crowded((state.volumes().count(), MAX_VOLUMES));
+    let scopes = Vec::from_iter(state.scopes().filter(|scope| is_crowded(state.scope_volumes(scope))));
+    let crowded = state
+        .retained_volumes()
+        .filter(|record| are_all || scopes.iter().any(|scope| scope.contains(record)));
+    crowded.map(|record| record.id).collect()
+}
+
+/// When its schedule would have deleted a snapshot. Without a schedule, when it was taken.
+fn expiry_ms(state: &ControlState, volume: &VolumeRecord, snapshot: &SnapshotRecord) -> u64 {
+    let schedule = match snapshot.kind {
+        SnapshotKind::Schedule { every_seconds } => volume.snapshot_schedules.every(every_seconds),
+        _ => snapshot.group.and_then(|mark| state.policy_schedule(mark)).map(|(_, own)| own.spacing()),
+    };
+    let seconds = schedule.map_or(0, |own| own.every_seconds.saturating_mul(own.keep.into()));
+    snapshot.taken_unix_ms.saturating_add(seconds.saturating_mul(1000))
+}
+
+/// The clones in scopes that alone keep deleted volumes, each with those volumes.
+fn last_clones(state: &ControlState) -> Vec<(&VolumeRecord, Vec<&VolumeRecord>)> {
+    if state.scopes().next().is_none() || state.deleted_volumes().next().is_none() {
+        return Vec::new();
+    }
+    let mut clone_counts: BTreeMap<VolumeId, usize> = BTreeMap::new();
+    for origin in state.volumes_in_use().filter_map(|record| record.origin.as_ref()) {
+        *clone_counts.entry(origin.volume).or_default() += 1;
+    }
+    let is_freed = |own: &&VolumeRecord| {
+        own.is_deleted() && !state.is_held(own.id) && clone_counts.get(&own.id) == Some(&1)
+    };
+    state
+        .volumes_of(VolumeKind::Clone)
+        .filter(|own| !(own.is_deleted() || own.is_snapshot_export || own.detach.is_some()))
+        .filter(|own| state.scopes().any(|scope| scope.contains(own)))
+        .map(|clone| (clone, Vec::from_iter(ancestors(state, clone).take_while(is_freed))))
+        .filter(|(_, kept)| !kept.is_empty())
+        .collect()
+}
+
+fn ancestors<'a>(
+    state: &'a ControlState,
+    clone: &VolumeRecord,
+) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
+    let origin = move |record: &VolumeRecord| state.volume_by_id(record.origin.as_ref()?.volume);
+    std::iter::successors(origin(clone), move |record| origin(record))
+}
+
+const INTERVAL: Duration = Duration::from_secs(1);
