@@ -13,7 +13,7 @@ use tonic::Code::{self, *};
 use crate::support::demo::signal;
 use crate::support::initiator::{Session, write_command};
 use crate::support::platform::*;
-use crate::support::service::{errors, finish};
+use crate::support::service::{errors, finish, wait_until};
 
 const UNKNOWN: &str = "3602676d0000000000000000000000000";
 
@@ -57,6 +57,9 @@ async fn volumes_follow_the_specification() {
     let fields =
         ["iops_limit", "bytes_per_second_limit", "tier", "policies", "description"].map(|key| &shown[key]);
     assert_eq!(json!(fields), json!([500, 20 << 20, "capacity", ["gold"], "Kubernetes claim lab/db"]));
+    let labels = ["namespace", "claim", "volume-mode", "access-modes", "requested-bytes"]
+        .map(|key| &shown["labels"][format!("csi.gemel.io/{key}")]);
+    assert_eq!(json!(labels), json!(["lab", "db", "Block", "ReadWriteOnce", "16777216"]));
 
     let capable = |mode, file_system| proto::CreateVolumeRequest {
         volume_capabilities: vec![capability(mode, file_system)],
@@ -229,6 +232,42 @@ async fn snapshots_outlive_their_volumes_and_clones_their_snapshots() {
     assert_eq!(code(controller.get_snapshot(snapshot(&id)).await), NotFound);
     assert_eq!(platform.volumes("b"), ["one"]);
     assert!(controller.create_snapshot(new_snapshot(&restored.volume_id, "s")).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_deleted_claim_is_restored_from_any_snapshot_within_a_quota_for_one() {
+    let platform = Platform::start(&["--quota", "100M"]);
+    let (pair, (_driver, channel)) = (&platform.pair, platform.driver(None));
+    let controller = &mut ControllerClient::new(channel);
+    pair.list("a", &["policy", "add", "gold", "--every", "1day", "--keep", "30", "--protect-for", "2days"]);
+    pair.list("a", &["policy", "attach", "gold", "--label", "policy=gold"]);
+    let claim = |name: &str, source: Option<&str>| proto::CreateVolumeRequest {
+        capacity_range: Some(proto::CapacityRange { required_bytes: 100_000_000, limit_bytes: 0 }),
+        ..new_volume(name, 0, source)
+    };
+    let first = create(controller, with(&[("policy", "gold")], claim("first", None))).await;
+    let snapshots = || pair.list("a", &["snapshot", "list", "first"]);
+    wait_until("the policy has taken a snapshot", || !snapshots().is_empty());
+    controller.delete_volume(volume(&first)).await.unwrap();
+    let kept = api(&platform, &["GET", "volumes?deleted=true"]).1["volumes"][0].clone();
+    assert!(kept["purge_ms"].as_u64().unwrap() > kept["deleted_ms"].as_u64().unwrap() + 29 * 86_400_000);
+    let handle = format!("{first}@{}", snapshots()[0]["name"].as_str().unwrap());
+    let found = controller.get_snapshot(snapshot(&handle)).await.unwrap().into_inner();
+    assert_eq!(found.snapshot.unwrap().size_bytes, 100_000_000);
+
+    let second = create(controller, with(&[("policy", "gold")], claim("second", Some(&handle)))).await;
+    pair.list("a", &["snapshot", "create", "second@night"]);
+    controller.delete_volume(volume(&second)).await.unwrap();
+    create(controller, claim("third", Some(&format!("{second}@night")))).await;
+    assert_eq!(pair.ask("a", &["policy", "list"])["volume_count"], 0);
+    let mapped = api(&platform, &["PUT", "volumes/second/access/iqn.2026-01.org:host"]).1;
+    assert_eq!(mapped["code"], "token-quota-exceeded");
+    pair.list("a", &["snapshot", "delete", "second@night", "--deferred"]);
+    wait_until("its volume has followed", || platform.volumes("a") == ["third"]);
+
+    pair.list("a", &["volume", "undelete", "first"]);
+    assert_eq!(pair.ask("a", &["policy", "list"])["volume_count"], 1);
+    controller.controller_get_volume(volume(&first)).await.unwrap();
 }
 
 #[tokio::test]

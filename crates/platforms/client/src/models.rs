@@ -29,6 +29,8 @@ pub struct Volume {
     pub state: String,
     pub trouble: String,
     pub mirrored: bool,
+    pub description: String,
+    pub protocol: String,
     pub labels: BTreeMap<String, String>,
     pub policies: Vec<String>,
     pub snapshot_export: bool,
@@ -50,6 +52,7 @@ pub struct Snapshot {
     pub volume: String,
     pub name: String,
     pub taken_ms: u64,
+    pub kind: String,
 }
 
 #[derive(Clone, Debug, Deserialize)]

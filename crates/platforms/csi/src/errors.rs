@@ -11,6 +11,7 @@ pub(crate) fn api(error: ApiError) -> Status {
         (
             _,
             "token-quota-exceeded"
+            | "scope-volume-limit-reached"
             | "cluster-limit-reached"
             | "volume-snapshot-limit-reached"
             | "luns-exhausted",

@@ -1,6 +1,7 @@
 //! The controller service: passes each call to the module for its subject.
 
 mod groups;
+mod labels;
 mod parameters;
 mod publishing;
 mod snapshots;
@@ -14,7 +15,7 @@ use crate::errors::{api, no_volume, required};
 use crate::operations::Operations;
 use crate::proto::{self, Empty, controller_server, group_controller_server};
 use crate::{Answer, capabilities};
-use gemel_client::models::Volume;
+use gemel_client::models::{Volume, Volumes};
 use gemel_client::{Client, is_wwid, optional};
 
 pub(crate) struct Controller {
@@ -34,6 +35,18 @@ impl Controller {
         }
         let found: Option<Volume> = optional(self.client.get(format!("volumes/{id}")).await).map_err(api)?;
         Ok(found.filter(|volume| volume.wwid == id))
+    }
+
+    /// The same, or a volume that the array has deleted, whose snapshots may remain.
+    async fn snapshot_source(&self, id: &str) -> Result<Option<Volume>, Status> {
+        match self.stored_volume(id).await? {
+            None if is_wwid(id) => {
+                let listed: Volumes =
+                    self.client.get(format!("volumes?deleted=true&search={id}")).await.map_err(api)?;
+                Ok(listed.volumes.into_iter().find(|volume| volume.wwid == id))
+            }
+            found => Ok(found),
+        }
     }
 
     /// The volume with this ID.
@@ -168,7 +181,7 @@ impl group_controller_server::GroupController for Arc<Controller> {
 
 /// Whether Kubernetes has deleted the volume, which is kept for its snapshots.
 fn is_deleted(volume: &Volume) -> bool {
-    volume.labels.contains_key(DELETED_LABEL)
+    volume.labels.contains_key(gemel_rpc::claims::DELETED)
 }
 
 /// The requested page of `items`, by ID, and the token of the next page.
@@ -194,5 +207,4 @@ fn page<T>(
     Ok((items, next))
 }
 
-const DELETED_LABEL: &str = "csi.gemel.io/deleted";
 const TOKEN_PREFIX: &str = ">";

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use tonic::Status;
 
+use super::labels::{self, Labels};
+use gemel_rpc::claims;
+
 type Texts = BTreeMap<String, String>;
 
 /// What a class asks for.
@@ -13,6 +16,8 @@ pub(super) struct Parameters {
     pub(super) mirrored: Option<bool>,
     /// Empty for none.
     pub(super) policy: Option<String>,
+    /// Those that a new volume has from the start.
+    pub(super) labels: Labels,
     /// Fields of a volume.
     fields: Map<String, Value>,
 }
@@ -32,8 +37,9 @@ impl Parameters {
         let claim = |part| fixed.get(&format!("{KUBERNETES_PREFIX}pvc/{part}"));
         if let Some((namespace, name)) = claim("namespace").zip(claim("name")) {
             let description: String =
-                format!("Kubernetes claim {namespace}/{name}").chars().take(256).collect();
+                format!("{}{namespace}/{name}", claims::DESCRIPTION_PREFIX).chars().take(256).collect();
             parameters.fields.insert("description".to_owned(), description.into());
+            parameters.labels = labels::of_claim(namespace, name);
         }
         parameters.with(mutable)
     }
@@ -43,11 +49,11 @@ impl Parameters {
         mutable.iter().try_for_each(|(key, value)| self.set(key, value)).map(|()| self)
     }
 
-    /// The body of a request that sets them, with these labels too.
-    pub(super) fn body(&self, labels: &[(&str, &str)]) -> Value {
-        let policy = self.policy.as_deref().map(|policy| (POLICY_LABEL, policy));
+    /// The body of a request that sets them.
+    pub(super) fn body(&self) -> Value {
+        let policy = self.policy.clone().map(|policy| (claims::POLICY, policy));
         let mut body = Value::from(self.fields.clone());
-        body["labels"] = json!(BTreeMap::from_iter(labels.iter().copied().chain(policy)));
+        body["labels"] = json!(Labels::from_iter(self.labels.clone().into_iter().chain(policy)));
         body
     }
 
@@ -96,6 +102,4 @@ fn unknown(key: &str, known: &str) -> Status {
     Status::invalid_argument(format!("the parameter {key:?} is unknown; this class takes {known}"))
 }
 
-/// An administrator attaches each policy to this label, with the policy's name as the value.
-pub(super) const POLICY_LABEL: &str = "policy";
 const KUBERNETES_PREFIX: &str = "csi.storage.k8s.io/";

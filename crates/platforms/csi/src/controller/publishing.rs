@@ -66,9 +66,10 @@ impl Controller {
                 Err(error) if error.code() == "lun-not-released" && Instant::now() < deadline => {
                     sleep(RELEASE_POLL).await
                 }
-                allowed => return allowed.map(|()| Default::default()).map_err(api),
+                allowed => break allowed.map_err(api)?,
             }
         }
+        self.label_published(id, &access).await.map(|()| Default::default())
     }
 
     /// Returns when the node's writes can no longer take effect. Its LUN stays retired until the node itself releases it.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use tonic::{Code, Status};
 
-use super::{Controller, page, parameters};
+use super::{Controller, labels, page, parameters};
 use crate::errors::{api, required};
 use crate::proto::{self, Empty};
 use crate::signed;
@@ -76,7 +76,7 @@ impl Controller {
             .split_once('@')
             .filter(|(volume, name)| !volume.is_empty() && !name.is_empty());
         let (volume, name) = parts.ok_or_else(missing)?;
-        let volume = self.stored_volume(volume).await?.ok_or_else(missing)?;
+        let volume = self.snapshot_source(volume).await?.ok_or_else(missing)?;
         let snapshot = self.client.get(format!("volumes/{}/snapshots/{}", volume.wwid, escaped(name))).await;
         Ok((volume, optional(snapshot).map_err(api)?.ok_or_else(missing)?))
     }
@@ -91,9 +91,13 @@ impl Controller {
                 self.messages(&Vec::from_iter(all.into_iter().filter(is_own))).await?
             }
             ("", volume) => match self.stored_volume(volume).await? {
-                Some(volume) => {
-                    self.snapshots_of(&volume).await?.iter().map(|own| message(&volume, own)).collect()
-                }
+                Some(volume) => self
+                    .snapshots_of(&volume)
+                    .await?
+                    .iter()
+                    .filter(|own| is_own(own))
+                    .map(|own| message(&volume, own))
+                    .collect(),
                 None => Vec::new(),
             },
             (id, _) => match self.snapshot(id).await {
@@ -109,11 +113,10 @@ impl Controller {
         Ok(proto::SnapshotList { entries: entries.collect(), next_token })
     }
 
-    /// The snapshots that the driver has taken of a volume.
+    /// All snapshots of a volume.
     pub(super) async fn snapshots_of(&self, volume: &Volume) -> Result<Vec<Snapshot>, Status> {
-        let listed: Snapshots =
-            self.client.get(format!("volumes/{}/snapshots", volume.wwid)).await.map_err(api)?;
-        Ok(listed.snapshots.into_iter().filter(is_own).collect())
+        let listed = self.client.get::<Snapshots>(format!("volumes/{}/snapshots", volume.wwid)).await;
+        listed.map(|listed| listed.snapshots).map_err(api)
     }
 
     /// The snapshots of this name, as far as they can be found: one volume that is offline must not hold up the others.
@@ -137,11 +140,11 @@ pub(super) fn snapshot_name(prefix: &str, name: &str) -> Result<String, Status> 
     Ok(format!("{prefix}{}", short_name(required(name, "name")?, 80)))
 }
 
-/// A clone of a snapshot has the volume's current size, so that is the size needed to restore it.
+/// Kubernetes refuses to restore a snapshot as a claim below its size, so that is the size of the claim, not of the volume.
 pub(super) fn message(volume: &Volume, snapshot: &Snapshot) -> proto::Snapshot {
     let nanos = i32::try_from(snapshot.taken_ms % 1000).unwrap_or(0) * 1_000_000;
     proto::Snapshot {
-        size_bytes: signed(volume.size_bytes),
+        size_bytes: signed(labels::requested_bytes(volume)),
         snapshot_id: format!("{}@{}", volume.wwid, snapshot.name),
         source_volume_id: volume.wwid.clone(),
         creation_time: Some(proto::Timestamp { seconds: signed(snapshot.taken_ms / 1000), nanos }),

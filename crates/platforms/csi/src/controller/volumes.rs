@@ -1,14 +1,15 @@
 //! Creating, changing, listing and deleting volumes.
 //!
-//! Snapshots outlive their volume: a deleted volume that has some only gets a label, and goes with the last of them.
+//! Snapshots outlive their volume: one with snapshots of the driver or of an administrator only gets a label, and goes
+//! with the last of them. The array retains a deleted volume for its scheduled snapshots.
 
 use std::collections::BTreeMap;
 
 use serde_json::json;
 use tonic::Status;
 
-use super::parameters::{POLICY_LABEL, Parameters};
-use super::{Controller, DELETED_LABEL, is_deleted, page};
+use super::parameters::Parameters;
+use super::{Controller, is_deleted, labels, page};
 use crate::access::Access;
 use crate::errors::{api, missing, required};
 use crate::proto::{self, CapacityRange, ContentSource, Empty};
@@ -16,6 +17,7 @@ use crate::signed;
 use gemel_client::models::{AccessEntries, AccessEntry, Capacity, Volume, Volumes};
 use gemel_client::{Method, optional};
 use gemel_initiator::short_name;
+use gemel_rpc::claims::{self, DELETED as DELETED_LABEL, POLICY as POLICY_LABEL};
 
 impl Controller {
     pub(super) async fn create(
@@ -23,10 +25,13 @@ impl Controller {
         request: proto::CreateVolumeRequest,
     ) -> Result<proto::VolumeEntry, Status> {
         let name = short_name(required(&request.name, "name")?, MAX_NAME_BYTES);
-        let min_bytes = Access::of_all(&request.volume_capabilities)?.iter().map(Access::min_bytes).max();
-        let parameters = Parameters::of_new(&request.parameters, &request.mutable_parameters)?;
+        let access = Access::of_all(&request.volume_capabilities)?;
+        let min_bytes = access.iter().map(Access::min_bytes).max();
+        let mut parameters = Parameters::of_new(&request.parameters, &request.mutable_parameters)?;
         let (range, source) =
             (request.capacity_range.unwrap_or_default(), source_id(request.volume_content_source.as_ref())?);
+        parameters.labels.extend(labels::of_access(&access).into_iter().chain(labels::of_size(range)));
+        parameters.labels.insert(SOURCE_LABEL, source.to_owned());
         let floor = match source {
             NO_SOURCE if range.required_bytes == 0 => default_bytes(range).max(min_bytes.unwrap_or(0)),
             NO_SOURCE => min_bytes.unwrap_or(0),
@@ -49,7 +54,7 @@ impl Controller {
                 known
             }
             None if source == NO_SOURCE => {
-                let mut body = parameters.body(&[(SOURCE_LABEL, source)]);
+                let mut body = parameters.body();
                 (body["name"], body["size_bytes"], body["if_not_exists"]) =
                     (name.into(), size_bytes.into(), true.into());
                 body["mirrored"] = json!(parameters.mirrored);
@@ -61,13 +66,13 @@ impl Controller {
                     .await
                     .map_err(api)?
             }
-            None => self.create_clone(&name, source, range, parameters.mirrored).await?,
+            None => self.create_clone(&name, source, range, &parameters).await?,
         };
         // A clone gets its settings only now. So does a volume whose creation was interrupted.
         let volume = match self.complete(&volume, &parameters, size_bytes).await {
             Err(refusal) if is_new && refusal.code() == tonic::Code::InvalidArgument => {
                 // Kubernetes takes this refusal to mean that no volume exists.
-                let _ = self.client.request(Method::DELETE, format!("volumes/{}", volume.wwid)).run().await;
+                self.delete_in_array(&volume.wwid).await?;
                 return Err(refusal);
             }
             completed => completed?,
@@ -85,21 +90,31 @@ impl Controller {
             )));
         }
         // The label comes before the look at the snapshots, so that this or the deletion of the last one sees both.
-        let labels = json!({ "labels": { DELETED_LABEL: "true", POLICY_LABEL: "" } });
-        let marked =
-            self.client.request(Method::PATCH, format!("volumes/{}", volume.wwid)).body(labels).run().await;
+        let mark = |labels: serde_json::Value| {
+            self.client
+                .request(Method::PATCH, format!("volumes/{}", volume.wwid))
+                .body(json!({ "labels": labels }))
+        };
+        let mut marked = mark(json!({ DELETED_LABEL: "true", POLICY_LABEL: "" })).run().await;
+        if marked.as_ref().is_err_and(|error| error.code() == labels::TOO_MANY) {
+            marked =
+                mark(json!({ DELETED_LABEL: "true", SOURCE_LABEL: "", claims::PROTOCOL: "" })).run().await;
+        }
         optional(marked).map_err(api)?;
         self.delete_if_unneeded(&volume.wwid).await.map(|()| Empty {})
     }
 
-    /// Deletes a volume that Kubernetes has deleted, once it has none of its snapshots.
+    /// Deletes a volume that Kubernetes has deleted, once no snapshot keeps it.
     pub(super) async fn delete_if_unneeded(&self, id: &str) -> Result<(), Status> {
         let Some(volume) = self.stored_volume(id).await?.filter(is_deleted) else { return Ok(()) };
-        if self.snapshots_of(&volume).await?.is_empty() {
-            optional(self.client.request(Method::DELETE, format!("volumes/{id}?deferred=true")).run().await)
-                .map_err(api)?;
-        }
-        Ok(())
+        let is_kept =
+            self.snapshots_of(&volume).await?.iter().any(|own| claims::keeps_volume(&own.kind, &own.name));
+        if is_kept { Ok(()) } else { self.delete_in_array(id).await }
+    }
+
+    async fn delete_in_array(&self, id: &str) -> Result<(), Status> {
+        let deleted = self.client.request(Method::DELETE, format!("volumes/{id}?deferred=true")).run().await;
+        optional(deleted).map(drop).map_err(api)
     }
 
     pub(super) async fn expand(
@@ -109,8 +124,12 @@ impl Controller {
         required(&request.volume_id, "volume ID")?;
         let range = request.capacity_range.ok_or_else(|| missing("capacity range"))?;
         let volume = self.volume(&request.volume_id).await?;
+        let requested_bytes = labels::requested_bytes(&volume);
         // Also to the same size, which completes an interrupted resize.
         let volume = self.resize(&volume, size_in(range, volume.size_bytes)?).await?;
+        if range.required_bytes > signed(requested_bytes) {
+            self.label(&volume, labels::of_size(range)).await?;
+        }
         // Even a raw block volume needs its paths scanned.
         Ok(proto::ExpandResponse { capacity_bytes: signed(volume.size_bytes), node_expansion_required: true })
     }
@@ -205,13 +224,13 @@ impl Controller {
         name: &str,
         source: &str,
         range: CapacityRange,
-        mirrored: Option<bool>,
+        parameters: &Parameters,
     ) -> Result<Volume, Status> {
         let (origin, snapshot) = match source.split_once('@') {
             Some((_, snapshot)) => (self.snapshot_with_volume(source).await?.0, snapshot),
             None => (self.volume(source).await?, ""),
         };
-        if mirrored.is_some_and(|mirrored| mirrored != origin.mirrored) {
+        if parameters.mirrored.is_some_and(|mirrored| mirrored != origin.mirrored) {
             return Err(Status::invalid_argument(
                 "a clone has the mirroring of its source: use a storage class with the same",
             ));
@@ -220,7 +239,7 @@ impl Controller {
             "name": name,
             "snapshot": snapshot,
             "size_bytes": size_in(range, origin.size_bytes)?,
-            "labels": { SOURCE_LABEL: source },
+            "labels": parameters.labels,
             "if_not_exists": true,
         });
         let request = self.client.request(Method::POST, format!("volumes/{}/clone", origin.wwid));
@@ -238,7 +257,7 @@ impl Controller {
             let request = self.client.request(Method::PATCH, format!("volumes/{}", volume.wwid));
             request.body(body).send::<Volume>().await.map_err(api)
         };
-        let changed = set(parameters.body(&[])).await?;
+        let changed = set(parameters.body()).await?;
         if let Some(policy) = parameters
             .policy
             .as_ref()
