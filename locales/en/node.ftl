@@ -118,6 +118,7 @@ snapshot-command-not-started = cannot run { $program }: { $error }
 snapshot-command-exit-status = { $program } failed with { $status }
 snapshot-command-wait-failed = cannot wait for { $program }: { $error }
 snapshot-command-timed-out = { $program } timed out after { $seconds } s and was killed
+snapshot-command-skipped = it was not run, because the commands of other snapshots stalled for { $seconds } s
 pre-snapshot-command-failed = snapshot { $snapshot } of { $volumes } is only crash-consistent, as after a power failure, because the pre-snapshot command failed: { $reason }
 post-snapshot-command-failed = the post-snapshot command for snapshot { $snapshot } of { $volumes } failed: { $reason }. Hosts may still be quiesced: make sure that they resume
 import-unfinished = the import into volume { $volume } has not finished

@@ -118,6 +118,7 @@ snapshot-command-not-started = impossible d’exécuter { $program } : { $error 
 snapshot-command-exit-status = { $program } a échoué ({ $status })
 snapshot-command-wait-failed = impossible d’attendre la fin de { $program } : { $error }
 snapshot-command-timed-out = { $program } a dépassé le délai de { $seconds } s et a été interrompu
+snapshot-command-skipped = elle n’a pas été exécutée, car les commandes d’autres instantanés sont restées bloquées { $seconds } s
 pre-snapshot-command-failed = l’instantané { $snapshot } de { $volumes } n’est cohérent que comme après une coupure de courant, car la commande pré-instantané a échoué : { $reason }
 post-snapshot-command-failed = la commande post-instantané a échoué pour l’instantané { $snapshot } de { $volumes } : { $reason }. Des hôtes sont peut-être encore figés : s’assurer qu’ils reprennent leur activité
 import-unfinished = l’import dans le volume { $volume } n’est pas terminé

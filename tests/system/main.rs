@@ -72,6 +72,7 @@ mod pair_soak;
 mod pair_verify;
 mod persistent_reservations;
 mod platform;
+mod policies;
 mod pool_expansion;
 mod pool_space;
 mod power;

@@ -145,7 +145,7 @@ fn tenant(pair: &Pair, node: &str, name: &str) -> Web {
 
 /// Makes a call, and checks its status.
 #[track_caller]
-fn call(web: &mut Web, status: u16, request: &str, body: Value) -> Value {
+pub fn call(web: &mut Web, status: u16, request: &str, body: Value) -> Value {
     let (method, path) = request.split_once(' ').unwrap();
     let (answered, answer) =
         web.json(method, &format!("/api/v1/{path}"), Some(&body).filter(|body| !body.is_null()));

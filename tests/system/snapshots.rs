@@ -226,6 +226,12 @@ fn hosts_are_quiesced_while_a_snapshot_is_taken() {
     cluster.wait_until("the event is logged", || {
         cluster.has_event("a", "snapshot-command-failed", "as after a power failure")
     });
+    let is_unquiesced = || {
+        cluster.try_ask("b", &["status"]).unwrap_or_default()["attention"]
+            .to_string()
+            .contains("is not quiesced")
+    };
+    cluster.wait_until("the status says so", is_unquiesced);
     // A failed post-snapshot command raises an alert until the command succeeds again.
     std::fs::remove_file(file("broken")).unwrap();
     let holds_still = || {
@@ -237,7 +243,7 @@ fn hosts_are_quiesced_while_a_snapshot_is_taken() {
     cluster.wait_until("it is reported", holds_still);
     std::fs::write(file("after"), "true").unwrap();
     cluster.administer("a", &["snapshot", "create", "data@well"]);
-    cluster.wait_until("it is over", || !holds_still());
+    cluster.wait_until("it is over", || !holds_still() && !is_unquiesced());
 }
 
 #[test]

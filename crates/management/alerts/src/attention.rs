@@ -162,17 +162,20 @@ pub const HOST_KEY: &str = "host-key";
 pub const DUPLICATE_NAMESPACE: &str = "duplicate-namespace";
 /// A snapshot or the replication of a policy has failed.
 pub const POLICY_FAILED: &str = "policy-failed";
+/// Scheduled snapshots fail, are late, or are taken without quiescing the hosts.
+pub const SNAPSHOT_FAILED: &str = "snapshot-failed";
 /// Long work other than a resync or a rebuild makes no progress.
 pub const WORK_STALLED: &str = "work-stalled";
 
 /// The kinds that [`Kind`] lacks, because the library has frozen it.
-pub const OTHER_KINDS: [&str; 11] = [
+pub const OTHER_KINDS: [&str; 12] = [
     WORK_STALLED,
     COPIES_DIFFER,
     HOST_LIMIT,
     HOST_KEY,
     DUPLICATE_NAMESPACE,
     POLICY_FAILED,
+    SNAPSHOT_FAILED,
     FEATURE_UNAVAILABLE,
     START_BLOCKED,
     CERTIFICATE_EXPIRES,

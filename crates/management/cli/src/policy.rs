@@ -5,10 +5,12 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use tonic::transport::Channel;
 
+use super::client::{require_format, warned};
 use super::commands::Output;
 use super::error::CliError;
 use super::host;
 use super::show::table;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     AttachPolicyRequest, ListPoliciesRequest, Policy, PolicySchedule, RemovePolicyRequest, SetPolicyRequest,
@@ -19,10 +21,11 @@ use gemel_rpc::time::{parse_duration, show_duration, show_seconds};
 #[derive(Debug, Subcommand)]
 pub enum PolicyVerb {
     /// Create a policy, with a snapshot schedule, a retention window, replication, or all of them.
+    #[command(alias = "create")]
     Add(Rules),
     /// Change a policy, or add another schedule.
     ///
-    /// A schedule with the same interval and days is replaced. Omitted settings stay unchanged.
+    /// --every and --on name the schedule. Omitted settings stay unchanged.
     Set {
         #[command(flatten)]
         rules: Rules,
@@ -32,14 +35,14 @@ pub enum PolicyVerb {
     },
     /// List the policies.
     List,
-    /// Remove a policy that is attached to nothing. Its snapshots are kept.
+    /// Remove a policy that is attached to nothing. Its snapshots are kept until they expire.
     Remove {
         /// Policy name.
         name: String,
     },
     /// Apply a policy to volumes, or to all volumes that have a label now or later.
     Attach(Subjects),
-    /// Stop applying a policy. Snapshots and replications are kept; its retention window ends.
+    /// Stop applying a policy. Replications are kept, and so are snapshots and recovery points until they expire.
     Detach(Subjects),
 }
 
@@ -51,17 +54,17 @@ pub struct Rules {
     /// Interval of the snapshots, such as 15min or 6h; it must divide a day (default: 1day).
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     every: Option<Duration>,
-    /// Local time of day at which a snapshot is taken (default: 00:00).
+    /// Local time of day at which a snapshot is taken, or several such as 02:30,14:00 (at first 00:00).
     #[arg(long, value_name = "HH:MM")]
-    at: Option<String>,
+    at: Vec<String>,
     /// Weekdays such as mon-fri or sat,sun, or a day of the month from 1 to 28 (default: every day).
     #[arg(long, value_name = "DAYS")]
     on: Option<String>,
-    /// Number of the schedule's snapshots to keep.
+    /// Number of the schedule's snapshots to keep, for each time of day.
     #[arg(long, value_name = "COUNT")]
     keep: Option<u32>,
-    /// Prevent deletion of each snapshot for this long, such as 7days (at most 90 days).
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "keep")]
+    /// Prevent deletion of each snapshot for this long, such as 7days (at most 90 days), or 0s.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     protect_for: Option<Duration>,
     /// Time zone of the schedules, such as Europe/Paris (default: the node's).
     #[arg(long, value_name = "ZONE")]
@@ -70,6 +73,9 @@ pub struct Rules {
     /// name.
     #[arg(long, value_parser = ["on", "off"], num_args = 0..=1, default_missing_value = "on")]
     consistent: Option<String>,
+    /// Form a group of the volumes that have the same value of this label, such as pve-vm, or `none`. It overrides --consistent.
+    #[arg(long, value_name = "KEY")]
+    group_by: Option<String>,
     /// Retention window for point-in-time recovery, such as 8h, or `off`.
     #[arg(long, value_name = "TIME|off", value_parser = super::snapshot::window)]
     window: Option<Duration>,
@@ -103,8 +109,14 @@ pub async fn run(
     output: Output,
     verb: PolicyVerb,
 ) -> Result<(), CliError> {
+    if let PolicyVerb::Add(rules) | PolicyVerb::Set { rules, .. } = &verb {
+        require_format(client, rules.group_by.as_ref().map(|_| INTEGRITY_FORMAT)).await?;
+    }
     let policy = match verb {
         PolicyVerb::Add(rules) => {
+            if rules.keep.is_none() && rules.has_schedule() {
+                return Err(CliError::Usage("a schedule needs --keep".to_owned()));
+            }
             client.set_policy(SetPolicyRequest { create: true, ..rules.request(false)? }).await?
         }
         PolicyVerb::Set { rules, off } => {
@@ -113,34 +125,51 @@ pub async fn run(
         PolicyVerb::Attach(subjects) => client.attach_policy(subjects.request(false)).await?,
         PolicyVerb::Detach(subjects) => client.attach_policy(subjects.request(true)).await?,
         PolicyVerb::List => {
-            return output
-                .list(&client.list_policies(ListPoliciesRequest {}).await?.into_inner().policies, policies);
+            let listed = client.list_policies(ListPoliciesRequest {}).await?.into_inner().policies;
+            return output.list(&Vec::from_iter(listed.into_iter().map(completed)), policies);
         }
         PolicyVerb::Remove { name } => {
             client.remove_policy(RemovePolicyRequest { name: name.clone() }).await?;
             return output.done("removed", &name);
         }
     };
-    output.one(policy.get_ref(), |policy| policies(std::slice::from_ref(policy)))
+    output.one(&completed(warned(policy).into_inner()), |policy| policies(std::slice::from_ref(policy)))
+}
+
+/// An older release leaves out a protection of zero.
+fn completed(mut policy: Policy) -> Policy {
+    for schedule in &mut policy.schedules {
+        schedule.protect_seconds.get_or_insert(0);
+    }
+    policy
 }
 
 impl Rules {
+    fn has_schedule(&self) -> bool {
+        self.keep.is_some()
+            || self.every.or(self.protect_for).is_some()
+            || self.on.is_some()
+            || !self.at.is_empty()
+    }
+
     fn request(self, off: bool) -> Result<SetPolicyRequest, CliError> {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs());
-        if !off && self.keep.is_none() && (self.every.is_some() || self.at.is_some() || self.on.is_some()) {
-            return Err(CliError::Usage("a schedule needs --keep".to_owned()));
+        if self.keep == Some(0) {
+            return Err(CliError::Refused("--keep must be at least 1".to_owned()));
         }
+        let sets_schedule = !off && self.has_schedule();
         let schedule = PolicySchedule {
             every_seconds: seconds(self.every).map_or(0, |seconds| seconds.max(1)),
-            at: self.at.unwrap_or_default(),
+            at: self.at.join(","),
             days: self.on.unwrap_or_default(),
             keep: self.keep.unwrap_or(0),
-            protect_seconds: seconds(self.protect_for).unwrap_or(0),
+            protect_seconds: seconds(self.protect_for),
         };
         Ok(SetPolicyRequest {
             name: self.name,
             remove_schedule: off.then(|| schedule.clone()),
-            schedule: self.keep.map(|_| schedule),
+            schedule: sets_schedule.then_some(schedule),
+            group_by: self.group_by,
             time_zone: self.time_zone,
             consistent: self.consistent.map(|switch| switch == "on"),
             retention_seconds: seconds(self.window),
@@ -168,8 +197,9 @@ fn policies(policies: &[Policy]) -> String {
         let schedules = policy.schedules.iter().map(
             |PolicySchedule { every_seconds, at, days, keep, protect_seconds }| {
                 let days = if days.is_empty() { String::new() } else { format!(" on {days}") };
-                let protection = (*protect_seconds > 0)
-                    .then(|| format!(", protected for {}", show_duration(*protect_seconds)));
+                let protection = protect_seconds
+                    .filter(|seconds| *seconds > 0)
+                    .map(|seconds| format!(", protected for {}", show_duration(seconds)));
                 format!(
                     "every {} at {at} {}{days}, keep {keep}{}",
                     show_duration(*every_seconds),
@@ -185,7 +215,10 @@ fn policies(policies: &[Policy]) -> String {
                 .then(|| format!("window of {}", show_duration(policy.retention_seconds))),
             (!policy.remote.is_empty())
                 .then(|| format!("replicate to {}{}", policy.remote, every.unwrap_or_default())),
-            policy.consistent.then(|| "consistent over each group".to_owned()),
+            match policy.group_by.as_str() {
+                "" => policy.consistent.then(|| "consistent over each group".to_owned()),
+                key => Some(format!("consistent for each value of {key}")),
+            },
         ];
         let labels = policy.attached_labels.iter().map(|label| format!("label:{label}"));
         let attached = host::some_of(&Vec::from_iter(labels.chain(policy.volumes.clone())));

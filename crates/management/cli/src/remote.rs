@@ -112,7 +112,7 @@ pub async fn run(
             output.one(client.set_remote(request).await?.get_ref(), one)
         }
         RemoteVerb::Remove { name } => {
-            client.remove_remote(RemoveRemoteRequest { name: name.clone() }).await?;
+            super::client::warned(client.remove_remote(RemoveRemoteRequest { name: name.clone() }).await?);
             output.done("removed", &name)
         }
     }

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use tonic::Response;
 use tonic::transport::Channel;
 
+use super::client::warned;
 use super::commands::Output;
 use super::error::CliError;
 use super::image::progress::Progress;
@@ -171,7 +172,7 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
         ReplicationVerb::Pause { volume } => client.set_replication(pause(volume, true)).await?,
         ReplicationVerb::Resume { volume } => client.set_replication(pause(volume, false)).await?,
         ReplicationVerb::Remove { volume } => {
-            client.remove_replication(RemoveReplicationRequest { volume: volume.clone() }).await?;
+            warned(client.remove_replication(RemoveReplicationRequest { volume: volume.clone() }).await?);
             return output.done_with_text("removed", &volume, &format!("{volume} is no longer replicated"));
         }
         ReplicationVerb::Promote { volume, confirm } => promote(client, &volume, confirm).await?,
@@ -206,7 +207,7 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
             client.accept_replication(AcceptReplicationRequest { volume, remote }).await?
         }
     };
-    output.list(&listed.get_ref().replications, replications)
+    output.list(&warned(listed).get_ref().replications, replications)
 }
 
 type Listed = Response<ListReplicationsResponse>;

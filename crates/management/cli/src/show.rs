@@ -173,7 +173,11 @@ fn some_size(bytes: u64) -> String {
 fn window_of(volume: &Volume) -> String {
     let Volume { retention_seconds: seconds, kept_since_ms, .. } = *volume;
     match (seconds, kept_since_ms) {
-        (0, _) => String::new(),
+        (0, None) => String::new(),
+        (0, Some(since)) => format!(
+            "that of a former policy, until it runs out; back to {}",
+            gemel_rpc::time::show_seconds(since)
+        ),
         (_, None) => format!("{}, no recovery points yet", show_duration(seconds)),
         (_, Some(since)) => {
             let steps = match gemel_volume::recovery_point_interval_seconds(seconds) {

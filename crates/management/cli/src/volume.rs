@@ -195,7 +195,10 @@ pub async fn for_each(
     let names = selection::names(client, typed, deleted).await?;
     let text =
         if names.len() == 1 { show::volume } else { |volume: &Volume| format!("{}: done\n", volume.name) };
-    selection::each(names, async |name| output.one(act(client, name).await?.get_ref(), text)).await
+    selection::each(names, async |name| {
+        output.one(super::client::warned(act(client, name).await?).get_ref(), text)
+    })
+    .await
 }
 
 /// Moves the volumes one by one, so that the progress shows.

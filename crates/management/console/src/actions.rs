@@ -11,7 +11,7 @@ use tonic::{Request, Status};
 
 use super::visitor::{EACH, EACH_FIELD, FORM_ID, Fields, SignedInUser};
 use super::words::Language;
-use super::{Console, confirmation, success};
+use super::{Console, confirmation, present, success};
 use gemel_control::accounts::{Notice, RefusedForm, Session};
 use gemel_control::calls::Calls;
 use gemel_message::{Message, ToMessage, message};
@@ -150,7 +150,10 @@ impl<'a> Submission<'a> {
 
     /// Runs a bulk action for each volume, whether or not it fails for others. The user confirms by typing their number.
     async fn run_each(&self, call: &Call) -> Result<Response, Refusal> {
-        let common = self.read(call)?;
+        let common = match call.name {
+            "allow_access" => present::bulk_request(self).await?,
+            _ => self.read(call)?,
+        };
         let request_for = |name: &str| {
             let mut request = common.clone();
             request.insert(self.fields.get(EACH_FIELD).to_owned(), name.into());

@@ -81,6 +81,12 @@ fn cluster(page: &mut Page, status: &Status) {
     page.gauge("gemel_volume_served", "Whether a node serves the volume.", served);
     let in_sync = volumes().map(|it| (volume_label(&it.name), u64::from(it.state() == VolumeState::InSync)));
     page.gauge("gemel_volume_in_sync", "Whether all replicas of the volume are in sync.", in_sync);
+    let protected = volumes().filter_map(|it| Some((volume_label(&it.name), u64::from(it.protected?))));
+    page.gauge(
+        "gemel_volume_protected",
+        "Whether the volume has a schedule, a window or unpaused replication, or needs none.",
+        protected,
+    );
     let left = volumes().filter_map(|it| {
         let resync = it.resync.as_ref()?;
         Some((volume_label(&it.name), resync.to_copy_bytes.saturating_sub(resync.copied_bytes)))

@@ -30,8 +30,7 @@ pub async fn policies(page: Page) -> Response {
         .for_administrators()
         .primary();
     let add = add.hidden("create", true).field(Field::text("name", "console-name"));
-    let add =
-        add.fields(schedule_fields().map(Field::optional)).fields(rule_fields(&page, &Policy::default()));
+    let add = add.fields(schedule_fields()).fields(rule_fields(&page, &Policy::default()));
     page.respond(Content {
         title: page.label("console-policies"),
         actions: html! { (add) },
@@ -43,7 +42,7 @@ pub async fn policies(page: Page) -> Response {
 
 fn schedule_fields() -> [Field; 5] {
     [
-        Field::text("schedule.keep", "console-schedule-keep"),
+        Field::text("schedule.keep", "console-schedule-keep").optional(),
         Field::text("schedule.every_seconds", "console-policy-interval-field").optional(),
         Field::text("schedule.at", "console-policy-time-field").optional(),
         Field::text("schedule.days", "console-policy-days-field").optional(),
@@ -51,7 +50,7 @@ fn schedule_fields() -> [Field; 5] {
     ]
 }
 
-fn rule_fields(page: &Page, policy: &Policy) -> [Field; 5] {
+fn rule_fields(page: &Page, policy: &Policy) -> [Field; 6] {
     let words = page.language.words();
     let switch =
         [false, true].map(|is_on| (if is_on { "true" } else { "false" }, words.yes_or_no(Some(is_on))));
@@ -65,6 +64,7 @@ fn rule_fields(page: &Page, policy: &Policy) -> [Field; 5] {
     [
         Field::text("time_zone", "console-time-zone-field").optional().value(&policy.time_zone),
         Field::choice("consistent", "console-policy-consistent", switch).value(policy.consistent),
+        Field::text("group_by", "console-policy-group-field").optional().value(&policy.group_by),
         Field::text("retention_seconds", "console-retention-field")
             .optional()
             .value(exact(policy.retention_seconds)),
@@ -100,7 +100,7 @@ fn policy_part(page: &Page, policy: &Policy) -> Markup {
         let remove = remove
             .hidden("remove_schedule.every_seconds", schedule.every_seconds)
             .hidden("remove_schedule.days", &schedule.days);
-        let protection = (schedule.protect_seconds > 0).then(|| show_duration(schedule.protect_seconds));
+        let protection = schedule.protect_seconds.filter(|seconds| *seconds > 0).map(show_duration);
         let when = format!("{} {}", schedule.at, schedule.days);
         let texts = [
             show_duration(schedule.every_seconds),
@@ -125,6 +125,7 @@ fn policy_part(page: &Page, policy: &Policy) -> Markup {
             (page.label("console-time-zone"), cell(&policy.time_zone)),
             (page.label("console-next-snapshot"), policy.next_ms.map(time).unwrap_or_default()),
             (page.label("console-policy-consistent"), cell(page.language.words().yes_or_no(Some(policy.consistent)))),
+            (page.label("console-policy-group"), cell(&policy.group_by)),
             (page.label("console-point-in-time-recovery"), cell(window.unwrap_or_default())),
             (page.label("console-policy-remote"), cell(&policy.remote)),
         ]))

@@ -4,7 +4,7 @@
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::response::Response;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::Console;
 use super::actions::{Refusal, Submission};
@@ -106,12 +106,27 @@ async fn create_and_allow(form: &Submission<'_>, entry: AllowedInitiator) -> Res
     })
 }
 
-/// Allows access, as a LUN where that is possible. Returns the entry that was made.
+/// Allows access. Returns the entry that was made.
 async fn allow(
     form: &Submission<'_>,
     volume: &str,
-    mut entry: AllowedInitiator,
+    entry: AllowedInitiator,
 ) -> Result<AllowedInitiator, Refusal> {
+    let (entry, mut request) = access_request(form, entry).await?;
+    request.insert("volume".to_owned(), volume.into());
+    form.call("allow_access", Value::Object(request)).await.map(|_| entry)
+}
+
+/// What the requests of a bulk action that allows access have in common.
+pub async fn bulk_request(form: &Submission<'_>) -> Result<Map<String, Value>, Refusal> {
+    Ok(access_request(form, entry(form)?).await?.1)
+}
+
+/// The entry to make, and the request without its volume. It asks for a LUN where that is possible, and names the host for that.
+async fn access_request(
+    form: &Submission<'_>,
+    mut entry: AllowedInitiator,
+) -> Result<(AllowedInitiator, Map<String, Value>), Refusal> {
     let (control, is_set) = (&form.console.control, |name| !form.fields.get(name).is_empty());
     let has_luns = control.look(ControlState::format) >= SITE_FORMAT;
     let lun = match form.fields.get("lun").trim() {
@@ -127,8 +142,12 @@ async fn allow(
         form.call("change_host", json!({ "name": host.as_str(), "added": [initiator.as_str()] })).await?;
         entry = AllowedInitiator::Host(host);
     }
-    let request = json!({ "volume": volume, "initiator": entry.to_string(), "lun": lun, "read_only": is_set("read_only") });
-    form.call("allow_access", request).await.map(|_| entry)
+    let fields = [
+        ("initiator", json!(entry.to_string())),
+        ("lun", json!(lun)),
+        ("read_only", json!(is_set("read_only"))),
+    ];
+    Ok((entry, fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()))
 }
 
 /// The host of an initiator, or an unused name from the end of its iSCSI name.

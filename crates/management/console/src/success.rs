@@ -22,6 +22,9 @@ pub fn notice(call: &str, request: &Value, answer: &Value, language: Language) -
             @if request.get("tier").is_some() && !answered("tier_note").is_empty() {
                 " " (language.label("console-tier-no-effect"))
             }
+            @for warning in answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+                " " strong { (language.render(&message!("console-call-warning", warning = Message::from(warning)))) }
+            }
         },
     }
 }

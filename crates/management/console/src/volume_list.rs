@@ -190,7 +190,14 @@ fn bulk_dialog(page: &Page) -> Markup {
         }
         "allow" => {
             let dialog = page.dialog("allow_access", "console-allow-host-title", "console-allow");
-            (dialog.fields([initiator_field(page), Field::check("read_only", "console-read-only")]), "volume")
+            (
+                dialog.fields([
+                    initiator_field(page),
+                    Field::check("read_only", "console-read-only"),
+                    Field::check("own_target", "console-own-target"),
+                ]),
+                "volume",
+            )
         }
         "label" => {
             let dialog = page.dialog("set_volume", "console-label-title", "console-save");

@@ -12,6 +12,7 @@
 //! A call that the other node forwards has already been authorized and audited there.
 
 pub(crate) mod audit;
+pub(crate) mod effects;
 pub mod routes;
 pub(crate) mod scope;
 
@@ -29,9 +30,12 @@ use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use self::audit::audited;
+use self::effects::{Authority, Labelling};
 use self::routes::Route;
 use self::scope::{Allowed, Tenant};
 use super::management::{ManagementService, explain_connection_error, status};
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::scope::Scope;
 use gemel_cluster::state::user::Role;
 use gemel_message::{Message, message};
 use gemel_node::event_log::EventReporter;
@@ -56,6 +60,19 @@ pub(crate) trait Call: Rpc + Sized {
     #[allow(clippy::result_large_err)] // the type that tonic requires
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.denied(message!("scope-call"))
+    }
+
+    /// Fills in the omitted settings of a JSON request that its message cannot tell from zero.
+    fn complete(_: &mut Value, _: &ControlState) {}
+
+    /// The labels that it gives to a volume. Their effect on policies needs its own permission.
+    fn labelling(&self) -> Option<Labelling<'_>> {
+        None
+    }
+
+    /// What the caller should know if it succeeds, given the state before it.
+    fn warnings(&self, _: &ControlState) -> Vec<Message> {
+        Vec::new()
     }
 
     /// Removes what a token with a scope must not see.
@@ -235,8 +252,7 @@ impl Calls {
 
     /// Runs a call within the scope of the caller's token.
     async fn run<C: Call>(&self, actor: &Actor, mut request: Request<C>) -> Answer<C::Response> {
-        let run = |request| C::run(&self.service, request).map_err(explain_connection_error).boxed();
-        let Some(tenant) = self.tenant(actor)? else { return run(request).await };
+        let Some(tenant) = self.tenant(actor)? else { return self.run_checked(actor, None, request).await };
         let control = &self.service.control;
         let claim = match request.get_mut().restrict(&tenant)? {
             Some(need) => {
@@ -246,13 +262,34 @@ impl Calls {
             None => None,
         };
         request.extensions_mut().insert(tenant.scope.clone());
-        let answered = run(request).await;
+        let answered = self.run_checked(actor, Some(&tenant.scope), request).await;
         if let Some(claim) = claim {
             control.scopes.release(claim).await;
         }
         let tenant = Tenant { state: control.core.state(), ..tenant };
         let mut answer = answered.map_err(|refusal| tenant.hide_in_error(refusal))?;
         C::filter(answer.get_mut(), &tenant);
+        Ok(answer)
+    }
+
+    /// Runs a call if the caller may cause its effect on policies, and adds its warnings.
+    async fn run_checked<C: Call>(
+        &self,
+        actor: &Actor,
+        scope: Option<&Scope>,
+        request: Request<C>,
+    ) -> Answer<C::Response> {
+        let mut warnings = Vec::new();
+        if actor.way != CallSource::Member {
+            let state = self.service.control.core.state();
+            if let Some(labelling) = request.get_ref().labelling() {
+                let checked = Authority { role: actor.role, scope }.check(&state, labelling);
+                checked.map_err(|reason| error::status(Code::PermissionDenied, reason))?;
+            }
+            warnings = request.get_ref().warnings(&state);
+        }
+        let mut answer = C::run(&self.service, request).map_err(explain_connection_error).boxed().await?;
+        gemel_rpc::warnings::attach(&mut answer, warnings);
         Ok(answer)
     }
 
@@ -428,11 +465,12 @@ macro_rules! calls {
             ///
             /// # Errors
             /// Those of the service. A malformed request is an invalid argument.
-            pub async fn call(&self, actor: Actor, name: &str, request: Value) -> Result<Value, Status> {
+            pub async fn call(&self, actor: Actor, name: &str, mut request: Value) -> Result<Value, Status> {
                 match name {
                     $($(stringify!($method) if !$Request::ROUTES.is_empty() => {
+                        $Request::complete(&mut request, &self.service.control.core.state());
                         let request = parsed::<$Request>(request, actor)?;
-                        $json(Management::$method(self, request).await?.into_inner())
+                        $json(Management::$method(self, request).await?)
                     })?)*
                     _ => Err(error::status(Code::Unimplemented, message!("call-unknown", name))),
                 }
@@ -459,8 +497,14 @@ fn parsed<T: DeserializeOwned>(message: Value, actor: Actor) -> Result<Request<T
 }
 
 #[allow(clippy::result_large_err)] // the type that tonic requires
-fn json(response: impl Serialize) -> Result<Value, Status> {
-    serde_json::to_value(response).map_err(|cause| error::status(Code::Internal, Message::plain(cause)))
+fn json(response: Response<impl Serialize>) -> Result<Value, Status> {
+    let mut answer = serde_json::to_value(response.get_ref())
+        .map_err(|cause| error::status(Code::Internal, Message::plain(cause)))?;
+    let warnings = gemel_rpc::warnings::of(&response);
+    if !warnings.is_empty() {
+        answer["warnings"] = warnings.into();
+    }
+    Ok(answer)
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ pub mod size;
 pub mod text;
 pub mod time;
 mod volume_search;
+pub mod warnings;
 
 use tonic::transport::Channel;
 

@@ -6,13 +6,17 @@
 //!   the caller has disconnected. Only the exit of the process prevents it.
 //! - The commands of two snapshots never overlap.
 //! - No command exceeds its timeout.
+//! - Commands that hang delay another scheduled snapshot only for a limited time. It is then taken without its commands.
 
-use std::sync::Arc;
+mod queue;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinHandle;
 
+use self::queue::{Permit, Queue, Ticket};
 use crate::config::snapshots::SnapshotsConfig;
 use crate::event_log::EventReporter;
 use gemel_message::{Message, message};
@@ -31,7 +35,9 @@ pub struct SnapshotContext {
 /// A node's pre- and post-snapshot commands.
 pub struct SnapshotCommands {
     site: Arc<CommandRunner>,
-    permit: Arc<Mutex<()>>,
+    queue: Arc<Queue>,
+    /// The volumes whose last scheduled snapshot is only crash-consistent, and why.
+    unquiesced: Mutex<BTreeMap<String, Message>>,
 }
 
 struct CommandRunner {
@@ -39,7 +45,7 @@ struct CommandRunner {
     node: String,
     events: EventReporter,
     /// The error of the last post-snapshot command. A lock because status queries are tasks that move between threads.
-    trouble: std::sync::Mutex<Option<Message>>,
+    trouble: Mutex<Option<Message>>,
 }
 
 /// Guard that runs the post-snapshot command, even if the snapshot request is cancelled.
@@ -48,7 +54,7 @@ struct PostCommandGuard {
     context: SnapshotContext,
     is_taken: bool,
     /// `None` once the command has been started.
-    permit: Option<OwnedMutexGuard<()>>,
+    permit: Option<Permit>,
 }
 
 impl SnapshotCommands {
@@ -56,15 +62,31 @@ impl SnapshotCommands {
     #[must_use]
     pub fn new(config: SnapshotsConfig, node: String, events: EventReporter) -> Self {
         Self {
-            site: Arc::new(CommandRunner { config, node, events, trouble: std::sync::Mutex::default() }),
-            permit: Arc::default(),
+            site: Arc::new(CommandRunner { config, node, events, trouble: Mutex::default() }),
+            queue: Arc::default(),
+            unquiesced: Mutex::default(),
         }
     }
 
     /// The error of the last post-snapshot command, if it failed.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
-        self.site.trouble.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone().map(String::from)
+        self.site.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone().map(String::from)
+    }
+
+    /// Whether there are any commands.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn are_configured(&self) -> bool {
+        !(self.site.config.before.is_empty() && self.site.config.after.is_empty())
+    }
+
+    /// The volumes whose last scheduled snapshot is only crash-consistent, and why. Forgets those that are not `is_relevant`.
+    #[doc(hidden)]
+    pub fn unquiesced_volumes(&self, is_relevant: impl Fn(&str) -> bool) -> BTreeMap<String, Message> {
+        let mut unquiesced = self.unquiesced();
+        unquiesced.retain(|volume, _| is_relevant(volume));
+        unquiesced.clone()
     }
 
     /// Runs `work` between the two commands.
@@ -76,24 +98,60 @@ impl SnapshotCommands {
         context: SnapshotContext,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<Result<T, E>, String> {
-        let config = &self.site.config;
-        if config.before.is_empty() && config.after.is_empty() {
+        self.hold_in_class(context, (String::new(), Duration::MAX), work).await
+    }
+
+    /// The same for a snapshot of a `class`, such as its policy. Classes whose commands fail give way to the others. A scheduled
+    /// snapshot goes without its commands once those of others have stalled it for `max_stall`.
+    ///
+    /// # Errors
+    /// As [`Self::hold`].
+    #[doc(hidden)]
+    pub async fn hold_in_class<T, E>(
+        &self,
+        context: SnapshotContext,
+        (class, max_stall): (String, Duration),
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<Result<T, E>, String> {
+        if !self.are_configured() {
             return Ok(work.await);
         }
-        let permit = Some(self.permit.clone().lock_owned().await);
+        let ticket = Ticket { is_scheduled: context.is_scheduled, volumes: context.volumes.clone(), class };
+        let permit = self.queue.enter(ticket, max_stall).await;
         let mut guard = PostCommandGuard { site: self.site.clone(), context, is_taken: false, permit };
-        let done = match self.site.run(&config.before, &guard.context, None).await {
+        let before = match &mut guard.permit {
+            Some(permit) => {
+                let before = self.site.run(&self.site.config.before, &guard.context, None).await;
+                permit.has_failed = before.is_err();
+                before
+            }
+            None => Err(message!("snapshot-command-skipped", seconds = max_stall.as_secs())),
+        };
+        let done = match before {
             Err(why) if !guard.context.is_scheduled => Err(String::from(why)),
             before => {
-                if let Err(why) = before {
-                    self.site.report_pre_failure(&guard.context, &why);
-                }
+                self.note_quiescing(&guard.context, before);
                 Ok(work.await)
             }
         };
         guard.is_taken = matches!(done, Ok(Ok(_)));
         guard.finish().await;
         done
+    }
+
+    fn note_quiescing(&self, context: &SnapshotContext, outcome: Result<(), Message>) {
+        let (mut unquiesced, volumes) = (self.unquiesced(), context.volumes.split(' '));
+        match outcome {
+            Ok(()) => volumes.for_each(|volume| _ = unquiesced.remove(volume)),
+            Err(why) => {
+                unquiesced.extend(volumes.map(|volume| (volume.to_owned(), why.clone())));
+                self.site.report_pre_failure(context, &why);
+            }
+        }
+    }
+
+    fn unquiesced(&self) -> MutexGuard<'_, BTreeMap<String, Message>> {
+        self.unquiesced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -106,14 +164,15 @@ impl PostCommandGuard {
     }
 
     fn begin(&mut self) -> Option<JoinHandle<()>> {
-        let permit = self.permit.take()?;
+        let mut permit = self.permit.take()?;
         let (site, context, is_taken) = (self.site.clone(), self.context.clone(), self.is_taken);
         Some(tokio::spawn(async move {
             let trouble = match site.run(&site.config.after, &context, Some(is_taken)).await {
                 Ok(()) => None,
                 Err(why) => Some(site.report_post_failure(&context, &why)),
             };
-            *site.trouble.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = trouble;
+            permit.has_failed |= trouble.is_some();
+            *site.trouble.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
             drop(permit);
         }))
     }
@@ -265,6 +324,35 @@ mod tests {
         site.config.before = vec!["/nowhere/at-all".to_owned()];
         let refused = commands.hold(context(false), async { Ok::<_, ()>(()) }).await;
         assert!(refused.unwrap_err().contains("cannot run"));
+    }
+
+    #[tokio::test]
+    async fn commands_that_hang_give_way_and_delay_no_snapshot_for_long() {
+        let place = tempfile::tempdir().unwrap();
+        let (commands, _events) =
+            commands(place.path(), "case $GEMEL_VOLUMES in vm*) exec sleep 9;; esac", "true");
+        let order = Mutex::new(Vec::new());
+        let take = async |volume: &'static str, class: &str, max_stall| {
+            let context = SnapshotContext { volumes: volume.to_owned(), ..context(true) };
+            let work = async { order.lock().map(|mut order| order.push(volume)).map_err(drop) };
+            assert_eq!(
+                commands.hold_in_class(context, (class.to_owned(), max_stall), work).await,
+                Ok(Ok(()))
+            );
+        };
+        let (long, short) = (Duration::MAX, Duration::from_millis(100));
+        tokio::join!(
+            take("vm1", "guests", long),
+            take("vm2", "guests", long),
+            take("db", "records", long),
+            take("web", "guests", short)
+        );
+        assert_eq!(*order.lock().unwrap(), ["web", "vm1", "db", "vm2"]);
+        let unquiesced = || Vec::from_iter(commands.unquiesced_volumes(|_| true).into_keys());
+        assert_eq!(unquiesced(), ["vm1", "vm2", "web"]);
+        tokio::join!(take("db", "records", long), take("vm1", "guests", long), take("web", "guests", long));
+        assert_eq!(order.lock().unwrap()[4..], ["db", "web", "vm1"]);
+        assert_eq!(unquiesced(), ["vm1", "vm2"]);
     }
 
     /// Hosts must not stay quiesced if the caller disconnects.

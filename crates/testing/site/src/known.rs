@@ -15,24 +15,9 @@ pub struct OpenFault {
 /// All of them.
 pub const OPEN_FAULTS: &[OpenFault] = &[
     OpenFault {
-        signature: "protection/schedule-reset-by-policy-set",
-        walk: "policy-set-resets-schedule.walk",
-        summary: "`policy set` resets the omitted settings of a schedule",
-    },
-    OpenFault {
-        signature: "protection/window-lost-with-policy",
-        walk: "window-lost-with-label.walk",
-        summary: "a volume that loses its policy loses its recovery points",
-    },
-    OpenFault {
         signature: "protection/promoted-without-labels",
         walk: "promoted-without-labels.walk",
         summary: "a promoted replica has no labels or description",
-    },
-    OpenFault {
-        signature: "authority/replicates-by-label",
-        walk: "operator-replicates-by-label.walk",
-        summary: "an operator or a scope starts replication by setting a label",
     },
     OpenFault {
         signature: "isolation/old-replica-blocks-policy",

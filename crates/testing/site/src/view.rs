@@ -79,7 +79,7 @@ impl View {
             let mut labels = policy.list("attached_labels").iter().filter_map(Value::as_str);
             volume.cluster == Cluster::Pair
                 && (policy.list("volumes").contains(&volume.facts["name"])
-                    || labels.any(|label| volume.has_label(label)))
+                    || !volume.has_label("scratch=yes") && labels.any(|label| volume.has_label(label)))
         })
     }
 

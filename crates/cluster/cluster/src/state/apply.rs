@@ -44,7 +44,10 @@ impl ControlState {
             }
             Command::RenameVolume { name, new_name } => self.rename_volume(&name, new_name),
             Command::DescribeVolume { volume, description, labels } => {
-                self.describe_volume(&volume, description, labels)
+                let affected = Vec::from_iter(self.volume(&volume).map(|record| record.id));
+                self.noting_lost_policies(affected, |state| {
+                    state.describe_volume(&volume, description, labels)
+                })
             }
             Command::SetDetaching { volume, is_on } => self.set_detaching(&volume, is_on),
             Command::ReportDetach { volume, node, step } => Ok(self.report_detach(volume, node, step)),

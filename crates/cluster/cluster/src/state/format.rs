@@ -118,7 +118,6 @@ impl Command {
             Self::Defer(super::deferred::DeferCommand::SaveRollback { .. }) => INTEGRITY_FORMAT,
             Self::Hosts(_)
             | Self::Defer(_)
-            | Self::Policies(_)
             | Self::Scopes(_)
             | Self::SetSecondFactor { .. }
             | Self::UseCode { .. }
@@ -147,6 +146,7 @@ impl Command {
             | Self::RevokeAdministrator { .. }
             | Self::AllowInitiator { initiator: AllowedInitiator::Group(_), .. }
             | Self::DenyInitiator { initiator: AllowedInitiator::Group(_), .. } => 9,
+            Self::Policies(command) => command.format(),
             Self::SetRetentionWindow { .. } => RETENTION_FORMAT,
             Self::AddSnapshotSchedule { .. } | Self::RemoveSnapshotSchedule { .. } => SCHEDULES_FORMAT,
             Self::SetSnapshotSchedule { schedule: Some(schedule), .. } if schedule.protect_seconds > 0 => {

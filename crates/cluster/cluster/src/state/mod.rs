@@ -19,6 +19,7 @@ pub mod deletion;
 pub mod detach;
 pub mod format;
 pub mod former_chap;
+pub mod former_policy;
 mod hexadecimal;
 pub mod history;
 pub mod host;
@@ -130,6 +131,9 @@ pub struct ControlState {
     /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     policies: BTreeMap<PolicyName, policy::Policy>,
+    /// Since format 22.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    former_policies: BTreeMap<VolumeId, former_policy::FormerPolicies>,
     /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     scopes: scope::Scopes,
@@ -182,6 +186,7 @@ impl ControlState {
             hosts: host::Hosts::default(),
             deferred: deferred::Deferred::default(),
             policies: BTreeMap::new(),
+            former_policies: BTreeMap::new(),
             scopes: scope::Scopes::default(),
             second_factors: BTreeMap::new(),
             used_codes: BTreeMap::new(),

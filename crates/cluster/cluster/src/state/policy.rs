@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
+use super::format::{INTEGRITY_FORMAT, SITE_FORMAT};
+use super::former_policy::FormerPolicies;
 use super::naming::is_label;
 use super::rejection::Category;
 use super::retention::{self, RetentionSeconds};
@@ -19,6 +21,9 @@ use gemel_base::units::VolumeId;
 
 /// The length of a day without a change of the clocks.
 pub const DAY_SECONDS: u64 = 86_400;
+
+/// The key of the label that marks, with the value `yes`, a volume whose contents need no protection.
+pub const SCRATCH_KEY: &str = "scratch";
 
 /// A policy, and what it is attached to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +47,9 @@ pub struct PolicyRules {
     pub time_zone: String,
     /// Whether the volumes of one attachment are snapshotted and replicated as a group.
     pub is_consistent: bool,
+    /// The key of the label whose value forms the groups instead. Since format 22.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub group_by: Option<String>,
     /// The retention window.
     pub retention_seconds: Option<RetentionSeconds>,
     /// Where the volumes are replicated to.
@@ -49,13 +57,16 @@ pub struct PolicyRules {
 }
 
 /// A schedule in local time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PolicySchedule {
     /// The interval, which divides a day, the number of snapshots to keep, and their protection.
     pub interval: SnapshotSchedule,
     /// A time of day at which a snapshot is due, in minutes. The others follow from the interval.
     pub at_minute: u16,
+    /// The later times of day of a daily schedule. Each keeps as many snapshots as the first. Since format 22.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub later_minutes: BTreeSet<u16>,
     /// The days of the week, with Monday as bit 0. Zero for all.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub weekdays: u8,
@@ -103,6 +114,28 @@ pub enum PolicyCommand {
         /// False to detach.
         is_on: bool,
     },
+    /// Replaces what a volume keeps of its former policies, unless that has changed. Since format 22.
+    ReplaceFormer {
+        /// The volume.
+        volume: VolumeId,
+        /// What the proposer has seen.
+        expected: FormerPolicies,
+        /// What takes its place.
+        next: FormerPolicies,
+    },
+}
+
+impl PolicyCommand {
+    pub(super) fn format(&self) -> u32 {
+        let is_new = match self {
+            Self::Set { rules, .. } => {
+                rules.group_by.is_some() || rules.schedules.iter().any(|own| !own.later_minutes.is_empty())
+            }
+            Self::ReplaceFormer { .. } => true,
+            Self::Remove { .. } | Self::Attach { .. } => false,
+        };
+        if is_new { INTEGRITY_FORMAT } else { SITE_FORMAT }
+    }
 }
 
 impl PolicySchedule {
@@ -120,7 +153,36 @@ impl PolicySchedule {
         format!("{policy} {every_seconds} {weekdays} {day}").bytes().fold(0xcbf2_9ce4_8422_2325, fnv).max(1)
     }
 
-    /// A schedule with the shortest time between two snapshots of this one as its interval.
+    /// Its times of day in minutes, earliest first.
+    pub fn minutes(&self) -> impl Iterator<Item = u16> {
+        std::iter::once(self.at_minute).chain(self.later_minutes.iter().copied())
+    }
+
+    /// A schedule with even intervals that keeps as many snapshots as this one, and reaches back no further.
+    #[must_use]
+    pub fn rotation(&self) -> SnapshotSchedule {
+        let (spacing, times) = (self.spacing(), self.minutes().count() as u32);
+        SnapshotSchedule {
+            every_seconds: spacing.every_seconds / u64::from(times),
+            keep: spacing.keep.saturating_mul(times),
+            ..spacing
+        }
+    }
+
+    /// A time within which it takes `count` snapshots, whenever that time begins.
+    #[must_use]
+    pub fn seconds_for(&self, count: u64) -> u64 {
+        let (every_seconds, times) = (self.interval.every_seconds.max(1), self.minutes().count() as u64);
+        let per_day = (DAY_SECONDS / every_seconds).max(1) * times;
+        let (per_cycle, cycle_seconds) = match (self.weekdays, self.day_of_month) {
+            (0, 0) => (times, every_seconds),
+            (0, _) => (per_day, 31 * DAY_SECONDS),
+            (weekdays, _) => (per_day * u64::from(weekdays.count_ones()), 7 * DAY_SECONDS),
+        };
+        count.div_ceil(per_cycle).saturating_mul(cycle_seconds)
+    }
+
+    /// A schedule whose interval is the shortest time between two snapshots of this one, for one time of day.
     #[must_use]
     pub fn spacing(&self) -> SnapshotSchedule {
         let days = match self.frequency() {
@@ -137,8 +199,16 @@ impl PolicySchedule {
             return Err(Category::Invalid.because(message!("policy-interval-invalid")));
         }
         let has_both = self.weekdays > 0 && self.day_of_month > 0;
-        if self.at_minute >= 24 * 60 || self.weekdays >= 0x7f || self.day_of_month > 28 || has_both {
+        if self.minutes().any(|minute| minute >= 24 * 60)
+            || self.weekdays >= 0x7f
+            || self.day_of_month > 28
+            || has_both
+        {
             return Err(Category::Invalid.because(message!("policy-days-invalid")));
+        }
+        let max_times = if every_seconds == DAY_SECONDS { MAX_TIMES } else { 1 };
+        if self.minutes().count() > max_times || !self.minutes().is_sorted_by(|one, next| one < next) {
+            return Err(Category::Invalid.because(message!("policy-times-invalid", max = MAX_TIMES)));
         }
         self.interval.check()
     }
@@ -148,7 +218,7 @@ impl PolicyRules {
     fn check(&self, policy: &PolicyName) -> Result<(), Rejection> {
         self.schedules.iter().try_for_each(PolicySchedule::check)?;
         let frequencies: BTreeSet<_> = self.schedules.iter().map(PolicySchedule::frequency).collect();
-        let held: u64 = self.schedules.iter().map(|schedule| schedule.spacing().held()).sum();
+        let held: u64 = self.schedules.iter().map(|schedule| schedule.rotation().held()).sum();
         if frequencies.len() < self.schedules.len() || frequencies.len() > MAX_SCHEDULES || held > MAX_KEPT {
             let reason = message!(
                 "policy-too-many-snapshots",
@@ -160,6 +230,9 @@ impl PolicyRules {
         }
         if self.schedules.is_empty() && self.retention_seconds.is_none() && self.replication.is_none() {
             return Err(Category::Invalid.because(message!("policy-empty", policy)));
+        }
+        if let Some(key) = self.group_by.as_ref().filter(|key| !is_label(key, "")) {
+            return Err(Rejection::BadLabel { key: key.chars().take(63).collect() });
         }
         retention::check(self.retention_seconds)
     }
@@ -175,8 +248,28 @@ impl Policy {
     /// The first of its labels that a volume has.
     #[must_use]
     pub fn label_of(&self, record: &VolumeRecord) -> Option<&(String, String)> {
-        self.labels.iter().find(|(key, value)| record.labels.get(key) == Some(value))
+        self.labels_among(&record.labels).next()
     }
+
+    /// The labels by which it applies to a volume that has `labels`. A scratch volume has none.
+    pub fn labels_among(&self, labels: &BTreeMap<String, String>) -> impl Iterator<Item = &(String, String)> {
+        self.labels.iter().filter(|(key, value)| labels.get(key) == Some(value) && !is_scratch(labels))
+    }
+}
+
+impl VolumeRecord {
+    /// Whether its contents need no protection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_scratch(&self) -> bool {
+        is_scratch(&self.labels)
+    }
+}
+
+/// Whether these are the labels of a scratch volume.
+#[must_use]
+pub fn is_scratch(labels: &BTreeMap<String, String>) -> bool {
+    labels.get(SCRATCH_KEY).is_some_and(|value| value == "yes")
 }
 
 #[doc(hidden)]
@@ -202,15 +295,18 @@ impl ControlState {
         windows.fold(record.retention_seconds, Option::max)
     }
 
-    /// Whether a volume has a schedule, a retention window or replication, of its own or by a policy.
+    /// Whether a volume has a schedule, a retention window or replication that is not paused, of its own or by a policy, or
+    /// needs none.
     #[must_use]
     pub fn is_protected(&self, record: &VolumeRecord) -> bool {
-        let is_replicated =
-            self.replication(record.id).is_some_and(|own| own.source().is_some() || own.is_read_only());
+        let is_replicated = self
+            .replication(record.id)
+            .is_some_and(|own| own.source().is_some_and(|source| !source.is_paused) || own.is_read_only());
         let has_schedule = self.policies_of(record).any(|(_, policy)| !policy.rules.schedules.is_empty());
         has_schedule
             || is_replicated
             || record.is_snapshot_export
+            || record.is_scratch()
             || !record.snapshot_schedules.is_empty()
             || self.retention_of(record).is_some()
     }
@@ -218,9 +314,13 @@ impl ControlState {
     /// The schedule whose snapshots have this mark, and its policy.
     #[must_use]
     pub fn policy_schedule(&self, mark: u64) -> Option<(PolicyName, PolicySchedule)> {
-        self.policies.iter().find_map(|(name, policy)| {
+        let present = self.policies.iter().find_map(|(name, policy)| {
             let schedule = policy.rules.schedules.iter().find(|schedule| schedule.mark(name) == mark)?;
-            Some((name.clone(), *schedule))
+            Some((name.clone(), schedule.clone()))
+        });
+        present.or_else(|| {
+            let former = self.former_policies.values().find_map(|former| former.schedules.get(&mark))?;
+            Some((former.policy.clone(), former.schedule.clone()))
         })
     }
 
@@ -233,11 +333,25 @@ impl ControlState {
                     PolicyCommand::Attach { name, volumes, labels, is_on: true },
                 ]
             });
-        commands.map(Command::Policies)
+        let former = self.former_policies.clone().into_iter().map(|(volume, next)| {
+            PolicyCommand::ReplaceFormer { volume, expected: FormerPolicies::default(), next }
+        });
+        commands.chain(former).map(Command::Policies)
     }
 
     pub(super) fn change_policies(&mut self, command: PolicyCommand) -> Result<Outcome, Rejection> {
+        let affected = match command {
+            PolicyCommand::ReplaceFormer { .. } => Vec::new(),
+            _ => self.volumes().map(|record| record.id).collect(),
+        };
+        self.noting_lost_policies(affected, |state| state.apply_policy_command(command))
+    }
+
+    fn apply_policy_command(&mut self, command: PolicyCommand) -> Result<Outcome, Rejection> {
         let (name, policy) = match command {
+            PolicyCommand::ReplaceFormer { volume, expected, next } => {
+                return Ok(self.replace_former_policies(volume, &expected, next));
+            }
             PolicyCommand::Set { name, rules } => {
                 rules.check(&name)?;
                 if !self.policies.contains_key(&name) && self.policies.len() >= MAX_POLICIES {
@@ -292,6 +406,7 @@ impl ControlState {
     }
 
     pub(super) fn detach_policies(&mut self, volume: VolumeId) {
+        self.former_policies.remove(&volume);
         for policy in self.policies.values_mut() {
             policy.volumes.remove(&volume);
         }
@@ -308,5 +423,6 @@ pub fn no_such_policy(policy: &PolicyName) -> Rejection {
     Category::NotFound.because(message!("policy-not-found", policy))
 }
 
+const MAX_TIMES: usize = 24;
 const MAX_POLICIES: usize = 64;
 const MAX_POLICY_LABELS: usize = 256;

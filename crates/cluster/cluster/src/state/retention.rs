@@ -20,7 +20,9 @@ impl ControlState {
         check(seconds)?;
         let record = self.volume_mut(volume)?;
         let before = std::mem::replace(&mut record.retention_seconds, seconds);
-        Ok(if before == seconds { Outcome::Unchanged } else { Outcome::Changed })
+        let id = record.id;
+        let has_ended_former = seconds.is_none() && self.end_former_window(id);
+        Ok(Outcome::of(before != seconds || has_ended_former))
     }
 }
 

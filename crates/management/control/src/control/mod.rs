@@ -46,7 +46,7 @@ pub use self::members::portals::OwnPortals;
 pub(crate) use self::monitor::Monitor;
 pub use self::monitor::next_loss::NextLoss;
 pub(crate) use self::policies::groups_of;
-pub(crate) use self::policies::snapshots::Progress as PolicyProgress;
+pub(crate) use self::policies::warnings as policy_warnings;
 pub use self::refusal::Refusal;
 pub(crate) use self::remotes::checked_addresses;
 pub(crate) use self::remotes::replicas::ServedVolume;
@@ -170,6 +170,7 @@ impl Control {
             &verifications,
             &remotes,
             &policies,
+            &retention,
             log,
         ));
         let operation = Arc::new(Operation::new(&core, &data_plane, &members, &hosts, &monitor));

@@ -1,7 +1,7 @@
 //! The calls for protection policies, and the task that carries policies out: both need the other node.
 
 use super::*;
-use crate::control::{PolicyProgress, groups_of};
+use crate::control::groups_of;
 use gemel_cluster::name::PolicyName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::Policy;
@@ -34,6 +34,10 @@ impl Call for messages::SetPolicyRequest {
         Role::Administrator
     }
 
+    fn warnings(&self, state: &ControlState) -> Vec<Message> {
+        policy_warnings::changed_policy(state, self)
+    }
+
     fn audit(&self) -> Option<String> {
         let seconds = |name, seconds: Option<u64>| {
             option(name, &seconds.map(|seconds| format!("{seconds}s")).unwrap_or_default())
@@ -47,17 +51,17 @@ impl Call for messages::SetPolicyRequest {
             .concat()
         };
         let added = self.schedules.iter().chain(&self.schedule).map(|own| {
-            format!(
-                "{} --keep {}{}",
-                timing(own),
-                own.keep,
-                seconds("protect-for", Some(own.protect_seconds).filter(|time| *time > 0))
-            )
+            let keep = if own.keep > 0 { own.keep.to_string() } else { String::new() };
+            [timing(own), option("keep", &keep), seconds("protect-for", own.protect_seconds)].concat()
         });
         let others = [
             self.remove_schedule.as_ref().map(|own| timing(own) + " --off").unwrap_or_default(),
             option("time-zone", self.time_zone.as_deref().unwrap_or_default()),
             option("consistent", self.consistent.map_or("", |is_on| if is_on { "on" } else { "off" })),
+            option(
+                "group-by",
+                self.group_by.as_deref().map_or("", |key| if key.is_empty() { "none" } else { key }),
+            ),
             seconds("window", self.retention_seconds),
             option(
                 "replicate-to",
@@ -111,7 +115,7 @@ impl Call for messages::AttachPolicyRequest {
         post("/policies/{name}/detach").shaped(Shape::Preset("detach")).named("detach_policy"),
     ];
 
-    // Detaching shortens a retention window.
+    // Detaching ends protection.
     fn role(&self, _: &Actor) -> Role {
         if self.detach { Role::Administrator } else { Role::Operator }
     }
@@ -142,15 +146,12 @@ impl ManagementService {
     /// Carries out the policies for the volumes that this node serves, until the task is cancelled.
     pub async fn follow_policies(self: Arc<Self>) {
         let schedules = async {
-            let mut progress = PolicyProgress::default();
             let take_group = async |request, mark| {
                 let reach = async |node| self.forwarding_client(Some(node), false).await;
                 self.control.snapshots.take_group(request, Some(mark), reach).await.map(drop)
             };
-            loop {
-                tokio::time::sleep(TICK).await;
-                self.control.policies.follow_schedules(&mut progress, &take_group).await;
-            }
+            let policies = &self.control.policies;
+            tokio::join!(policies.follow_schedules(take_group), policies.expire_former_policies());
         };
         // Apart from the schedules, which must not wait for a remote.
         let replications = async {

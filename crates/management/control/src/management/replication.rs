@@ -127,6 +127,10 @@ impl Call for messages::RemoveRemoteRequest {
         Role::Administrator
     }
 
+    fn warnings(&self, state: &ControlState) -> Vec<Message> {
+        policy_warnings::removed_remote(state, &self.name)
+    }
+
     fn audit(&self) -> Option<String> {
         audited(format!("remote remove {}", self.name))
     }
@@ -152,6 +156,10 @@ impl Call for messages::AddReplicationRequest {
     // This copies data to another site.
     fn role(&self, _: &Actor) -> Role {
         Role::Administrator
+    }
+
+    fn warnings(&self, state: &ControlState) -> Vec<Message> {
+        policy_warnings::added_replication(state, self)
     }
 
     fn audit(&self) -> Option<String> {
@@ -204,6 +212,10 @@ impl Call for messages::SetReplicationRequest {
 
     fn role(&self, _: &Actor) -> Role {
         Role::Administrator
+    }
+
+    fn warnings(&self, state: &ControlState) -> Vec<Message> {
+        policy_warnings::changed_replication(state, self)
     }
 
     fn audit(&self) -> Option<String> {
@@ -260,6 +272,10 @@ impl Call for messages::RemoveReplicationRequest {
 
     fn role(&self, _: &Actor) -> Role {
         Role::Administrator
+    }
+
+    fn warnings(&self, state: &ControlState) -> Vec<Message> {
+        policy_warnings::removed_replication(state, &self.volume)
     }
 
     fn audit(&self) -> Option<String> {

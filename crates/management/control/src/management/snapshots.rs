@@ -1,6 +1,7 @@
 //! The calls for snapshots.
 
 use super::*;
+use gemel_cluster::state::ControlState;
 
 impl Call for messages::CreateSnapshotRequest {
     const ROUTES: &[Route] = &[post("/volumes/{volume}/snapshots")];
@@ -235,6 +236,21 @@ impl Call for messages::SetSnapshotScheduleRequest {
         Role::Administrator
     }
 
+    fn warnings(&self, state: &ControlState) -> Vec<Message> {
+        policy_warnings::schedules(state, &self.volume)
+    }
+
+    fn complete(request: &mut serde_json::Value, state: &ControlState) {
+        let record = request["volume"].as_str().and_then(|name| state.volume(&name.parse().ok()?));
+        let known = record
+            .and_then(|own| own.snapshot_schedules.every(request["schedule"]["every_seconds"].as_u64()?));
+        if let Some(known) = known
+            && let Some(schedule) = request["schedule"].as_object_mut()
+        {
+            schedule.entry("protect_seconds").or_insert(known.protect_seconds.into());
+        }
+    }
+
     fn audit(&self) -> Option<String> {
         let when = match (&self.schedule, self.every_seconds) {
             (Some(when), _) if when.protect_seconds > 0 => {
@@ -269,6 +285,10 @@ impl Call for messages::SetRetentionWindowRequest {
     // Keeping fewer snapshots, or shortening the window, deletes data.
     fn role(&self, _: &Actor) -> Role {
         Role::Administrator
+    }
+
+    fn warnings(&self, state: &ControlState) -> Vec<Message> {
+        policy_warnings::window(state, &self.volume, self.seconds)
     }
 
     fn audit(&self) -> Option<String> {

@@ -96,6 +96,10 @@ impl Call for messages::UndeleteVolumeRequest {
         Role::Operator
     }
 
+    fn labelling(&self) -> Option<Labelling<'_>> {
+        Some(Labelling::Undelete(&self.name))
+    }
+
     fn audit(&self) -> Option<String> {
         audited(format!("volume undelete {}", self.name))
     }
@@ -149,6 +153,10 @@ impl Call for messages::CloneVolumeRequest {
 
     fn role(&self, _: &Actor) -> Role {
         Role::Operator
+    }
+
+    fn labelling(&self) -> Option<Labelling<'_>> {
+        Some(Labelling::New(&self.name, &self.labels))
     }
 
     fn audit(&self) -> Option<String> {

@@ -1,6 +1,7 @@
 //! The calls for volumes and clones.
 
 use super::*;
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_rpc::claims;
 
@@ -10,6 +11,13 @@ impl Call for messages::CreateVolumeRequest {
     // Shortening a retention window deletes data.
     fn role(&self, _: &Actor) -> Role {
         if self.retention_seconds > 0 || retires(&self.labels) { Role::Administrator } else { Role::Operator }
+    }
+
+    fn labelling(&self) -> Option<Labelling<'_>> {
+        Some(match self.if_not_exists {
+            true => Labelling::Set(&self.name, &self.labels),
+            false => Labelling::New(&self.name, &self.labels),
+        })
     }
 
     fn audit(&self) -> Option<String> {
@@ -45,7 +53,13 @@ impl Call for messages::CreateVolumeRequest {
                 || wanted.quota_bytes > 0
                 || wanted.reserved_bytes > 0,
         )?;
-        check_may_limit(service, role_of(&request), &properties_of(wanted))?;
+        // The settings apply to a volume that exists already.
+        let name = if wanted.if_not_exists { wanted.name.clone() } else { String::new() };
+        check_may_limit(
+            service,
+            role_of(&request),
+            &messages::SetVolumeRequest { name, ..properties_of(wanted) },
+        )?;
         let create = async |message: messages::CreateVolumeRequest| {
             let peer = if message.reserved_bytes > 0 { service.other_pool().await } else { None };
             service.control.volumes.create_volume_beside(message, peer).await
@@ -187,6 +201,18 @@ impl Call for messages::SetVolumeRequest {
         }
     }
 
+    fn labelling(&self) -> Option<Labelling<'_>> {
+        Some(Labelling::Set(&self.name, &self.labels))
+    }
+
+    fn warnings(&self, state: &ControlState) -> Vec<Message> {
+        [
+            policy_warnings::labels(state, &self.name, &self.labels),
+            policy_warnings::window(state, &self.name, self.retention_seconds),
+        ]
+        .concat()
+    }
+
     fn audit(&self) -> Option<String> {
         audited(format!("volume set {}{}", self.name, settings(self)))
     }
@@ -232,8 +258,7 @@ impl Call for messages::SetVolumeRequest {
     }
 }
 
-/// Recovery points and deleted volumes give way to a quota or a reservation, and only administrators may destroy them or
-/// take a volume out of a policy.
+/// Recovery points and deleted volumes give way to a quota or a reservation, and only administrators may destroy them.
 #[allow(clippy::result_large_err)] // the type that tonic requires
 fn check_may_limit(
     service: &ManagementService,
@@ -248,21 +273,12 @@ fn check_may_limit(
         let before = record.map(|record| record.limits).unwrap_or_default();
         let is_lower = |bytes: u64| bytes > 0 && (before.quota_bytes == 0 || bytes < before.quota_bytes);
         if wanted.quota_bytes.is_some_and(is_lower)
-            && record.is_some_and(|own| state.retention_of(own).is_some())
+            && record.is_some_and(|own| state.window_in_effect(own).is_some())
         {
             return Some(message!("quota-needs-administrator", volume = wanted.name));
         }
-        if let Some(record) = record {
-            let mut relabelled = record.clone();
-            relabelled.labels.extend(wanted.labels.clone());
-            if let Some((policy, _)) =
-                state.policies_of(record).find(|(_, policy)| !policy.covers(&relabelled))
-            {
-                return Some(message!("label-needs-administrator", volume = wanted.name, policy));
-            }
-        }
         let at_risk =
-            state.volumes().find(|record| record.is_deleted() || state.retention_of(record).is_some());
+            state.volumes().find(|record| record.is_deleted() || state.window_in_effect(record).is_some());
         let at_risk = at_risk.filter(|_| wanted.reserved_bytes > Some(before.reserved_bytes))?;
         Some(message!("reservation-needs-administrator", volume = at_risk.name))
     });

@@ -190,6 +190,12 @@ const POLICIES: Subject = Subject {
             "gemel policy attach $policy ($volume|--label $label|--label platform=(pve|k8s))",
         ),
         (2, "AttachPolicy", "gemel policy detach $policy ($volume|--label $label)"),
+        (
+            2,
+            "",
+            "gemel policy set $policy (--at 02:30,14:00|--at 03:00|--protect-for 0s|--group-by (app|app|none))",
+        ),
+        (2, "", "gemel volume set $volume (--label scratch=yes|--remove-label scratch)"),
         (1, "RemovePolicy", "gemel policy remove $policy"),
         (6, "SetVolume", "gemel volume set $volume (--label $label|--label $label|--remove-label app)"),
         (4, "", "note-point $volume"),

@@ -33,15 +33,13 @@ pub fn check(step: &Step) -> Vec<Violation> {
         );
     }
     for (old, new) in step.survivors().filter(|(old, new)| !old.is_deleted() && !new.is_deleted()) {
-        if !is_administrator {
+        if !is_administrator || token.scope.is_some() {
             let is_kept = |name: &str| step.after.policies_of(new).any(|policy| policy["name"] == name);
-            forbid(new.size_bytes() < old.size_bytes(), "operator-shrinks");
+            forbid(!is_administrator && new.size_bytes() < old.size_bytes(), "operator-shrinks");
             forbid(
                 !step.before.policies_of(old).all(|policy| is_kept(policy.text("name"))),
                 "operator-ends-policy",
             );
-        }
-        if !is_administrator || token.scope.is_some() {
             let is_sent = |view: &View, volume| {
                 view.policies_of(volume).any(|policy| !policy.text("remote").is_empty())
             };
@@ -49,6 +47,14 @@ pub fn check(step: &Step) -> Vec<Violation> {
                 if old.facts["labels"] == new.facts["labels"] { "replicates" } else { "replicates-by-label" };
             forbid(!is_sent(step.before, old) && is_sent(step.after, new), way);
         }
+    }
+    let is_new =
+        |volume: &&Volume| volume.is_named_by(step.act) && !step.before.volumes.contains_key(volume.wwid());
+    for new in step.after.live().filter(is_new).filter(|_| !is_administrator && token.scope.is_none()) {
+        forbid(
+            step.after.policies_of(new).any(|policy| !policy.text("remote").is_empty()),
+            "replicates-new-volume",
+        );
     }
     found
 }

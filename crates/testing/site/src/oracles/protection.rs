@@ -49,8 +49,7 @@ pub fn check(step: &Step) -> Vec<Violation> {
 
 /// Whether the manual lets a recovery point of this volume go, or makes it unusable (snapshots.md, Point-in-time recovery).
 pub fn may_lose_point(step: &Step, old: &Volume, new: &Volume, point: &RecoveryPoint) -> bool {
-    let sets_window =
-        step.act.verb() == "snapshot window" && old.is_named_by(step.act) || step.act.has("--window");
+    let sets_window = step.act.verb() == "snapshot window" && old.is_named_by(step.act);
     sets_window && step.act.has("off")
         || step.after.now_ms >= point.expires_ms
         || step.causes.was_short_of_space[old.cluster as usize]
@@ -175,6 +174,7 @@ const POLICY_SETTINGS: &[(&str, &str)] = &[
     ("remote", "--replicate-to"),
     ("replication_every_seconds", "--replicate-every none"),
     ("consistent", "--consistent"),
+    ("group_by", "--group-by"),
     ("time_zone", "--time-zone"),
     ("attached_labels", "attach detach"),
 ];

@@ -125,6 +125,9 @@ fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> b
         "not-served" => has_lost_volume,
         "nodes-differ" => causes.is_one_node_encrypted || !causes.misconfigured.is_empty(),
         "feature-unavailable" => causes.has_dead_recipient || !causes.misconfigured.is_empty(),
+        "snapshot-failed" => {
+            has_lost_volume || is_at_quota || is_full(cluster) || !causes.misconfigured.is_empty()
+        }
         "replication-diverged" => is_interrupted,
         "replication-behind" | "replication-failed" => is_hindered,
         "policy-failed" => is_hindered || super::isolation::name_in_the_way(alert, view).is_some(),

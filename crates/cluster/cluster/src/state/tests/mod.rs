@@ -7,6 +7,7 @@ mod formats;
 mod hosts;
 mod lifecycle;
 mod long_work;
+mod policies;
 mod random;
 mod recovery;
 mod remotes;

@@ -23,6 +23,7 @@ use super::inventory::PoolInventory;
 use super::members::{Members, room};
 use super::policies::Policies;
 use super::remotes::Remotes;
+use super::retention::Retention;
 use super::snapshots::Snapshots;
 use super::verification::Verifications;
 use super::volumes::Volumes;
@@ -53,6 +54,7 @@ pub(crate) struct Monitor {
     verifications: Arc<Verifications>,
     remotes: Arc<Remotes>,
     policies: Arc<Policies>,
+    retention: Arc<Retention>,
     /// Explains active alerts.
     log: Opaque<EventLog>,
     differences: Mutex<differences::Differences>,
@@ -76,6 +78,7 @@ impl Monitor {
         verifications: &Arc<Verifications>,
         remotes: &Arc<Remotes>,
         policies: &Arc<Policies>,
+        retention: &Arc<Retention>,
         log: EventLog,
     ) -> Self {
         Self {
@@ -91,6 +94,7 @@ impl Monitor {
             verifications: verifications.clone(),
             remotes: remotes.clone(),
             policies: policies.clone(),
+            retention: retention.clone(),
             log: log.into(),
             differences: Mutex::default(),
             started: Instant::now(),
@@ -121,6 +125,8 @@ impl Monitor {
                     items.extend(self.imports.import_alerts(state));
                     items.extend(self.remotes.replication_alerts(state));
                     items.extend(self.policies.policy_alerts(state));
+                    items.extend(self.retention.schedule_alert());
+                    items.extend(self.snapshots.unquiesced_alert(state));
                     items.extend(self.volumes.quota_alerts(state, report));
                     items.extend(self.maintenance_alerts(state));
                     items.extend(self.hosts.single_path_alerts(state));

@@ -3,6 +3,8 @@
 //! A time that the clocks skip is due after the change. A daily time that they repeat is due once, and shorter intervals go on
 //! through the repeated hour.
 
+use std::collections::BTreeSet;
+
 use jiff::civil::Date;
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{Timestamp, ToSpan};
@@ -35,7 +37,7 @@ fn times_on(schedule: &PolicySchedule, zone: &TimeZone, day: Date) -> Vec<u64> {
     }
     let step = (every_seconds / 60).max(1);
     let mut times = Vec::new();
-    for minute in (u64::from(schedule.at_minute) % step..24 * 60).step_by(step as usize) {
+    for minute in schedule.minutes().flat_map(|at| (u64::from(at) % step..24 * 60).step_by(step as usize)) {
         let local = zone.to_ambiguous_timestamp(day.at((minute / 60) as i8, (minute % 60) as i8, 0, 0));
         let is_repeated = matches!(local.offset(), AmbiguousOffset::Fold { .. }) && step <= 60;
         times.extend(local.compatible().into_iter().chain(local.later().ok().filter(|_| is_repeated)));
@@ -55,8 +57,12 @@ pub(super) fn zone(name: &str) -> Result<TimeZone, Refusal> {
 /// Reads a schedule as people write it.
 pub(super) fn parse(given: &messages::PolicySchedule) -> Result<PolicySchedule, Refusal> {
     let messages::PolicySchedule { every_seconds, at, days, keep, protect_seconds } = given;
-    let at_minute = minute_of(at)
+    let times = at.split([',', ';']).filter(|time| !time.trim().is_empty());
+    let mut later_minutes = times
+        .map(minute_of)
+        .collect::<Option<BTreeSet<_>>>()
         .ok_or_else(|| Refusal::Invalid(message!("time-of-day-invalid", text = at.escape_debug()).into()))?;
+    let at_minute = later_minutes.pop_first().unwrap_or(0);
     let bad_days = || Refusal::Invalid(message!("weekdays-invalid", text = days.escape_debug()).into());
     let (weekdays, day_of_month) = match days.trim().parse::<u8>() {
         Ok(0) => return Err(bad_days()),
@@ -68,20 +74,57 @@ pub(super) fn parse(given: &messages::PolicySchedule) -> Result<PolicySchedule, 
         WEEK_SECONDS if weekdays.is_power_of_two() => (DAY_SECONDS, weekdays),
         seconds => (seconds, weekdays),
     };
-    let interval = SnapshotSchedule { every_seconds, keep: *keep, protect_seconds: *protect_seconds };
-    Ok(PolicySchedule { interval, at_minute, weekdays, day_of_month })
+    let interval =
+        SnapshotSchedule { every_seconds, keep: *keep, protect_seconds: protect_seconds.unwrap_or(0) };
+    Ok(PolicySchedule { interval, at_minute, later_minutes, weekdays, day_of_month })
+}
+
+/// Reads a new schedule, or a change to one of the `known` ones, whose omitted settings stay.
+pub(super) fn parse_change(
+    given: &messages::PolicySchedule,
+    known: &[PolicySchedule],
+) -> Result<PolicySchedule, Refusal> {
+    let new = parse(given)?;
+    let (has_interval, has_time, has_days) =
+        (given.every_seconds > 0, !given.at.trim().is_empty(), !given.days.trim().is_empty());
+    let fits = |own: &&PolicySchedule| match given.keep {
+        0 => {
+            (!has_interval || own.interval.every_seconds == new.interval.every_seconds)
+                && (!has_days || (own.weekdays, own.day_of_month) == (new.weekdays, new.day_of_month))
+        }
+        // With a count, the request can also mean a new daily schedule. No snapshot is deleted on a guess.
+        keep => !(has_interval || has_time || has_days) && known.len() == 1 && keep >= own.interval.keep,
+    };
+    let only = known.iter().find(fits).filter(|_| known.iter().filter(fits).count() == 1);
+    let Some(old) = known.iter().find(|own| own.frequency() == new.frequency()).or(only) else {
+        return match given.keep == 0 && !known.is_empty() {
+            true => Err(Refusal::Invalid(message!("policy-schedule-unclear").into())),
+            false => Ok(new),
+        };
+    };
+    let mut changed = old.clone();
+    if has_time {
+        (changed.at_minute, changed.later_minutes) = (new.at_minute, new.later_minutes);
+    }
+    if given.keep > 0 {
+        changed.interval.keep = given.keep;
+    }
+    changed.interval.protect_seconds = given.protect_seconds.unwrap_or(old.interval.protect_seconds);
+    Ok(changed)
 }
 
 /// The protocol message for a schedule.
 pub(super) fn show(schedule: &PolicySchedule) -> messages::PolicySchedule {
     let SnapshotSchedule { every_seconds, keep, protect_seconds } = schedule.interval;
-    let at = format!("{:02}:{:02}", schedule.at_minute / 60, schedule.at_minute % 60);
+    let at =
+        Vec::from_iter(schedule.minutes().map(|minute| format!("{:02}:{:02}", minute / 60, minute % 60)))
+            .join(",");
     let weekdays = WEEKDAYS.iter().enumerate().filter(|(index, _)| schedule.weekdays & 1 << index != 0);
     let days = match schedule.day_of_month {
         0 => weekdays.map(|(_, [name, _])| &name[..3]).collect::<Vec<_>>().join(","),
         day => day.to_string(),
     };
-    messages::PolicySchedule { every_seconds, at, days, keep, protect_seconds }
+    messages::PolicySchedule { every_seconds, at, days, keep, protect_seconds: Some(protect_seconds) }
 }
 
 /// `2:30`, `02:30:00`, `2h30`, `14`, `2.30 pm`.
@@ -96,7 +139,6 @@ fn minute_of(text: &str) -> Option<u16> {
         .filter(|part| !part.is_empty());
     let numbers: Vec<u16> = numbers.map(|part| part.parse().ok()).collect::<Option<_>>()?;
     let (hour, minute) = match numbers[..] {
-        [] if text.is_empty() => (0, 0),
         [hour] => (hour, 0),
         [hour, minute] | [hour, minute, 0] => (hour, minute),
         _ => return None,
@@ -140,7 +182,7 @@ mod tests {
             at: at.into(),
             days: days.into(),
             keep: 1,
-            protect_seconds: 0,
+            protect_seconds: None,
         })
     }
 
@@ -159,15 +201,48 @@ mod tests {
     #[test]
     fn a_daily_snapshot_is_taken_once_on_the_days_when_the_clocks_change() {
         let nightly = schedule(0, "02:30", "").unwrap();
-        assert_eq!(times(nightly, "2027-03-27T00:00Z", 3), ["03-27T01:30", "03-28T01:30", "03-29T00:30"]);
+        assert_eq!(
+            times(nightly.clone(), "2027-03-27T00:00Z", 3),
+            ["03-27T01:30", "03-28T01:30", "03-29T00:30"]
+        );
         assert_eq!(times(nightly, "2027-10-30T00:00Z", 3), ["10-30T00:30", "10-31T00:30", "11-01T01:30"]);
     }
 
     #[test]
     fn an_hourly_schedule_has_no_gap_when_the_clocks_change() {
         let hourly = schedule(3600, "00:15", "").unwrap();
-        assert_eq!(times(hourly, "2027-10-31T00:00Z", 3), ["10-31T00:15", "10-31T01:15", "10-31T02:15"]);
+        assert_eq!(
+            times(hourly.clone(), "2027-10-31T00:00Z", 3),
+            ["10-31T00:15", "10-31T01:15", "10-31T02:15"]
+        );
         assert_eq!(times(hourly, "2027-03-28T00:00Z", 3), ["03-28T00:15", "03-28T01:15", "03-28T02:15"]);
+    }
+
+    #[test]
+    fn each_time_of_day_is_due_and_keeps_its_snapshots_under_the_same_mark() {
+        let (twice, policy) = (schedule(0, "2 pm, 02:30,", "").unwrap(), "p".parse().unwrap());
+        assert_eq!((show(&twice).at.as_str(), twice.rotation().keep), ("02:30,14:00", 2));
+        assert_eq!(twice.mark(&policy), schedule(0, "", "").unwrap().mark(&policy));
+        assert_eq!(times(twice, "2027-01-01T00:00Z", 3), ["01-01T01:30", "01-01T13:00", "01-02T01:30"]);
+    }
+
+    #[test]
+    fn a_change_keeps_what_it_omits() {
+        let read = |text: &str| serde_json::from_str::<messages::PolicySchedule>(text).unwrap();
+        let known = [parse(&read(r#"{"at":"02:30","days":"sun","keep":30,"protect_seconds":9}"#)).unwrap()];
+        for (given, expected) in [
+            (r#"{"keep":60}"#, "02:30 sun 60 9"),
+            (r#"{"days":"sun","keep":5}"#, "02:30 sun 5 9"),
+            (r#"{"at":"00:00"}"#, "00:00 sun 30 9"),
+            (r#"{"protect_seconds":0}"#, "02:30 sun 30 0"),
+            // These add a daily schedule.
+            (r#"{"at":"04:00","keep":60}"#, "04:00  60 0"),
+            (r#"{"keep":5}"#, "00:00  5 0"),
+        ] {
+            let own = show(&parse_change(&read(given), &known).unwrap());
+            assert_eq!(format!("{} {} {} {}", own.at, own.days, own.keep, own.protect_seconds()), expected);
+        }
+        assert!(parse_change(&read(r#"{"days":"mon"}"#), &known).is_err());
     }
 
     #[test]

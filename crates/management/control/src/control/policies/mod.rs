@@ -2,7 +2,9 @@
 //! schedules; a volume's retention window follows from the state.
 
 mod calendar;
-pub(crate) mod snapshots;
+mod former;
+mod snapshots;
+pub(crate) mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -83,7 +85,7 @@ impl Policies {
             .schedules
             .iter()
             .chain(&request.schedule)
-            .map(calendar::parse)
+            .map(|given| calendar::parse_change(given, &rules.schedules))
             .collect::<Result<Vec<_>, _>>()?;
         rules.schedules.retain(|known| added.iter().all(|new| new.frequency() != known.frequency()));
         rules.schedules.extend(added);
@@ -92,6 +94,9 @@ impl Policies {
             rules.time_zone = calendar::zone(given.trim())?.iana_name().unwrap_or("UTC").to_owned();
         }
         rules.is_consistent = request.consistent.unwrap_or(rules.is_consistent);
+        if let Some(key) = request.group_by.as_deref().map(str::trim) {
+            rules.group_by = (!["", "none"].contains(&key)).then(|| key.to_owned());
+        }
         if let Some(seconds) = request.retention_seconds {
             rules.retention_seconds = RetentionSeconds::new(u32::try_from(seconds).unwrap_or(u32::MAX));
         }
@@ -232,11 +237,35 @@ pub(crate) fn groups_of<'a>(state: &'a ControlState, policy: &Policy) -> Vec<Vec
     let covered = state
         .live_volumes()
         .filter(|record| policy.covers(record) && !state.is_replica(record.id) && !record.is_retired());
+    if let Some(key) = &policy.rules.group_by {
+        return grouped_by(key, covered, state, policy);
+    }
     if !policy.rules.is_consistent {
         return covered.map(|record| vec![record]).collect();
     }
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
     covered.for_each(|record| groups.entry(policy.label_of(record)).or_default().push(record));
+    groups.into_values().collect()
+}
+
+/// A volume without the label is a group of its own. A policy on several scopes keeps them apart, because each platform numbers
+/// its own machines.
+fn grouped_by<'a>(
+    key: &str,
+    volumes: impl Iterator<Item = &'a VolumeRecord>,
+    state: &ControlState,
+    policy: &Policy,
+) -> Vec<Vec<&'a VolumeRecord>> {
+    let is_scope = |label: &&(String, String)| {
+        state.scopes().any(|scope| scope.key == label.0 && scope.value == label.1)
+    };
+    let scopes: Vec<_> = policy.labels.iter().filter(is_scope).collect();
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for record in volumes {
+        let scope = scopes.iter().position(|(key, value)| record.labels.get(key) == Some(value));
+        let value = record.labels.get(key).ok_or(record.id);
+        groups.entry((scope.filter(|_| scopes.len() > 1), value)).or_default().push(record);
+    }
     groups.into_values().collect()
 }
 
@@ -250,6 +279,7 @@ fn policy_message(state: &ControlState, name: &PolicyName, policy: &Policy) -> m
         schedules: rules.schedules.iter().map(calendar::show).collect(),
         time_zone: rules.time_zone.clone(),
         consistent: rules.is_consistent,
+        group_by: rules.group_by.clone().unwrap_or_default(),
         retention_seconds: rules.retention_seconds.map_or(0, |seconds| seconds.get().into()),
         remote: replication.map(|own| own.remote.to_string()).unwrap_or_default(),
         replication_every_seconds: replication.and_then(|own| own.every_seconds),

@@ -1,193 +1,292 @@
 //! Takes and expires the snapshots of policies. They carry their schedule's mark, so any primary recognizes them.
 //!
 //! Guarantees: a snapshot that was missed is taken once, as soon as possible. A group that cannot be taken together is taken
-//! volume by volume, under a name that says so, and raises an alert. Expiry is that of [`gemel_cluster::rotation`].
+//! volume by volume, under a name that says so, and raises an alert. A group that gains a volume is taken again. No group waits
+//! for another. Expiry is that of [`gemel_cluster::rotation`].
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use std::time::{Duration, Instant};
 
+use futures::stream::FuturesUnordered;
 use jiff::tz::TimeZone;
 
 use super::{Policies, calendar, groups_of};
+use crate::control::retention::jobs::{MAX_DELAY, Pacer, is_late, run_for_a_tick};
 use crate::control::snapshots::Snapshots;
 use crate::control::snapshots::groups::MAX_GROUP_VOLUMES;
 use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::ExpiryCutoff;
 use gemel_base::units::VolumeId;
-use gemel_cluster::name::PolicyName;
+use gemel_cluster::name::{PolicyName, VolumeName};
 use gemel_cluster::rotation::{self, ListedSnapshot};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::{Policy, PolicySchedule};
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_message::{Message, message};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::VolumeSnapshot;
 use gemel_rpc::management::CreateSnapshotGroupRequest;
 use gemel_rpc::time::show_seconds;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// What this node has done for each schedule, by its mark, and each volume that it serves.
-#[derive(Default)]
-pub(crate) struct Progress(BTreeMap<(u64, VolumeId), Followed>);
+type Progress = BTreeMap<(u64, VolumeId), Followed>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Followed {
-    /// The schedule and the due time for which the work is complete.
-    done: Option<(PolicySchedule, u64)>,
-    retry_ms: u64,
+    /// The turn for which the work is complete, and the volume's group at that time.
+    done: Option<(Rc<Turn>, Rc<Group>)>,
+    is_running: bool,
+    retry_at: Option<Instant>,
+    /// Since when work has been due.
+    due_since: Option<Instant>,
     /// Since when the volume has lacked a snapshot that is due.
-    lacking_since_ms: Option<u64>,
+    lacking_since: Option<Instant>,
     failure: Option<Message>,
     past: ExpiryCutoff,
 }
 
 /// One schedule at one time.
-struct Turn<'a> {
-    policy: &'a PolicyName,
+#[derive(PartialEq)]
+struct Turn {
+    policy: PolicyName,
     schedule: PolicySchedule,
+    mark: u64,
     due_ms: u64,
     next_ms: u64,
 }
 
+/// Volumes that are taken together.
+struct Group {
+    volumes: BTreeMap<VolumeId, VolumeName>,
+    /// Those that this node serves.
+    own: Vec<VolumeId>,
+    is_led_here: bool,
+    /// The last result of [`Self::has_grown_since`], which all its volumes ask for in every second.
+    compared: RefCell<(Weak<Self>, bool)>,
+}
+
+/// The work for one group in one turn.
+struct Job {
+    turn: Rc<Turn>,
+    group: Rc<Group>,
+    due: Vec<(VolumeId, Followed)>,
+    /// The result of the group's snapshot, once that has been tried.
+    together: Option<Result<(), Refusal>>,
+}
+
 impl Policies {
-    /// Does what is due. `take_group` takes a group snapshot with a mark.
+    /// Carries out the schedules, until the task is cancelled. `take_group` takes a group snapshot with a mark.
     pub(crate) async fn follow_schedules(
         &self,
-        progress: &mut Progress,
         take_group: impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<(), Refusal>,
     ) {
-        let (state, mut before) = (self.core.state(), std::mem::take(&mut progress.0));
-        for (name, policy) in state.policies() {
-            let zone = calendar::zone(&policy.rules.time_zone);
-            let groups = self.own_groups(&state, policy);
-            for schedule in &policy.rules.schedules {
-                // Snapshots at the wrong hour are better than none.
-                let mut failure = zone.as_ref().err().map(gemel_message::ToMessage::to_message);
-                let (due_ms, next_ms) =
-                    calendar::due_times(schedule, zone.as_ref().unwrap_or(&TimeZone::UTC), now_ms());
-                let (turn, mark) =
-                    (Turn { policy: name, schedule: *schedule, due_ms, next_ms }, schedule.mark(name));
-                for (group, own) in &groups {
-                    let mut all: Vec<Followed> = own
-                        .iter()
-                        .map(|record| before.remove(&(mark, record.id)).unwrap_or_default())
-                        .collect();
-                    self.follow_group(&turn, (group, own), &mut all, &take_group).await;
-                    failure = failure.or_else(|| all.iter().find_map(|followed| followed.failure.clone()));
-                    progress.0.extend(own.iter().map(|record| (mark, record.id)).zip(all));
-                }
-                self.report(name, Some(mark), failure);
+        let (pacer, mut progress) = (Pacer::new(), Progress::new());
+        let mut jobs = FuturesUnordered::new();
+        loop {
+            let ended: Vec<Progress> = run_for_a_tick(&mut jobs).await;
+            progress.extend(ended.into_iter().flatten());
+            for job in self.due_jobs(&mut progress) {
+                jobs.push(pacer.run(self.follow_group(job, &take_group)));
             }
         }
     }
 
-    /// The groups of which this node serves a volume, each with those volumes.
-    fn own_groups<'a>(
-        &self,
-        state: &'a ControlState,
-        policy: &Policy,
-    ) -> Vec<(Vec<&'a VolumeRecord>, Vec<&'a VolumeRecord>)> {
-        let with_own = |group: Vec<&'a VolumeRecord>| {
-            let own: Vec<_> =
-                group.iter().copied().filter(|record| record.primary == self.core.node).collect();
-            (!own.is_empty()).then_some((group, own))
+    /// Finds the work that is due and not running yet, and reports what has failed or is late.
+    fn due_jobs(&self, progress: &mut Progress) -> Vec<Job> {
+        let (state, mut before, mut jobs) = (self.core.state(), std::mem::take(progress), Vec::new());
+        for (name, policy) in state.policies().iter().filter(|(_, policy)| !policy.rules.schedules.is_empty())
+        {
+            let zone = calendar::zone(&policy.rules.time_zone);
+            let groups = self.own_groups(&state, policy);
+            for schedule in &policy.rules.schedules {
+                // Snapshots at the wrong hour are better than none.
+                let mut failure = zone.as_ref().err().map(ToMessage::to_message);
+                let (due_ms, next_ms) =
+                    calendar::due_times(schedule, zone.as_ref().unwrap_or(&TimeZone::UTC), now_ms());
+                let mark = schedule.mark(name);
+                let turn =
+                    Rc::new(Turn { policy: name.clone(), schedule: schedule.clone(), mark, due_ms, next_ms });
+                for group in &groups {
+                    let is_running =
+                        group.own.iter().any(|id| before.get(&(mark, *id)).is_some_and(|own| own.is_running));
+                    let mut due = Vec::new();
+                    for id in &group.own {
+                        let mut followed = before.remove(&(mark, *id)).unwrap_or_default();
+                        if !is_running && followed.is_due(&turn, group) {
+                            followed.due_since.get_or_insert_with(Instant::now);
+                            due.push((*id, followed.clone()));
+                            followed.is_running = true;
+                        }
+                        failure = failure.or_else(|| followed.trouble(&turn, &group.volumes[id]));
+                        progress.insert((mark, *id), followed);
+                    }
+                    if !due.is_empty() {
+                        jobs.push(Job { turn: turn.clone(), group: group.clone(), due, together: None });
+                    }
+                }
+                self.report(name, Some(mark), failure);
+            }
+        }
+        // A volume that leaves and comes back must not get a second job.
+        progress.extend(before.into_iter().filter(|(_, followed)| followed.is_running));
+        jobs
+    }
+
+    /// The groups of which this node serves a volume.
+    fn own_groups(&self, state: &ControlState, policy: &Policy) -> Vec<Rc<Group>> {
+        let node = &self.core.node;
+        let group = |records: Vec<&VolumeRecord>| Group {
+            volumes: records.iter().map(|record| (record.id, record.name.clone())).collect(),
+            own: records.iter().filter(|record| record.primary == *node).map(|record| record.id).collect(),
+            is_led_here: records.iter().map(|record| &record.primary).min() == Some(node),
+            compared: RefCell::default(),
         };
-        groups_of(state, policy).into_iter().filter_map(with_own).collect()
+        groups_of(state, policy)
+            .into_iter()
+            .map(group)
+            .filter(|group| !group.own.is_empty())
+            .map(Rc::new)
+            .collect()
     }
 
     async fn follow_group(
         &self,
-        turn: &Turn<'_>,
-        (group, own): (&[&VolumeRecord], &[&VolumeRecord]),
-        all: &mut [Followed],
+        mut job: Job,
         take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<(), Refusal>,
-    ) {
-        let is_leader = group.iter().map(|record| &record.primary).min() == Some(&self.core.node);
-        let mut together = None;
-        for (record, followed) in own.iter().zip(all) {
-            let now_ms = now_ms();
-            if followed.done == Some((turn.schedule, turn.due_ms))
-                || (now_ms + 1..now_ms + RETRY_MS + 1).contains(&followed.retry_ms)
-            {
-                continue;
-            }
-            let outcome = async {
-                let has_snapshot = self.has_snapshot(turn, record).await?;
-                if has_snapshot != Some(true) {
-                    if group.len() > 1 && is_leader && together.is_none() {
-                        together =
-                            Some(take_group(turn.request(group), turn.schedule.mark(turn.policy)).await);
-                    }
-                    let waited_ms = now_ms.abs_diff(*followed.lacking_since_ms.get_or_insert(now_ms));
-                    let is_hopeless = group.len() > MAX_GROUP_VOLUMES
-                        || waited_ms >= GROUP_WAIT_MS.min((turn.next_ms - turn.due_ms) / 2);
-                    match &together {
-                        Some(Ok(())) => followed.failure = None,
-                        _ if group.len() == 1 => {
-                            self.take_alone(turn, record, "").await.map(|()| followed.failure = None)?
-                        }
-                        _ if !is_hopeless => return Ok(false),
-                        // It has joined after the group's snapshot.
-                        None if has_snapshot.is_none() => self.take_alone(turn, record, "-alone").await?,
-                        failed => {
-                            self.take_alone(turn, record, "-alone").await?;
-                            let reason = failed.iter().find_map(|own| own.as_ref().err()).map_or_else(
-                                || message!("policy-group-not-led"),
-                                gemel_message::ToMessage::to_message,
-                            );
-                            followed.failure =
-                                Some(message!("policy-group-failed", volume = record.name, reason));
-                        }
-                    }
-                } else if followed.lacking_since_ms.is_some() || group.len() > 1 && followed.done.is_some() {
-                    followed.failure = None;
+    ) -> Progress {
+        let mut progress = Progress::new();
+        for (id, mut followed) in std::mem::take(&mut job.due) {
+            let outcome = self.follow_volume(&mut job, id, &mut followed, take_group).await;
+            followed.retry_at = Some(Instant::now() + RETRY);
+            match outcome {
+                Ok(true) => {
+                    followed.done = Some((job.turn.clone(), job.group.clone()));
+                    (followed.due_since, followed.retry_at) = (None, None);
                 }
-                followed.lacking_since_ms = None;
-                self.expire(turn, record, &mut followed.past).await.map(|()| true)
-            };
-            match outcome.await {
-                Ok(true) => followed.done = Some((turn.schedule, turn.due_ms)),
                 // The volume is being opened or moved. If that lasts, the status shows it.
-                Ok(false) | Err(Refusal::Elsewhere(_)) => followed.retry_ms = now_ms + RETRY_MS,
+                Ok(false) | Err(Refusal::Elsewhere(_)) => {}
                 Err(reason) => {
-                    followed.failure = Some(message!("policy-volume-failed", volume = record.name, reason));
-                    (followed.retry_ms, followed.lacking_since_ms) =
-                        (now_ms + RETRY_MS, followed.lacking_since_ms.or(Some(now_ms)));
+                    followed.failure =
+                        Some(message!("policy-volume-failed", volume = job.group.volumes[&id], reason));
+                    followed.lacking_since.get_or_insert_with(Instant::now);
                 }
             }
+            progress.insert((job.turn.mark, id), followed);
+        }
+        progress
+    }
+
+    /// Returns whether the volume's work is complete. Otherwise it waits for its group.
+    async fn follow_volume(
+        &self,
+        Job { turn, group, together, .. }: &mut Job,
+        id: VolumeId,
+        followed: &mut Followed,
+        take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<(), Refusal>,
+    ) -> Result<bool, Refusal> {
+        let (volume, size) = (&group.volumes[&id], group.volumes.len());
+        let has_snapshot = self.has_snapshot(turn, id, volume).await?;
+        if has_snapshot != Some(true) || group.is_led_here && followed.has_grown(group) {
+            let waited = followed.lacking_since.get_or_insert_with(Instant::now).elapsed();
+            if size > 1 && group.is_led_here && together.is_none() {
+                *together = Some(take_group(turn.request(group), turn.mark).await);
+            }
+            match &*together {
+                Some(Ok(())) => followed.failure = None,
+                _ if size == 1 => {
+                    self.take_alone(turn, id, volume, "").await.map(|()| followed.failure = None)?
+                }
+                _ if size <= MAX_GROUP_VOLUMES && waited < self.group_wait(turn, group) => return Ok(false),
+                // It has joined after the group's snapshot, and the leader has restarted since or runs an older release.
+                None if has_snapshot.is_none() => self.take_alone(turn, id, volume, "-alone").await?,
+                failed => {
+                    if has_snapshot != Some(true) {
+                        self.take_alone(turn, id, volume, "-alone").await?;
+                    }
+                    let refusal = failed.iter().find_map(|own| own.as_ref().err());
+                    let reason =
+                        refusal.map_or_else(|| message!("policy-group-not-led"), ToMessage::to_message);
+                    followed.failure = Some(message!("policy-group-failed", volume, reason));
+                }
+            }
+        } else if followed.lacking_since.is_some() || size > 1 && followed.done.is_some() {
+            followed.failure = None;
+        }
+        followed.lacking_since = None;
+        self.expire(turn, id, volume, &mut followed.past).await.map(|()| true)
+    }
+
+    /// How long a volume waits for its group. The leader may have the commands of many groups to run first.
+    fn group_wait(&self, turn: &Turn, group: &Group) -> Duration {
+        let period = Duration::from_millis(turn.next_ms - turn.due_ms);
+        match !group.is_led_here && self.snapshots.quiesces_hosts() {
+            true => MAX_DELAY.min(period / 4 * 3),
+            false => GROUP_WAIT.min(period / 2),
         }
     }
 
     /// Whether the volume has the snapshot that is due; `None` if it has none at all.
     /// The other node's clock may be a little ahead; a date far ahead came from
     /// a wrong clock.
-    async fn has_snapshot(&self, turn: &Turn<'_>, record: &VolumeRecord) -> Result<Option<bool>, Refusal> {
-        let (listed, mark) =
-            (self.snapshots.list(record.id, &record.name).await?, turn.schedule.mark(turn.policy));
-        let last = listed.iter().rfind(|snapshot| snapshot.record.group == Some(mark));
-        let period = turn.due_ms.saturating_sub(CLOCK_SLACK_MS)..turn.next_ms.saturating_add(CLOCK_SLACK_MS);
+    async fn has_snapshot(
+        &self,
+        turn: &Turn,
+        id: VolumeId,
+        volume: &VolumeName,
+    ) -> Result<Option<bool>, Refusal> {
+        let listed = self.snapshots.list(id, volume).await?;
+        let last = listed.iter().rfind(|snapshot| snapshot.record.group == Some(turn.mark));
+        let period = turn.due_ms.saturating_sub(CLOCK_SLACK_MS)
+            ..turn.next_ms.max(now_ms()).saturating_add(CLOCK_SLACK_MS);
         Ok(last.map(|last| period.contains(&last.record.taken_unix_ms)))
     }
 
-    async fn take_alone(&self, turn: &Turn<'_>, volume: &VolumeRecord, suffix: &str) -> Result<(), Refusal> {
+    async fn take_alone(
+        &self,
+        turn: &Turn,
+        id: VolumeId,
+        volume: &VolumeName,
+        suffix: &str,
+    ) -> Result<(), Refusal> {
         let name = turn.name() + suffix;
         let taking = async {
+            if !self.still_applies(turn, id) {
+                return Err(Refusal::Elsewhere(message!("volume-temporarily-not-served", volume).into()));
+            }
             let until_ms = turn.schedule.interval.protected_until_unix_ms(now_ms());
             let record = Snapshots::record(&name, (SnapshotKind::Manual, until_ms))?;
-            let record = SnapshotRecord { group: Some(turn.schedule.mark(turn.policy)), ..record };
-            self.snapshots.take_as(volume.id, &volume.name, record).await
+            self.snapshots.take_as(id, volume, SnapshotRecord { group: Some(turn.mark), ..record }).await
         };
-        self.snapshots.with_hosts_quiesced(&[&volume.name], &name, true, taking).await.map(drop)
+        self.snapshots.with_hosts_quiesced(&[volume], &name, true, taking).await.map(drop)
+    }
+
+    /// A job may wait long for the site's commands. The volume may be deleted meanwhile, or the schedule changed.
+    fn still_applies(&self, turn: &Turn, id: VolumeId) -> bool {
+        self.core.look(|state| {
+            state.volume_by_id(id).zip(state.policies().get(&turn.policy)).is_some_and(|(record, policy)| {
+                !record.is_deleted()
+                    && policy.covers(record)
+                    && policy.rules.schedules.contains(&turn.schedule)
+            })
+        })
     }
 
     async fn expire(
         &self,
-        turn: &Turn<'_>,
-        volume: &VolumeRecord,
+        turn: &Turn,
+        id: VolumeId,
+        volume: &VolumeName,
         past: &mut ExpiryCutoff,
     ) -> Result<(), Refusal> {
-        let (schedule, mark) = (turn.schedule.spacing(), turn.schedule.mark(turn.policy));
+        if !self.still_applies(turn, id) {
+            return Ok(());
+        }
+        let schedule = turn.schedule.rotation();
         // To the rotation, these are the snapshots of the volume's only schedule.
         let relabelled = |VolumeSnapshot { version, record, .. }| {
-            let is_own = record.group == Some(mark);
+            let is_own = record.group == Some(turn.mark);
             let kind = if is_own {
                 SnapshotKind::Schedule { every_seconds: schedule.every_seconds }
             } else {
@@ -196,19 +295,53 @@ impl Policies {
             (version, SnapshotRecord { kind, ..record })
         };
         let taken: Vec<ListedSnapshot> =
-            self.snapshots.list(volume.id, &volume.name).await?.into_iter().map(relabelled).collect();
+            self.snapshots.list(id, volume).await?.into_iter().map(relabelled).collect();
         let time_for = |record: &SnapshotRecord| self.snapshots.time_for(record);
-        let expired = rotation::expired_snapshots(
+        let mut expired = rotation::expired_snapshots(
             &Some(schedule).into(),
             &taken,
             (past, self.snapshots.clocks()),
             time_for,
         );
-        self.snapshots.drop_expired(volume.id, &volume.name, expired).await
+        // The extra snapshots of a group that has grown must not displace those of the periods that are kept.
+        let kept = turn.due_ms.saturating_sub(schedule.span_ms())..=now_ms();
+        expired.retain(|(_, record)| !kept.contains(&record.taken_unix_ms));
+        self.snapshots.drop_expired(id, volume, expired).await
     }
 }
 
-impl Turn<'_> {
+impl Followed {
+    fn is_due(&self, turn: &Turn, group: &Group) -> bool {
+        match self.retry_at {
+            Some(time) => time <= Instant::now(),
+            None => self.done.as_ref().is_none_or(|(done, _)| **done != *turn) || self.has_grown(group),
+        }
+    }
+
+    /// Whether `group` has a volume that this one was not taken with.
+    fn has_grown(&self, group: &Group) -> bool {
+        group.volumes.len() <= MAX_GROUP_VOLUMES
+            && self.done.as_ref().is_some_and(|(_, earlier)| group.has_grown_since(earlier))
+    }
+
+    fn trouble(&self, turn: &Turn, volume: &VolumeName) -> Option<Message> {
+        let is_late = is_late(self.due_since, turn.schedule.interval.every_seconds);
+        self.failure.clone().or_else(|| is_late.then(|| message!("scheduled-snapshot-late", volume)))
+    }
+}
+
+impl Group {
+    fn has_grown_since(&self, earlier: &Rc<Self>) -> bool {
+        let mut compared = self.compared.borrow_mut();
+        if compared.0.as_ptr() != Rc::as_ptr(earlier) {
+            *compared =
+                (Rc::downgrade(earlier), self.volumes.keys().any(|id| !earlier.volumes.contains_key(id)));
+        }
+        compared.1
+    }
+}
+
+impl Turn {
     /// It includes the frequency, because several schedules may be due at once.
     fn name(&self) -> String {
         let shown = calendar::show(&self.schedule);
@@ -218,9 +351,9 @@ impl Turn<'_> {
         format!("{}-{every}{days}-{}", self.policy, show_seconds(now_ms()))
     }
 
-    fn request(&self, group: &[&VolumeRecord]) -> CreateSnapshotGroupRequest {
+    fn request(&self, group: &Group) -> CreateSnapshotGroupRequest {
         CreateSnapshotGroupRequest {
-            volumes: group.iter().map(|record| record.name.to_string()).collect(),
+            volumes: group.volumes.values().map(VolumeName::to_string).collect(),
             name: self.name(),
             protected_until_ms: self.schedule.interval.protected_until_unix_ms(now_ms()),
             ..CreateSnapshotGroupRequest::default()
@@ -229,8 +362,8 @@ impl Turn<'_> {
 }
 
 /// The delay before a failed snapshot is retried.
-const RETRY_MS: u64 = 5000;
+const RETRY: Duration = Duration::from_secs(5);
 /// How long a volume waits for its group.
-const GROUP_WAIT_MS: u64 = 120_000;
+const GROUP_WAIT: Duration = Duration::from_secs(120);
 /// How far the nodes' clocks may differ without causing a second snapshot.
 const CLOCK_SLACK_MS: u64 = 20_000;

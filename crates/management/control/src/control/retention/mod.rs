@@ -8,11 +8,12 @@
 //! are taken less often when that node is down for long, are thinned out if it still lacks too many, and are rare
 //! during its resync. When space is low, recovery points are dropped before anything else.
 
+pub(super) mod jobs;
 pub(super) mod schedules;
 mod window;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -44,6 +45,8 @@ pub(crate) struct Retention {
     snapshots: Arc<Snapshots>,
     volumes: Arc<Volumes>,
     imports: Arc<Imports>,
+    /// Why volumes' own schedules are not carried out.
+    schedule_failure: Mutex<Option<Message>>,
 }
 
 /// A volume that this node serves, and its window.
@@ -74,6 +77,7 @@ impl Retention {
             snapshots: snapshots.clone(),
             volumes: volumes.clone(),
             imports: imports.clone(),
+            schedule_failure: Mutex::default(),
         }
     }
 
@@ -104,7 +108,7 @@ impl Retention {
                 state
                     .live_volumes()
                     .filter(|record| record.primary == self.core.node && !state.is_replica(record.id))
-                    .map(|record| VolumeWindow::new(record, state.retention_of(record)))
+                    .map(|record| VolumeWindow::new(record, state.window_in_effect(record)))
                     .collect()
             });
             all_progress.retain(|id, _| all.binary_search_by_key(id, |kept| kept.id).is_ok());

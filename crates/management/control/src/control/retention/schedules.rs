@@ -2,9 +2,14 @@
 //! which snapshots are due and which have expired.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::PoisonError;
+use std::time::{Duration, Instant};
+
+use futures::stream::FuturesUnordered;
 
 use super::Retention;
+use super::jobs::{Pacer, is_late, run_for_a_tick};
+use crate::control::attention::{self, SNAPSHOT_FAILED};
 use crate::control::core::changed;
 use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::ExpiryCutoff;
@@ -18,14 +23,27 @@ use gemel_rpc::time::show_seconds;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// A volume that this node serves, and its schedules.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct ScheduleState {
     schedules: SnapshotSchedules,
     /// When the next work is due, in milliseconds since 1970.
     next_ms: u64,
     past: ExpiryCutoff,
     /// The last reported reason why a snapshot could not be taken.
-    failure: Option<String>,
+    failure: Option<Message>,
+    /// Since when work has been due.
+    due_since: Option<Instant>,
+    is_running: bool,
+}
+
+impl ScheduleState {
+    /// The reason for an alert: a failure that a retry has not ended, or a long delay.
+    fn trouble(&self, volume: &VolumeName) -> Option<Message> {
+        let has_lasted = self.due_since?.elapsed() > Duration::from_millis(RETRY_MS * 3 / 2);
+        let is_late = self.schedules.iter().any(|schedule| is_late(self.due_since, schedule.every_seconds));
+        let late = is_late.then(|| message!("scheduled-snapshot-late", volume));
+        self.failure.clone().filter(|_| has_lasted).or(late)
+    }
 }
 
 impl Retention {
@@ -77,8 +95,11 @@ impl Retention {
     /// Takes the scheduled snapshots of the volumes that this node serves, until the task is cancelled.
     pub(crate) async fn keep_schedules(&self) {
         let mut all: BTreeMap<VolumeId, ScheduleState> = BTreeMap::new();
+        let pacer = Pacer::new();
+        let mut jobs = FuturesUnordered::new();
         loop {
-            tokio::time::sleep(TICK).await;
+            let ended: Vec<(VolumeId, ScheduleState)> = run_for_a_tick(&mut jobs).await;
+            all.extend(ended);
             let scheduled: Vec<(VolumeId, VolumeName, SnapshotSchedules)> = self.core.look(|state| {
                 let own = state
                     .live_volumes()
@@ -89,34 +110,65 @@ impl Retention {
                     .map(|record| (record.id, record.name.clone(), record.snapshot_schedules.clone()))
                     .collect()
             });
-            all.retain(|id, _| scheduled.binary_search_by_key(id, |(scheduled, ..)| *scheduled).is_ok());
+            all.retain(|id, followed| {
+                followed.is_running
+                    || scheduled.binary_search_by_key(id, |(scheduled, ..)| *scheduled).is_ok()
+            });
+            let mut troubles = Vec::new();
             for (id, volume, schedules) in scheduled {
                 let followed = all.entry(id).or_default();
-                let looked_ms = now_ms();
-                if followed.schedules == schedules && schedules.is_early(followed.next_ms, looked_ms) {
-                    continue;
+                troubles.extend(followed.trouble(&volume));
+                let is_early =
+                    followed.schedules == schedules && schedules.is_early(followed.next_ms, now_ms());
+                if !followed.is_running && !is_early {
+                    followed.schedules = schedules;
+                    followed.due_since.get_or_insert_with(Instant::now);
+                    jobs.push(pacer.run(self.follow_volume(id, volume, followed.clone())));
+                    followed.is_running = true;
                 }
-                followed.schedules = schedules;
-                followed.next_ms = match self.follow_schedules(id, &volume, followed, looked_ms).await {
-                    Ok(()) => {
-                        followed.failure = None;
-                        followed.schedules.next_unix_ms(looked_ms)
-                    }
-                    // The volume is being opened or moved. If that lasts, the status shows it.
-                    Err(Refusal::Elsewhere(_)) => looked_ms + RETRY_MS,
-                    Err(refusal) => {
-                        let reason = refusal.to_string();
-                        if followed.failure.as_ref() != Some(&reason) {
-                            let message = message!("scheduled-snapshot-failed", volume, reason = refusal);
-                            let evidence = [("volume", volume.to_string())];
-                            self.core.events.log_warning("snapshot-failed", message, &evidence);
-                            followed.failure = Some(reason);
-                        }
-                        looked_ms + RETRY_MS
-                    }
-                };
             }
+            *self.schedule_failure.lock().unwrap_or_else(PoisonError::into_inner) = troubles
+                .first()
+                .map(|reason| message!("status-schedules-failed", reason, count = troubles.len()));
         }
+    }
+
+    /// The alert for volumes whose own schedules this node cannot carry out.
+    pub(crate) fn schedule_alert(&self) -> Option<messages::Attention> {
+        let message = self.schedule_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let action = message!("action-check-schedule");
+        let item = attention::item(SNAPSHOT_FAILED, messages::Severity::Warning, "", message, action);
+        Some(messages::Attention { node: self.core.node.to_string(), ..item })
+    }
+
+    /// Does one volume's work, and notes when more is due.
+    async fn follow_volume(
+        &self,
+        id: VolumeId,
+        volume: VolumeName,
+        mut followed: ScheduleState,
+    ) -> (VolumeId, ScheduleState) {
+        let looked_ms = now_ms();
+        followed.next_ms = match self.follow_schedules(id, &volume, &mut followed, looked_ms).await {
+            Ok(()) => {
+                (followed.failure, followed.due_since) = (None, None);
+                followed.schedules.next_unix_ms(looked_ms)
+            }
+            // The volume is being opened or moved. If that lasts, the status shows it.
+            Err(Refusal::Elsewhere(_)) => now_ms() + RETRY_MS,
+            Err(reason) => {
+                let message = message!("scheduled-snapshot-failed", volume, reason);
+                if followed.failure.replace(message.clone()).as_ref() != Some(&message) {
+                    self.core.events.log_warning(
+                        "snapshot-failed",
+                        message,
+                        &[("volume", volume.to_string())],
+                    );
+                }
+                now_ms() + RETRY_MS
+            }
+        };
+        (id, followed)
     }
 
     /// Takes the snapshots that are due, and deletes the scheduled snapshots that have expired.
@@ -201,8 +253,6 @@ pub(crate) fn short_interval(every_seconds: u64) -> String {
     format!("{}{unit}", every_seconds / unit_seconds)
 }
 
-/// How often to check what is due.
-const TICK: Duration = Duration::from_secs(1);
 /// The delay before a failed snapshot is retried.
 const RETRY_MS: u64 = 10_000;
 

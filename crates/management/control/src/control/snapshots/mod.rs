@@ -3,6 +3,7 @@
 pub(super) mod for_clones;
 pub(super) mod groups;
 pub(super) mod protection;
+mod quiescing;
 mod recovery_points;
 
 use std::sync::{Arc, Mutex};
@@ -23,7 +24,7 @@ use gemel_message::message;
 use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
 use gemel_node::importing;
 use gemel_node::internal_requests::InternalRequest;
-use gemel_node::snapshot_commands::{SnapshotCommands, SnapshotContext};
+use gemel_node::snapshot_commands::SnapshotCommands;
 use gemel_node::steady_clock::SteadyClock;
 use gemel_rpc::management as messages;
 use gemel_rpc::time::show_seconds;
@@ -187,22 +188,6 @@ impl Snapshots {
         listed.into_iter().rfind(|snapshot| snapshot.record.name == name).ok_or_else(|| {
             Refusal::NotFound(message!("snapshot-name-not-found", volume, snapshot = name).into())
         })
-    }
-
-    /// Runs `taking` between the site's pre-snapshot and post-snapshot commands, which quiesce and resume the hosts.
-    pub(super) async fn with_hosts_quiesced<T>(
-        &self,
-        volumes: &[&VolumeName],
-        name: &str,
-        is_scheduled: bool,
-        taking: impl Future<Output = Result<T, Refusal>>,
-    ) -> Result<T, Refusal> {
-        let volumes = volumes.iter().map(|volume| volume.as_str()).collect::<Vec<_>>().join(" ");
-        let context = SnapshotContext { volumes, snapshot: name.to_owned(), is_scheduled };
-        match self.snapshot_commands.hold(context, taking).await {
-            Ok(taken) => taken,
-            Err(reason) => Err(Refusal::Impossible(message!("snapshot-not-quiesced", reason).into())),
-        }
     }
 
     pub(super) async fn take(

@@ -28,9 +28,9 @@ impl Snapshots {
             ));
         }
         // A disabled window may have left recovery points that clones need.
-        let has_window = self
-            .core
-            .look(|state| state.volume(volume).is_some_and(|record| state.retention_of(record).is_some()));
+        let has_window = self.core.look(|state| {
+            state.volume(volume).is_some_and(|record| state.window_in_effect(record).is_some())
+        });
         let points = if has_window { points } else { Vec::new() };
         let RecoveryPoint { version, times } = select_recovery_point(volume, &points, at_ms, now_ms)?;
         let RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms } = times;

@@ -85,7 +85,7 @@ impl Volumes {
             quota_bytes: record.limits.quota_bytes,
             reserved_bytes: record.limits.reserved_bytes,
             retention_seconds: window.map_or(0, |seconds| u64::from(seconds.get())),
-            kept_since_ms: window.and_then(|_| served?.kept_since_unix_ms),
+            kept_since_ms: state.window_in_effect(record).and_then(|_| served?.kept_since_unix_ms),
             mirrored: Some(record.redundancy == Redundancy::Mirrored),
             tier: record.tier.name().to_owned(),
             tier_note,

@@ -1,0 +1,155 @@
+//! What a volume keeps of the policies that it has lost, until their recovery points and snapshots have expired. Since format 22.
+//!
+//! Guarantees: the command that takes a policy or its window from a volume also records that here. The state has no clock, so
+//! the volume's primary adds the dates, and removes what has expired.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::format::INTEGRITY_FORMAT;
+use super::policy::{PolicyRules, PolicySchedule};
+use super::retention::RetentionSeconds;
+use super::volume::VolumeRecord;
+use super::{ControlState, Outcome, Rejection, is_zero};
+use crate::name::PolicyName;
+use gemel_base::units::VolumeId;
+
+/// What one volume keeps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct FormerPolicies {
+    /// The longest window that it has lost.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub window: Option<FormerWindow>,
+    /// The schedules, by their marks.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub schedules: BTreeMap<u64, FormerSchedule>,
+}
+
+/// A window that goes on for its length once more. So it has no gap if the policy comes back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FormerWindow {
+    /// Its length.
+    pub seconds: RetentionSeconds,
+    /// When the primary noticed the loss, in milliseconds since the Unix epoch.
+    pub since_unix_ms: Option<u64>,
+}
+
+/// A schedule that takes no more snapshots, but still expires them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FormerSchedule {
+    /// Its policy, which may have been removed.
+    pub policy: PolicyName,
+    /// The schedule.
+    pub schedule: PolicySchedule,
+    /// When the primary noticed the loss, in milliseconds since the Unix epoch.
+    pub since_unix_ms: Option<u64>,
+}
+
+type Applied = BTreeMap<PolicyName, PolicyRules>;
+
+impl FormerPolicies {
+    fn note_change(&mut self, before: &Applied, after: &Applied) {
+        // A window that is only shortened has been given a new expiry on purpose.
+        let ended = before
+            .iter()
+            .filter(|(name, _)| after.get(*name).is_none_or(|now| now.retention_seconds.is_none()));
+        let present = after.values().filter_map(|rules| rules.retention_seconds).max();
+        if let Some(lost) = ended.filter_map(|(_, rules)| rules.retention_seconds).max() {
+            let seconds = self.window.map_or(lost, |window| window.seconds.max(lost));
+            self.window = Some(FormerWindow { seconds, since_unix_ms: None });
+        }
+        self.window.take_if(|window| Some(window.seconds) <= present);
+
+        for (name, rules) in after {
+            for schedule in &rules.schedules {
+                self.schedules.remove(&schedule.mark(name));
+            }
+        }
+        for (name, rules) in before.iter().filter(|(name, _)| !after.contains_key(*name)) {
+            for schedule in rules.schedules.iter().take(MAX_SCHEDULES.saturating_sub(self.schedules.len())) {
+                let former =
+                    FormerSchedule { policy: name.clone(), schedule: schedule.clone(), since_unix_ms: None };
+                self.schedules.insert(schedule.mark(name), former);
+            }
+        }
+    }
+}
+
+#[doc(hidden)]
+impl ControlState {
+    /// What volumes keep of their former policies.
+    #[must_use]
+    pub fn former_policies(&self) -> &BTreeMap<VolumeId, FormerPolicies> {
+        &self.former_policies
+    }
+
+    /// How long a volume's recovery points are kept: for its retention window, or that of a former policy.
+    #[must_use]
+    pub fn window_in_effect(&self, record: &VolumeRecord) -> Option<RetentionSeconds> {
+        let former = self.former_policies.get(&record.id).and_then(|former| former.window);
+        self.retention_of(record)
+            .max(former.filter(|_| !self.is_replica(record.id)).map(|window| window.seconds))
+    }
+
+    /// Makes a change that may take policies from these volumes, or give them back.
+    pub(super) fn noting_lost_policies(
+        &mut self,
+        volumes: Vec<VolumeId>,
+        change: impl FnOnce(&mut Self) -> Result<Outcome, Rejection>,
+    ) -> Result<Outcome, Rejection> {
+        if self.format < INTEGRITY_FORMAT {
+            return change(self);
+        }
+        let before: Vec<_> = volumes.into_iter().map(|id| (id, self.applied_policies(id))).collect();
+        let outcome = change(self)?;
+        for (id, before) in before {
+            let after = self.applied_policies(id);
+            if before != after {
+                self.change_former_policies(id, |former| former.note_change(&before, &after));
+            }
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn replace_former_policies(
+        &mut self,
+        id: VolumeId,
+        expected: &FormerPolicies,
+        next: FormerPolicies,
+    ) -> Outcome {
+        let present = self.former_policies.get(&id).cloned().unwrap_or_default();
+        if self.volume_by_id(id).is_none() || present != *expected || present == next {
+            return Outcome::Unchanged;
+        }
+        self.change_former_policies(id, |former| *former = next);
+        Outcome::Changed
+    }
+
+    /// Returns whether the volume had such a window.
+    pub(super) fn end_former_window(&mut self, id: VolumeId) -> bool {
+        self.change_former_policies(id, |former| former.window.take().is_some())
+    }
+
+    fn change_former_policies<T>(
+        &mut self,
+        id: VolumeId,
+        change: impl FnOnce(&mut FormerPolicies) -> T,
+    ) -> T {
+        let mut former = self.former_policies.remove(&id).unwrap_or_default();
+        let result = change(&mut former);
+        self.former_policies.extend((!is_zero(&former)).then_some((id, former)));
+        result
+    }
+
+    fn applied_policies(&self, id: VolumeId) -> Applied {
+        let policies = self.volume_by_id(id).into_iter().flat_map(|record| self.policies_of(record));
+        policies.map(|(name, policy)| (name.clone(), policy.rules.clone())).collect()
+    }
+}
+
+/// The snapshots of further former schedules stay until an administrator deletes them.
+const MAX_SCHEDULES: usize = 16;

@@ -1,0 +1,150 @@
+//! Permission for what a call does to a volume's policies through its labels.
+//!
+//! Guarantees: no caller brings a volume under a policy that does what the caller could not set up itself, and only an
+//! administrator without a scope takes a volume out of one. The exception is a policy that an administrator has offered to a
+//! platform, by attaching it to the platform's scope or to a label that the platform's driver sets.
+
+use std::collections::BTreeMap;
+
+use gemel_cluster::name::PolicyName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::policy::{Policy, PolicyRules, is_scratch};
+use gemel_cluster::state::scope::Scope;
+use gemel_cluster::state::user::Role;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::{Message, message};
+
+type Labels = BTreeMap<String, String>;
+
+/// How a call gives labels to the volume with this name.
+#[derive(Clone, Copy)]
+pub(crate) enum Labelling<'a> {
+    /// It creates the volume with them.
+    New(&'a str, &'a Labels),
+    /// It sets them, and may first create the volume. An empty value removes a label.
+    Set(&'a str, &'a Labels),
+    /// It undeletes the volume, with the labels that it had.
+    Undelete(&'a str),
+}
+
+/// What a caller may do.
+#[derive(Clone, Copy)]
+pub(super) struct Authority<'a> {
+    pub role: Role,
+    pub scope: Option<&'a Scope>,
+}
+
+impl Authority<'_> {
+    /// Refuses a labelling whose effect is beyond this caller.
+    pub(super) fn check(self, state: &ControlState, labelling: Labelling<'_>) -> Result<(), Message> {
+        if self.role >= Role::Administrator && self.scope.is_none() {
+            return Ok(());
+        }
+        let mut policies = state.policies().iter();
+        match labelling {
+            Labelling::New(volume, labels) => {
+                policies.try_for_each(|policy| self.check_new(policy, volume, labels))
+            }
+            Labelling::Set(volume, changed) => {
+                let Some(before) = volume.parse().ok().and_then(|name| state.volume(&name)) else {
+                    return self.check(state, Labelling::New(volume, changed));
+                };
+                let mut after = before.clone();
+                after.labels.extend(changed.clone());
+                after.labels.retain(|_, value| !value.is_empty());
+                policies.try_for_each(|policy| self.check_change(policy, before, &after))
+            }
+            // It gets back the protection that it had, but must not begin to leave the site.
+            Labelling::Undelete(volume) => {
+                match volume.parse().ok().and_then(|name| state.deleted_volume(&name)) {
+                    Some(record) if state.replication(record.id).is_none() => policies
+                        .filter(|(_, policy)| policy.rules.replication.is_some())
+                        .try_for_each(|policy| self.check_new(policy, volume, &record.labels)),
+                    _ => Ok(()),
+                }
+            }
+        }
+    }
+
+    fn check_new(
+        self,
+        (name, policy): (&PolicyName, &Policy),
+        volume: &str,
+        labels: &Labels,
+    ) -> Result<(), Message> {
+        let is_offered = |(key, _): &(String, String)| {
+            self.scope.is_some_and(|scope| scope.key == *key || is_driver_key(key))
+        };
+        match policy.labels_among(labels).next().is_none() || policy.labels_among(labels).any(is_offered) {
+            true => Ok(()),
+            false => self.check_gain(name, &policy.rules, volume),
+        }
+    }
+
+    fn check_change(
+        self,
+        (name, policy): (&PolicyName, &Policy),
+        before: &VolumeRecord,
+        after: &VolumeRecord,
+    ) -> Result<(), Message> {
+        let (volume, is_driver) = (before.name.as_str(), self.role >= Role::Administrator);
+        let is_offered =
+            |covered: &VolumeRecord| match is_scratch(&before.labels) == is_scratch(&after.labels) {
+                true => policy.labels_among(&covered.labels).all(|(key, _)| is_driver_key(key)),
+                // Unlike its name, a volume's target name stays for life.
+                false => is_scratch_name(before.target_suffix().as_str()),
+            };
+        let is_regrouped = match &policy.rules.group_by {
+            Some(key) => before.labels.get(key) != after.labels.get(key) && !is_driver,
+            None => {
+                let groups = [policy.label_of(before), policy.label_of(after)];
+                let is_by_driver = is_driver && groups.iter().flatten().any(|(key, _)| is_driver_key(key));
+                policy.rules.is_consistent && groups[0] != groups[1] && !is_by_driver
+            }
+        };
+        match (policy.covers(before), policy.covers(after)) {
+            (true, false) if !(is_driver && is_offered(before)) => {
+                Err(message!("label-needs-administrator", volume, policy = name))
+            }
+            (false, true) if !(is_driver && is_offered(after)) => {
+                self.check_gain(name, &policy.rules, volume)
+            }
+            (true, true) if is_regrouped && (policy.rules.replication.is_some() || self.scope.is_some()) => {
+                Err(message!("label-changes-group", volume, policy = name))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// An operator may attach any policy that does not replicate. A token with a scope may at most set schedules and a window, for
+    /// its own volumes alone.
+    fn check_gain(self, policy: &PolicyName, rules: &PolicyRules, volume: &str) -> Result<(), Message> {
+        let has_groups = rules.is_consistent || rules.group_by.is_some();
+        match self.scope {
+            None if rules.replication.is_some() => Err(message!("label-starts-replication", volume, policy)),
+            Some(scope)
+                if rules.replication.is_some()
+                    || has_groups
+                    || scope.quota_bytes.is_some()
+                    || self.role < Role::Administrator =>
+            {
+                Err(message!("label-policy-not-offered", volume, policy))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Whether the Proxmox plugin or the Kubernetes driver sets the label with this key.
+fn is_driver_key(key: &str) -> bool {
+    key == gemel_rpc::claims::POLICY || key.starts_with("pve-") || key.starts_with("csi.gemel.io/")
+}
+
+/// Whether Proxmox gives this name to a scratch disk. Earlier plugins created those without the label.
+fn is_scratch_name(name: &str) -> bool {
+    name.split("vm-").skip(1).any(|rest| {
+        let kind = rest.trim_start_matches(|digit: char| digit.is_ascii_digit());
+        kind.len() < rest.len()
+            && ["-fleece-", "-cloudinit", "-state-"].iter().any(|own| kind.starts_with(own))
+    })
+}
