@@ -177,6 +177,7 @@ volume-has-clones = volume { $volume } has dependent clones, including { $clone 
 clone-chain-too-deep = volume { $volume } has { $limit } ancestors, the maximum for a chain of clones: make it independent first (`gemel volume detach { $volume } --wait`)
 origin-snapshot-name-invalid = a snapshot name must have 1 to 128 letters, digits, '.', '_', '-' or ':', and must not begin with '-'
 command-not-batchable = this command cannot be part of a batch
+remote-catalog-invalid = remote { $remote } has sent an invalid label or description
 policy-not-found = there is no policy { $policy }: see `gemel policy list`
 policy-in-use = policy { $policy } is attached to volumes or labels: detach it first
 policy-empty = policy { $policy } would protect nothing: give it a schedule, a retention window or replication

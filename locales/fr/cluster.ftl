@@ -176,6 +176,7 @@ volume-has-clones = le volume { $volume } a des clones qui dépendent de lui, do
 clone-chain-too-deep = le volume { $volume } descend de { $limit } volumes, le maximum pour une chaîne de clones : le rendre d’abord indépendant (`gemel volume detach { $volume } --wait`)
 origin-snapshot-name-invalid = un nom d’instantané doit avoir de 1 à 128 lettres, chiffres, « . », « _ », « - » ou « : », et ne doit pas commencer par « - »
 command-not-batchable = cette commande ne peut pas faire partie d’un lot
+remote-catalog-invalid = le site distant { $remote } a envoyé une étiquette ou une description non valide
 policy-not-found = la politique { $policy } n’existe pas : voir `gemel policy list`
 policy-in-use = la politique { $policy } est rattachée à des volumes ou à des étiquettes : la détacher d’abord
 policy-empty = la politique { $policy } ne protégerait rien : lui donner une planification, une fenêtre de rétention ou une réplication

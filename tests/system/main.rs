@@ -82,6 +82,7 @@ mod proxmox;
 mod quorum_processes;
 mod real_initiators;
 mod real_initiators_options;
+mod recovery_by_label;
 mod replication;
 mod rescue;
 mod scale;

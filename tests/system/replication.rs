@@ -16,7 +16,7 @@ const MIB: usize = 1 << 20;
 const DATA_PROTECT: u8 = 7;
 
 /// A source, and a destination that it knows as `dr`. There it is called `test`.
-fn paired(token_options: &[&str]) -> (Service, Service) {
+pub fn paired(token_options: &[&str]) -> (Service, Service) {
     let (source, mut third, port) = (Service::serving(), Service::new(4), free_port());
     third.extra = format!("[replication]\nlisten = [\"127.0.0.1:{port}\"]\n");
     third.configure();

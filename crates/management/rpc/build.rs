@@ -19,7 +19,17 @@ const NESTED_IN_REQUESTS: [&str; 6] =
     ["ChapCredential", "Alert", "MailAlert", "WebhookAlert", "SnapshotSchedule", "PolicySchedule"];
 
 /// Calls that are newer than the frozen library. Its users implement the service trait, which must gain no required method.
-const OPTIONAL_CALLS: [&str; 5] = ["ListScopes", "SetScope", "VerifyVolume", "GetVerification", "VerifyPart"];
+const OPTIONAL_CALLS: [&str; 9] = [
+    "GetRecoveryPlan",
+    "PromoteByLabel",
+    "ReverseByLabel",
+    "AcceptByLabel",
+    "ListScopes",
+    "SetScope",
+    "VerifyVolume",
+    "GetVerification",
+    "VerifyPart",
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../../../proto/management.proto");

@@ -226,6 +226,7 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
     commands.extend(state.protocol_commands());
     commands.extend(state.is_rebalancing().then_some(Command::SetRebalance { is_on: true }));
     commands.extend(replication_commands(state).map(Command::Replicate));
+    commands.extend(state.catalog_commands());
     commands.push(Command::ChangeSettings { settings: state.settings().clone() });
     commands.extend((!state.has_resync_reserve()).then_some(Command::SetResyncReserve { is_on: false }));
     Ok(commands)
@@ -529,6 +530,30 @@ mod tests {
             let source = after.replication(VolumeId(1)).unwrap().source().unwrap();
             assert!(source.is_paused && source.pending.is_none());
         }
+    }
+
+    #[test]
+    fn a_restore_keeps_catalogues() {
+        let mut before =
+            ControlState::decode(include_bytes!("../../cluster/src/state/fixtures/state-19.json")).unwrap();
+        let update = r#"{"defer":{"catalog":{"update":{"remote":"campus","expected":0,"digest":7,"changes":
+            {"01010101010101010101010101010101":{"name":"db","labels":{"app":"epr"},"machine":"app=epr"}}}}}}"#;
+        let update: Command = serde_json::from_str(update).unwrap();
+        assert!(
+            before.apply(before.applied_index() + 1, update.clone()).is_err(),
+            "an older member could not read it"
+        );
+        for command in [Command::RaiseFormat { format: 22 }, update] {
+            before.apply(before.applied_index() + 1, command).unwrap();
+        }
+        let backup =
+            Backup::new(&before, Vec::new(), &Authority::create(ClusterUuid([7; 16])).unwrap()).unwrap();
+        let after = Backup::decode(&backup.encode().unwrap()).unwrap().state().unwrap();
+        let (after, campus) = (ControlState::decode(&after.encode()).unwrap(), "campus".parse().unwrap());
+        assert_eq!(
+            (after.catalog(&campus), after.catalog(&campus).entries.len()),
+            (before.catalog(&campus), 1)
+        );
     }
 
     #[test]

@@ -4,13 +4,14 @@
 use super::frame::{Intent, Offer, Point};
 use super::incoming::{copy_of, is_taking_copy, origin_of};
 use super::mutant::{self, Mutant};
+use super::names;
 use super::pairing::paired;
 use super::points::{self, cut_name};
 use super::roles::valid_schedule;
 use super::runs::Changes;
 use super::{BLOCK_BYTES, Event, Failure, FailureKind, Replicator, Site};
 use gemel_base::units::VolumeId;
-use gemel_cluster::name::RemoteName;
+use gemel_cluster::name::{RemoteName, VolumeName};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::replication::{ReplicaState, Replication, ReplicationCommand, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
@@ -92,7 +93,8 @@ impl<S: Site> Replicator<S> {
             since_unix_ms: self.now_ms(),
             role: ReplicationRole::Replica(ReplicaState::default()),
         });
-        let (name, primary) = (offer.name.clone(), self.site.node().clone());
+        let spare = self.site.state(|state| spare_name(state, remote, offer));
+        let (name, primary) = (spare.unwrap_or_else(|| offer.name.clone()), self.site.node().clone());
         let (size_bytes, sector) = (point.size_bytes, offer.sector);
         self.site
             .apply(ReplicationCommand::CreateReplica { name, size_bytes, sector, primary, replication })
@@ -123,7 +125,10 @@ fn find(state: &ControlState, remote: &RemoteName, offer: &Offer) -> Result<Opti
     let is_free = state.volumes().all(|record| record.name != offer.name);
     let is_named = |(record, own): &(&VolumeRecord, &Replication)| {
         let has_received = own.shown().is_some_and(|shown| shown.cut.is_some());
-        record.name == offer.name || is_free && has_received && own.remote_volume == offer.source_name
+        let is_another = is_automatic(state, remote, offer) && state.catalog_entry(own).is_some();
+        !is_another
+            && (record.name == offer.name
+                || is_free && has_received && own.remote_volume == offer.source_name)
     };
     match found.or_else(|| accepted().find(is_named)) {
         Some((record, _)) if record.is_deleted() => {
@@ -139,7 +144,9 @@ fn find(state: &ControlState, remote: &RemoteName, offer: &Offer) -> Result<Opti
                 false => message!("replica-retired", volume = record.name, remote),
             }))
         }
-        None if let Some(record) = state.volumes().find(|record| record.name == offer.name) => {
+        None if !is_automatic(state, remote, offer)
+            && let Some(record) = state.volumes().find(|record| record.name == offer.name) =>
+        {
             let volume = &record.name;
             Err(refused(match (record.is_deleted(), is_reversal) {
                 (true, _) => message!("replica-name-deleted", volume),
@@ -156,6 +163,17 @@ fn find(state: &ControlState, remote: &RemoteName, offer: &Offer) -> Result<Opti
         }
         None => Ok(None),
     }
+}
+
+/// The name of a new replica, if another volume has the offered one.
+pub(super) fn spare_name(state: &ControlState, remote: &RemoteName, offer: &Offer) -> Option<VolumeName> {
+    (is_automatic(state, remote, offer) && !names::is_free(state, &offer.name))
+        .then(|| names::free_spare(state, &offer.source_name, offer.id))
+}
+
+/// Whether no administrator waits at the source, who could choose another name.
+fn is_automatic(state: &ControlState, remote: &RemoteName, offer: &Offer) -> bool {
+    state.catalog(remote).entries.get(&offer.id).is_some_and(|entry| entry.is_automatic)
 }
 
 /// Whether an administrator has made the volume a replica, and no source has sent to it since.

@@ -1,11 +1,13 @@
 //! The source's regular question to the remote: would it accept a transfer, and does it still have the last one?
 
-use super::frame::{Control, Holding, Intent, Question};
+use super::admission::spare_name;
+use super::frame::{Control, Holding, Intent, Offer, Question};
 use super::incoming::{copy_of, origin_of};
 use super::points;
 use super::records::{record_in, superseded};
 use super::{Event, Failure, Replicator, Site, SiteVolume};
 use gemel_base::units::VolumeId;
+use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::replication::{Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 
@@ -67,9 +69,15 @@ impl<S: Site> Replicator<S> {
     pub(super) async fn answer(
         &self,
         replica: Option<VolumeId>,
+        (remote, offer): (&RemoteName, &Offer),
         question: Question,
     ) -> Result<Holding, Failure> {
-        let Some(id) = replica else { return Ok(Holding { name: None, has_cut: false }) };
+        let Some(id) = replica else {
+            return Ok(Holding {
+                name: self.site.state(|state| spare_name(state, remote, offer)),
+                has_cut: false,
+            });
+        };
         let (name, shown) = self.site.state(|state| {
             let (record, own) = record_in(state, id)?;
             let name = origin_of(state, id).map_or(record, |(origin, _)| origin).name.clone();

@@ -6,6 +6,10 @@
 //! fields are ignored, so a release that does not know the question answers `Done`. `CommitHash` replaces `Commit`
 //! if both ends know it.
 //!
+//! A session that begins with `Announce` describes the source's volumes instead. The destination answers `Done` if it knows the digest,
+//! or else `Continue`. The source then sends one LZ4 block of JSON in frames with tag 3, and `Announce` again. A release that
+//! keeps no catalogue refuses the first frame as invalid.
+//!
 //! A frame begins with the protocol version and a tag, one byte each. Tag 0 is followed by a [`Control`] as JSON. Tags 1
 //! (survey) and 2 (data) are followed by the block that they reach (u64), a count (u32), and that many runs of first
 //! block (u64), length (u64) and whether they hold data (u8). A survey has a SHA-256 after each run with data. A data
@@ -29,6 +33,8 @@ pub const PROTOCOL: u8 = 1;
 pub const MAX_DATA_BLOCKS: u64 = 64;
 /// Maximum runs in a frame.
 pub const MAX_RUNS: usize = 256;
+/// Maximum size of a part of an announcement.
+pub const MAX_PART_BYTES: usize = 256 << 10;
 /// Maximum size of an encoded frame.
 pub const MAX_FRAME_BYTES: usize = 320 << 10;
 
@@ -37,6 +43,8 @@ pub const MAX_FRAME_BYTES: usize = 320 << 10;
 pub enum Frame {
     /// A step of the session.
     Control(Control),
+    /// A part of an announcement.
+    Part(Bytes),
     /// What the destination has below block `through` that differs from the base.
     Survey {
         /// Later frames describe only blocks from here on.
@@ -62,6 +70,10 @@ pub type Hash = [u8; 32];
 pub enum Control {
     /// Opens the session.
     Offer(Offer),
+    /// Opens or ends an announcement with this digest.
+    Announce(u64),
+    /// The destination wants the announcement.
+    Continue,
     /// The destination wants the data.
     Start {
         /// The id of the newest snapshot that both have.
@@ -120,7 +132,7 @@ pub struct Question {
 /// What the destination has of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holding {
-    /// The replica's name, if it exists.
+    /// The replica's name, if it exists or will not get the offered one.
     pub name: Option<VolumeName>,
     /// Whether its hosts can read that cut, or a later one.
     pub has_cut: bool,
@@ -180,6 +192,7 @@ impl Frame {
                 [&[PROTOCOL, CONTROL][..], &serde_json::to_vec(control).expect("plain values encode")]
                     .concat()
             }
+            Self::Part(part) => [&[PROTOCOL, PART][..], &part[..]].concat(),
             Self::Survey { through, runs } => {
                 let mut bytes = header(SURVEY, *through, runs.len());
                 for (blocks, hash) in runs {
@@ -215,6 +228,7 @@ impl Frame {
             [_, CONTROL, ..] if bytes.len() <= MAX_CONTROL_BYTES => {
                 serde_json::from_slice(&bytes[2..]).map(Self::Control).map_err(|_| invalid())
             }
+            [_, PART, ..] if bytes.len() - 2 <= MAX_PART_BYTES => Ok(Self::Part(bytes.slice(2..))),
             [_, tag @ (SURVEY | DATA), ..] => decode_runs(tag, bytes.slice(2..)).ok_or_else(invalid),
             _ => Err(invalid()),
         }
@@ -238,7 +252,7 @@ pub fn fuzz(bytes: &[u8]) {
         }
         // Encoding adds omitted fields and escapes, so a long message may no longer fit.
         Frame::Control(_) if frame.encode().len() > MAX_CONTROL_BYTES => return,
-        Frame::Control(_) => (0, Vec::new()),
+        Frame::Control(_) | Frame::Part(_) => (0, Vec::new()),
     };
     assert!(runs.iter().flat_map(|blocks| [blocks.start, blocks.end]).chain([through]).is_sorted());
     assert!(frame.encode().len() <= MAX_FRAME_BYTES);
@@ -292,6 +306,7 @@ fn decode_runs(tag: u8, bytes: Bytes) -> Option<Frame> {
 const CONTROL: u8 = 0;
 const SURVEY: u8 = 1;
 const DATA: u8 = 2;
+const PART: u8 = 3;
 const MAX_CONTROL_BYTES: usize = 8 << 10;
 const _: () =
     assert!(MAX_DATA_BLOCKS as usize * BLOCK_BYTES as usize + MAX_RUNS * 17 + 15 <= MAX_FRAME_BYTES);

@@ -7,6 +7,7 @@
 //! Guarantees:
 //! - A replica shows only states that its source had, and a group's replicas show the same cut.
 //! - A remote can add recovery points to its own replicas, within its quota. It cannot remove any, or affect other volumes.
+//! - A replica is known by the identity of its source. The source's labels have no effect on it until it is promoted.
 //! - A remote alone changes nothing that the hosts of a source read or may write.
 //! - Contents that hosts wrote are kept in a snapshot before replication overwrites them.
 //! - Any step can be interrupted. All progress is in the control state and the snapshots.
@@ -15,13 +16,17 @@
 
 mod activity;
 mod admission;
+mod announcing;
+mod catalog;
 mod check;
 mod failure;
 pub mod frame;
+mod grouping;
 mod incoming;
 mod leftovers;
 mod link;
 pub mod mutant;
+mod names;
 pub mod pairing;
 mod plan;
 mod points;
@@ -29,6 +34,7 @@ mod promotion;
 mod read_depth;
 mod receiver;
 mod records;
+pub mod recovery;
 mod restored;
 mod roles;
 mod runs;
@@ -46,6 +52,7 @@ use futures::channel::oneshot;
 
 pub use self::activity::{Activities, Activity, Transfer};
 pub use self::failure::{Failure, FailureKind};
+pub use self::grouping::PolicyGroup;
 pub use self::incoming::{is_taking_copy, unused_copies};
 pub use self::link::Link;
 pub use self::points::{age_ms, is_cut_name, is_recovery_point};
@@ -77,6 +84,8 @@ pub struct Replicator<S> {
     verifications: verification::Verifications,
     cutoff: RefCell<ExpiryCutoff>,
     recounts: leftovers::Recounts,
+    announcers: RefCell<BTreeMap<RemoteName, Rc<announcing::Announcer>>>,
+    failed_groups: RefCell<Vec<grouping::FailedGroup>>,
 }
 
 impl<S: Site> Replicator<S> {
@@ -95,6 +104,8 @@ impl<S: Site> Replicator<S> {
             verifications: verification::Verifications::default(),
             cutoff: RefCell::default(),
             recounts: leftovers::Recounts::default(),
+            announcers: RefCell::default(),
+            failed_groups: RefCell::default(),
         })
     }
 

@@ -82,10 +82,18 @@ impl<S: Site> Replicator<S> {
         link: &mut Link,
     ) -> Result<Control, Failure> {
         let first = within(&*self.runtime, self.second * LINGER_SECONDS, link.incoming.next()).await?;
-        let (Frame::Control(Control::Offer(offer)), _) = first else { return Err(frame::invalid()) };
         if inbound.sessions.get() > MAX_SESSIONS {
             return Err(FailureKind::Stale.because(message!("replication-too-many-sessions")));
         }
+        let offer = match first.0 {
+            Frame::Control(Control::Offer(offer)) => offer,
+            Frame::Control(Control::Announce(digest)) => {
+                return Box::pin(self.receive_announcement(remote, digest, link))
+                    .await
+                    .map(|()| Control::Done);
+            }
+            _ => return Err(frame::invalid()),
+        };
         let key = self.site.state(|state| paired(state, remote).map(|known| known.key.clone()))?;
         let found = self.admit(remote, &offer).await?;
         let (id, point) = match (&offer.intent, found) {
@@ -93,7 +101,7 @@ impl<S: Site> Replicator<S> {
             (Intent::Reverse, _) => return Ok(Control::Done),
             (intent, _) => {
                 let holding = match offer.question {
-                    Some(question) => Some(self.answer(found, question).await?),
+                    Some(question) => Some(self.answer(found, (remote, &offer), question).await?),
                     None => None,
                 };
                 let problem =

@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use super::incoming::origin_of;
 use super::{Failure, FailureKind, Replicator, Site};
 use gemel_base::units::VolumeId;
+use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::replication::{Replication, ReplicationCommand};
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{ControlState, Rejection};
+use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
 use gemel_message::message;
 
 /// The records of the volumes that are replicated together.
@@ -30,9 +32,18 @@ impl<S: Site> Replicator<S> {
         select: impl Fn(&ControlState) -> Result<Vec<VolumeId>, Failure>,
         mut change: impl FnMut(&ControlState, &mut Group) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
+        self.modify_with(select, |state, group| Ok((change(state, group)?, Vec::new()))).await
+    }
+
+    /// Like [`Self::modify_all`], together with the commands that `change` returns.
+    pub(super) async fn modify_with<T>(
+        &self,
+        select: impl Fn(&ControlState) -> Result<Vec<VolumeId>, Failure>,
+        mut change: impl FnMut(&ControlState, &mut Group) -> Result<(T, Vec<Command>), Failure>,
+    ) -> Result<T, Failure> {
         let mut attempts = 0;
         loop {
-            let (swap, result) = self.site.state(|state| {
+            let (swap, (result, others)) = self.site.state(|state| {
                 let records = select(state)?.into_iter().map(|id| Ok((id, record_in(state, id)?.1.clone())));
                 let mut group = records.collect::<Result<Group, Failure>>()?;
                 let revisions: Vec<_> = group.iter().map(|(id, known)| (*id, known.revision)).collect();
@@ -42,7 +53,13 @@ impl<S: Site> Replicator<S> {
                 Ok::<_, Failure>((ReplicationCommand::Swap(swap.collect()), result))
             })?;
             attempts += 1;
-            match Box::pin(self.site.apply(swap)).await {
+            let applied = match others.is_empty() {
+                true => Box::pin(self.site.apply(swap)).await,
+                false => {
+                    Box::pin(self.site.apply_batch([vec![Command::Replicate(swap)], others].concat())).await
+                }
+            };
+            match applied {
                 Err(failure) if failure.kind == FailureKind::Stale && attempts < MAX_ATTEMPTS => {
                     self.runtime.sleep(self.second / 100 * (self.runtime.random() % 8) as u32).await;
                 }
@@ -81,8 +98,24 @@ pub(super) fn record_in(
 
 pub(super) fn group_of(state: &ControlState, volume: VolumeId) -> Result<Group, Failure> {
     let (_, own) = record_in(state, volume)?;
-    let members = state.replications().filter(|(_, other)| own.is_in_group_with(other));
+    let members = state.replication_group(own);
     Ok(members.map(|(record, replication)| (record.id, replication.clone())).collect())
+}
+
+/// The volumes that are replicated with a remote, without incoming copies. A deleted one counts only if there is no other.
+pub(super) fn by_identity<'a>(
+    state: &'a ControlState,
+    remote: &RemoteName,
+) -> BTreeMap<ClusterUuid, (&'a VolumeRecord, &'a Replication)> {
+    let mut found = BTreeMap::new();
+    for (record, own) in state.all_replications().filter(|(_, own)| own.remote == *remote) {
+        if let Some(id) = own.id.filter(|id| !record.is_deleted() || !found.contains_key(id))
+            && (record.origin.is_none() || origin_of(state, record.id).is_none())
+        {
+            found.insert(id, (record, own));
+        }
+    }
+    found
 }
 
 /// The failure of a step whose record no longer asks for it.

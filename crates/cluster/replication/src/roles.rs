@@ -16,7 +16,7 @@ use gemel_cluster::state::replication::{
     ReplicaState, Replication, ReplicationCommand, ReplicationRole, SourceState,
 };
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{ControlState, Rejection};
+use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::message;
 
 /// The volumes to replicate at one cut.
@@ -47,12 +47,11 @@ impl<S: Site> Replicator<S> {
     /// # Errors
     /// Nothing has changed.
     pub async fn add(&self, new: NewReplication) -> Result<(), Failure> {
-        if !(1..=MAX_GROUP_VOLUMES).contains(&new.volumes.len()) {
-            return Err(
-                FailureKind::Invalid.because(message!("replication-group-invalid", max = MAX_GROUP_VOLUMES))
-            );
-        }
-        let (group, mut swap) = (self.group_number(&new), BTreeMap::new());
+        check_group_size(new.volumes.len())?;
+        let members = self
+            .site
+            .state(|state| new.volumes.keys().filter_map(|name| Some(state.volume(name)?.id)).collect());
+        let (group, mut swap) = (self.group_number(&members, false), BTreeMap::new());
         for (volume, name) in &new.volumes {
             let (record, known) = self.find(volume)?;
             let mut own = self.new_record(&new.remote, volume);
@@ -76,20 +75,6 @@ impl<S: Site> Replicator<S> {
             swap.insert(record.id, (known.map(|known| known.revision), Some(own)));
         }
         self.site.apply(ReplicationCommand::Swap(swap)).await
-    }
-
-    /// A group that only gains volumes keeps its number, so that its replicas stay together meanwhile.
-    fn group_number(&self, new: &NewReplication) -> u64 {
-        let whole = self.site.state(|state| {
-            let is_listed = |id: &VolumeId| {
-                state.volume_by_id(*id).is_some_and(|record| new.volumes.contains_key(&record.name))
-            };
-            let groups =
-                new.volumes.keys().filter_map(|volume| group_of(state, state.volume(volume)?.id).ok());
-            let whole = groups.filter(|group| group.keys().all(is_listed)).max_by_key(Group::len);
-            Some(whole?.pop_first()?.1.group)
-        });
-        whole.unwrap_or_else(|| self.runtime.random())
     }
 
     /// Sets a source's name at the remote, and checks that the remote accepts the volume under it.
@@ -194,7 +179,7 @@ impl<S: Site> Replicator<S> {
                 self.check_unused(&record).await?;
             }
         }
-        self.modify_all(select, |state, records| {
+        self.modify_with(select, |state, records| {
             let members: Vec<_> =
                 records.keys().copied().filter(|id| origin_of(state, *id).is_none()).collect();
             let promoted: Vec<_> = members
@@ -202,7 +187,12 @@ impl<S: Site> Replicator<S> {
                 .filter(|member| begin_promotion(state, records, *member, now_ms))
                 .collect();
             match records.get(&id).and_then(Replication::source) {
-                _ if promoted.contains(&id) => Ok(promoted),
+                _ if promoted.contains(&id) => {
+                    let described =
+                        promoted.iter().filter_map(|member| description(state, *member, *member == id));
+                    let commands = described.flatten().collect();
+                    Ok((promoted, commands))
+                }
                 Some(_) if awaited_copy(state, id).is_none() => {
                     Err(refused(message!("replication-not-a-replica", volume)))
                 }
@@ -284,7 +274,11 @@ impl<S: Site> Replicator<S> {
     }
 
     /// Repeats the offer for a while, because a remote pair may have to move the incoming copy that it creates.
-    async fn offer_reversal(&self, record: &VolumeRecord, own: &Replication) -> Result<(), Failure> {
+    pub(super) async fn offer_reversal(
+        &self,
+        record: &VolumeRecord,
+        own: &Replication,
+    ) -> Result<(), Failure> {
         let deadline = self.after(REVERSAL_SECONDS);
         loop {
             match self.offer(record, own, Intent::Reverse, None).await {
@@ -356,7 +350,7 @@ impl<S: Site> Replicator<S> {
         })
     }
 
-    fn new_record(&self, remote: &RemoteName, remote_volume: &VolumeName) -> Replication {
+    pub(super) fn new_record(&self, remote: &RemoteName, remote_volume: &VolumeName) -> Replication {
         Replication {
             revision: 0,
             remote: remote.clone(),
@@ -372,7 +366,7 @@ impl<S: Site> Replicator<S> {
 }
 
 impl Settings {
-    fn apply(self, own: &mut Replication) -> Result<(), Failure> {
+    pub(super) fn apply(self, own: &mut Replication) -> Result<(), Failure> {
         let every = self.every_seconds.unwrap_or(own.every_seconds);
         // An objective that was left at its default follows the schedule.
         let is_default = own.objective_seconds == own.every_seconds.saturating_mul(2);
@@ -393,8 +387,26 @@ impl Settings {
     }
 }
 
+/// The commands that give a volume its source's labels and description, if its promotion is about to begin. A platform must not
+/// see a disk that it has deleted, unless that is the one that was asked for.
+fn description(state: &ControlState, id: VolumeId, is_named: bool) -> Option<[Command; 2]> {
+    let (record, own) = (state.volume_by_id(id)?, state.replication(id)?);
+    let has_point = own.shown().is_some_and(|point| point.cut.is_some()) || awaited_copy(state, id).is_some();
+    let entry = state.catalog_entry(own).filter(|entry| is_named || !entry.is_deleted())?;
+    (has_point && !is_promoting(state, id)).then(|| entry.commands(record, &record.name))
+}
+
+pub(super) fn check_group_size(count: usize) -> Result<(), Failure> {
+    match count {
+        1..=MAX_GROUP_VOLUMES => Ok(()),
+        _ => {
+            Err(FailureKind::Invalid.because(message!("replication-group-invalid", max = MAX_GROUP_VOLUMES)))
+        }
+    }
+}
+
 /// Begins the promotion of one volume among `records`. Returns whether the volume is or becomes writable by it.
-fn begin_promotion(state: &ControlState, records: &mut Group, id: VolumeId, now_ms: u64) -> bool {
+pub(super) fn begin_promotion(state: &ControlState, records: &mut Group, id: VolumeId, now_ms: u64) -> bool {
     let copy = awaited_copy(state, id).and_then(|copy| records.get_mut(&copy));
     let group = copy.and_then(|copy| {
         copy.role = ReplicationRole::Promoting(copy.shown()?.clone());
@@ -422,7 +434,7 @@ fn begin_promotion(state: &ControlState, records: &mut Group, id: VolumeId, now_
     true
 }
 
-fn is_promoting(state: &ControlState, id: VolumeId) -> bool {
+pub(super) fn is_promoting(state: &ControlState, id: VolumeId) -> bool {
     let is_reset = state.replication(id).is_some_and(|own| matches!(own.role, ReplicationRole::Promoting(_)));
     is_reset || is_taking_copy(state, id)
 }
@@ -433,7 +445,7 @@ pub(super) fn valid_schedule(every_seconds: u64, objective_seconds: u64) -> (u64
     (every_seconds, objective_seconds.clamp(every_seconds, 2 * MAX_SECONDS))
 }
 
-fn request(own: &mut Replication, verifies: bool) {
+pub(super) fn request(own: &mut Replication, verifies: bool) {
     if let ReplicationRole::Source(source) = &mut own.role {
         source.requests += 1;
         source.is_requested = true;

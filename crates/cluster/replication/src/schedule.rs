@@ -74,7 +74,25 @@ impl<S: Site> Replicator<S> {
                 self.runtime.sleep(self.second / 2).await;
             }
         };
-        futures::future::join3(working, tidying, relieving).await;
+        let announcing = async {
+            loop {
+                self.start_announcements();
+                self.runtime.sleep(self.second / 2).await;
+            }
+        };
+        futures::future::join4(working, tidying, relieving, announcing).await;
+    }
+
+    /// Asks the remote about the volumes that have another name there, because an announcement may have changed it.
+    pub(super) fn check_names_soon(&self) {
+        self.site.state(|state| {
+            for (record, _) in state.replications().filter(|(record, own)| record.name != own.remote_volume) {
+                self.workers
+                    .borrow_mut()
+                    .entry(record.id)
+                    .and_modify(|worker| worker.check_at = Instant::default());
+            }
+        });
     }
 
     /// Whether a volume waits for a running transfer to end.
@@ -175,7 +193,14 @@ impl<S: Site> Replicator<S> {
     async fn perform(&self, id: VolumeId, work: Work) -> Result<(), Failure> {
         let (record, own) = self.record(id)?;
         match work {
-            Work::Check => self.abandon_if_full(&record, &own, self.check(&record, &own).await).await,
+            Work::Check => {
+                self.abandon_if_full(&record, &own, self.check(&record, &own).await).await?;
+                // The refusal may be from before the remote was paired again.
+                if self.announcement_problem(&own.remote).is_some() {
+                    self.announce(&own.remote).await?;
+                }
+                self.announcement_problem(&own.remote).map_or(Ok(()), Err)
+            }
             Work::Cut => self.cut(&record, &own).await,
             Work::Send => {
                 self.abandon_if_full(&record, &own, self.send_or_abandon(&record, &own).await).await
@@ -260,6 +285,8 @@ impl<S: Site> Replicator<S> {
             Err(failure) if failure.kind == FailureKind::Full => {}
             checked => checked?,
         }
+        // No recovery point arrives before the names and labels that it needs.
+        self.announce(&own.remote).await?;
         let members = |state: &ControlState| {
             let group = group_of(state, record.id)?;
             let sized =
@@ -364,7 +391,7 @@ fn next_work(state: &ControlState, record: &VolumeRecord, own: &Replication, now
     if !is_wanted {
         return None;
     }
-    let group: Vec<_> = state.replications().filter(|(_, other)| own.is_in_group_with(other)).collect();
+    let group: Vec<_> = state.replication_group(own).collect();
     let members = || group.iter().filter_map(|(_, member)| member.source());
     let cut_of = |source: &SourceState| source.pending.map(|cut| cut.id);
     let is_first = group.first().is_some_and(|(first, _)| first.id == record.id);

@@ -101,7 +101,6 @@ impl<S: Site> Replicator<S> {
         question: Option<Question>,
     ) -> Result<(Link, Control), Failure> {
         let (remote, is_transfer) = (&own.remote, matches!(intent, Intent::Transfer(_)));
-        self.site.state(|state| paired(state, remote).map(drop))?;
         let offer = Offer {
             id: own.id.unwrap_or_else(|| self.site.state(|state| state.volume_uuid(record))),
             name: own.remote_volume.clone(),
@@ -113,23 +112,41 @@ impl<S: Site> Replicator<S> {
             intent,
             question,
         };
-        let first = self.workers.borrow().get(&record.id).map_or(0, |worker| worker.route);
+        let is_answer = |answer: &Control| match answer {
+            Control::Start { .. } => is_transfer,
+            Control::Holds(_) => question.is_some(),
+            other => *other == Control::Done,
+        };
+        let mut route = self.workers.borrow().get(&record.id).map_or(0, |worker| worker.route);
+        let answered = self.open(remote, &mut route, Control::Offer(offer), is_answer).await;
+        self.workers.borrow_mut().entry(record.id).or_default().route = route;
+        answered
+    }
+
+    /// Opens a session on each route in turn, from `preferred` on, which then names the route that has answered.
+    pub(super) async fn open(
+        &self,
+        remote: &RemoteName,
+        preferred: &mut usize,
+        opening: Control,
+        is_answer: impl Fn(&Control) -> bool,
+    ) -> Result<(Link, Control), Failure> {
+        self.site.state(|state| paired(state, remote).map(drop))?;
+        let first = *preferred;
         let (routes, mut failure) = (self.site.routes(remote), super::link::closed());
         for route in (first..first + routes).map(|route| route % routes) {
             let attempt = async {
                 let mut link = self.site.connect(remote, route).await?;
-                link.outgoing.control(Control::Offer(offer.clone())).await?;
+                link.outgoing.control(opening.clone()).await?;
                 match link.incoming.next().await?.0 {
-                    Frame::Control(start @ Control::Start { .. }) if is_transfer => Ok((link, start)),
-                    Frame::Control(holds @ Control::Holds(_)) if question.is_some() => Ok((link, holds)),
-                    Frame::Control(Control::Done) => Ok((link, Control::Done)),
+                    Frame::Control(answer) if is_answer(&answer) => Ok((link, answer)),
                     other => Err(refusal(remote, other)),
                 }
             };
             match within(&*self.runtime, self.second * OFFER_SECONDS, attempt).await {
                 Err(other) if other.kind.is_transient() => failure = other,
                 answered => {
-                    self.workers.borrow_mut().entry(record.id).or_default().route = route;
+                    *preferred = route;
                     return answered;
                 }
             }
@@ -273,7 +290,7 @@ async fn read_answers(
 }
 
 /// The failure for a frame that ends the session.
-fn refusal(remote: &RemoteName, frame: Frame) -> Failure {
+pub(super) fn refusal(remote: &RemoteName, frame: Frame) -> Failure {
     let Frame::Control(Control::Refused(reason)) = frame else { return frame::invalid() };
     let is_kept = reason.kind.is_transient()
         || matches!(reason.kind, FailureKind::Diverged | FailureKind::Full | FailureKind::Retired);

@@ -7,12 +7,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Failure, Link};
+use super::{Failure, Link, PolicyGroup};
 use gemel_base::clocks::Clocks;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::{NodeName, RemoteName, VolumeName};
-use gemel_cluster::state::ControlState;
 use gemel_cluster::state::replication::ReplicationCommand;
+use gemel_cluster::state::{Command, ControlState};
 use gemel_store_api::BlockRun;
 use gemel_volume::snapshot::SnapshotRecord;
 
@@ -32,6 +32,10 @@ pub trait Site: 'static {
     /// Applies a command durably. On success, it is in [`Self::state`], a new replica is being served, and hosts see
     /// the change.
     async fn apply(&self, command: ReplicationCommand) -> Result<(), Failure>;
+    /// Like [`Self::apply`], for commands that create no volume. All are applied, or none.
+    async fn apply_batch(&self, commands: Vec<Command>) -> Result<(), Failure>;
+    /// The groups that the policies of `state` replicate.
+    fn policy_groups(&self, state: &ControlState) -> Vec<PolicyGroup>;
     /// Opens a volume.
     fn volume(&self, id: VolumeId) -> Result<Self::Volume, Failure>;
     /// Enlarges a volume that the node serves.
@@ -107,6 +111,10 @@ pub enum Pressure {
 pub enum Event {
     /// The remote has created the replica.
     ReplicaCreated(RemoteName),
+    /// The replica had this name, and has been renamed because of the names at its source.
+    Renamed(VolumeName),
+    /// These volumes are now sent to the remote at one cut.
+    GroupFormed(RemoteName, Vec<VolumeName>),
     /// The remote has reversed the replication: the volume is now a replica.
     Reversed(RemoteName),
     /// The remote has reversed the replication, and sends to this incoming copy of the volume.

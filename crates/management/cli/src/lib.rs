@@ -30,6 +30,7 @@ mod manual;
 mod policy;
 mod portals;
 mod prompt;
+mod recovery;
 mod remote;
 mod replication;
 mod secret;

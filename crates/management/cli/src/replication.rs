@@ -11,6 +11,7 @@ use super::commands::Output;
 use super::error::CliError;
 use super::image::progress::Progress;
 use super::prompt;
+use super::recovery::{self, PromoteOptions};
 use super::show::table;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
@@ -85,8 +86,14 @@ pub enum ReplicationVerb {
     /// To test recovery instead, use `gemel volume clone`.
     Promote {
         /// The replica.
-        volume: String,
-        /// The volume's name, to confirm without a prompt.
+        #[arg(required_unless_present = "label")]
+        volume: Option<String>,
+        /// All machines whose disks have this label at the source. They get the names that they have there.
+        #[arg(long, value_name = "KEY=VALUE", conflicts_with = "volume")]
+        label: Option<String>,
+        #[command(flatten)]
+        options: PromoteOptions,
+        /// The volume's name or the label, to confirm without a prompt.
         #[arg(long, value_name = "VOLUME")]
         confirm: Option<String>,
     },
@@ -96,11 +103,15 @@ pub enum ReplicationVerb {
     /// there; until then, the data goes to a copy beside each.
     Reverse {
         /// The promoted volume.
-        volume: String,
+        #[arg(required_unless_present = "label")]
+        volume: Option<String>,
+        /// All promoted and new volumes with this label. Repeat it to send their last changes.
+        #[arg(long, value_name = "KEY=VALUE", conflicts_with = "volume")]
+        label: Option<String>,
         /// The remote, if the former source has been replaced by one of another name.
         #[arg(long, value_name = "REMOTE")]
         to: Option<String>,
-        /// The volume's name, to confirm without a prompt.
+        /// The volume's name or the label, to confirm without a prompt.
         #[arg(long, value_name = "VOLUME")]
         confirm: Option<String>,
         /// Show the progress, and wait until the remote has the first recovery point.
@@ -113,11 +124,15 @@ pub enum ReplicationVerb {
     /// Its contents are kept as a snapshot, and only what differs from them is sent.
     Accept {
         /// The volume.
-        volume: String,
+        #[arg(required_unless_present = "label")]
+        volume: Option<String>,
+        /// All volumes with this label that are replicated with the remote.
+        #[arg(long, value_name = "KEY=VALUE", conflicts_with = "volume")]
+        label: Option<String>,
         /// The remote that may overwrite it.
         #[arg(long, value_name = "REMOTE")]
         from: String,
-        /// The volume's name, to confirm without a prompt.
+        /// The volume's name or the label, to confirm without a prompt.
         #[arg(long, value_name = "VOLUME")]
         confirm: Option<String>,
     },
@@ -134,7 +149,7 @@ pub struct Schedule {
     objective: Option<u64>,
 }
 
-type Client = ManagementClient<Channel>;
+pub(super) type Client = ManagementClient<Channel>;
 
 /// Runs the command.
 pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> Result<(), CliError> {
@@ -175,29 +190,25 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
             warned(client.remove_replication(RemoveReplicationRequest { volume: volume.clone() }).await?);
             return output.done_with_text("removed", &volume, &format!("{volume} is no longer replicated"));
         }
-        ReplicationVerb::Promote { volume, confirm } => promote(client, &volume, confirm).await?,
-        ReplicationVerb::Reverse { volume, to, confirm, wait } => {
-            let warning = || {
-                format!(
-                    "The remote's copy of {volume} is overwritten once its administrator agrees. It is kept as a snapshot."
-                )
-            };
-            prompt::confirm_at_terminal(&volume, confirm, warning)?;
-            let request =
-                ReverseReplicationRequest { volume: volume.clone(), remote: to.unwrap_or_default() };
-            let before = list(client, &volume).await.map(|listed| listed.into_inner().replications);
-            let started = client.reverse_replication(request).await?;
-            let is_reversed =
-                |own: &Replication| started.get_ref().replications.iter().any(|now| now.volume == own.volume);
-            for own in before.iter().flatten().filter(|own| own.role == "promoted" && !is_reversed(own)) {
-                terminal::notice(&format!(
-                    "warning: {} is left out, because the remote no longer replicates it",
-                    own.volume
-                ));
-            }
+        ReplicationVerb::Promote { label: Some(label), options, confirm, .. } => {
+            return recovery::promote(client, output, label, options, confirm).await;
+        }
+        ReplicationVerb::Reverse { label: Some(label), to, confirm, wait, .. } => {
+            recovery::reverse(client, label, to, confirm, wait).await?
+        }
+        ReplicationVerb::Accept { label: Some(label), from, confirm, .. } => {
+            recovery::accept(client, label, from, confirm).await?
+        }
+        ReplicationVerb::Promote { volume, confirm, .. } => {
+            promote(client, &volume.unwrap_or_default(), confirm).await?
+        }
+        ReplicationVerb::Reverse { volume, to, confirm, wait, .. } => {
+            let volume = volume.unwrap_or_default();
+            let started = reverse(client, &volume, to, confirm).await?;
             if wait { wait_for_transfer(client, &volume, started).await? } else { started }
         }
-        ReplicationVerb::Accept { volume, from: remote, confirm } => {
+        ReplicationVerb::Accept { volume, from: remote, confirm, .. } => {
+            let volume = volume.unwrap_or_default();
             let warning = || {
                 format!(
                     "Volume {volume} becomes read-only, and {remote} overwrites it. It is kept as a snapshot."
@@ -210,9 +221,9 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
     output.list(&warned(listed).get_ref().replications, replications)
 }
 
-type Listed = Response<ListReplicationsResponse>;
+pub(super) type Listed = Response<ListReplicationsResponse>;
 
-async fn list(client: &mut Client, volume: &str) -> Result<Listed, CliError> {
+pub(super) async fn list(client: &mut Client, volume: &str) -> Result<Listed, CliError> {
     Ok(client.list_replications(ListReplicationsRequest { volume: volume.to_owned() }).await?)
 }
 
@@ -247,14 +258,47 @@ async fn promote(client: &mut Client, volume: &str, confirm: Option<String>) -> 
             "warning: these volumes are not of one instant, and may be inconsistent with each other",
         );
     }
+    warn_of_living_source(client, |remote| before.iter().any(|own| own.remote == remote)).await?;
+    Ok(listed)
+}
+
+pub(super) async fn warn_of_living_source(
+    client: &mut Client,
+    is_source: impl Fn(&str) -> bool,
+) -> Result<(), CliError> {
     let remotes = client.list_remotes(ListRemotesRequest {}).await?.into_inner().remotes;
-    let is_source = |remote: &&Remote| before.iter().any(|own| own.remote == remote.name);
-    if let Some(Remote { name, .. }) = remotes.iter().find(is_source).filter(|remote| remote.connected) {
+    for Remote { name, .. } in remotes.iter().filter(|remote| remote.connected && is_source(&remote.name)) {
         terminal::notice(&format!(
             "warning: the source, {name}, is still running; hosts must not use both copies"
         ));
     }
-    Ok(listed)
+    Ok(())
+}
+
+async fn reverse(
+    client: &mut Client,
+    volume: &str,
+    to: Option<String>,
+    confirm: Option<String>,
+) -> Result<Listed, CliError> {
+    let warning = || {
+        format!(
+            "The remote's copy of {volume} is overwritten once its administrator agrees. It is kept as a snapshot."
+        )
+    };
+    prompt::confirm_at_terminal(volume, confirm, warning)?;
+    let request = ReverseReplicationRequest { volume: volume.to_owned(), remote: to.unwrap_or_default() };
+    let before = list(client, volume).await.map(|listed| listed.into_inner().replications);
+    let started = client.reverse_replication(request).await?;
+    let is_reversed =
+        |own: &Replication| started.get_ref().replications.iter().any(|now| now.volume == own.volume);
+    for own in before.iter().flatten().filter(|own| own.role == "promoted" && !is_reversed(own)) {
+        terminal::notice(&format!(
+            "warning: {} is left out, because the remote no longer replicates it",
+            own.volume
+        ));
+    }
+    Ok(started)
 }
 
 /// Waits for the transfer that a call has requested.
@@ -294,10 +338,10 @@ async fn wait_for_transfer(
 
 /// Waits out a broken link or a failover, but not a refusal.
 #[derive(Default)]
-struct StallDetector(Option<Instant>);
+pub(super) struct StallDetector(Option<Instant>);
 
 impl StallDetector {
-    fn check(&mut self, own: &Replication, is_current: bool) -> Result<(), CliError> {
+    pub(super) fn check(&mut self, own: &Replication, is_current: bool) -> Result<(), CliError> {
         if own.problem.is_empty() || !is_current {
             self.0 = None;
             return Ok(());

@@ -32,6 +32,7 @@ mod node_page;
 mod picture;
 mod policy_page;
 mod present;
+mod recovery_card;
 mod replication_page;
 mod rest;
 pub mod server;

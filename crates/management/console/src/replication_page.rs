@@ -41,7 +41,9 @@ pub async fn replication(page: Page) -> Response {
         (page.dialog("create_remote_token", "console-remote-token-title", "console-create").for_administrators().help("console-remote-token-help")
             .fields([Field::text("name", "console-name").optional(), addresses()]).fields(limits(None)))
     };
+    let recovery = super::recovery_card::recovery(&page, &remotes).await;
     let main = html! {
+        @if !(all.is_empty() && remotes.is_empty()) { (recovery) }
         (card(page.label("console-replicated-volumes"), "", html! {
             (table(page.view(), &labels(head), &rows))
             @if all.len() > MAX_ROWS {
@@ -179,7 +181,7 @@ fn remote_row(page: &Page, remote: &Remote) -> Vec<Markup> {
     ]
 }
 
-fn remote_choice(remotes: &[Remote]) -> Field {
+pub fn remote_choice(remotes: &[Remote]) -> Field {
     Field::choice("remote", "console-remote", remotes.iter().map(|remote| (&remote.name, &remote.name)))
 }
 

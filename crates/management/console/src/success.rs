@@ -97,7 +97,7 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
         "add_remote" => message!("console-done-add-remote", name),
         "set_remote" => message!("console-done-set-remote", name),
         "remove_remote" => message!("console-done-remove-remote", name),
-        "add_replication" | "reverse_replication" => {
+        "add_replication" | "reverse_replication" | "reverse_by_label" => {
             message!(
                 "console-done-replicate",
                 remote = answer["replications"][0]["remote"].as_str().unwrap_or_default()
@@ -107,6 +107,7 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
         "run_replication" => message!("console-done-run-replication", volume),
         "remove_replication" => message!("console-done-remove-replication", volume),
         "promote_replica" => message!("console-done-promote", volume),
+        "promote_by_label" => message!("console-done-promote-by-label", label = given("label")),
         "accept_replication" => message!("console-done-accept", volume),
         "fail_disk" => message!("console-done-fail-disk", disk = given("disk")),
         "replace_disk" => message!("console-done-replace-disk", path),

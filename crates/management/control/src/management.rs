@@ -18,6 +18,7 @@ mod people;
 mod platforms;
 mod policies;
 mod rebalance;
+mod recovery;
 mod replication;
 mod snapshots;
 mod verification;

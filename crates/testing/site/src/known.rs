@@ -13,15 +13,4 @@ pub struct OpenFault {
 }
 
 /// All of them.
-pub const OPEN_FAULTS: &[OpenFault] = &[
-    OpenFault {
-        signature: "protection/promoted-without-labels",
-        walk: "promoted-without-labels.walk",
-        summary: "a promoted replica has no labels or description",
-    },
-    OpenFault {
-        signature: "isolation/old-replica-blocks-policy",
-        walk: "old-replica-blocks-policy.walk",
-        summary: "a volume that reuses a name is not replicated",
-    },
-];
+pub const OPEN_FAULTS: &[OpenFault] = &[];

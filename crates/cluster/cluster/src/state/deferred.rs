@@ -84,6 +84,8 @@ pub enum DeferCommand {
         /// The rewrites of all blocks before this one have been acknowledged.
         cursor: u64,
     },
+    /// Changes what remotes have announced, whose effect is deferred until a promotion. Since format 22.
+    Catalog(super::catalog::CatalogCommand),
     /// The primary has dropped a deleted snapshot. Idempotent.
     SnapshotDropped {
         /// The volume.
@@ -236,6 +238,7 @@ impl ControlState {
                     .check_epoch(expected_epoch)?;
                 self.deferred.rollbacks.insert(volume, (mark, cursor)) != Some((mark, cursor))
             }
+            DeferCommand::Catalog(command) => return self.change_catalog(command),
             DeferCommand::SnapshotDropped { volume, snapshot } => {
                 let was_known =
                     self.deferred.snapshots.get_mut(&volume).is_some_and(|deleted| deleted.remove(&snapshot));

@@ -170,7 +170,9 @@ impl ControlState {
             self.purge(clone, now_unix_ms);
         }
         let Some(record) = self.volumes.remove(&id) else { return };
-        self.replications.remove(&id);
+        if let Some(own) = self.replications.remove(&id).filter(|own| !own.is_read_only()) {
+            self.set_departure(&own, Some(super::catalog::Departure::Deleted));
+        }
         self.retire_luns(id, None);
         self.compression.volumes.remove(&id);
         self.deferred.rollbacks.remove(&id);

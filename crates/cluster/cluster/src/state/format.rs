@@ -111,6 +111,7 @@ impl Command {
             | Self::Scopes(ScopeCommand::LimitVolumes { .. } | ScopeCommand::MarkChap { .. }) => {
                 INTEGRITY_FORMAT
             }
+            Self::Defer(super::deferred::DeferCommand::Catalog(_)) => INTEGRITY_FORMAT,
             Self::Hosts(HostCommand::FormerChap(_)) => INTEGRITY_FORMAT,
             Self::Batch(commands) if commands.iter().any(|own| own.format() == INTEGRITY_FORMAT) => {
                 INTEGRITY_FORMAT

@@ -11,6 +11,8 @@ pub mod access;
 pub mod administrator;
 pub mod alert;
 mod apply;
+#[doc(hidden)]
+pub mod catalog;
 pub mod clone;
 mod command;
 mod compression;
@@ -122,6 +124,9 @@ pub struct ControlState {
     /// Since format 19.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     replications: BTreeMap<VolumeId, replication::Replication>,
+    /// Since format 22.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "shared_records")]
+    catalogs: BTreeMap<crate::name::RemoteName, std::sync::Arc<catalog::Catalog>>,
     /// Since format 21.
     #[serde(default, skip_serializing_if = "is_zero")]
     hosts: host::Hosts,
@@ -183,6 +188,7 @@ impl ControlState {
             accepted_single_paths: BTreeSet::new(),
             remotes: remote::Remotes::default(),
             replications: BTreeMap::new(),
+            catalogs: BTreeMap::new(),
             hosts: host::Hosts::default(),
             deferred: deferred::Deferred::default(),
             policies: BTreeMap::new(),
@@ -367,7 +373,7 @@ pub struct Cluster {
 }
 
 /// Sixteen random bytes, written as 32 hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ClusterUuid(pub [u8; 16]);
 

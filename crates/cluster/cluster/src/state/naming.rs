@@ -103,7 +103,7 @@ pub(super) fn numbered_names(
     (u64::from(id.0)..).filter_map(move |number| format!("{stem}.{word}{number}").parse().ok())
 }
 
-fn is_line(text: &str, max_chars: usize) -> bool {
+pub(super) fn is_line(text: &str, max_chars: usize) -> bool {
     text.chars().count() <= max_chars && !text.contains(char::is_control)
 }
 
@@ -114,7 +114,7 @@ pub(super) fn is_label(key: &str, value: &str) -> bool {
     is_key && is_line(value, MAX_VALUE_CHARS) && !value.contains(',')
 }
 
-const MAX_DESCRIPTION_CHARS: usize = 256;
-const MAX_LABELS: usize = 16;
+pub(super) const MAX_DESCRIPTION_CHARS: usize = 256;
+pub(super) const MAX_LABELS: usize = 16;
 const MAX_KEY_BYTES: usize = 63;
 const MAX_VALUE_CHARS: usize = 128;

@@ -196,6 +196,7 @@ impl ControlState {
             return Err(Rejection::RemoteInUse { remote: name.clone(), volume: record.name.clone() });
         }
         self.remotes.known.remove(name);
+        self.catalogs.remove(name);
         Ok(Outcome::Changed)
     }
 }

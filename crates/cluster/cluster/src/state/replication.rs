@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::catalog::{Departure, Entry};
 use super::node::KeyFingerprint;
 use super::recovery::PROMOTION_REVISIONS;
 use super::remote::{Remote, RemoteInvitation};
@@ -223,6 +224,18 @@ impl ControlState {
         self.replications.iter().filter_map(|(id, replication)| Some((self.volume_by_id(*id)?, replication)))
     }
 
+    /// The volumes that are replicated at one cut with `own` and are not deleted, by number.
+    #[doc(hidden)]
+    pub fn replication_group<'a>(
+        &'a self,
+        own: &'a Replication,
+    ) -> std::vec::IntoIter<(&'a VolumeRecord, &'a Replication)> {
+        let members = self.replications.iter().filter(|(_, other)| own.is_in_group_with(other));
+        let members = members.filter_map(|(id, other)| Some((self.volume_by_id(*id)?, other)));
+        // Collected here, so that callers that are built without optimization do not run the scan.
+        Vec::from_iter(members.filter(|(record, _)| !record.is_deleted())).into_iter()
+    }
+
     /// Whether a volume is a replica that has not been promoted.
     #[must_use]
     pub fn is_replica(&self, volume: VolumeId) -> bool {
@@ -263,12 +276,15 @@ impl ControlState {
         if self.volumes.len() >= MAX_VOLUMES {
             return Err(Rejection::LimitReached { what: "volumes", limit: MAX_VOLUMES });
         }
-        if self.replications.values().filter(|known| known.remote == replication.remote).count()
-            >= MAX_REPLICAS
-        {
-            return Err(Rejection::LimitReached { what: "replicas", limit: MAX_REPLICAS });
+        let of_remote = || self.replications.values().filter(|known| known.remote == replication.remote);
+        let current = of_remote().filter(|known| !self.catalog_entry(known).is_some_and(Entry::is_deleted));
+        for (count, limit) in [(current.count(), MAX_REPLICAS), (of_remote().count(), 2 * MAX_REPLICAS)] {
+            if count >= limit {
+                return Err(Rejection::LimitReached { what: "replicas", limit });
+            }
         }
         let outcome = self.create_volume(new)?;
+        self.set_departure(&replication, None);
         let replication = Replication { revision: self.applied_index, ..replication };
         self.replications.insert(VolumeId(self.last_volume_id), replication);
         Ok(outcome)
@@ -291,16 +307,16 @@ impl ControlState {
             if self.is_replica(id) && new.as_ref().is_some_and(|new| new.role == ReplicationRole::Promoted) {
                 self.raise_revision(id, PROMOTION_REVISIONS);
             }
-            match new {
-                Some(new) => {
-                    self.replications.insert(id, Replication { revision: self.applied_index, ..new })
-                }
-                None => self.replications.remove(&id),
-            };
+            if let Some(new) = new {
+                self.set_departure(&new, None);
+                self.replications.insert(id, Replication { revision: self.applied_index, ..new });
+            } else if let Some(old) = self.replications.remove(&id).filter(|old| old.source().is_some()) {
+                self.set_departure(&old, Some(Departure::Stopped));
+            }
         }
         Ok(Outcome::Changed)
     }
 }
 
-/// Replicas of one remote, which leaves most volume numbers to others.
+/// Replicas of one remote, which leaves most volume numbers to others. It may have as many again of deleted volumes.
 const MAX_REPLICAS: usize = 1024;

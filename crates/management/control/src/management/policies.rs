@@ -1,11 +1,8 @@
 //! The calls for protection policies, and the task that carries policies out: both need the other node.
 
 use super::*;
-use crate::control::groups_of;
 use gemel_cluster::name::PolicyName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::policy::Policy;
-use gemel_cluster::state::volume::VolumeRecord;
 
 impl Call for messages::ListPoliciesRequest {
     const ROUTES: &[Route] = &[
@@ -157,88 +154,23 @@ impl ManagementService {
         let replications = async {
             loop {
                 tokio::time::sleep(TICK).await;
-                let (state, mut has_failed) = (self.control.core.state(), false);
-                for (name, policy) in state.policies() {
-                    let failure = self.replicate(&state, policy).await.err();
-                    has_failed |= failure.is_some();
-                    self.control.policies.report(name, None, failure);
+                let state = self.control.core.state();
+                if state.policies().values().all(|policy| policy.rules.replication.is_none()) {
+                    continue;
                 }
-                if has_failed {
-                    tokio::time::sleep(REPLICATION_RETRY).await;
+                let followed =
+                    self.replication.call(async |replicator| Ok(replicator.follow_policies().await)).await;
+                for name in state.policies().keys() {
+                    let failure = match &followed {
+                        Ok(failures) => failures.get(name).cloned(),
+                        Err(refusal) => Some(refusal.to_message()),
+                    };
+                    self.control.policies.report(name, None, failure);
                 }
             }
         };
         tokio::join!(schedules, replications);
     }
-
-    /// Sets up the replication of the groups that this node leads, where it differs from the policy's. A replication that an
-    /// administrator has paused, or has set up to another remote or in a larger group, is left alone.
-    async fn replicate(&self, state: &ControlState, policy: &Policy) -> Result<(), Message> {
-        let Some(wanted) = &policy.rules.replication else { return Ok(()) };
-        let mut outcome = Ok(());
-        for group in groups_of(state, policy) {
-            let of = |record: &VolumeRecord| state.replication(record.id);
-            let is_led = group.iter().map(|record| &record.primary).min() == Some(self.control.node());
-            let is_other = |record: &&VolumeRecord| {
-                of(record).is_some_and(|own| {
-                    own.remote != wanted.remote || own.source().is_none_or(|source| source.is_paused)
-                })
-            };
-            // Of several policies, the first decides.
-            let is_first = |record: &&VolumeRecord| {
-                state
-                    .policies_of(record)
-                    .find(|(_, own)| own.rules.replication.is_some())
-                    .is_some_and(|(_, own)| std::ptr::eq(own, policy))
-            };
-            let is_done = |record: &&VolumeRecord| {
-                of(record).is_some_and(|own| {
-                    (group.len() == 1 || of(group[0]).is_some_and(|first| first.group == own.group))
-                        && wanted.every_seconds.is_none_or(|every| every == own.every_seconds)
-                        && wanted.objective_seconds.is_none_or(|objective| objective == own.objective_seconds)
-                })
-            };
-            // Adding some volumes of a group again would take them out of it.
-            let is_in_larger_group = |record: &&VolumeRecord| {
-                let mut others = state
-                    .replications()
-                    .filter(|(other, _)| group.iter().all(|member| member.id != other.id));
-                of(record).is_some_and(|own| others.any(|(_, theirs)| own.is_in_group_with(theirs)))
-            };
-            if !is_led || group.iter().all(is_done) {
-                continue;
-            }
-            if let Some(other) = group
-                .iter()
-                .find(|record| is_other(record) || !is_first(record) || is_in_larger_group(record))
-            {
-                if let Some(record) = group.iter().find(|record| of(record).is_none() && is_first(record)) {
-                    outcome = outcome.and(Err(message!(
-                        "policy-group-not-replicated",
-                        volume = record.name,
-                        other = other.name
-                    )));
-                }
-                continue;
-            }
-            let add = messages::AddReplicationRequest {
-                volumes: group.iter().map(|record| record.name.to_string()).collect(),
-                remote: wanted.remote.to_string(),
-                every_seconds: wanted.every_seconds,
-                objective_seconds: wanted.objective_seconds,
-                remote_volume: String::new(),
-            };
-            if let Err(refusal) = messages::AddReplicationRequest::run(self, Request::new(add)).await {
-                outcome = outcome.and(Err(message!(
-                    "policy-volume-failed",
-                    volume = group[0].name,
-                    reason = error::message(&refusal)
-                )));
-            }
-        }
-        outcome
-    }
 }
 
 const TICK: Duration = Duration::from_secs(1);
-const REPLICATION_RETRY: Duration = Duration::from_secs(30);

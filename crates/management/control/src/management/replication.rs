@@ -10,7 +10,7 @@ use gemel_node::own_addresses::expand_portals;
 use gemel_peer::settings::with_port;
 use gemel_replication::{NewReplication, Settings};
 
-type Replications = Answer<messages::ListReplicationsResponse>;
+pub(super) type Replications = Answer<messages::ListReplicationsResponse>;
 
 impl Call for messages::CreateRemoteTokenRequest {
     const ROUTES: &[Route] = &[post("/remote-tokens")];
@@ -323,12 +323,7 @@ impl Call for messages::PromoteReplicaRequest {
         let name: VolumeName = volume.parse().map_err(invalid_name)?;
         let promoted = service.replication.call(async move |replicator| replicator.promote(&name).await);
         let promoted = promoted.await.map_err(status)?;
-        let deadline = tokio::time::Instant::now() + PROMOTION_WAIT;
-        while service.control.look(|state| promoted.iter().any(|id| state.is_replica(*id)))
-            && tokio::time::Instant::now() < deadline
-        {
-            tokio::time::sleep(PROMOTION_WAIT / 500).await;
-        }
+        wait_for_promotion(service, &promoted).await;
         let listed = list(service, volume).await?;
         for messages::Replication { volume, remote, .. } in &listed.get_ref().replications {
             let evidence = [("volume", volume.clone()), ("remote", remote.clone())];
@@ -390,6 +385,16 @@ impl Call for messages::AcceptReplicationRequest {
     }
 }
 
+/// Waits for a while until these volumes are writable.
+pub(super) async fn wait_for_promotion(service: &ManagementService, volumes: &[VolumeId]) {
+    let deadline = tokio::time::Instant::now() + PROMOTION_WAIT;
+    while service.control.look(|state| volumes.iter().any(|id| state.is_replica(*id)))
+        && tokio::time::Instant::now() < deadline
+    {
+        tokio::time::sleep(PROMOTION_WAIT / 500).await;
+    }
+}
+
 /// Performs an act on the replication thread, and returns the volume's group.
 async fn act<F: Future<Output = Result<(), gemel_replication::Failure>> + 'static>(
     service: &ManagementService,
@@ -402,7 +407,7 @@ async fn act<F: Future<Output = Result<(), gemel_replication::Failure>> + 'stati
 }
 
 /// The replications of a volume's group or, without a volume, all. Each is reported by its primary.
-async fn list(service: &ManagementService, volume: &str) -> Replications {
+pub(super) async fn list(service: &ManagementService, volume: &str) -> Replications {
     let status = messages::GetStatusRequest::run(service, Request::new(messages::GetStatusRequest {}))
         .await?
         .into_inner();
@@ -429,7 +434,7 @@ async fn remote(service: &ManagementService, name: &str) -> Result<messages::Rem
     Ok(found.ok_or(Rejection::NoSuchRemote(name.parse()?))?)
 }
 
-fn log_change(service: &ManagementService, message: Message, remote: &str) {
+pub(super) fn log_change(service: &ManagementService, message: Message, remote: &str) {
     service.control.core.events.log_info("replication-changed", message, &[("remote", remote.to_owned())]);
 }
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod bandwidth;
 pub(crate) mod links;
+mod policy_groups;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -21,9 +22,11 @@ use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, RemoteName, VolumeName};
 use gemel_cluster::state::replication::ReplicationCommand;
-use gemel_cluster::state::{ControlState, Rejection};
+use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::message;
-use gemel_replication::{Event, Failure, FailureKind, Link, Pressure, Replicator, Site, Snapshot};
+use gemel_replication::{
+    Event, Failure, FailureKind, Link, PolicyGroup, Pressure, Replicator, Site, Snapshot,
+};
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{
     CloneVolumeRequest, CreateSnapshotGroupRequest, DeleteVolumeRequest, ListSnapshotsRequest,
@@ -138,6 +141,14 @@ impl Site for NodeSite {
 
     async fn apply(&self, command: ReplicationCommand) -> Result<(), Failure> {
         Ok(self.control.remotes.apply_replication(command).await?)
+    }
+
+    async fn apply_batch(&self, commands: Vec<Command>) -> Result<(), Failure> {
+        Ok(self.control.remotes.apply_replication_batch(commands).await?)
+    }
+
+    fn policy_groups(&self, state: &ControlState) -> Vec<PolicyGroup> {
+        policy_groups::of(state)
     }
 
     fn volume(&self, id: VolumeId) -> Result<ServedVolume, Failure> {

@@ -22,6 +22,13 @@ impl Sites {
         let site = SimSite { sites: self.clone(), place, node, world: world.clone() };
         let replicator = Replicator::new(site, world.clone(), SECOND, Activities::default());
         world.spawn(Box::pin(replicator.clone().run()));
+        let follower = replicator.clone();
+        world.spawn(Box::pin(async move {
+            loop {
+                follower.site().world.sleep(SECOND).await;
+                follower.follow_policies().await;
+            }
+        }));
         self.replicators[place].replace(Some(replicator));
     }
 

@@ -7,9 +7,12 @@
 //! - no transfer fails verification, and the last one arrives without intervention;
 //! - the reversal changes nothing at the pair until its administrator accepts or promotes;
 //! - what the pair had before the reversal remains in a snapshot.
+//!
+//! Every third seed runs a [`platform`] instead.
 
 mod acts;
 mod machines;
+mod platform;
 mod scenarios;
 mod site;
 mod third;
@@ -87,7 +90,7 @@ struct Sites {
 fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
     with_sites(seed, false, async |sites| {
         sites.verification.has_earlier_release.set(sites.cluster.random.below(5) == 0);
-        live(sites).await
+        if seed.is_multiple_of(3) { Box::pin(platform::live(sites)).await } else { live(sites).await }
     })
 }
 
@@ -221,26 +224,33 @@ impl Sites {
                 cluster.clock.sleep(micros(random.below(70_000))).await;
                 self.check_shown(is_to_third).await?;
             }
-            match random.below(16) {
-                0..5 => faults::inject_fault(cluster, self.failing).await?,
-                5..7 => self.crash(THIRD),
-                7..11 => {
-                    cluster.count_event("broken links");
-                    self.is_linked.set(random.coin());
-                    self.sessions.take().iter().for_each(|is_broken| is_broken.set(true));
-                }
-                11 => self.is_full.set(true),
-                12 => self.pressure.set(Pressure::Critical),
-                13..15 => self.drop_cut(!is_to_third).await,
-                _ => {}
-            }
-            cluster.clock.sleep(micros(random.below(10_000))).await;
-            faults::repair_some(cluster)?;
-            if random.below(4) > 0 {
-                self.repair_remote();
-            }
+            self.inject_fault(is_to_third).await?;
         }
         self.repair().await
+    }
+
+    /// Injects a fault, and repairs some.
+    async fn inject_fault(self: &Rc<Self>, is_to_third: bool) -> Result<(), String> {
+        let (cluster, random) = (&self.cluster, &self.cluster.random);
+        match random.below(16) {
+            0..5 => faults::inject_fault(cluster, self.failing).await?,
+            5..7 => self.crash(THIRD),
+            7..11 => {
+                cluster.count_event("broken links");
+                self.is_linked.set(random.coin());
+                self.sessions.take().iter().for_each(|is_broken| is_broken.set(true));
+            }
+            11 => self.is_full.set(true),
+            12 => self.pressure.set(Pressure::Critical),
+            13..15 => self.drop_cut(!is_to_third).await,
+            _ => {}
+        }
+        cluster.clock.sleep(micros(random.below(10_000))).await;
+        faults::repair_some(cluster)?;
+        if random.below(4) > 0 {
+            self.repair_remote();
+        }
+        Ok(())
     }
 
     /// Deletes a snapshot at the source, as an administrator might.
@@ -386,6 +396,10 @@ fn random_runs_of_two_sites_lose_nothing() {
         "incoming copies promoted",
         "incoming copies deleted",
         "crashes of the third site",
+        "disks recreated",
+        "disks undeleted",
+        "disks moved",
+        "failbacks by label",
         "broken links",
         "failovers",
         "moves",

@@ -19,7 +19,9 @@ use gemel_cluster::state::replication::ReplicationCommand;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::Message;
-use gemel_replication::{Event, Failure, FailureKind, Link, Pressure, Site, SiteVolume, Snapshot};
+use gemel_replication::{
+    Event, Failure, FailureKind, Link, PolicyGroup, Pressure, Site, SiteVolume, Snapshot,
+};
 use gemel_store_api::BlockRun;
 use gemel_testkit::executor::World;
 use gemel_volume::device::BlockDevice;
@@ -99,6 +101,14 @@ impl Site for SimSite {
         self.change(Command::Replicate(command)).await
     }
 
+    async fn apply_batch(&self, commands: Vec<Command>) -> Result<(), Failure> {
+        self.change(Command::Batch(commands)).await
+    }
+
+    fn policy_groups(&self, state: &ControlState) -> Vec<PolicyGroup> {
+        if self.place == THIRD { Vec::new() } else { super::platform::policy_groups(state) }
+    }
+
     fn volume(&self, id: VolumeId) -> Result<Served, Failure> {
         let volume = self.sites.volume_at(self.place, id).ok_or_else(elsewhere)?;
         Ok(Served(volume, self.sites.clone(), self.place == THIRD))
@@ -159,7 +169,7 @@ impl Site for SimSite {
         let (sites, is_third) = (&self.sites, self.place == THIRD);
         let epochs = || {
             sites.state_of(is_third, |state| {
-                volumes.iter().map(|id| state.volume_by_id(*id).unwrap().epoch).collect::<Vec<_>>()
+                volumes.iter().map(|id| Some(state.volume_by_id(*id)?.epoch)).collect::<Vec<_>>()
             })
         };
         let (before, mut parts, mut results) = (epochs(), Vec::new(), Vec::new());

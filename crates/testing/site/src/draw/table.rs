@@ -168,6 +168,16 @@ const THIRD_SITE: Subject = Subject {
              far: gemel replication run $sent; settle; gemel replication promote $sent --confirm $sent; \
              gemel replication reverse $sent --confirm $sent; read $sent)",
         ),
+        (
+            2,
+            "PromoteByLabel AcceptByLabel ReverseByLabel",
+            "settle; far: gemel replication promote --label app=epr --confirm app=epr (|--partial); far: read db; \
+             far: write db $range $pattern; \
+             (far: gemel replication accept --label app=epr --from campus|gemel replication accept --label app=epr \
+             --from dr; far: gemel replication reverse --label app=epr; settle; \
+             gemel replication promote --label app=epr --confirm app=epr --partial; \
+             far: gemel replication accept --label app=epr --from campus; gemel replication reverse --label app=epr; read db)",
+        ),
     ],
 };
 

@@ -28,6 +28,10 @@ pub fn check(step: &Step) -> Vec<Violation> {
             found.extend(omitted(step, "volume", VOLUME_SETTINGS, &old.facts, &new.facts));
             found.extend(check_schedules(step, "volume", "snapshot_schedules", &old.facts, &new.facts));
         }
+        let label_count = |own: &Volume| own.facts["labels"].as_object().map_or(0, serde_json::Map::len);
+        if new.role() == "replica" && !old.is_named_by(step.act) && label_count(new) > label_count(old) {
+            found.push(Violation::new("protection/labelled-before-promotion", new.name()));
+        }
         found.extend(check_promotion(step, old, new));
     }
     for (old, new) in namesakes(&step.before.policies, &step.after.policies) {

@@ -28,7 +28,7 @@ impl Remotes {
             // The new volume's ID must differ from that of every volume in the pool.
             self.inventory.reconcile().await?;
             self.core.check(Command::Replicate(command.clone()))?;
-            self.propose_replication(command).await?;
+            self.propose_replication(Command::Replicate(command)).await?;
             let is_mirrored = self.core.look(|state| state.nodes().count() == 2);
             return self.volumes.serve_new(&name, is_mirrored).await;
         }
@@ -43,7 +43,7 @@ impl Remotes {
             ReplicationCommand::Swap(changes) => changes.keys().copied().collect(),
             _ => Vec::new(),
         };
-        self.propose_replication(command).await?;
+        self.propose_replication(Command::Replicate(command)).await?;
         if affects_hosts {
             let _change_lock = self.core.change_lock().await;
             // A promotion is in the label. If the pool is offline, opening the volume stores it.
@@ -53,9 +53,19 @@ impl Remotes {
         Ok(())
     }
 
+    /// Applies all of these commands or none, and makes them take effect in the data plane.
+    pub(crate) async fn apply_replication_batch(&self, commands: Vec<Command>) -> Result<(), Refusal> {
+        let _change_lock = self.core.change_lock().await;
+        let before = self.core.state();
+        self.propose_replication(Command::Batch(commands)).await?;
+        let changed = self.core.state().changed_volumes(Some(&before));
+        // If the pool is offline, opening a volume stores its label.
+        let _ = self.data_plane.store_labels(changed.into_iter().collect()).await;
+        self.data_plane.catch_up().await
+    }
+
     /// A valid command that fails, for lack of a quorum, is worth repeating.
-    async fn propose_replication(&self, command: ReplicationCommand) -> Result<(), Refusal> {
-        let command = Command::Replicate(command);
+    async fn propose_replication(&self, command: Command) -> Result<(), Refusal> {
         match self.core.apply(vec![command.clone()]).await {
             Err(Refusal::Impossible(reason)) if self.core.check(command).is_ok() => {
                 Err(Refusal::Unknown(reason))
@@ -132,6 +142,16 @@ impl Remotes {
         match event {
             Event::ReplicaCreated(remote) => {
                 events.log_info("volume-created", message!("replica-created", volume, remote), evidence)
+            }
+            Event::Renamed(former) => events.log_info(
+                "volume-renamed",
+                message!("volume-renamed", volume = former, new_name = volume),
+                evidence,
+            ),
+            Event::GroupFormed(remote, names) => {
+                let volumes = Vec::from_iter(names.iter().map(VolumeName::as_str)).join(", ");
+                let message = message!("replication-added", volumes, remote);
+                events.log_info("replication-changed", message, &[("remote", remote.to_string())])
             }
             Event::Reversed(remote) => {
                 events.log_warning("replica-reversed", message!("replica-reversed", volume, remote), evidence)

@@ -21,7 +21,7 @@ impl Remotes {
         let mut affected: BTreeMap<(Kind, &RemoteName), Vec<_>> = BTreeMap::new();
         for (record, own) in state.replications().filter(|(record, _)| record.primary == self.core.node) {
             let activity = self.replication_activities.of(record.id);
-            if let Some(kind) = alert_kind(own, &activity) {
+            if let Some(kind) = alert_kind(own, &activity).filter(|_| !has_outlived_source(state, own)) {
                 affected.entry((kind, &own.remote)).or_default().push((record, own, activity));
             }
         }
@@ -55,7 +55,7 @@ pub(crate) fn replication_message(
         source.and(activity.problem.as_ref()).map(|problem| problem.kind).filter(|kind| kind.is_transient());
     let (problem, problem_text) =
         encode(&activity.problem.clone().map(|problem| problem.message).unwrap_or_default());
-    let group = state.replications().filter(|(_, other)| own.is_in_group_with(other));
+    let group = state.replication_group(own);
     Some(messages::Replication {
         volume: record.name.to_string(),
         remote: own.remote.to_string(),
@@ -69,6 +69,7 @@ pub(crate) fn replication_message(
         }
         .to_owned(),
         state: match alert_kind(own, &activity) {
+            _ if has_outlived_source(state, own) => "stopped",
             Some(Kind::ReplicationDiverged) => "diverged",
             Some(Kind::ReplicationFailed) if unanswered.is_none() => "failed",
             _ if activity.transfer.is_some() => "transferring",
@@ -97,6 +98,12 @@ pub(crate) fn replication_message(
         failed_requests: activity.problem.map_or(0, |_| activity.problem_requests),
         wire_bytes: activity.wire_bytes,
     })
+}
+
+/// Whether this is the replica of a disk that a policy replicated until it was deleted. Platforms delete disks every day.
+fn has_outlived_source(state: &ControlState, own: &Replication) -> bool {
+    own.replica().is_some()
+        && state.catalog_entry(own).is_some_and(|entry| entry.is_automatic && entry.is_deleted())
 }
 
 fn alert_kind(own: &Replication, activity: &Activity) -> Option<Kind> {

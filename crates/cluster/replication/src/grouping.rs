@@ -1,0 +1,274 @@
+//! Forms the replication groups that policies ask for.
+//!
+//! A group's number tells whether it was formed *automatically*. Such a group gains and loses volumes as its machine does. A group
+//! that an administrator has formed is never split. A volume that the remote refuses is left out, and delays no other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::admission::refused;
+use super::names::spare;
+use super::records::{Group, group_of, superseded};
+use super::roles::{check_group_size, request};
+use super::{Event, Failure, FailureKind, Replicator, Settings, Site};
+use gemel_base::runtime::Instant;
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::{PolicyName, RemoteName};
+use gemel_cluster::state::replication::{Replication, ReplicationCommand, ReplicationRole, SourceState};
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{ControlState, Rejection};
+use gemel_message::{Message, message};
+
+/// Volumes that a policy replicates at one cut: the disks of a machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PolicyGroup {
+    /// The policy.
+    pub policy: PolicyName,
+    /// The label that makes them a group, as `KEY=VALUE`.
+    pub label: Option<String>,
+    /// The volumes. Each is in only one group.
+    pub volumes: BTreeSet<VolumeId>,
+    /// The destination.
+    pub remote: RemoteName,
+    /// The schedule.
+    pub settings: Settings,
+}
+
+/// A group that could not be formed.
+pub(super) struct FailedGroup {
+    group: PolicyGroup,
+    retry_at: Instant,
+    reason: Message,
+}
+
+/// The records of volumes that become sources, each with the revision that it replaces.
+pub(super) type Newcomers = BTreeMap<VolumeId, (Option<u64>, Replication)>;
+
+impl<S: Site> Replicator<S> {
+    /// Sets up the groups that this node leads, where they differ from their policies. Returns a failure of each policy that has any.
+    pub async fn follow_policies(&self) -> BTreeMap<PolicyName, Message> {
+        let due = self.site.state(|state| {
+            let mut groups = self.site.policy_groups(state);
+            groups.retain(|group| {
+                let leader =
+                    group.volumes.iter().filter_map(|id| Some(&state.volume_by_id(*id)?.primary)).min();
+                leader == Some(self.site.node()) && !is_formed(state, &group.volumes, group.settings)
+            });
+            groups
+        });
+        let mut failed = self.failed_groups.take();
+        failed.retain(|own| self.runtime.now() < own.retry_at && due.contains(&own.group));
+        let mut reached: BTreeMap<RemoteName, Result<(), Failure>> = BTreeMap::new();
+        for group in due {
+            if failed.iter().any(|own| own.group == group) {
+                continue;
+            }
+            let outcome = match self.site.state(|state| left_alone(state, &group)) {
+                Some(outcome) => outcome,
+                None => match reached.get(&group.remote).cloned() {
+                    Some(Err(unreachable)) => Err(unreachable),
+                    known => {
+                        // The remote frees the names that the new volumes need.
+                        let announced =
+                            if known.is_none() { self.announce(&group.remote).await } else { Ok(()) };
+                        let outcome =
+                            if announced.is_ok() { self.follow(&group).await } else { announced.clone() };
+                        let is_down =
+                            outcome.as_ref().is_err_and(|failure| failure.kind == FailureKind::Link);
+                        reached
+                            .insert(group.remote.clone(), if is_down { outcome.clone() } else { announced });
+                        outcome
+                    }
+                },
+            };
+            if let Some(failure) = outcome.err().filter(|failure| failure.kind != FailureKind::Stale) {
+                let retry_at = self.after(if failure.kind.is_transient() { 3 } else { RETRY_SECONDS });
+                failed.push(FailedGroup { group, retry_at, reason: failure.message });
+            }
+        }
+        let reasons = failed.iter().rev().map(|own| (own.group.policy.clone(), own.reason.clone())).collect();
+        self.failed_groups.replace(failed);
+        reasons
+    }
+
+    async fn follow(&self, group: &PolicyGroup) -> Result<(), Failure> {
+        let (mut members, mut newcomers, mut outcome) = (BTreeSet::new(), Newcomers::new(), Ok(()));
+        check_group_size(group.volumes.len())?;
+        for id in group.volumes.iter().copied() {
+            let (record, known) = self.find_by_id(id).map_err(|_| superseded())?;
+            if known.is_none() {
+                // Its group could not be cut until the import ends.
+                if record.import.is_some() {
+                    continue;
+                }
+                match self.new_source(&record, &group.remote).await {
+                    Ok(own) => drop(newcomers.insert(id, (None, own))),
+                    Err(failure) if failure.kind.is_transient() => return Err(of_volume(&record, failure)),
+                    Err(failure) => {
+                        outcome = outcome.and(Err(of_volume(&record, failure)));
+                        continue;
+                    }
+                }
+            }
+            members.insert(id);
+        }
+        if !self.site.state(|state| is_formed(state, &members, group.settings)) {
+            let others = self.site.state(|state| companions(state, &members));
+            // An administrator's larger group keeps its schedule.
+            let settings = if others.is_empty() { group.settings } else { Settings::default() };
+            self.form(&(&members | &others), &newcomers, (&group.remote, settings), others.is_empty())
+                .await?;
+        }
+        outcome
+    }
+
+    /// The record of a new source, under a name that the remote accepts.
+    pub(super) async fn new_source(
+        &self,
+        record: &VolumeRecord,
+        remote: &RemoteName,
+    ) -> Result<Replication, Failure> {
+        let (id, is_promised) = self.site.state(|state| {
+            let is_rival = |other: &Replication| {
+                (&other.remote, &other.remote_volume) == (remote, &record.name)
+                    && other.source().is_some_and(|source| source.last.is_none())
+            };
+            (state.volume_uuid(record), state.replications().any(|(_, other)| is_rival(other)))
+        });
+        self.inherit_limits(record, None, remote).await?;
+        let mut own = Replication { id: Some(id), ..self.new_record(remote, &record.name) };
+        let mut asked = self.ask(record, &own).await;
+        // A remote of an earlier release frees no name.
+        if is_promised || asked.as_ref().is_err_and(|failure| failure.kind == FailureKind::Refused) {
+            own.remote_volume = spare(&record.name, id);
+            asked = self.ask(record, &own).await;
+        }
+        own.remote_volume = asked?.and_then(|holding| holding.name).unwrap_or(own.remote_volume);
+        Ok(own)
+    }
+
+    /// Makes `members` one group, and requests a transfer. Those that are not newcomers must be sources that are not paused.
+    pub(super) async fn form(
+        &self,
+        members: &BTreeSet<VolumeId>,
+        newcomers: &Newcomers,
+        (remote, settings): (&RemoteName, Settings),
+        is_automatic: bool,
+    ) -> Result<(), Failure> {
+        check_group_size(members.len())?;
+        let (mut records, mut names) = (Vec::new(), Vec::new());
+        for id in members.iter().copied() {
+            let (record, known) = self.find_by_id(id)?;
+            let known = known.filter(|own| is_sent_to(own, remote)).map(|own| (Some(own.revision), own));
+            let (expected, own) = newcomers.get(&id).cloned().or(known).ok_or_else(superseded)?;
+            records.push((id, expected, own));
+            names.push(record.name);
+        }
+        let known = records.iter().min_by_key(|(_, expected, own)| (expected.is_none(), own.every_seconds));
+        let (first, _, mut schedule) = known.cloned().ok_or_else(superseded)?;
+        settings.apply(&mut schedule)?;
+        let Replication { every_seconds, objective_seconds, .. } = schedule;
+        let group = self.group_number(members, is_automatic);
+        let swap = records.into_iter().map(|(id, expected, own)| {
+            let source =
+                SourceState { pending: None, is_sent: false, ..own.source().cloned().unwrap_or_default() };
+            let mut own = Replication {
+                role: ReplicationRole::Source(source),
+                group,
+                every_seconds,
+                objective_seconds,
+                ..own
+            };
+            request(&mut own, false);
+            (id, (expected, Some(own)))
+        });
+        self.site.apply(ReplicationCommand::Swap(swap.collect())).await?;
+        self.site.log(first, Event::GroupFormed(remote.clone(), names));
+        Ok(())
+    }
+
+    /// A group that only gains volumes keeps its number, so that its replicas stay together meanwhile.
+    pub(super) fn group_number(&self, members: &BTreeSet<VolumeId>, is_to_be_automatic: bool) -> u64 {
+        let whole = self.site.state(|state| {
+            let is_kept = |group: &Group| {
+                group.iter().all(|(id, own)| {
+                    members.contains(id)
+                        && own.source().is_some()
+                        && is_automatic(own.group) == is_to_be_automatic
+                })
+            };
+            let groups = members.iter().filter_map(|id| group_of(state, *id).ok());
+            Some(groups.filter(is_kept).max_by_key(Group::len)?.pop_first()?.1.group)
+        });
+        whole.unwrap_or_else(|| match is_to_be_automatic {
+            true => (AUTOMATIC << RANDOM_BITS) | (self.runtime.random() >> (64 - RANDOM_BITS)),
+            false => self.runtime.random(),
+        })
+    }
+
+    pub(super) fn find_by_id(&self, id: VolumeId) -> Result<(VolumeRecord, Option<Replication>), Failure> {
+        self.site.state(|state| {
+            let record = state.volume_by_id(id).filter(|record| !record.is_deleted());
+            Ok((record.ok_or(Rejection::NoSuchVolumeId(id))?.clone(), state.replication(id).cloned()))
+        })
+    }
+}
+
+/// The outcome for a group with a volume that is paused, promoted or sent elsewhere.
+fn left_alone(state: &ControlState, group: &PolicyGroup) -> Option<Result<(), Failure>> {
+    let records = || group.volumes.iter().filter_map(|id| state.volume_by_id(*id));
+    let other = records()
+        .find(|record| state.replication(record.id).is_some_and(|own| !is_sent_to(own, &group.remote)))?;
+    Some(records().find(|record| state.replication(record.id).is_none()).map_or(Ok(()), |record| {
+        Err(refused(message!("policy-group-not-replicated", volume = record.name, other = other.name)))
+    }))
+}
+
+/// Whether these volumes are sent at one cut with this schedule, or within an administrator's larger group.
+pub(super) fn is_formed(state: &ControlState, members: &BTreeSet<VolumeId>, settings: Settings) -> bool {
+    let Some(first) = members.first() else { return true };
+    let Some((first, source)) = state.replication(*first).and_then(|own| Some((own, own.source()?))) else {
+        return false;
+    };
+    let records = || members.iter().map(|id| state.replication(*id));
+    let last = |source: &SourceState| source.last.map(|cut| cut.id);
+    // An undeleted volume has missed cuts.
+    let is_in_step = |own: &Replication| {
+        own.is_in_group_with(first)
+            && own
+                .source()
+                .is_some_and(|own| last(own) == last(source) || own.is_requested && source.is_requested)
+    };
+    let has_schedule = |own: &Replication| {
+        settings.every_seconds.is_none_or(|every| every == own.every_seconds)
+            && settings.objective_seconds.is_none_or(|objective| objective == own.objective_seconds)
+    };
+    let is_larger = || state.replication_group(first).count() > members.len();
+    records().all(|own| own.is_some_and(is_in_step))
+        && if is_larger() { !is_automatic(first.group) } else { records().flatten().all(has_schedule) }
+}
+
+/// The other volumes that an administrator has grouped with any of these.
+pub(super) fn companions(state: &ControlState, members: &BTreeSet<VolumeId>) -> BTreeSet<VolumeId> {
+    let chosen =
+        members.iter().filter_map(|id| state.replication(*id)).filter(|own| !is_automatic(own.group));
+    let all = chosen.flat_map(|own| state.replication_group(own)).filter(|(_, own)| !own.is_read_only());
+    all.map(|(record, _)| record.id).filter(|id| !members.contains(id)).collect()
+}
+
+pub(super) fn is_sent_to(own: &Replication, remote: &RemoteName) -> bool {
+    own.remote == *remote && own.source().is_some_and(|source| !source.is_paused)
+}
+
+pub(super) fn is_automatic(group: u64) -> bool {
+    group >> RANDOM_BITS == AUTOMATIC
+}
+
+pub(super) fn of_volume(record: &VolumeRecord, reason: Failure) -> Failure {
+    let kind = reason.kind;
+    kind.because(message!("replication-volume-failed", volume = record.name, reason))
+}
+
+/// The high bits of the number of an automatic group. Earlier releases store and send them unchanged.
+const AUTOMATIC: u64 = 0xa_7051;
+const RANDOM_BITS: u32 = 44;
+const RETRY_SECONDS: u32 = 20;

@@ -1,0 +1,247 @@
+//! Accepts and reverses by label. Both can be repeated, and then take in the disks that a platform has created since.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Selection;
+use crate::admission::refused;
+use crate::catalog::machine_key;
+use crate::frame::Intent;
+use crate::grouping::{Newcomers, companions, is_automatic, is_formed, is_sent_to, of_volume};
+use crate::names::spare;
+use crate::pairing::paired;
+use crate::records::{Group, superseded};
+use crate::roles::{is_promoting, valid_schedule};
+use crate::{Failure, FailureKind, Replicator, Settings, Site};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::RemoteName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::replication::{ReplicaState, Replication, ReplicationRole, SourceState};
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::message;
+
+/// What makes volumes one machine.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Bond {
+    Label(String, String),
+    Group(u64),
+    Alone(VolumeId),
+}
+
+impl<S: Site> Replicator<S> {
+    /// Makes the selected volumes that are replicated with `remote` its replicas, all or none. Returns them.
+    ///
+    /// # Errors
+    /// If there are none, or hosts use one.
+    pub async fn accept_selection(
+        &self,
+        selection: &Selection,
+        remote: &RemoteName,
+    ) -> Result<Vec<VolumeId>, Failure> {
+        let all: Vec<_> = self.site.state(|state| {
+            paired(state, remote)?;
+            let is_own = |id: &VolumeId| state.replication(*id).is_some_and(|own| own.remote == *remote);
+            Ok::<_, Failure>(selected(state, selection)?.into_iter().filter(is_own).collect())
+        })?;
+        if all.is_empty() {
+            return Err(FailureKind::NotFound.because(message!(
+                "recovery-nothing-to-accept",
+                label = selection.label(),
+                remote
+            )));
+        }
+        let mut writable = Vec::new();
+        for id in all.iter().copied() {
+            let (record, own) = self.record(id)?;
+            if !own.is_read_only() {
+                self.check_unused(&record).await?;
+                writable.push(id);
+            }
+        }
+        let now_ms = self.now_ms();
+        let accept = |_: &ControlState, records: &mut Group| {
+            for own in records.values_mut().filter(|own| !own.is_read_only()) {
+                own.role = ReplicationRole::Replica(ReplicaState {
+                    has_unsaved_contents: true,
+                    ..ReplicaState::default()
+                });
+                (own.since_unix_ms, own.group) = (now_ms, self.runtime.random());
+            }
+            Ok(())
+        };
+        self.modify_all(|_| Ok(writable.clone()), accept).await.map(|()| all)
+    }
+
+    /// Sends the selected volumes back, machine by machine: promoted ones, new ones, and those that are being sent back already.
+    /// `to` replaces a remote that is gone. Returns the volumes, for each of which a transfer has been requested.
+    ///
+    /// # Errors
+    /// If the remote is unreachable, or refuses a volume. It gets the other volumes all the same.
+    pub async fn reverse_selection(
+        &self,
+        selection: &Selection,
+        to: Option<RemoteName>,
+    ) -> Result<Vec<VolumeId>, Failure> {
+        let (remote, machines) = self.site.state(|state| {
+            let mut all = selected(state, selection)?;
+            let remote = destination(state, (&all, selection), to)?;
+            all.retain(|id| {
+                state
+                    .replication(*id)
+                    .is_none_or(|own| own.role == ReplicationRole::Promoted || is_sent_to(own, &remote))
+            });
+            Ok::<_, Failure>((remote, machines(state, &all)))
+        })?;
+        let (mut sent, mut refusals) = (Vec::new(), Vec::new());
+        for (bond, volumes) in machines {
+            let (mut members, mut newcomers) = (BTreeSet::new(), Newcomers::new());
+            for id in volumes {
+                let (record, known) = self.find_by_id(id)?;
+                let prepared = match known {
+                    Some(own) if own.source().is_some() => Ok(None),
+                    Some(own) => {
+                        self.reversed(&record, &own, &remote).await.map(|new| Some((Some(own.revision), new)))
+                    }
+                    None => self.new_source(&record, &remote).await.map(|new| Some((None, new))),
+                };
+                match prepared {
+                    Ok(new) => {
+                        members.insert(id);
+                        newcomers.extend(new.map(|new| (id, new)));
+                    }
+                    Err(failure) if failure.kind == FailureKind::Link => return Err(failure),
+                    Err(failure) => refusals.push(of_volume(&record, failure)),
+                }
+            }
+            let is_chosen = matches!(bond, Bond::Group(number) if !is_automatic(number));
+            match self.send_machine(&members, &newcomers, &remote, !is_chosen).await {
+                Ok(()) => sent.extend(members),
+                Err(failure) => refusals.push(failure),
+            }
+        }
+        // Deletions arrive before anyone can promote there.
+        self.until_current(|| self.announce(&remote)).await?;
+        let count = refusals.len();
+        refusals
+            .into_iter()
+            .next()
+            .map_or(Ok(sent), |reason| Err(refused(message!("recovery-reversed-in-part", count, reason))))
+    }
+
+    /// Offers the reversal of a promoted volume. Returns its record as a source.
+    async fn reversed(
+        &self,
+        record: &VolumeRecord,
+        known: &Replication,
+        remote: &RemoteName,
+    ) -> Result<Replication, Failure> {
+        if known.role != ReplicationRole::Promoted {
+            return Err(superseded());
+        }
+        let id = known.id.unwrap_or_else(|| self.site.state(|state| state.volume_uuid(record)));
+        let (every_seconds, objective_seconds) = valid_schedule(known.every_seconds, known.objective_seconds);
+        let mut own = Replication {
+            remote: remote.clone(),
+            remote_volume: record.name.clone(),
+            id: Some(id),
+            every_seconds,
+            objective_seconds,
+            since_unix_ms: self.now_ms(),
+            role: ReplicationRole::Source(SourceState::default()),
+            ..known.clone()
+        };
+        match self.offer(record, &own, Intent::CheckReverse, None).await {
+            Err(failure) if failure.kind == FailureKind::Refused => {
+                own.remote_volume = spare(&record.name, id)
+            }
+            checked => drop(checked?),
+        }
+        self.inherit_limits(record, Some(known), remote).await?;
+        self.offer_reversal(record, &own).await.map(|()| own)
+    }
+
+    /// Forms a machine's group if necessary, and requests a transfer.
+    async fn send_machine(
+        &self,
+        members: &BTreeSet<VolumeId>,
+        newcomers: &Newcomers,
+        remote: &RemoteName,
+        is_automatic: bool,
+    ) -> Result<(), Failure> {
+        let (Some(first), settings) = (members.first(), Settings::default()) else { return Ok(()) };
+        if self.site.state(|state| is_formed(state, members, settings)) {
+            return self.request(&self.record(*first)?.0.name, false).await.map(drop);
+        }
+        self.until_current(|| self.form(members, newcomers, (remote, settings), is_automatic)).await
+    }
+
+    /// Repeats a step that a transfer or the other node has overtaken.
+    async fn until_current<F: Future<Output = Result<(), Failure>>>(
+        &self,
+        step: impl Fn() -> F,
+    ) -> Result<(), Failure> {
+        let mut attempts = 1;
+        loop {
+            match step().await {
+                Err(failure) if failure.kind == FailureKind::Stale && attempts < MAX_ATTEMPTS => {
+                    attempts += 1
+                }
+                outcome => return outcome,
+            }
+            self.runtime.sleep(self.second / 10).await;
+        }
+    }
+}
+
+/// The volumes with the label, and those that an administrator has grouped with them. Fails during their promotion.
+fn selected(state: &ControlState, selection: &Selection) -> Result<BTreeSet<VolumeId>, Failure> {
+    let is_disk = |record: &&VolumeRecord| {
+        state.replication(record.id).is_some()
+            || !(record.is_snapshot_export || record.is_scratch() || record.is_retired())
+    };
+    let labelled = || state.live_volumes().filter(|record| selection.matches(&record.labels)).filter(is_disk);
+    if let Some(record) = labelled().find(|record| is_promoting(state, record.id)) {
+        return Err(FailureKind::Stale.because(message!("replica-promoting", volume = record.name)));
+    }
+    let all: BTreeSet<_> = labelled().map(|record| record.id).collect();
+    Ok(&all | &companions(state, &all))
+}
+
+/// The remote that the volumes go back to.
+fn destination(
+    state: &ControlState,
+    (volumes, selection): (&BTreeSet<VolumeId>, &Selection),
+    to: Option<RemoteName>,
+) -> Result<RemoteName, Failure> {
+    let records = volumes.iter().filter_map(|id| state.replication(*id));
+    let sent = records.filter(|own| own.role == ReplicationRole::Promoted || is_sent_to(own, &own.remote));
+    let (remotes, label) = (BTreeSet::from_iter(sent.map(|own| &own.remote)), selection.label());
+    let remote = match (remotes.first(), to) {
+        (None, _) => return Err(FailureKind::NotFound.because(message!("recovery-nothing-promoted", label))),
+        (_, Some(to)) => to,
+        (Some(only), None) if remotes.len() == 1 => RemoteName::clone(only),
+        _ => return Err(FailureKind::Invalid.because(message!("recovery-several-remotes", label))),
+    };
+    paired(state, &remote)?;
+    Ok(remote)
+}
+
+/// Groups volumes as their former source did.
+fn machines(state: &ControlState, volumes: &BTreeSet<VolumeId>) -> BTreeMap<Bond, Vec<VolumeId>> {
+    let records = || volumes.iter().filter_map(|id| state.volume_by_id(*id));
+    let keys: BTreeSet<_> = records().filter_map(|record| machine_key(state, record)).collect();
+    let mut machines: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for record in records() {
+        let mut keys = machine_key(state, record).into_iter().chain(keys.iter().copied());
+        let bond = match (state.replication(record.id), keys.find_map(|key| record.labels.get_key_value(key)))
+        {
+            (Some(own), _) if !companions(state, &[record.id].into()).is_empty() => Bond::Group(own.group),
+            (_, Some((key, value))) => Bond::Label(key.clone(), value.clone()),
+            (Some(own), None) if is_automatic(own.group) => Bond::Group(own.group),
+            _ => Bond::Alone(record.id),
+        };
+        machines.entry(bond).or_default().push(record.id);
+    }
+    machines
+}
+
+const MAX_ATTEMPTS: u32 = 8;

@@ -1,0 +1,323 @@
+//! Recovery by label: which disks each machine of a platform gets, under which names, and from which recovery point.
+//!
+//! [`plan`] reads only the control state, and changes nothing. Its guarantees:
+//! - the ready disks of a machine have the same cut;
+//! - no two ready disks have the same name, and none has the name of a volume that cannot give way;
+//! - every disk that the source has announced is listed, with the reason if it is left out.
+
+mod failback;
+mod promotion;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::catalog::entry_of;
+use super::incoming::{awaited_copy, is_taking_copy, origin_of};
+use super::records::by_identity;
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::{PolicyName, RemoteName, VolumeName};
+use gemel_cluster::state::catalog::{Departure, Entry};
+use gemel_cluster::state::replication::{ReceivedPoint, Replication, ReplicationRole};
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{ClusterUuid, ControlState};
+
+/// The machines that have a disk with a label.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// The label's key.
+    pub key: String,
+    /// The label's value.
+    pub value: String,
+    /// Only the volumes of this remote.
+    pub remote: Option<RemoteName>,
+    /// Disregards what the source has deleted or stopped replicating since then, in milliseconds since the Unix epoch.
+    pub deleted_since_ms: Option<u64>,
+}
+
+/// What a promotion would do.
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// By remote and name.
+    pub machines: Vec<Machine>,
+}
+
+/// The volumes that their source replicates at one cut.
+#[derive(Clone, Debug)]
+pub struct Machine {
+    /// The source.
+    pub remote: RemoteName,
+    /// The label that groups them there, as `KEY=VALUE`, or the name of the first.
+    pub name: String,
+    /// When the source had the state of the chosen recovery point. See [`crate::age_ms`].
+    pub point_unix_ms: Option<u64>,
+    /// By name.
+    pub disks: Vec<Disk>,
+}
+
+/// A volume of a machine.
+#[derive(Clone, Debug)]
+pub struct Disk {
+    /// Its identity in both clusters.
+    pub id: Option<ClusterUuid>,
+    /// Its name, labels and description at the source. Its own, once it is promoted or if the source has sent none.
+    pub entry: Entry,
+    /// Its volume here.
+    pub volume: Option<VolumeId>,
+    /// Its last recovery point, and the volume that has it: `volume` or its incoming copy.
+    pub point: Option<(VolumeId, ReceivedPoint)>,
+    /// What a promotion does with it.
+    pub state: DiskState,
+}
+
+/// What a promotion does with a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskState {
+    /// It is promoted.
+    Ready,
+    /// Its promotion has begun.
+    Promoting,
+    /// It is writable already.
+    Promoted,
+    /// It has no recovery point.
+    NoPoint,
+    /// It lacks the recovery point of the machine's other disks.
+    OtherPoint,
+    /// It has the chosen point, but another volume has its name.
+    NameTaken,
+    /// It has the chosen point, but another disk of the machine cannot have its name.
+    Blocked,
+    /// It was accepted, and the remote does not send it. A partial promotion makes it writable again, as it was.
+    NotSent,
+    /// The source has deleted it.
+    Deleted,
+    /// The source has stopped replicating it.
+    Stopped,
+    /// A newer disk has its name.
+    Replaced,
+}
+
+impl Selection {
+    /// The label as `KEY=VALUE`.
+    #[must_use]
+    pub fn label(&self) -> String {
+        format!("{}={}", self.key, self.value)
+    }
+
+    fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
+        labels.get(&self.key) == Some(&self.value)
+    }
+
+    fn allows(&self, remote: &RemoteName) -> bool {
+        self.remote.as_ref().is_none_or(|only| only == remote)
+    }
+}
+
+impl Plan {
+    /// The disks of all machines.
+    pub fn disks(&self) -> impl Iterator<Item = &Disk> {
+        self.machines.iter().flat_map(|machine| &machine.disks)
+    }
+}
+
+impl DiskState {
+    /// Its name in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Promoting => "promoting",
+            Self::Promoted => "promoted",
+            Self::NoPoint => "no-point",
+            Self::OtherPoint => "other-point",
+            Self::NameTaken => "name-taken",
+            Self::Blocked => "blocked",
+            Self::NotSent => "not-sent",
+            Self::Deleted => "deleted",
+            Self::Stopped => "stopped",
+            Self::Replaced => "replaced",
+        }
+    }
+
+    /// Whether the machine needs the disk, and a promotion cannot give it the source's data.
+    #[must_use]
+    pub fn is_missing(self) -> bool {
+        matches!(self, Self::NoPoint | Self::OtherPoint | Self::NameTaken | Self::Blocked | Self::NotSent)
+    }
+
+    /// Whether the disk is no longer part of the machine.
+    #[must_use]
+    pub fn is_former(self) -> bool {
+        matches!(self, Self::Deleted | Self::Stopped | Self::Replaced)
+    }
+
+    fn has_begun(self) -> bool {
+        matches!(self, Self::Promoting | Self::Promoted)
+    }
+}
+
+/// Plans the recovery of the selected machines.
+#[must_use]
+pub fn plan(state: &ControlState, selection: &Selection) -> Plan {
+    let remotes =
+        state.remotes().map(|(name, _)| name).chain(state.replications().map(|(_, own)| &own.remote));
+    let mut plan = Plan::default();
+    for remote in BTreeSet::from_iter(remotes).into_iter().filter(|remote| selection.allows(remote)) {
+        let mut disks = disks_of(state, remote, selection);
+        mark_replaced(&mut disks);
+        let mut machines: BTreeMap<(String, Option<PolicyName>), Vec<Disk>> = BTreeMap::new();
+        for disk in disks {
+            machines.entry((disk.entry.machine.clone(), disk.entry.policy.clone())).or_default().push(disk);
+        }
+        for ((name, _), mut disks) in machines {
+            if disks.iter().all(|disk| disk.state.is_former() || !selection.matches(&disk.entry.labels)) {
+                disks.retain(|disk| selection.matches(&disk.entry.labels));
+            }
+            let point_unix_ms = choose_point(&mut disks);
+            if !disks.is_empty() {
+                plan.machines.push(Machine { remote: remote.clone(), name, point_unix_ms, disks });
+            }
+        }
+    }
+    // A machine that is left out keeps its names, which another may have counted on.
+    while mark_conflicts(state, &mut plan) {}
+    plan
+}
+
+fn disks_of(state: &ControlState, remote: &RemoteName, selection: &Selection) -> Vec<Disk> {
+    let (catalog, local) = (state.catalog(remote), by_identity(state, remote));
+    let is_own = |(record, own): &(&VolumeRecord, &Replication)| {
+        own.remote == *remote && origin_of(state, record.id).is_none()
+    };
+    let present = state
+        .replications()
+        .filter(is_own)
+        .filter_map(|(record, own)| disk_of(state, record, own, selection));
+    // A disk that was deleted after its promotion is not missing.
+    let is_absent = |id: &ClusterUuid| match local.get(id) {
+        Some((record, own)) => record.is_deleted() && own.is_read_only(),
+        None => catalog.departures.iter().all(|(departed, _)| departed != id),
+    };
+    let absent = catalog.entries.iter().filter(|(id, entry)| entry.departure.is_none() && is_absent(id));
+    let absent = absent.map(|(id, entry)| Disk {
+        id: Some(*id),
+        entry: entry.clone(),
+        volume: None,
+        point: None,
+        state: DiskState::NoPoint,
+    });
+    present.chain(absent).collect()
+}
+
+/// `None` for a source that the remote has not taken over.
+fn disk_of(
+    state: &ControlState,
+    record: &VolumeRecord,
+    own: &Replication,
+    selection: &Selection,
+) -> Option<Disk> {
+    let point_of =
+        |id| Some((id, state.replication(id)?.shown().filter(|point| point.cut.is_some())?.clone()));
+    let (copy, known) = (awaited_copy(state, record.id), state.catalog_entry(own));
+    let point = point_of(record.id).or_else(|| copy.and_then(point_of));
+    let departure = known.and_then(|entry| entry.departure);
+    let departure = departure
+        .filter(|(_, ms)| point.is_none() || selection.deleted_since_ms.is_none_or(|since| *ms < since));
+    let disk_state = match (&own.role, departure) {
+        (ReplicationRole::Promoted, _) => DiskState::Promoted,
+        (ReplicationRole::Promoting(_), _) => DiskState::Promoting,
+        _ if is_taking_copy(state, record.id) => DiskState::Promoting,
+        (ReplicationRole::Source(_), _) if known.is_none() && copy.is_none() => return None,
+        // The remote has deleted its copy, and follows this volume again.
+        (ReplicationRole::Source(source), Some((_, ms)))
+            if source.last.is_some_and(|cut| cut.unix_ms > ms) =>
+        {
+            return None;
+        }
+        (_, Some((Departure::Deleted, _))) => DiskState::Deleted,
+        (_, Some((Departure::Stopped, _))) => DiskState::Stopped,
+        _ if point.is_some() => DiskState::Ready,
+        (ReplicationRole::Replica(replica), _)
+            if known.is_none() && (replica.has_unsaved_contents || replica.shown.is_some()) =>
+        {
+            DiskState::NotSent
+        }
+        _ => DiskState::NoPoint,
+    };
+    let entry = match known {
+        Some(known) if !disk_state.has_begun() => known.clone(),
+        Some(known) => {
+            Entry { machine: known.machine.clone(), policy: known.policy.clone(), ..entry_of(record) }
+        }
+        None => {
+            let first = state.replication_group(own).next().map_or(record, |(first, _)| first);
+            Entry { machine: first.name.to_string(), ..entry_of(record) }
+        }
+    };
+    Some(Disk { id: own.id, entry, volume: Some(record.id), point, state: disk_state })
+}
+
+/// Sorts one remote's disks by name, and leaves each name to the current disk that has data.
+fn mark_replaced(disks: &mut [Disk]) {
+    let rank = |disk: &Disk| {
+        let unix_ms = disk.point.as_ref().map(|(_, point)| point.unix_ms);
+        (disk.state.has_begun(), disk.state == DiskState::Ready, disk.entry.departure.is_none(), unix_ms)
+    };
+    disks.sort_by(|one, other| one.entry.name.cmp(&other.entry.name).then(rank(other).cmp(&rank(one))));
+    for namesakes in disks.chunk_by_mut(|one, other| one.entry.name == other.entry.name) {
+        let is_usable =
+            |state: DiskState| state.has_begun() || matches!(state, DiskState::Ready | DiskState::NotSent);
+        namesakes
+            .iter_mut()
+            .filter(|disk| is_usable(disk.state))
+            .skip(1)
+            .for_each(|disk| disk.state = DiskState::Replaced);
+    }
+}
+
+/// Chooses the cut that the most disks have, and returns its time. No cut fits disks that hosts may have written.
+fn choose_point(disks: &mut [Disk]) -> Option<u64> {
+    let mut cuts: BTreeMap<Option<u32>, (usize, usize, u64)> = BTreeMap::new();
+    for disk in disks.iter().filter(|disk| disk.state == DiskState::Ready) {
+        let Some((_, point)) = &disk.point else { continue };
+        let (current, all, unix_ms) = cuts.entry(point.cut).or_insert((0, 0, point.unix_ms));
+        *current += usize::from(disk.entry.departure.is_none());
+        (*all, *unix_ms) = (*all + 1, point.unix_ms.min(*unix_ms));
+    }
+    let has_begun = disks.iter().any(|disk| disk.state.has_begun());
+    let chosen = cuts.into_iter().max_by_key(|(_, rank)| *rank).filter(|_| !has_begun);
+    for disk in disks.iter_mut().filter(|disk| disk.state == DiskState::Ready) {
+        if disk.point.as_ref().map(|(_, point)| point.cut) != chosen.map(|(cut, _)| cut) {
+            disk.state = DiskState::OtherPoint;
+        }
+    }
+    chosen.map(|(_, (_, _, unix_ms))| unix_ms)
+}
+
+/// Leaves out each machine with a disk that cannot have its name. Returns whether there was any.
+fn mark_conflicts(state: &ControlState, plan: &mut Plan) -> bool {
+    let mut wanted: BTreeMap<VolumeName, usize> = BTreeMap::new();
+    for disk in plan.disks().filter(|disk| disk.state == DiskState::Ready) {
+        *wanted.entry(disk.entry.name.clone()).or_default() += 1;
+    }
+    let moving = plan.disks().filter(|disk| matches!(disk.state, DiskState::Ready | DiskState::Deleted));
+    let (moving, mut is_any): (BTreeSet<_>, _) = (moving.filter_map(|disk| disk.volume).collect(), false);
+    for Machine { remote, disks, .. } in &mut plan.machines {
+        let gives_way = |holder: &VolumeRecord| {
+            let is_replica = state
+                .replication(holder.id)
+                .is_some_and(|own| own.remote == *remote && own.replica().is_some());
+            moving.contains(&holder.id) || is_replica && !is_taking_copy(state, holder.id)
+        };
+        let is_taken =
+            |name: &VolumeName| wanted.get(name) > Some(&1) || !state.volume(name).is_none_or(gives_way);
+        if disks.iter().any(|disk| disk.state == DiskState::Ready && is_taken(&disk.entry.name)) {
+            is_any = true;
+            for disk in disks.iter_mut().filter(|disk| disk.state == DiskState::Ready) {
+                disk.state =
+                    if is_taken(&disk.entry.name) { DiskState::NameTaken } else { DiskState::Blocked };
+            }
+        }
+    }
+    is_any
+}

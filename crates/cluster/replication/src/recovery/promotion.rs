@@ -1,0 +1,131 @@
+//! Carries out a [`Plan`]. Roles, names and labels of all machines change in one command, so an interruption leaves all or nothing.
+//! The volumes' primaries do the rest.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Disk, DiskState, Plan, Selection, plan};
+use crate::admission::refused;
+use crate::names::{aside, has_spare_name};
+use crate::records::{Group, record_in, superseded};
+use crate::roles::begin_promotion;
+use crate::{Failure, FailureKind, Replicator, Site};
+use gemel_base::units::VolumeId;
+use gemel_cluster::state::catalog::CatalogCommand;
+use gemel_cluster::state::replication::{ReplicaState, ReplicationRole};
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{Command, ControlState};
+use gemel_message::{Message, message};
+
+impl<S: Site> Replicator<S> {
+    /// Begins to promote the selected machines. Returns the plan that it has followed.
+    ///
+    /// # Errors
+    /// If a disk is missing, unless `is_partial`, or if hosts use a source that would change. Nothing has changed.
+    pub async fn promote_selection(&self, selection: &Selection, is_partial: bool) -> Result<Plan, Failure> {
+        let select = |state: &ControlState| {
+            let plan = plan(state, selection);
+            check(&plan, selection, is_partial)?;
+            let promoted = plan.disks().filter(|disk| is_promoted(disk));
+            let ids = promoted
+                .flat_map(|disk| [disk.volume, disk.point.as_ref().map(|(holder, _)| *holder)])
+                .flatten();
+            Ok::<_, Failure>(Vec::from_iter(ids.chain(set_aside(state, &plan, selection).into_keys())))
+        };
+        let mut unused = BTreeSet::new();
+        for id in self.site.state(select)? {
+            let (record, own) = self.record(id)?;
+            if own.source().is_some() && unused.insert(id) {
+                self.check_unused(&record).await?;
+            }
+        }
+        let now_ms = self.now_ms();
+        self.modify_with(select, |state, records| {
+            if records.iter().any(|(id, own)| own.source().is_some() && !unused.contains(id)) {
+                return Err(superseded());
+            }
+            let plan = plan(state, selection);
+            let commands = begin(state, (&plan, selection), records, now_ms)?;
+            Ok((plan, commands))
+        })
+        .await
+    }
+}
+
+fn check(plan: &Plan, selection: &Selection, is_partial: bool) -> Result<(), Failure> {
+    let label = selection.label();
+    if plan.disks().all(|disk| disk.state.is_former()) {
+        return Err(FailureKind::NotFound.because(message!("recovery-no-replicas", label)));
+    }
+    let missing = || plan.disks().filter(|disk| disk.state.is_missing());
+    let (count, is_any) =
+        (missing().count(), plan.disks().any(|disk| is_promoted(disk) || disk.state.has_begun()));
+    if count == 0 || is_partial && is_any {
+        return Ok(());
+    }
+    let named = missing()
+        .take(MAX_NAMED)
+        .map(|disk| Message::plain(format!("{} ({})", disk.entry.name, disk.state.name())));
+    Err(refused(message!("recovery-incomplete", count, disks = Message::list(named), label)))
+}
+
+/// Changes the roles in `records`. Returns the commands for names and labels.
+pub(super) fn begin(
+    state: &ControlState,
+    (plan, selection): (&Plan, &Selection),
+    records: &mut Group,
+    now_ms: u64,
+) -> Result<Vec<Command>, Failure> {
+    let promoted: BTreeMap<_, _> =
+        plan.disks().filter(|disk| is_promoted(disk)).filter_map(|disk| Some((disk.volume?, disk))).collect();
+    let mut commands = Vec::new();
+    for (id, record) in set_aside(state, plan, selection) {
+        let volume =
+            if has_spare_name(state, record) { record.name.clone() } else { aside(state, id, &record.name) };
+        commands.push(CatalogCommand::Name(id, volume.clone()).into());
+        if promoted.contains_key(&id) {
+            continue;
+        }
+        if selection.matches(&record.labels) {
+            let labels = [(selection.key.clone(), String::new())].into();
+            commands.push(Command::DescribeVolume { volume, description: None, labels });
+        }
+        if let Some(own) = records.get_mut(&id).filter(|own| own.source().is_some()) {
+            own.role = ReplicationRole::Replica(ReplicaState {
+                has_unsaved_contents: true,
+                ..ReplicaState::default()
+            });
+            own.since_unix_ms = now_ms;
+        }
+    }
+    for (id, disk) in promoted {
+        if !begin_promotion(state, records, id, now_ms) {
+            return Err(superseded());
+        }
+        commands.extend(disk.entry.commands(record_in(state, id)?.0, &disk.entry.name));
+    }
+    Ok(commands)
+}
+
+/// The volumes that get a spare name: those that have the name of another disk, and deleted disks, whose names the platform may use
+/// again. It would also see a deleted disk that was in use here before.
+fn set_aside<'a>(
+    state: &'a ControlState,
+    plan: &Plan,
+    selection: &Selection,
+) -> BTreeMap<VolumeId, &'a VolumeRecord> {
+    let found = plan.disks().filter_map(|disk| match disk.state {
+        DiskState::Ready => state.volume(&disk.entry.name).filter(|holder| Some(holder.id) != disk.volume),
+        DiskState::Deleted => state
+            .volume_by_id(disk.volume?)
+            .filter(|record| !has_spare_name(state, record) || selection.matches(&record.labels)),
+        _ => None,
+    });
+    found.map(|record| (record.id, record)).collect()
+}
+
+fn is_promoted(disk: &Disk) -> bool {
+    matches!(disk.state, DiskState::Ready | DiskState::NotSent)
+}
+
+/// The missing disks that a refusal names.
+const MAX_NAMED: usize = 8;

@@ -1,0 +1,186 @@
+//! Catalogues, names and plans, on the control state of a third site.
+
+use super::*;
+use crate::catalog::Announcement;
+use crate::names::renamings;
+use gemel_cluster::state::Command;
+use gemel_cluster::state::catalog::CatalogCommand;
+use gemel_cluster::state::node::KeyFingerprint;
+use gemel_cluster::state::remote::{Remote, RemotePolicy};
+use gemel_cluster::state::replication::{ReplicaState, ReplicationCommand};
+use gemel_cluster::state::volume::{Redundancy, SectorSize, Watermark};
+
+struct Third(ControlState);
+
+impl Third {
+    /// Has replicas, each with its identity, its name and its cut.
+    fn with(replicas: &[(u8, &str, u32)]) -> Self {
+        let remote =
+            Remote { key: KeyFingerprint(vec![1]), addresses: Vec::new(), policy: RemotePolicy::default() };
+        let first = [
+            Command::CreateCluster {
+                name: "dr".parse().unwrap(),
+                uuid: ClusterUuid([99; 16]),
+                created_unix_ms: 1,
+            },
+            Command::AddNode { name: "d".parse().unwrap() },
+            Command::Replicate(ReplicationCommand::SetRemote(campus(), remote)),
+        ];
+        let mut third = Self(ControlState::founded(first).unwrap());
+        for (id, name, cut) in replicas.iter().copied() {
+            let shown = ReceivedPoint {
+                name: String::new(),
+                version: Watermark::default(),
+                cut: Some(cut),
+                unix_ms: cut.into(),
+            };
+            let own = Replication {
+                revision: 0,
+                remote: campus(),
+                remote_volume: name.parse().unwrap(),
+                id: Some(ClusterUuid([id; 16])),
+                group: 1,
+                every_seconds: 60,
+                objective_seconds: 120,
+                since_unix_ms: 1,
+                role: ReplicationRole::Replica(ReplicaState {
+                    shown: Some(shown),
+                    ..ReplicaState::default()
+                }),
+            };
+            let volume = third.create(name);
+            third.apply(Command::Replicate(ReplicationCommand::Swap([(volume, (None, Some(own)))].into())));
+        }
+        third
+    }
+
+    fn apply(&mut self, command: Command) {
+        self.0.apply(self.0.applied_index() + 1, command).unwrap();
+    }
+
+    fn create(&mut self, name: &str) -> VolumeId {
+        let (name, primary) = (name.parse().unwrap(), "d".parse().unwrap());
+        let (sector, redundancy) = (SectorSize::Emulated512, Redundancy::Local);
+        self.apply(Command::CreateVolume {
+            name,
+            size_bytes: 1 << 20,
+            sector,
+            redundancy,
+            primary,
+            created_unix_ms: 1,
+        });
+        VolumeId(self.0.last_volume_id())
+    }
+
+    /// Receives an announcement at the time 100.
+    fn learn(&mut self, volumes: &[(u8, &str)], deleted: &[u8]) {
+        let (digest, json) = announcement(volumes, deleted).encode();
+        let changes = Announcement::decode(&json).unwrap().changes(&self.0, &campus(), 100).unwrap();
+        let expected = self.0.catalog(&campus()).digest;
+        self.apply(CatalogCommand::Update { remote: campus(), expected, digest, changes }.into());
+    }
+
+    fn planned(&self, deleted_since_ms: Option<u64>) -> String {
+        let plan = plan(&self.0, &Selection { deleted_since_ms, ..selection() });
+        let show =
+            |disk: &Disk| format!("{}#{} {}", disk.entry.name, disk.id.unwrap().0[0], disk.state.name());
+        Vec::from_iter(plan.disks().map(show)).join(", ")
+    }
+
+    /// Begins the promotion, and returns the names and numbers of labels.
+    fn promote(&mut self) -> String {
+        let mut records = self.0.replications().map(|(record, own)| (record.id, own.clone())).collect();
+        let mut commands =
+            promotion::begin(&self.0, (&plan(&self.0, &selection()), &selection()), &mut records, 1).unwrap();
+        let swap = records.into_iter().map(|(id, own)| (id, (Some(own.revision), Some(own))));
+        commands.push(Command::Replicate(ReplicationCommand::Swap(swap.collect())));
+        self.apply(Command::Batch(commands));
+        Vec::from_iter(self.0.volumes().map(|record| format!("{}:{}", record.name, record.labels.len())))
+            .join(" ")
+    }
+}
+
+/// The first letter of a name is the machine.
+fn announcement(volumes: &[(u8, &str)], deleted: &[u8]) -> Announcement {
+    let entry = |name: &str| Entry {
+        name: name.parse().unwrap(),
+        labels: [("platform".to_owned(), "pve".to_owned())].into(),
+        description: String::new(),
+        machine: format!("vm={}", &name[..1]),
+        policy: None,
+        is_automatic: true,
+        departure: None,
+    };
+    Announcement {
+        volumes: volumes.iter().map(|(id, name)| (ClusterUuid([*id; 16]), entry(name))).collect(),
+        departures: deleted.iter().map(|id| (ClusterUuid([*id; 16]), Departure::Deleted)).collect(),
+    }
+}
+
+fn campus() -> RemoteName {
+    "campus".parse().unwrap()
+}
+
+fn selection() -> Selection {
+    Selection { key: "platform".to_owned(), value: "pve".to_owned(), ..Selection::default() }
+}
+
+#[test]
+fn a_name_goes_to_the_current_disk_and_deleted_ones_return_only_on_request() {
+    let mut third = Third::with(&[(1, "a0", 9), (2, "new", 7), (3, "b0", 5)]);
+    third.learn(&[(1, "a0"), (3, "b0")], &[]);
+    third.learn(&[(2, "a0")], &[1, 3]);
+    assert_eq!(third.planned(None), "a0#2 ready, a0#1 deleted, b0#3 deleted");
+    assert_eq!(third.planned(Some(101)), third.planned(None));
+    assert_eq!(third.planned(Some(100)), "a0#2 ready, a0#1 replaced, b0#3 ready");
+    assert_eq!(third.promote(), "a0.01010101:0 a0:1 b0.03030303:0", "the platform can use b0 again");
+    assert_eq!(third.promote(), "a0.01010101:0 a0:1 b0.03030303:0");
+}
+
+#[test]
+fn a_machine_is_never_promoted_at_two_instants() {
+    let mut third = Third::with(&[(1, "a0", 5), (2, "a1", 5), (3, "b0", 8)]);
+    third.learn(&[(1, "a1"), (2, "a0"), (3, "a2"), (4, "a3")], &[]);
+    assert_eq!(third.planned(None), "a0#2 ready, a1#1 ready, a2#3 other-point, a3#4 no-point");
+    assert_eq!(third.promote(), "a1:1 a0:1 b0:0");
+    assert_eq!(third.planned(None), "a0#2 promoting, a1#1 promoting, a2#3 other-point, a3#4 no-point");
+}
+
+#[test]
+fn only_the_remotes_own_replicas_give_way() {
+    let mut third = Third::with(&[(1, "a0.01010101", 5), (2, "a1", 5), (3, "b0", 8), (4, "c0", 9)]);
+    third.create("a0");
+    third.learn(&[(1, "a0"), (2, "a1"), (3, "b0"), (5, "c0")], &[4]);
+    let renamed =
+        renamings(&third.0, &campus()).into_iter().map(|(record, name)| format!("{} {name}", record.name));
+    assert_eq!(Vec::from_iter(renamed), ["c0 c0.04040404"]);
+    assert_eq!(third.planned(None), "a0#1 name-taken, a1#2 blocked, b0#3 ready, c0#5 no-point");
+}
+
+#[test]
+fn a_source_that_has_forgotten_a_disk_has_not_deleted_it() {
+    let mut third = Third::with(&[(1, "a0", 5)]);
+    third.learn(&[(1, "a0"), (2, "a1")], &[]);
+    third.learn(&[], &[]);
+    assert_eq!(third.planned(None), "a0#1 ready");
+}
+
+#[test]
+fn an_announcement_is_checked_and_bounded() {
+    let faults: [fn(&mut Entry); 5] = [
+        |entry| entry.description = "\x1b[2J".to_owned(),
+        |entry| entry.machine = "m".repeat(1000),
+        |entry| entry.labels = [("a b".to_owned(), "c".to_owned())].into(),
+        |entry| entry.labels.extend((0..16).map(|key| (key.to_string(), "x".to_owned()))),
+        |entry| entry.departure = Some((Departure::Deleted, 0)),
+    ];
+    for fault in faults {
+        let mut all = announcement(&[(1, "a0")], &[]);
+        all.volumes.values_mut().for_each(fault);
+        assert_eq!(Announcement::decode(&all.encode().1), Err(crate::frame::invalid()));
+    }
+    let mut all = announcement(&[(1, "a0")], &[]);
+    let entry = all.volumes.pop_first().unwrap().1;
+    all.volumes.extend((0..7000u128).map(|id| (ClusterUuid(id.to_be_bytes()), entry.clone())));
+    assert_eq!(all.changes(&Third::with(&[]).0, &campus(), 1), Err(crate::catalog::too_large()));
+}

@@ -1,0 +1,170 @@
+//! `gemel replication promote`, `reverse` and `accept` with `--label`: all machines of a platform at once.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::commands::Output;
+use super::error::CliError;
+use super::prompt;
+use super::replication::{Client, Listed, StallDetector, list, warn_of_living_source};
+use super::show::table;
+use gemel_rpc::management::{
+    AcceptByLabelRequest, GetRecoveryPlanRequest, PromoteByLabelRequest, RecoveryDisk, RecoveryPlan,
+    Replication, ReverseByLabelRequest,
+};
+use gemel_rpc::time::{parse_duration, show_duration, show_seconds};
+use gemel_service::terminal;
+
+#[derive(Debug, Args)]
+pub struct PromoteOptions {
+    /// With --label: only show each machine's disks, the age of their data, and what is missing.
+    #[arg(long, conflicts_with = "volume")]
+    dry_run: bool,
+    /// With --label: promote what is there, although disks are missing.
+    #[arg(long, conflicts_with = "volume")]
+    partial: bool,
+    /// With --label: only the volumes of this remote.
+    #[arg(long, value_name = "REMOTE", conflicts_with = "volume")]
+    from: Option<String>,
+    /// With --label: also the disks that the source has deleted, or stopped replicating, within this time.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "volume")]
+    deleted_within: Option<Duration>,
+}
+
+pub(super) async fn promote(
+    client: &mut Client,
+    output: Output,
+    label: String,
+    PromoteOptions { dry_run, partial, from, deleted_within }: PromoteOptions,
+    confirm: Option<String>,
+) -> Result<(), CliError> {
+    let (remote, deleted_within_seconds) =
+        (from.unwrap_or_default(), deleted_within.map(|time| time.as_secs()));
+    let wanted =
+        GetRecoveryPlanRequest { label: label.clone(), remote: remote.clone(), deleted_within_seconds };
+    let planned = client.get_recovery_plan(wanted).await?.into_inner();
+    if dry_run {
+        return output.one(&planned, show);
+    }
+    if planned.missing_disks > 0 && !partial {
+        output.one(&planned, show)?;
+        return Err(CliError::Refused(
+            "disks are missing, so nothing was promoted. Rename any volume that is in the way, or promote the rest with --partial"
+                .to_owned(),
+        ));
+    }
+    prompt::confirm_by_name(&label, confirm, || {
+        format!(
+            "{}The ready disks become writable. Make sure that no host uses their source.",
+            show(&planned)
+        )
+    })?;
+    let request = PromoteByLabelRequest { label, remote, deleted_within_seconds, partial };
+    let mut plan = client.promote_by_label(request).await?.into_inner();
+    let disks = plan.machines.iter_mut().flat_map(|machine| &mut machine.disks);
+    let (mut slow, mut watch) =
+        (Vec::from_iter(disks.filter(|disk| disk.state == "promoting")), StallDetector::default());
+    while !slow.is_empty() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let mut running = list(client, "").await?.into_inner().replications;
+        running.retain(|own| own.role == "promoting" && slow.iter().any(|disk| disk.volume == own.volume));
+        match running.iter().min_by_key(|own| own.problem.len()) {
+            Some(own) => watch.check(own, true)?,
+            None => slow.drain(..).for_each(|disk| disk.state = "promoted".to_owned()),
+        }
+    }
+    warn_of_living_source(client, |remote| plan.machines.iter().any(|machine| machine.remote == remote))
+        .await?;
+    output.one(&plan, show)
+}
+
+pub(super) async fn reverse(
+    client: &mut Client,
+    label: String,
+    to: Option<String>,
+    confirm: Option<String>,
+    wait: bool,
+) -> Result<Listed, CliError> {
+    prompt::confirm_at_terminal(&label, confirm, || {
+        "The remote's copies are overwritten once its administrator agrees. They are kept as snapshots."
+            .to_owned()
+    })?;
+    let started =
+        client.reverse_by_label(ReverseByLabelRequest { label, remote: to.unwrap_or_default() }).await?;
+    if wait { wait_for_transfers(client, &started.get_ref().replications).await } else { Ok(started) }
+}
+
+pub(super) async fn accept(
+    client: &mut Client,
+    label: String,
+    remote: String,
+    confirm: Option<String>,
+) -> Result<Listed, CliError> {
+    prompt::confirm_at_terminal(&label, confirm, || {
+        format!(
+            "The volumes with {label} become read-only, and {remote} overwrites them. They are kept as snapshots."
+        )
+    })?;
+    Ok(client.accept_by_label(AcceptByLabelRequest { label, remote }).await?)
+}
+
+async fn wait_for_transfers(client: &mut Client, started: &[Replication]) -> Result<Listed, CliError> {
+    let requests: BTreeMap<_, _> = started.iter().map(|own| (&own.volume, own.requests)).collect();
+    let (mut watch, mut reported) = (StallDetector::default(), 0);
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let mut listed = list(client, "").await?;
+        listed.get_mut().replications.retain(|own| requests.contains_key(&own.volume));
+        let all = &listed.get_ref().replications;
+        if all.len() < requests.len() || all.iter().any(|own| own.role != "source" || own.paused) {
+            return Err(CliError::Refused(
+                "a volume was deleted, renamed, paused or reversed meanwhile: repeat the command".to_owned(),
+            ));
+        }
+        let left = Vec::from_iter(all.iter().filter(|own| own.completed_requests < requests[&own.volume]));
+        let Some(first) = left.first() else { return Ok(listed) };
+        let failed = left.iter().find(|own| !own.problem.is_empty() && own.failed_requests >= own.requests);
+        watch.check(failed.unwrap_or(first), failed.is_some())?;
+        if std::mem::replace(&mut reported, left.len()) != left.len() && prompt::is_interactive() {
+            terminal::notice(&format!("sent {} of {} volumes", all.len() - left.len(), all.len()));
+        }
+    }
+}
+
+fn show(plan: &RecoveryPlan) -> String {
+    if plan.machines.is_empty() {
+        return format!("No replica has the label {} at its source.\n", plan.label);
+    }
+    let rows = plan.machines.iter().flat_map(|machine| {
+        machine.disks.iter().map(move |disk| {
+            let is_used = ["ready", "promoting", "promoted"].contains(&disk.state.as_str());
+            vec![
+                format!("{}:{}", machine.remote, machine.name),
+                disk.name.clone(),
+                disk.state.clone(),
+                machine.point_ms.filter(|_| is_used).map(show_seconds).unwrap_or_default(),
+                machine.age_seconds.filter(|_| is_used).map(show_duration).unwrap_or_default(),
+                if disk.volume == disk.name { String::new() } else { disk.volume.clone() },
+                disk.description.clone(),
+            ]
+        })
+    });
+    let missing = plan.machines.iter().flat_map(|machine| &machine.disks).filter(|disk| disk.missing);
+    table(&["MACHINE", "DISK", "STATE", "POINT", "AGE", "NAME HERE", "DESCRIPTION"], rows)
+        + &missing.map(|disk| format!("  {}: {}\n", disk.name, reason(disk))).collect::<String>()
+}
+
+fn reason(disk: &RecoveryDisk) -> &str {
+    match disk.state.as_str() {
+        "no-point" => "no recovery point has arrived",
+        "other-point" => "its recovery point is of another instant than the rest of the machine",
+        "name-taken" => "another volume has this name",
+        "blocked" => "another disk of the machine cannot have its name",
+        "not-sent" => "the remote does not send it; --partial makes it writable as it was",
+        other => other,
+    }
+}
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);

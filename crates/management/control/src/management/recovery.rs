@@ -1,0 +1,187 @@
+//! The calls that recover a platform at the third site, and fail it back, by its label.
+
+use std::collections::BTreeMap;
+
+use super::replication::{Replications, list, log_change, wait_for_promotion};
+use super::*;
+use crate::control::{identity, now_ms};
+use gemel_cluster::name::RemoteName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_replication::age_ms;
+use gemel_replication::recovery::{Disk, DiskState, Machine, Plan, Selection, plan};
+
+impl Call for messages::GetRecoveryPlanRequest {
+    const ROUTES: &[Route] = &[get("/recovery/plan")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Viewer
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::RecoveryPlan> {
+        let Self { label, remote, deleted_within_seconds } = request.into_inner();
+        let selection = selection(&label, &remote, deleted_within_seconds).map_err(status)?;
+        let state = service.control.core.state();
+        answer(Ok(plan_message(&state, &selection, &plan(&state, &selection))))
+    }
+}
+
+impl Call for messages::PromoteByLabelRequest {
+    const ROUTES: &[Route] = &[post("/recovery/promote")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        let within = self.deleted_within_seconds.map(|seconds| format!("{seconds}s")).unwrap_or_default();
+        let options = option("from", &self.remote) + &option("deleted-within", &within);
+        audited(format!(
+            "replication promote --label {}{options}{}",
+            self.label,
+            flag(self.partial, "partial")
+        ))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::RecoveryPlan> {
+        let Self { label, remote, deleted_within_seconds, partial } = request.into_inner();
+        let selection = selection(&label, &remote, deleted_within_seconds).map_err(status)?;
+        service.control.core.check_format(INTEGRITY_FORMAT).map_err(status)?;
+        let chosen = selection.clone();
+        let promoted = service
+            .replication
+            .call(async move |replicator| replicator.promote_selection(&chosen, partial).await);
+        let mut plan = promoted.await.map_err(status)?;
+        let is_new = |disk: &Disk| matches!(disk.state, DiskState::Ready | DiskState::NotSent);
+        let count = plan.disks().filter(|disk| is_new(disk)).count();
+        if count > 0 {
+            let message = message!("replica-promotion-by-label", count, label);
+            service.control.core.events.log_warning("replica-promoted", message, &[("label", label)]);
+        }
+        let is_begun = |disk: &Disk| is_new(disk) || disk.state == DiskState::Promoting;
+        let begun = Vec::from_iter(plan.disks().filter(|disk| is_begun(disk)).filter_map(|disk| disk.volume));
+        wait_for_promotion(service, &begun).await;
+        let state = service.control.core.state();
+        for disk in
+            plan.machines.iter_mut().flat_map(|machine| &mut machine.disks).filter(|disk| is_begun(disk))
+        {
+            let is_running = disk.volume.is_some_and(|id| state.is_replica(id));
+            disk.state = if is_running { DiskState::Promoting } else { DiskState::Promoted };
+        }
+        answer(Ok(plan_message(&state, &selection, &plan)))
+    }
+}
+
+impl Call for messages::ReverseByLabelRequest {
+    const ROUTES: &[Route] = &[post("/recovery/reverse")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("replication reverse --label {}{}", self.label, option("to", &self.remote)))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+        let Self { label, remote } = request.into_inner();
+        let mut selection = selection(&label, &remote, None).map_err(status)?;
+        service.control.core.check_format(INTEGRITY_FORMAT).map_err(status)?;
+        let to = selection.remote.take();
+        let sent = service
+            .replication
+            .call(async move |replicator| replicator.reverse_selection(&selection, to).await);
+        let sent = sent.await.map_err(status)?;
+        list_of(service, &sent).await
+    }
+}
+
+impl Call for messages::AcceptByLabelRequest {
+    const ROUTES: &[Route] = &[post("/recovery/accept")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("replication accept --label {} --from {}", self.label, self.remote))
+    }
+
+    async fn run(service: &ManagementService, request: Request<Self>) -> Replications {
+        let Self { label, remote } = request.into_inner();
+        let selection = selection(&label, "", None).map_err(status)?;
+        let from: RemoteName = remote.parse().map_err(invalid_name)?;
+        let accepted = service
+            .replication
+            .call(async move |replicator| replicator.accept_selection(&selection, &from).await);
+        let accepted = accepted.await.map_err(status)?;
+        log_change(
+            service,
+            message!("replication-accepted-by-label", count = accepted.len(), label, remote),
+            &remote,
+        );
+        list_of(service, &accepted).await
+    }
+}
+
+fn selection(label: &str, remote: &str, deleted_within_seconds: Option<u64>) -> Result<Selection, Refusal> {
+    let parts = label.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
+    let parts = parts
+        .filter(|(key, value)| !(key.is_empty() || value.is_empty() || label.contains(char::is_control)));
+    let (key, value) = parts
+        .ok_or_else(|| Refusal::Invalid(message!("label-needs-value", text = label.escape_debug()).into()))?;
+    let remote: Option<RemoteName> = (!remote.is_empty()).then(|| remote.parse()).transpose()?;
+    let deleted_since_ms =
+        deleted_within_seconds.map(|seconds| now_ms().saturating_sub(seconds.saturating_mul(1000)));
+    Ok(Selection { key, value, remote, deleted_since_ms })
+}
+
+/// The replications of these volumes, with the requests that the other node's status may not have yet.
+async fn list_of(service: &ManagementService, volumes: &[VolumeId]) -> Replications {
+    let requests: BTreeMap<String, u64> = service.control.look(|state| {
+        let of = |id: &VolumeId| {
+            let requests = state.replication(*id)?.source().map_or(0, |source| source.requests);
+            Some((state.volume_by_id(*id)?.name.to_string(), requests))
+        };
+        volumes.iter().filter_map(of).collect()
+    });
+    let mut listed = list(service, "").await?;
+    let all = &mut listed.get_mut().replications;
+    all.retain(|own| requests.contains_key(&own.volume));
+    all.iter_mut().for_each(|own| own.requests = requests[&own.volume]);
+    Ok(listed)
+}
+
+fn plan_message(state: &ControlState, selection: &Selection, plan: &Plan) -> messages::RecoveryPlan {
+    let machine = |machine: &Machine| messages::RecoveryMachine {
+        name: machine.name.clone(),
+        remote: machine.remote.to_string(),
+        point_ms: machine.point_unix_ms,
+        age_seconds: machine.point_unix_ms.and_then(|unix_ms| age_ms(unix_ms, now_ms())).map(|ms| ms / 1000),
+        disks: machine.disks.iter().map(|disk| disk_message(state, disk)).collect(),
+    };
+    messages::RecoveryPlan {
+        label: selection.label(),
+        machines: plan.machines.iter().map(machine).collect(),
+        missing_disks: plan.disks().filter(|disk| disk.state.is_missing()).count() as u32,
+    }
+}
+
+fn disk_message(state: &ControlState, disk: &Disk) -> messages::RecoveryDisk {
+    let record = disk.volume.and_then(|id| state.volume_by_id(id));
+    messages::RecoveryDisk {
+        name: disk.entry.name.to_string(),
+        volume: record.map(|record| record.name.to_string()).unwrap_or_default(),
+        state: disk.state.name().to_owned(),
+        missing: disk.state.is_missing(),
+        snapshot: disk.point.as_ref().map(|(_, point)| point.name.clone()).unwrap_or_default(),
+        labels: disk.entry.labels.clone(),
+        description: disk.entry.description.clone(),
+        size_bytes: record.map_or(0, |record| record.size_bytes),
+        wwid: record.map(|record| identity(state, record).wwid).unwrap_or_default(),
+        source_wwid: disk
+            .id
+            .map(|id| format!("3{}", hex::encode(gemel_scsi::identity::naa(id.0))))
+            .unwrap_or_default(),
+    }
+}

@@ -1,0 +1,117 @@
+//! One policy protects a platform's machines, one promotion brings them up at the third site, and they fail back by label.
+
+use serde_json::Value;
+
+use crate::replication::{noise, paired};
+use crate::support::service::{Service, wait_until};
+
+fn run(node: &Service, command: &str) -> Vec<Value> {
+    node.json(&Vec::from_iter(command.split(' ')))
+}
+
+fn by_label(node: &Service, command: &str) -> Vec<Value> {
+    run(node, &format!("replication {command} --label platform=pve --confirm platform=pve"))
+}
+
+/// Creates a disk. The second part of its name is its machine.
+fn create(node: &Service, name: &str, seed: u64) {
+    node.fill(name, &noise(seed, 1 << 20));
+    let machine = name.split('-').nth(1).unwrap();
+    run(
+        node,
+        &format!("volume set {name} --label platform=pve --label vm={machine} --description seed-{seed}"),
+    );
+}
+
+fn protect(node: &Service) {
+    run(node, "policy add far --replicate-to dr --group-by vm");
+    run(node, "policy attach far --label platform=pve");
+}
+
+/// What the platform sees.
+fn disks(node: &Service) -> Vec<(String, Vec<u8>)> {
+    let disk = |own: &Value| {
+        (
+            format!("{} {} {}", own["name"], own["labels"], own["description"]),
+            node.contents(own["name"].as_str().unwrap()),
+        )
+    };
+    let mut all = Vec::from_iter(run(node, "volume list --label platform=pve").iter().map(disk));
+    all.sort();
+    all
+}
+
+fn wait_for_plan(third: &Service, expected: &str) {
+    wait_until(expected, || {
+        let plan = by_label(third, "promote --dry-run").remove(0);
+        let states = |machine: &Value| {
+            let disks = machine["disks"].as_array().unwrap().iter();
+            Vec::from_iter(disks.map(|disk| disk["state"].as_str().unwrap())).join(" ")
+        };
+        Vec::from_iter(plan["machines"].as_array().unwrap().iter().map(states)).join(", ") == expected
+    });
+}
+
+fn fail_back(third: &Service, campus: &Service) {
+    by_label(third, "reverse --wait");
+    by_label(campus, "promote");
+    assert!(disks(campus) == disks(third));
+    by_label(third, "accept --from test");
+    by_label(campus, "reverse --wait");
+    for node in [campus, third] {
+        wait_until("no alert is left", || node.gemel(&["status"]).status.success());
+    }
+}
+
+#[test]
+fn a_platform_fails_over_and_back_to_its_old_cluster_and_to_a_new_one() {
+    let (mut campus, third) = paired(&[]);
+    run(&third, "volume create vm-2-a --size 1M");
+    for (seed, name) in (1..).zip(["vm-1-a", "vm-1-b", "vm-2-a", "vm-3-a"]) {
+        create(&campus, name, seed);
+    }
+    protect(&campus);
+    wait_for_plan(&third, "ready ready, name-taken, ready");
+    let old = run(&third, "volume show vm-1-a").remove(0);
+    run(&campus, "volume delete vm-1-a --purge");
+    create(&campus, "vm-1-a", 5);
+    run(&campus, "volume rename vm-1-b vm-2-b");
+    run(&campus, "volume set vm-2-b --label vm=2");
+    run(&campus, "volume delete vm-3-a");
+    wait_for_plan(&third, "ready deleted, name-taken blocked, deleted");
+    let old = run(&third, &format!("volume show {}", old["wwid"].as_str().unwrap())).remove(0);
+    assert!(third.contents(old["name"].as_str().unwrap()) == noise(1, 1 << 20));
+
+    let expected = disks(&campus);
+    campus.end("-KILL");
+    let refusal =
+        third.gemel(&["replication", "promote", "--label", "platform=pve", "--confirm", "platform=pve"]);
+    assert!(!refusal.status.success() && disks(&third).is_empty());
+    by_label(&third, "promote --partial");
+    assert!(disks(&third) == expected[..1]);
+    run(&third, "volume rename vm-2-a own");
+    by_label(&third, "promote");
+    assert!(disks(&third) == expected);
+
+    run(&third, "volume delete vm-2-a --purge");
+    create(&third, "vm-2-a", 6);
+    campus.start();
+    by_label(&campus, "accept --from dr");
+    wait_until("the old cluster is connected", || run(&third, "remote list")[0]["connected"] == true);
+    by_label(&third, "reverse --wait");
+    run(&third, "volume delete vm-2-b");
+    create(&third, "vm-3-a", 7);
+    fail_back(&third, &campus);
+    create(&campus, "vm-1-b", 8);
+    wait_for_plan(&third, "ready deleted ready, ready, ready deleted");
+
+    let expected = disks(&campus);
+    campus.end("-KILL");
+    by_label(&third, "promote");
+    let (campus, token) = (Service::serving(), run(&third, "remote token --name test --address localhost"));
+    run(&campus, &format!("remote add dr {}", token[0]["token"].as_str().unwrap()));
+    protect(&campus);
+    fail_back(&third, &campus);
+    assert!(disks(&campus) == expected);
+    assert_eq!(run(&campus, "replication list vm-1-a").len(), 2);
+}
