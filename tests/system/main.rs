@@ -39,6 +39,7 @@ mod identity;
 mod image_formats;
 mod image_safety;
 mod images;
+mod initiator;
 mod install_guide;
 mod io_threads;
 mod life_cycle;

@@ -41,6 +41,9 @@ enum InitiatorVerb {
         /// It is a guest's disk: attach it as /dev/gemel-guest/VOLUME, and hide its contents from this host's LVM and udev.
         #[arg(long)]
         guest: bool,
+        /// Also give the device file this name, in the same directory.
+        #[arg(long, value_name = "NAME")]
+        link: Option<String>,
     },
     /// Remove a volume's disk from this host, and revoke the host's access. A disk that is in use is refused.
     Detach {
@@ -97,10 +100,13 @@ pub async fn run(arguments: &InitiatorArguments, output: Output) -> Result<(), C
                 format!("host       {}\ninitiator  {}\n", own.host, own.initiator)
             })
         }
-        InitiatorVerb::Attach { volume, read_only, guest } => {
+        InitiatorVerb::Attach { volume, read_only, guest, link } => {
             hide_from_lvm(&machine, *guest || has_namespaces).await;
             let owner = if *guest { Owner::Guest } else { Owner::Host };
-            let disk = host.attach(volume.trim(), *read_only, owner).await.map_err(host_error)?;
+            let mut disk = host.attach(volume.trim(), *read_only, owner).await.map_err(host_error)?;
+            if let Some(name) = link {
+                disk = host.add_link(disk, name, owner).await.map_err(host_error)?;
+            }
             warn(&disk);
             output.one(&disk, |disk| format!("{}\n", disk.device.display()))
         }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use tokio::time::{Duration, Instant, sleep};
 
+use crate::lock::Lock;
 use crate::machine::file_error;
 use crate::sysfs::{Device, Session};
 use crate::{Disk, Host, HostError, Owner, device_by, poll_interval, portals, setup};
@@ -27,22 +28,16 @@ impl Host {
         }
         let users = self.use_sessions().await?;
         let is_snapshot = volume.contains('@');
-        let (name, wwid) = match is_snapshot {
-            // A snapshot has a WWID only once it is exported.
-            true => (volume.to_owned(), self.map(volume, true).await?),
-            false => self
-                .client
-                .get(format!("volumes/{}", escaped(volume)))
-                .await
-                .map(|own: Volume| (own.name, own.wwid))?,
+        let (name, wwid, lock) = if is_snapshot {
+            let (wwid, lock) = self.export(volume).await?;
+            (volume.to_owned(), wwid, lock)
+        } else {
+            let Volume { name, wwid, .. } = self.client.get(format!("volumes/{}", escaped(volume))).await?;
+            check_names(&name, &wwid)?;
+            let lock = self.lock(&wwid).await?;
+            (name, wwid, lock)
         };
-        // Both become names of files.
-        if name.contains('/') || !gemel_client::is_wwid(&wwid) {
-            return Err(HostError::Local(format!(
-                "the array has named the volume {name:?}, with the WWID {wwid:?}"
-            )));
-        }
-        let (lock, is_read_only) = (self.lock(&wwid).await?, is_read_only || is_snapshot);
+        let is_read_only = is_read_only || is_snapshot;
         let is_mapped = self.find(&self.luns().await?, &wwid).is_ok_and(|lun| lun.read_only == is_read_only);
         if !is_mapped {
             // A disk that has lost access has an outdated cache, and a change of the mode would fail its writes.
@@ -68,6 +63,21 @@ impl Host {
             let _ = self.log_out_if_unused().await;
         }
         attached
+    }
+
+    /// Gives an attached disk a second link, which is removed with it. Returns the disk with that link.
+    ///
+    /// # Errors
+    /// If the link cannot be made.
+    pub async fn add_link(&self, disk: Disk, name: &str, owner: Owner) -> Result<Disk, HostError> {
+        check_names(name, &disk.wwid)?;
+        let _lock = self.lock(&disk.wwid).await?;
+        let luns = self.luns().await?;
+        if self.find(&luns, name).is_ok_and(|other| other.wwid != disk.wwid) {
+            return Err(HostError::Local(format!("the link {name} belongs to the volume of that name")));
+        }
+        self.move_link_of_renamed(name, &disk.wwid, owner).await?;
+        Ok(Disk { device: self.link(name, &disk.wwid, owner)?, ..disk })
     }
 
     /// Attaches a volume that something else has mapped to this host, or takes up its new size.
@@ -107,6 +117,21 @@ impl Host {
         let luns =
             self.client.request(Method::GET, self.luns_path()).may_be_stale().send::<HostLuns>().await?;
         Ok(luns.luns.iter().filter_map(|lun| self.disk(&luns, lun, &paths)).collect())
+    }
+
+    /// Maps a snapshot, and returns its WWID and its lock. It has neither until it is mapped.
+    async fn export(&self, snapshot: &str) -> Result<(String, Lock), HostError> {
+        let _exports = self.keep_exports().await?;
+        for _ in 0..EXPORT_ATTEMPTS {
+            let wwid = self.map(snapshot, true).await?;
+            check_names(snapshot, &wwid)?;
+            let lock = self.lock(&wwid).await?;
+            // The lock's last holder may have detached it, which ends the export.
+            if self.find(&self.luns().await?, &wwid).is_ok() {
+                return Ok((wwid, lock));
+            }
+        }
+        Err(self.not_mapped(snapshot))
     }
 
     /// The caller holds the disk's lock.
@@ -381,6 +406,14 @@ impl Host {
     }
 }
 
+/// Both become names of files.
+fn check_names(name: &str, wwid: &str) -> Result<(), HostError> {
+    if name.contains('/') || !gemel_client::is_wwid(wwid) {
+        return Err(HostError::Local(format!("a disk cannot have the name {name:?} and the WWID {wwid:?}")));
+    }
+    Ok(())
+}
+
 /// Whether a disk has its size, and a path to each node that is up.
 pub(crate) fn is_complete(disk: &Disk, lun: &Lun) -> bool {
     disk.nodes == lun.nodes && disk.size_bytes == lun.size_bytes && disk.read_only == lun.read_only
@@ -398,5 +431,6 @@ pub(crate) async fn wait_for(is_done: impl Fn() -> bool) {
     }
 }
 
+const EXPORT_ATTEMPTS: usize = 8;
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);

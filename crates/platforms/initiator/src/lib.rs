@@ -17,6 +17,7 @@ mod iscsi;
 mod lock;
 mod machine;
 mod multipath;
+mod multipath_defaults;
 mod nvme;
 mod portals;
 mod repair;
@@ -35,7 +36,7 @@ pub use self::machine::{Machine, run};
 pub use self::repair::Unattached;
 pub use self::sysfs::{Mount, mounts};
 use gemel_client::models::{Caller, HostLuns};
-use gemel_client::{ApiError, Client, Method, Protocol, Settings};
+use gemel_client::{ApiError, Client, Method, Protocol, Settings, optional};
 
 /// This machine as a host of one cluster.
 pub struct Host {
@@ -166,11 +167,18 @@ impl Host {
         self.client.get(self.luns_path()).await
     }
 
-    /// The same, or none if the host is not registered. A scoped token cannot tell that from a refusal.
+    /// The same, or none if the host is not registered.
     async fn luns_if_registered(&self) -> Result<Option<HostLuns>, ApiError> {
         match self.luns().await {
-            Err(error) if matches!(error.status(), Some(403 | 404)) => Ok(None),
-            luns => luns.map(Some),
+            // A scoped token is refused an unknown host too. If the host exists, it may have been registered just now.
+            Err(error) if error.status() == Some(403) => {
+                let host = self.client.request(Method::GET, format!("named-hosts/{}", self.identity.host));
+                match optional(host.run().await)? {
+                    Some(()) => self.luns().await.map(Some),
+                    None => Ok(None),
+                }
+            }
+            luns => optional(luns),
         }
     }
 

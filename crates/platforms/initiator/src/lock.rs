@@ -1,6 +1,6 @@
 //! Locks between the processes and tasks of a host. The kernel releases them when a process dies.
 //!
-//! Their order is: `users`, a turn, a disk, `sessions`, `setup`.
+//! Their order is: `users`, a turn, `exports`, a disk, `sessions`, `setup`.
 
 use std::fs::File;
 use std::os::unix::fs::DirBuilderExt;
@@ -35,6 +35,11 @@ impl Host {
         let turn =
             || (0..TURNS).find_map(|turn| self.try_lock(&format!("turn{turn}")).transpose()).transpose();
         Ok([users, wait(&self.lock_name("turn*"), TIMEOUT.max(self.timeout), turn).await?])
+    }
+
+    /// Keeps `repair` from unmapping the exports of snapshots.
+    pub(crate) async fn keep_exports(&self) -> Result<Lock, HostError> {
+        self.machine.lock(&self.lock_name(EXPORTS), FlockOperation::NonBlockingLockShared).await
     }
 
     /// Disks share a bounded number of files, which are never removed.
@@ -81,5 +86,7 @@ async fn wait(
 const TURNS: usize = 4;
 /// Shared while disks are attached or detached, and exclusive for logging out.
 pub(crate) const USERS: &str = "users";
+/// Shared from mapping a snapshot until its disk is locked, and exclusive for unmapping one that seems abandoned.
+pub(crate) const EXPORTS: &str = "exports";
 const DIRECTORY: &str = "/run/gemel-initiator/locks";
 const TIMEOUT: Duration = Duration::from_secs(300);

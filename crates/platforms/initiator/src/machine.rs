@@ -39,6 +39,10 @@ impl Machine {
             .any(|name| [INITIATOR_PREFIX, NVME_PREFIX].iter().any(|prefix| name.starts_with(prefix)))
     }
 
+    pub(crate) fn has_systemd(&self) -> bool {
+        self.path("/run/systemd/system").exists()
+    }
+
     pub(crate) fn sysfs(&self) -> Sysfs {
         Sysfs::at(self.path("/sys"))
     }

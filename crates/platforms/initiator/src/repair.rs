@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::attach::{is_complete, is_path_of};
 use crate::sysfs::Session;
-use crate::{Host, HostError};
+use crate::{Host, HostError, lock};
 use gemel_client::models::{HostLuns, Portal};
 use gemel_client::{Method, Protocol};
 
@@ -30,6 +30,9 @@ impl Host {
         let seen: HostLuns = self.client.request(Method::GET, self.luns_path()).may_be_stale().send().await?;
         let mut problems =
             Vec::from_iter(self.restore_sessions(&seen).await.err().map(|error| error.to_string()));
+        if self.protocol == Protocol::Iscsi && self.machine.has_outdated_defaults() {
+            problems.extend(self.prepare().await.err().map(|error| error.to_string()));
+        }
         for wwid in self.suspects(&seen, unattached) {
             let _users = self.use_sessions().await?;
             let Some(_lock) = self.try_lock(&wwid)? else { continue };
@@ -98,7 +101,11 @@ impl Host {
     ) -> Result<(), HostError> {
         match (self.find(luns, wwid), self.machine.sysfs().map(wwid)) {
             (Ok(lun), Some(_)) => self.connect_once(luns, lun).await,
-            (Ok(_), None) => {
+            (Ok(lun), None) => {
+                let exports = self.try_lock(lock::EXPORTS)?;
+                if exports.is_none() && lun.volume.contains('@') {
+                    return Ok(());
+                }
                 self.remove_disk(wwid, None).await?;
                 if unattached == Unattached::Unmap { self.unmap(wwid).await } else { Ok(()) }
             }

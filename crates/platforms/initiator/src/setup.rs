@@ -15,9 +15,10 @@ impl Machine {
         let applied = [multipath.as_str(), UDEV_RULES].concat();
         let files = [(MULTIPATH_FILE, multipath.as_str()), (UDEV_FILE, UDEV_RULES), (APPLIED_FILE, &applied)];
         let is_current = || {
-            files
-                .iter()
-                .all(|(path, text)| std::fs::read(self.path(path)).is_ok_and(|own| own == text.as_bytes()))
+            !self.has_outdated_defaults()
+                && files.iter().all(|(path, text)| {
+                    std::fs::read(self.path(path)).is_ok_and(|own| own == text.as_bytes())
+                })
         };
         if is_current() {
             return Ok(());
@@ -30,11 +31,8 @@ impl Machine {
         self.run(&["iscsiadm", "--version"]).await?;
         self.install(MULTIPATH_FILE, &multipath)?;
         self.install(UDEV_FILE, UDEV_RULES)?;
-        if !self.path("/etc/multipath.conf").exists() {
-            // RHEL does not start multipathd without it.
-            self.install("/etc/multipath.conf", MINIMAL_SETTINGS)?;
-        }
-        if self.path("/run/systemd/system").exists() {
+        self.restrict_multipath().await?;
+        if self.has_systemd() {
             self.run(&["systemctl", "start", "iscsid", "multipathd"]).await?;
         }
         self.multipathd(&["reconfigure"]).await?;
@@ -147,8 +145,6 @@ blacklist_exceptions {
     }
 }
 ";
-const MINIMAL_SETTINGS: &str =
-    "# Written by gemel, because there was none. See also /etc/multipath/conf.d.\n";
 const UDEV_FILE: &str = "/etc/udev/rules.d/59-gemel-guests.rules";
 const UDEV_RULES: &str = "\
 # Written by gemel: the host does not look for partitions, RAID members or volume groups on the disks of guests.

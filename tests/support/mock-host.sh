@@ -1,0 +1,63 @@
+#!/bin/sh
+# Checks `gemel initiator` on a stand-in for a RHEL host. Run it only in a mount namespace of its own. Argument: the gemel program.
+set -eux
+gemel=$1
+export GEMEL_HOST_NAME=host1
+for folder in /usr/local/sbin /sys/class /run /etc; do mount -n -t tmpfs none $folder; done
+mkdir -p /run/systemd/system /run/dev
+touch /run/dev/null
+mount -n --bind /dev/null /run/dev/null
+mount -n --rbind /run/dev /dev
+cat >/usr/local/sbin/multipath <<'END'
+#!/bin/sh
+echo "$*" >>/run/calls
+case "$*" in
+-t) grep '^ *find_multipaths' /etc/multipath.conf || echo 'find_multipaths "off"' ;;
+'show maps'*) printf '%s\n' 'idle 351 1' 'open 352 1' 'redundant 353 2' 'own 3602676d1 1' ;;
+'-f open') exit 1 ;;
+is-*) test -e /run/enabled ;;
+*) echo ok ;;
+esac
+END
+chmod +x /usr/local/sbin/multipath
+for program in iscsiadm multipathd systemctl udevadm; do ln -s multipath /usr/local/sbin/$program; done
+
+# An unregistered host has nothing to do. One that the token may not read cannot know.
+for verb in detach grow; do
+    "$gemel" initiator $verb disk
+    if "$gemel" initiator --name foreign $verb disk 2>/run/error; then false; fi
+    grep scope /run/error
+done
+
+settings() { sed 's/#.*//' /etc/multipath.conf | xargs; }
+boot_with() { printf '%s\n' "$@" >/etc/multipath.conf && rm /run/gemel-initiator/applied && "$gemel" initiator setup; }
+session=/sys/class/iscsi_session/session1
+initiator=$("$gemel" initiator setup | sed -n 's/^initiator *//p')
+mkdir -p $session
+echo "$initiator" >$session/initiatorname
+echo other >$session/targetname
+echo FAILED >$session/state
+[ "$(settings)" = 'defaults { find_multipaths strict }' ]
+
+# The file of an earlier release, and then some of an administrator.
+echo '# Written by gemel, because there was none. See also /etc/multipath/conf.d.' >/etc/multipath.conf
+"$gemel" initiator repair
+[ "$(settings)" = 'defaults { find_multipaths strict }' ]
+boot_with 'defaults {' 'find_multipaths "no"' '}'
+[ "$(settings)" = 'defaults { find_multipaths no }' ]
+boot_with 'defaults {' '# find_multipaths no' 'verbosity 2' '}'
+[ "$(settings)" = 'defaults { find_multipaths strict verbosity 2 }' ]
+touch /run/enabled
+boot_with 'defaults {' '}'
+[ "$(settings)" = 'defaults { }' ]
+[ "$(grep '^-[fw]' /run/calls | paste -s -d ,)" = '-f idle,-w 351,-f open' ]
+
+# A repair comes just after an attach has mapped a snapshot, and before it has the disk's lock.
+is_mapped() { "$gemel" api GET named-hosts/host1.test/luns | grep disk@night; }
+"$gemel" initiator attach --timeout 1 disk@night 2>&1 | grep 'needs a path'
+"$gemel" api PUT 'volumes/disk@night/access/host:host1.test?lun=auto'
+flock --shared /run/gemel-initiator/locks/*.exports "$gemel" initiator repair
+is_mapped
+"$gemel" initiator repair
+if is_mapped; then false; fi
+echo passed
