@@ -23,6 +23,7 @@ sub start ($name, $snapshot = undef) {
     return $text;
 }
 
+# Another scope has a volume of this name.
 my $disk = $plugin->alloc_image(@storage, 100, 'raw', undef, 528);
 put($disk, 'one');
 $plugin->volume_snapshot(@reversed, $disk, 'first');

@@ -11,7 +11,7 @@ use parent qw(PVE::Storage::Plugin);
 use List::Util qw(first min);
 
 use PVE::Storage::Custom::Gemel::Array;
-use PVE::Storage::Custom::Gemel::Names qw(array_name default_prefix parse_name proxmox_name);
+use PVE::Storage::Custom::Gemel::Names qw(array_name default_prefix labels_of parse_name proxmox_name tagged_name);
 use PVE::Storage::Custom::Gemel::Stream qw(read_size receive_disk send_disk);
 
 my $NEWEST_API = 15;
@@ -19,6 +19,8 @@ my $BLOCK_BYTES = 4096;
 # Snapshots with other names belong to the array's schedules and administrators.
 my $SNAPSHOT_PREFIX = 'pve.';
 my $TEMPLATE_SNAPSHOT = 'pve-template';
+# For labelling in one call of Proxmox's status loop.
+my $LABEL_SECONDS = 3;
 my $STREAM_FORMAT = 'raw+size';
 
 our $GUESTS = '/etc/pve/nodes';    ## no critic (ProhibitPackageVars)
@@ -113,8 +115,17 @@ sub on_add_hook ($class, $storeid, $scfg, %sensitive) {
 sub on_update_hook ($class, $storeid, $changes, %sensitive) {
     return if !exists $sensitive{password};
     die "the storage needs its API token\n" if !$sensitive{password};
-    my $scfg = PVE::Storage::config()->{ids}{$storeid};
-    _array($storeid, { $scfg->%*, $changes->%* })->set_token($sensitive{password});
+    my $scfg = { PVE::Storage::config()->{ids}{$storeid}->%*, $changes->%* };
+    my $array = _array($storeid, $scfg);
+    my $check = sub ($trial, $scope) {
+        my $own = $array->scope;
+        die "the token has the scope $scope, and would not see the storage's disks: create one with --scope $own\n"
+            if $own && $own ne $scope;
+        die "the token's scope $scope has no disk of this storage: use the scope of the former token. "
+            . "If the storage is empty, remove it and add it again\n"
+            if !$own && !_search($trial, _prefix($storeid, $scfg));
+    };
+    $array->set_token($sensitive{password}, $check);
     return;
 }
 
@@ -124,11 +135,13 @@ sub on_delete_hook ($class, $storeid, $scfg) {
 }
 
 sub get_identity ($class, $scfg, $storeid, @) {
-    return _array($storeid, $scfg)->get('caller')->{cluster_uuid} . '/' . _prefix($storeid, $scfg);
+    return join q{/}, _array($storeid, $scfg)->get('caller')->@{qw(cluster_uuid scope)}, _prefix($storeid, $scfg);
 }
 
 sub activate_storage ($class, $storeid, $scfg, @) {
-    _array($storeid, $scfg)->set_up_host;
+    my $array = _array($storeid, $scfg);
+    $array->set_up_host;
+    $array->review(sub ($own) { _label_all($own, _prefix($storeid, $scfg)) });
     return 1;
 }
 
@@ -146,7 +159,7 @@ sub parse_volname ($class, $volname) {
 }
 
 sub path ($class, $scfg, $volname, $storeid, $snapshot = undef) {
-    my $path = '/dev/gemel-guest/' . _source($storeid, $scfg, $volname, $snapshot);
+    my $path = '/dev/gemel-guest/' . _link($storeid, $scfg, $volname, $snapshot);
     return wantarray ? ($path, parse_name($volname)->{vmid}, 'images') : $path;
 }
 
@@ -193,16 +206,14 @@ sub alloc_image ($class, $storeid, $scfg, $vmid, $format, $name, $kibibytes) {
     die "gemel has only raw disks, not '$format'\n" if $format ne 'raw';
     die "the name '$name' must start with 'vm-$vmid-'\n" if $name && $name !~ /\A vm-\Q$vmid\E- [^\/]+ \z/x;
     $name ||= $class->find_free_diskname($storeid, $scfg, $vmid);
-    _array($storeid, $scfg)->create(
-        'volumes',
-        {
-            name => _free_name($storeid, $scfg, $name),
-            size_bytes => _whole_blocks($kibibytes * 1024),
-            tier => $scfg->{'gemel-tier'} // q{},
-            description => _description($vmid),
-            labels => { 'pve-vm' => "$vmid" },
-        },
+    my %fields = (
+        size_bytes => _whole_blocks($kibibytes * 1024),
+        tier => $scfg->{'gemel-tier'} // q{},
+        description => _description($vmid),
+        labels => { labels_of($name) },
+        if_not_exists => \1,
     );
+    _give_name(_array($storeid, $scfg), 'volumes', \%fields, name => _free_name($storeid, $scfg, $name));
     return $name;
 }
 
@@ -214,14 +225,12 @@ sub clone_image ($class, $scfg, $storeid, $volname, $vmid, $snapshot = undef) {
     my $name = $class->find_free_diskname($storeid, $scfg, $vmid);
     # The base is part of the volume ID, so it must not change if an administrator detaches the clone.
     my $base = $snapshot ? undef : $source->{name};
-    my $clone = $array->create(
-        "$origin/clone",
-        {
-            name => _free_name($storeid, $scfg, $name),
-            snapshot => $snapshot ? _snapshot_name($snapshot) : $TEMPLATE_SNAPSHOT,
-            labels => { 'pve-vm' => "$vmid", $base ? ('pve-base' => $base) : () },
-        },
+    my %fields = (
+        snapshot => $snapshot ? _snapshot_name($snapshot) : $TEMPLATE_SNAPSHOT,
+        labels => { labels_of($name), $base ? ('pve-base' => $base) : () },
+        if_not_exists => \1,
     );
+    my $clone = _give_name($array, "$origin/clone", \%fields, name => _free_name($storeid, $scfg, $name));
     _try_to_change($array, $clone, { description => _description($vmid), tier => $scfg->{'gemel-tier'} // q{} });
     return $base ? "$base/$name" : $name;
 }
@@ -252,12 +261,18 @@ sub volume_resize ($class, $scfg, $storeid, $volname, $bytes, $running = 0, $sna
     return 1;
 }
 
-# Proxmox leaves volumes active on hosts that no longer use them, so their sessions are no reason to refuse.
+# The deletion is forced, because a dead host's reservation would prevent it for ever.
 sub free_image ($class, $storeid, $scfg, $volname, @) {
-    my $array = _array($storeid, $scfg);
-    $array->initiator(detach => _source($storeid, $scfg, $volname));
-    my $volume = _find($storeid, $scfg, $volname) // return;
-    $array->end_exports($volume->{name});
+    my ($array, $volume) = (_array($storeid, $scfg), _find($storeid, $scfg, $volname));
+    $array->initiator(detach => $volume ? $volume->{name} : _link($storeid, $scfg, $volname));
+    return if !$volume;
+    $array->check_unused($volume);
+    my @exports = $array->exports($volume->{name});
+    for my $export (@exports) {
+        $array->initiator(detach => $export->{wwid} =~ /\A ([[:xdigit:]]+) \z/x);
+        $array->check_unused($export);
+    }
+    $array->end_exports(@exports);
     # A disk can be undeleted for a day. Backups make and remove the others all the time.
     my $purge = $volume->{volname} =~ /-(?: fleece-\d+ | cloudinit ) \z/x ? 'true' : 'false';
     $array->remove("$volume->{path}?force=true&deferred=true&purge=$purge");
@@ -266,10 +281,14 @@ sub free_image ($class, $storeid, $scfg, $volname, @) {
 
 sub activate_volume ($class, $storeid, $scfg, $volname, $snapshot = undef, @) {
     my ($array, $parts) = (_array($storeid, $scfg), parse_name($volname));
-    my @mode = $parts->{is_base} ? '--read-only' : ();
-    $array->initiator(attach => '--guest', @mode, _source($storeid, $scfg, $volname, $snapshot));
+    my ($volume, $link) = (_volume($storeid, $scfg, $volname), _link($storeid, $scfg, $volname, $snapshot));
+    my $source = _with_snapshot($volume->{name}, $snapshot);
+    my @options = ($parts->{is_base} ? '--read-only' : (), $source eq $link ? () : ('--link', $link));
+    $array->initiator(attach => '--guest', @options, $source);
+    my %labels = _missing_labels($volume);
+    _try_to_change($array, $volume, { labels => \%labels }) if %labels;
     # A guest often gets its name after its disks.
-    my ($volume, $description) = (_volume($storeid, $scfg, $volname), _description($parts->{vmid}));
+    my $description = _description($parts->{vmid});
     _try_to_change($array, $volume, { description => $description })
         if $volume->{description} ne $description && $volume->{description} =~ /\A (?: Proxmox \s | \z)/x;
     return 1;
@@ -304,7 +323,7 @@ sub volume_snapshot_delete ($class, $scfg, $storeid, $volname, $snapshot, @) {
     my ($array, $source) = (_array($storeid, $scfg), _source($storeid, $scfg, $volname, $snapshot));
     $array->initiator(detach => $source);
     my $volume = _find($storeid, $scfg, $volname) // return;
-    $array->end_exports($source);
+    $array->end_exports($array->exports($source));
     $array->remove("$volume->{path}/snapshots/" . _snapshot_name($snapshot) . '?deferred=true');
     return;
 }
@@ -390,9 +409,18 @@ sub _prefix ($storeid, $scfg) {
     return $scfg->{'gemel-prefix'} // default_prefix($storeid);
 }
 
-# The name in the array of a volume, or of its snapshot.
-sub _source ($storeid, $scfg, $volname, $snapshot = undef) {
-    my $name = array_name(_prefix($storeid, $scfg), parse_name($volname)->{name});
+# The name in the array of a volume, or of its snapshot. A host knows one that no longer exists by its link.
+sub _source ($storeid, $scfg, $volname, $snapshot) {
+    my $volume = _find($storeid, $scfg, $volname);
+    return _with_snapshot($volume ? $volume->{name} : _link($storeid, $scfg, $volname), $snapshot);
+}
+
+# The name of its device file, which is known without asking the array.
+sub _link ($storeid, $scfg, $volname, $snapshot = undef) {
+    return _with_snapshot(array_name(_prefix($storeid, $scfg), parse_name($volname)->{name}), $snapshot);
+}
+
+sub _with_snapshot ($name, $snapshot) {
     return $snapshot ? "$name\@" . _snapshot_name($snapshot) : $name;
 }
 
@@ -402,25 +430,32 @@ sub _snapshot_name ($snapshot) {
 }
 
 # Adds a volume's name in Proxmox, and its path in the API. Returns nothing for a volume that is not a disk of this storage.
-sub _checked ($storeid, $scfg, $volume) {
+sub _checked ($prefix, $volume) {
     return if $volume->{snapshot_export};
-    my $name = proxmox_name(_prefix($storeid, $scfg), $volume->{name}) // return;
+    my $name = proxmox_name($prefix, $volume->{name}) // return;
+    my ($untainted) = $volume->{name} =~ /\A ([\w.-]+) \z/xa;
     my ($base) = ($volume->{labels}{'pve-base'} // q{}) =~ /\A (base-\d+-[\w.-]+) \z/xa;
     my ($wwid) = $volume->{wwid} =~ /\A ([[:xdigit:]]{33}) \z/x or return;
     my $volname = $base ? "$base/$name" : $name;
-    return { $volume->%*, volname => $volname, name => _source($storeid, $scfg, $name), path => "volumes/$wwid" };
+    return { $volume->%*, volname => $volname, name => $untainted, path => "volumes/$wwid" };
+}
+
+sub _search ($array, $prefix, @words) {
+    my $search = join q{+}, array_name($prefix, q{}), @words;
+    return map { _checked($prefix, $_) } $array->get("volumes?search=$search")->{volumes}->@*;
 }
 
 sub _volumes ($storeid, $scfg, $vmid) {
-    my $search = _prefix($storeid, $scfg) . q{.} . ($vmid ? '+-' . _number($vmid) . q{-} : q{});
-    my $listed = _array($storeid, $scfg)->get("volumes?search=$search")->{volumes};
-    my @own = map { _checked($storeid, $scfg, $_) } $listed->@*;
+    my @own = _search(_array($storeid, $scfg), _prefix($storeid, $scfg), $vmid ? q{-} . _number($vmid) . q{-} : ());
     return grep { !$vmid || parse_name($_->{volname})->{vmid} == $vmid } @own;
 }
 
+# There are two if a volume is undeleted or promoted after its name was used again with or without a tag.
 sub _find ($storeid, $scfg, $volname) {
-    my $volume = _array($storeid, $scfg)->find('volumes/' . _source($storeid, $scfg, $volname));
-    return $volume && scalar _checked($storeid, $scfg, $volume);
+    my ($name, $vmid) = parse_name($volname)->@{qw(name vmid)};
+    my ($volume, $other) = grep { parse_name($_->{volname})->{name} eq $name } _volumes($storeid, $scfg, $vmid);
+    die "both $volume->{name} and $other->{name} are '$storeid:$name': rename one of them in gemel\n" if $other;
+    return $volume;
 }
 
 sub _volume ($storeid, $scfg, $volname) {
@@ -430,7 +465,15 @@ sub _volume ($storeid, $scfg, $volname) {
 # The name in the array for a new volume. Creating is repeated after a lost answer, so it would accept an existing one.
 sub _free_name ($storeid, $scfg, $name) {
     die "'$storeid:$name' exists already\n" if _find($storeid, $scfg, $name);
-    return _source($storeid, $scfg, $name);
+    return _link($storeid, $scfg, $name);
+}
+
+# Creates, clones or renames a volume. The name gets a tag if a volume outside the scope has it.
+sub _give_name ($array, $path, $fields, $key, $name) {
+    my $named = $array->try_name($path, { $fields->%*, $key => $name });
+    return $named if $named;
+    die "the volume $name exists already\n" if $array->find("volumes/$name");
+    return $array->call(POST => $path, { $fields->%*, $key => tagged_name($name, $array->get('caller')->{scope}) });
 }
 
 # The label shows a repeated call that the volume has been renamed already.
@@ -439,22 +482,48 @@ sub _rename ($storeid, $scfg, $volname, $name) {
     if (my $volume = _find($storeid, $scfg, $volname)) {
         my $new_name = _free_name($storeid, $scfg, $name);
         $array->initiator(detach => $volume->{name});
-        $array->call(PATCH => $volume->{path}, { labels => { 'pve-previous' => $previous } });
-        $array->call(POST => "$volume->{path}/rename", { new_name => $new_name });
+        # The labels come first, so that the disk keeps its name if they are refused. An empty value removes one.
+        my %implied = labels_of($previous);
+        my %labels = ((map { $_ => q{} } keys %implied), labels_of($name), 'pve-previous' => $previous);
+        $array->call(PATCH => $volume->{path}, { labels => \%labels });
+        if (!eval { _give_name($array, "$volume->{path}/rename", {}, new_name => $new_name) }) {
+            my $error = $@;
+            _try_to_change($array, $volume, { labels => { scratch => q{}, %implied } })
+                if _find($storeid, $scfg, $volname);
+            die $error;
+        }
     }
     my $renamed = _find($storeid, $scfg, $name);
     die "there is no volume '$storeid:$volname'\n"
         if !$renamed || ($renamed->{labels}{'pve-previous'} // q{}) ne $previous;
-    my $vmid = parse_name($name)->{vmid};
-    _try_to_change($array, $renamed, { description => _description($vmid), labels => { 'pve-vm' => "$vmid" } });
+    _try_to_change($array, $renamed, { description => _description(parse_name($name)->{vmid}) });
     return $renamed->{volname};
 }
 
-# For what the guest does not depend on.
+# An administrator's own value of `scratch` stays.
+sub _missing_labels ($volume) {
+    my ($present, %labels) = ($volume->{labels}, labels_of($volume->{volname}));
+    delete $labels{scratch} if exists $present->{scratch};
+    return map { $_ => $labels{$_} } grep { ($present->{$_} // q{}) ne $labels{$_} } keys %labels;
+}
+
+# Returns whether all disks now have their labels.
+sub _label_all ($array, $prefix) {
+    my @volumes = _search($array, $prefix);
+    my ($deadline, $is_complete) = (time + $LABEL_SECONDS, 1);
+    for my $volume (@volumes) {
+        my %labels = _missing_labels($volume) or next;
+        return 0 if time > $deadline;
+        $is_complete = 0 if !_try_to_change($array, $volume, { labels => \%labels });
+    }
+    return $is_complete;
+}
+
+# For what the guest does not depend on. Returns whether it succeeded.
 sub _try_to_change ($array, $volume, $fields) {
     my ($wwid) = $volume->{wwid} =~ /\A ([[:xdigit:]]+) \z/x;
-    eval { $array->call(PATCH => "volumes/$wwid", $fields); 1 } or warn $@;
-    return;
+    my $changed = eval { $array->call(PATCH => "volumes/$wwid", $fields) } or warn $@;
+    return $changed;
 }
 
 # What the array's console shows beside a volume.

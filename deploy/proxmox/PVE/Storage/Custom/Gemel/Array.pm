@@ -31,11 +31,17 @@ sub new ($class, $storeid, $scfg) {
         my ($checked) = $value =~ m{\A ([\w.:,;/\[\] -]+) \z}xa or die "$options{$option} is invalid: '$value'\n";
         push @options, "--$option=$checked";
     }
-    return bless { options => \@options, token_file => "$SECRETS/$id.pw", marker => "$MARKERS/proxmox.$id" }, $class;
+    my %files = (
+        token_file => "$SECRETS/$id.pw",
+        scope_file => "$SECRETS/$id.scope",
+        marker => "$MARKERS/proxmox.$id",
+        review_marker => "$MARKERS/proxmox-reviewed.$id",
+    );
+    return bless { options => \@options, timeout => $TIMEOUT_SECONDS, %files }, $class;
 }
 
-# Saves a token, once the array has accepted it.
-sub set_token ($self, $token) {
+# Saves a token, once the array has accepted it. The check gets the array as that token sees it, and the token's scope.
+sub set_token ($self, $token, $check = undef) {
     my $trial = bless { $self->%*, token_file => "$self->{token_file}.new" }, ref $self;
     mkdir $SECRETS, oct 700;
     _write($trial->{token_file}, "$token\n");
@@ -44,17 +50,24 @@ sub set_token ($self, $token) {
         die "the token has the role $caller->{role}, but deleting disks needs the role administrator\n"
             if $caller->{role} ne 'administrator';
         die "the token could change every volume of the array: create one with --scope\n" if !$caller->{scope};
+        $check->($trial, $caller->{scope}) if $check;
+        $self->_record_scope($caller->{scope});
         rename $trial->{token_file}, $self->{token_file} or die "cannot write $self->{token_file}: $!\n";
     };
     my $error = $@;
-    unlink $trial->{token_file}, $self->{marker};
+    unlink $trial->{token_file}, $self->@{qw(marker review_marker)};
     die $error if !$is_saved;
     return;
 }
 
 sub remove_token ($self) {
-    unlink $self->@{qw(token_file marker)};
+    unlink $self->@{qw(token_file scope_file marker review_marker)};
     return;
+}
+
+# The scope of the saved token, even if that has been revoked or has expired. Returns nothing if it is unknown.
+sub scope ($self) {
+    return eval { $self->_with_short_timeout->get('caller')->{scope} } || $self->_recorded_scope;
 }
 
 # Sends a request that does no harm if it is repeated, and returns the answer.
@@ -75,6 +88,11 @@ sub create ($self, $path, $body) {
     return $self->call(POST => $path, { $body->%*, if_not_exists => \1 });
 }
 
+# Sends a request that gives a volume a name. Returns nothing if another volume has it.
+sub try_name ($self, $path, $body) {
+    return scalar $self->_run({ may_be_taken => 1 }, api => '--repeat', POST => $path, encode_json($body));
+}
+
 sub remove ($self, $path) {
     $self->_run({ is_optional => 1 }, api => DELETE => $path);
     return;
@@ -85,10 +103,25 @@ sub capacity ($self) {
     return $self->_run({ timeout => $STATUS_TIMEOUT_SECONDS }, api => '--stale', GET => 'capacity');
 }
 
-# Takes the exports of one snapshot, or of all of a volume, from the hosts that have left them active.
-sub end_exports ($self, $source) {
+# The exports of one snapshot, or of all of a volume.
+sub exports ($self, $source) {
     my $is_of_source = sub ($origin) { return $origin eq $source || index($origin, "$source\@") == 0 };
-    my @exports = grep { $is_of_source->($_->{origin}) } $self->get('volumes?snapshot_export=true')->{volumes}->@*;
+    return grep { $is_of_source->($_->{origin}) } $self->get('volumes?snapshot_export=true')->{volumes}->@*;
+}
+
+# Refuses a volume or an export that a host is connected to. A host that has died keeps its access, but not its sessions.
+sub check_unused ($self, $volume) {
+    my $current = $self->find("volumes/$volume->{wwid}" =~ m{\A ([\w/]+) \z}xa);
+    return if !$current || !$current->{sessions};
+    my $name = $volume->{snapshot_export} ? $volume->{origin} : $volume->{name};
+    my @entries = grep { $_->{volume} eq $volume->{name} || $_->{volume} eq $name } $self->get('access')->{entries}->@*;
+    my $hosts = join(', ', map { $_->{initiator} } @entries) || 'unknown';
+    die "$name is in use by another host ($hosts): stop its guest or backup there. "
+        . "If nothing there uses it, run `gemel access deny $name HOST` on a storage node\n";
+}
+
+# Takes exports from the hosts that have left them active.
+sub end_exports ($self, @exports) {
     return if !@exports;
     my %wwids = map { $_->{name} => $_->{wwid} } @exports;
     for my $host ($self->get('named-hosts')->{hosts}->@*) {
@@ -104,11 +137,24 @@ sub initiator ($self, @arguments) {
     return $self->_run({}, initiator => @arguments);
 }
 
-# Once after each boot.
+# Once after each boot. An empty marker is from an earlier release, whose settings are outdated.
 sub set_up_host ($self) {
-    return if -e $self->{marker};
-    $self->_run({ timeout => 2 * $STATUS_TIMEOUT_SECONDS }, initiator => 'setup', '--guest');
-    _write($self->{marker}, q{});
+    return if -s $self->{marker};
+    $self->_with_short_timeout->initiator('setup', '--guest');
+    _write($self->{marker}, "done\n");
+    return;
+}
+
+# Adds what an earlier release has not recorded, once after each boot or upgrade. The work gets the array, and returns whether
+# it is complete. Guests do not depend on it, so after a failure it is only repeated by the next call.
+sub review ($self, $work) {
+    return if -e $self->{review_marker};
+    my $array = $self->_with_short_timeout;
+    eval {
+        $self->_record_scope($array->get('caller')->{scope}) if !$self->_recorded_scope;
+        _write($self->{review_marker}, q{}) if $work->($array);
+        1;
+    } or warn $@;
     return;
 }
 
@@ -119,6 +165,22 @@ sub start_repair ($self) {
     return;
 }
 
+sub _with_short_timeout ($self) {
+    return bless { $self->%*, timeout => 2 * $STATUS_TIMEOUT_SECONDS }, ref $self;
+}
+
+sub _record_scope ($self, $scope) {
+    utf8::encode($scope);
+    return _write($self->{scope_file}, $scope);
+}
+
+sub _recorded_scope ($self) {
+    open my $file, '<:encoding(UTF-8)', $self->{scope_file} or return;
+    my $scope = <$file>;
+    close $file or return;
+    return $scope;
+}
+
 sub _command ($self, $timeout, $noun, @arguments) {
     my @options = ($self->{options}->@*, "--token-file=$self->{token_file}", "--timeout=$timeout");
     return ($PROGRAM, '--json', $noun, @options, @arguments);
@@ -127,13 +189,14 @@ sub _command ($self, $timeout, $noun, @arguments) {
 sub _run ($self, $how, @arguments) {
     my ($output, @errors) = (q{});
     my $code = run_command(
-        [$self->_command($how->{timeout} // $TIMEOUT_SECONDS, @arguments)],
+        [$self->_command($how->{timeout} // $self->{timeout}, @arguments)],
         outfunc => sub ($line) { $output .= $line },
         errfunc => sub ($line) { push @errors, $line },
         noerr => 1,
     );
     my $answer = length $output ? decode_json($output) : {};
     return if $code && $how->{is_optional} && ($answer->{status} // 0) == $NOT_FOUND;
+    return if $code && $how->{may_be_taken} && ($answer->{code} // q{}) eq 'volume-exists';
     die join("\n", @errors ? @errors : "$PROGRAM failed") . "\n" if $code;
     warn "$_\n" for @errors;
     return $answer;
