@@ -81,6 +81,8 @@ elif [ "$1" != demo ] && [ "$1" != site ]; then
     need chromedriver chromium-driver
     # A simulated UPS. The tests run the programs directly, not the service.
     [ -x /lib/nut/upsd ] && [ -x /lib/nut/dummy-ups ] || missing="$missing nut-server"
+    # For the CSI driver's recovery of file systems.
+    need mkfs.xfs xfsprogs
     # For the Proxmox plugin.
     need perlcritic libperl-critic-perl
     /usr/bin/perl -MJSON -e 1 2>/dev/null || missing="$missing libjson-perl"

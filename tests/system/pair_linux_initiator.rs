@@ -93,6 +93,7 @@ fn attach_grow_and_detach(is_nvme: bool) {
 fn the_proxmox_plugin_uses_real_disks() {
     let (Platform { pair, api, fingerprint, token }, host, _) = &mut start(false);
     pair.listen_for_nvme();
+    pair.list("a", &["volume", "create", "san.vm-100-disk-0", "--size", "1M", "--label", "platform=other"]);
     for protocol in ["iscsi", "nvme"] {
         host.run(&format!("perl -T /usr/share/perl5/disks.t {api} {fingerprint} {token} {protocol} 2>&1"));
         host.run(&format!("udevadm settle; {IS_CLEAN}"));
@@ -199,6 +200,14 @@ async fn use_the_node_service(is_nvme: bool) {
         host.run(&format!("echo {kind} >/tmp/{kind}/file; sync"));
         let snapshot =
             controller.create_snapshot(new_snapshot(&id, kind)).await.unwrap().into_inner().snapshot.unwrap();
+        if kind == "ext4" {
+            // With a recorded error, it grows only after a check.
+            host.run("(cd /sys/fs/ext4/dm-*; echo test >trigger_fs_error; while grep -qx 0 errors_count; do sleep 1; done)");
+            let stats = node.node_get_volume_stats(at(&id, "/tmp/ext4".to_owned())).await.unwrap();
+            assert!(stats.into_inner().volume_condition.unwrap().abnormal);
+            node.node_unpublish_volume(at(&id, "/tmp/ext4".to_owned())).await.unwrap();
+            node.node_publish_volume(use_as(&id, kind, Some(kind))).await.unwrap();
+        }
         assert!(grow(controller, node, &id, kind, 640).await > 500);
 
         let copy =

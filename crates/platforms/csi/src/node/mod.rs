@@ -1,8 +1,10 @@
 //! The node service: passes each call on, and keeps the node's disks in line with its LUNs.
 
 mod format;
+mod health;
 mod mounts;
 mod read_only;
+mod recovery;
 mod staging;
 mod usage;
 

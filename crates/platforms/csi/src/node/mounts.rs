@@ -42,7 +42,7 @@ pub(super) fn of_at(wwid: &str, path: &str) -> Result<Option<Mount>, Status> {
 }
 
 pub(super) async fn mount(
-    wwid: &str,
+    device: &Path,
     path: &str,
     file_system: FileSystem,
     flags: &[String],
@@ -59,8 +59,7 @@ pub(super) async fn mount(
     let options = Vec::from_iter(own.iter().copied().chain(flags)).join(",");
     std::fs::create_dir_all(path).map_err(|error| failed(path.as_ref(), &error))?;
     let mounted =
-        run(&["mount", "-t", file_system.name(), "-o", &options, &device_of(wwid).to_string_lossy(), path])
-            .await;
+        run(&["mount", "-t", file_system.name(), "-o", &options, &device.to_string_lossy(), path]).await;
     // Skipping the journal would hide files without an error.
     mounted.map_err(|status| match is_read_only {
         true => Status::failed_precondition(format!(

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use tonic::Status;
 
-use super::{Node, format, mounts, read_only};
+use super::{Node, format, mounts, read_only, recovery};
 use crate::access::Access;
 use crate::errors::{host, no_volume, required};
 use crate::proto::{self, Empty, Mode};
 use gemel_client::is_wwid;
-use gemel_initiator::{Disk, HostError, Owner};
+use gemel_initiator::{Disk, HostError, Mount, Owner};
 
 impl Node {
     pub(super) async fn stage(&self, request: proto::StageRequest) -> Result<Empty, Status> {
@@ -118,6 +118,13 @@ impl Node {
                 self.detached.notify_one();
                 return Err(host(error));
             }
+            Err(error @ HostError::InUse(_)) => {
+                // The disk has come back as another device, and a stopped file system may hold the old one.
+                if self.working_mount(id, path).await?.is_some() {
+                    return Err(host(error));
+                }
+                own.attach_mapped(id, Owner::Guest).await.map_err(host)?
+            }
             attached => attached.map_err(host)?,
         };
         if !disk.warning.is_empty() {
@@ -127,7 +134,7 @@ impl Node {
                 "the volume depends on one storage node"
             );
         }
-        let (options, mounted) = match (&access.mount, mounts::of_at(id, path)?) {
+        let (options, mounted) = match (&access.mount, self.working_mount(id, path).await?) {
             (None, None) => return format::finish(own.client(), &disk).await.map(|()| disk),
             (Some(options), mounted) => (options, mounted),
             (None, Some(_)) => {
@@ -147,7 +154,7 @@ impl Node {
             };
         }
         let file_system = format::ensure(own, &disk, options.file_system).await?;
-        mounts::mount(id, path, file_system, &options.flags, disk.read_only).await?;
+        recovery::mount_checked(&disk.device, path, file_system, &options.flags, disk.read_only).await?;
         // A clone may be larger than its origin. The data is usable even if this fails.
         if let Some(mount) = mounts::at(path)?.filter(|mount| !mount.is_read_only)
             && let Err(status) = mounts::grow(id, &mount).await
@@ -157,12 +164,24 @@ impl Node {
         Ok(disk)
     }
 
-    /// Refuses if a pod has the volume.
-    fn check_unpublished(&self, disk: &Disk, staging: &str) -> Result<(), Status> {
+    /// The staged file system, unless it had to be unmounted for recovery.
+    async fn working_mount(&self, id: &str, staging: &str) -> Result<Option<Mount>, Status> {
+        let Some(mount) = mounts::of_at(id, staging)? else { return Ok(None) };
+        let is_published = self.published(id, staging)?.is_some();
+        Ok((!recovery::unmount_if_faulty(&mount, is_published).await?).then_some(mount))
+    }
+
+    /// One of the mounts that pods have.
+    fn published(&self, id: &str, staging: &str) -> Result<Option<Mount>, Status> {
         // The node's root directory shows each mount once more.
         let is_copy = |point: &Path| self.host_root != Path::new("/") && point.starts_with(&self.host_root);
         let staging = mounts::resolved(staging);
-        match mounts::of(&disk.wwid)?.iter().find(|mount| mount.point != staging && !is_copy(&mount.point)) {
+        Ok(mounts::of(id)?.into_iter().find(|mount| mount.point != staging && !is_copy(&mount.point)))
+    }
+
+    /// Refuses if a pod has the volume.
+    fn check_unpublished(&self, disk: &Disk, staging: &str) -> Result<(), Status> {
+        match self.published(&disk.wwid, staging)? {
             Some(other) => Err(Status::failed_precondition(format!(
                 "volume {} is for one pod, and is published at {}",
                 disk.volume,

@@ -2,6 +2,7 @@
 
 use tonic::Status;
 
+use super::health::Fault;
 use super::{Node, mounts, read_only};
 use crate::errors::{host, required};
 use crate::proto::volume_usage::Unit;
@@ -20,9 +21,16 @@ impl Node {
             Ok(None) => "this node has lost access to the volume".to_owned(),
             Err(error) => error.to_string(),
         };
+        let fault = Fault::of(&mount).await?;
+        let problems = [fault.map_or("", Fault::text), problem.as_str()];
+        let problem = Vec::from_iter(problems.into_iter().filter(|text| !text.is_empty())).join("; ");
         let usage = match mount.kind.as_str() {
             "devtmpfs" => {
                 Vec::from_iter(disk.ok().flatten().map(|disk| usage(Unit::Bytes, disk.size_bytes, 0, 0)))
+            }
+            // The kubelet ignores the condition in an answer without usage.
+            _ if matches!(fault, Some(Fault::Stopped | Fault::Unresponsive)) => {
+                vec![usage(Unit::Bytes, disk.ok().flatten().map_or(0, |disk| disk.size_bytes), 0, 0)]
             }
             _ => file_system_usage(mount).await?,
         };
@@ -49,6 +57,13 @@ impl Node {
         let writable =
             mounts::of(id)?.into_iter().find(|other| other.device == mount.device && !other.is_read_only);
         if let Some(writable) = writable {
+            if let Some(fault @ (Fault::Stopped | Fault::Errors)) = Fault::of(&writable).await? {
+                return Err(Status::failed_precondition(format!(
+                    "volume {} cannot grow: {}",
+                    disk.volume,
+                    fault.text()
+                )));
+            }
             mounts::grow(id, &writable).await?;
         }
         Ok(proto::ExpandResponse { capacity_bytes, node_expansion_required: false })
