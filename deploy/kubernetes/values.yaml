@@ -24,7 +24,7 @@ sidecars:
   snapshotter: v8.3.0
   healthMonitor: v0.15.0
 
-# These need the snapshot controller and its resource definitions.
+# These need the snapshot controller and its resource definitions. Each creates a class named gemel.
 snapshots: false
 groupSnapshots: false
 # Changing a volume's tier, limits and policy needs this feature of Kubernetes.

@@ -190,6 +190,11 @@ async fn a_pod_writes_through_the_loss_of_a_storage_node_and_another_reads() {
     std::fs::write(kubernetes.folder.join("values.yaml"), values.to_string()).unwrap();
     std::os::unix::fs::symlink(sources().join("deploy/kubernetes"), kubernetes.folder.join("chart")).unwrap();
     kubernetes.run("helm lint --strict ./chart/ -f values.yaml");
+    let rendered = kubernetes.run("helm template ./chart/ -f values.yaml -a groupsnapshot.storage.k8s.io/v1");
+    assert!(
+        rendered.contains("groupsnapshot.storage.k8s.io/v1\nkind: VolumeGroupSnapshotClass"),
+        "{rendered}"
+    );
     kubernetes.run("helm install gemel ./chart/ -n kube-system -f values.yaml");
 
     let (_driver, channel) = platform.driver(None);

@@ -39,3 +39,15 @@ securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true
   volumeMounts: [{ name: socket, mountPath: /csi }]
   {{- include "gemel.unprivileged" . | nindent 2 }}
 {{- end }}
+
+{{/*
+The newest API version of group snapshots that the cluster serves, if any. Without a cluster, Helm knows no kinds, and it is
+that of the default snapshotter.
+*/}}
+{{- define "gemel.groupSnapshotApi" -}}
+{{- $found := ternary "" "v1beta1" (.Capabilities.APIVersions.Has "storage.k8s.io/v1/CSIDriver") }}
+{{- range list "v1beta1" "v1beta2" "v1" }}
+{{- if $.Capabilities.APIVersions.Has (print "groupsnapshot.storage.k8s.io/" .) }}{{ $found = . }}{{ end }}
+{{- end }}
+{{- $found }}
+{{- end }}

@@ -32,3 +32,12 @@ metadata:
 driver: csi.gemel.io
 deletionPolicy: Delete
 {{- end }}
+{{- with and .Values.groupSnapshots (include "gemel.groupSnapshotApi" .) }}
+---
+apiVersion: groupsnapshot.storage.k8s.io/{{ . }}
+kind: VolumeGroupSnapshotClass
+metadata:
+  name: gemel
+driver: csi.gemel.io
+deletionPolicy: Delete
+{{- end }}
