@@ -53,11 +53,10 @@ impl Call for messages::CreateRemoteTokenRequest {
             if addresses.is_empty() {
                 addresses.push("localhost".to_owned());
             }
-            service
-                .control
-                .remotes
-                .create_remote_token(request.get_ref(), checked_addresses(&addresses, port)?)
-                .await
+            let addresses = checked_addresses(&addresses, port)?;
+            let token = service.control.remotes.create_remote_token(request.get_ref(), addresses).await?;
+            // Until the token was recorded, the port counted as unused and may have been closed again.
+            service.replication.listen().await.map(|_| token)
         };
         answer(create.await)
     }

@@ -211,8 +211,16 @@ impl Links {
 
 /// Presents a token to the cluster that issued it, at the first of its addresses that responds.
 pub(crate) async fn pair(identity: Identity, token: PairingToken, cluster: String) -> Result<(), Refusal> {
-    let mut failures = Vec::new();
-    for address in &token.addresses {
+    let (mut failures, began) = (Vec::new(), tokio::time::Instant::now());
+    for address in token.addresses.iter().cycle() {
+        if failures.len() == token.addresses.len() {
+            // The other node of a pair opens its port only when it has noticed the token.
+            if began.elapsed() > 2 * RETRY_DELAY {
+                break;
+            }
+            failures.clear();
+            tokio::time::sleep(RETRY_DELAY / 4).await;
+        }
         let channel = identity.channel(&token.key, address).map_err(|error| Refusal::Broken(error.into()))?;
         let request = PairRequest { secret: token.secret.0.to_vec(), cluster: cluster.clone() };
         match ReplicationClient::new(channel).pair(request).await.map_err(|error| failure(address, &error)) {

@@ -1,7 +1,6 @@
 //! Runs a `gemel` command as root, or its REST request with a token.
 
 use std::fs;
-use std::net::TcpStream;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use super::{Checked, Walk};
@@ -94,11 +93,6 @@ impl Walk {
         let output = self.site.programs.run_piped(&line, &input, act.output_limit().unwrap_or(u64::MAX));
         if let Some(token) = output.json()["token"].as_str() {
             token.clone_into(&mut self.pairing_token);
-            // The third site opens its port while the token is carried over.
-            let port = self.site.address("far", REPLICATION_PORT);
-            self.eventually(|_, _| {
-                Ok(TcpStream::connect(port).map_err(|error| Violation::new("progress/pairing", error)))
-            })?;
         }
         // The exit code does not tell a refusal from a timeout or the loss of the other node.
         let is_certain = !self.is_disturbed && began.elapsed() < Duration::from_secs(1);
