@@ -41,7 +41,7 @@ recreation-peer-awaits-blocks = { $count ->
     [one] node { $node } has lost { $count } block and is waiting to recover the data, which may still exist on this node
    *[other] node { $node } has lost { $count } blocks and is waiting to recover the data, which may still exist on this node
 }
-recreation-peer-unreadable = node { $node } has unreadable blocks (`gemel pool scrub status`) that may still exist on this node
+recreation-peer-unreadable = node { $node } has unreadable blocks (`gemel pool scrub status`) that may still exist on this node. Restore or delete the affected data, unless it has been repaired since, then run `gemel pool scrub start --node { $node }`
 recreation-may-lose-snapshots = node { $node } may have snapshots that volume { $volume } has discarded, and has not been in sync since then
 recreation-peer-in-maintenance = node { $node } is in maintenance
 recreation-peer-without-witness = node { $node } cannot reach the witness, which it needs to run solo

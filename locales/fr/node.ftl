@@ -41,7 +41,7 @@ recreation-peer-awaits-blocks = { $count ->
     [one] le nœud { $node } a perdu { $count } bloc et attend de récupérer ces données, qui existent peut-être encore sur ce nœud
    *[other] le nœud { $node } a perdu { $count } blocs et attend de récupérer ces données, qui existent peut-être encore sur ce nœud
 }
-recreation-peer-unreadable = le nœud { $node } a des blocs illisibles (`gemel pool scrub status`) qui existent peut-être encore sur ce nœud
+recreation-peer-unreadable = le nœud { $node } a des blocs illisibles (`gemel pool scrub status`) qui existent peut-être encore sur ce nœud. Restaurez ou supprimez les données touchées, sauf si elles ont été réparées depuis, puis lancez `gemel pool scrub start --node { $node }`
 recreation-may-lose-snapshots = le nœud { $node } a peut-être des instantanés que le volume { $volume } a abandonnés, et n’a pas été synchronisé depuis
 recreation-peer-in-maintenance = le nœud { $node } est en maintenance
 recreation-peer-without-witness = le nœud { $node } ne peut pas joindre le témoin, dont il a besoin pour fonctionner seul

@@ -23,7 +23,9 @@ use gemel_node::config::Config;
 use gemel_node::engine::PoolReport;
 use gemel_node::event_log::EventReporter;
 use gemel_node::peer_clients::{PeerClients, forwarded};
-use gemel_node::pool_recreation::{check_disks, check_peer, check_scrubbed, report_postponed};
+use gemel_node::pool_recreation::{
+    check_disks, check_peer, check_scrubbed, discount_repaired, report_postponed,
+};
 use gemel_rpc::management::GetVerificationRequest;
 use gemel_store_api::pool::MapDamage;
 
@@ -119,7 +121,8 @@ async fn is_dispensable(
         .into());
     }
     let peer = others.names().next().ok_or_else(|| message!("recreation-no-other-node"))?;
-    let theirs = others.status(peer).await?;
+    let mut theirs = others.status(peer).await?;
+    control.look(|state| discount_repaired(&mut theirs, state.format()));
     control.look(|state| check_peer(state, control.node(), peer, &theirs))?;
     // An older scrub says nothing about more recent damage.
     let since_ms = match *proof {

@@ -9,6 +9,7 @@ use super::event_log::EventReporter;
 use super::volume_names::only_on;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_message::message;
 use gemel_rpc::management::{Pool, PoolState, Scrub, Status, WitnessState};
 
@@ -43,6 +44,14 @@ pub fn check_scrubbed(name: &NodeName, status: &Status, since_ms: u64) -> Result
         return Err(message!("recreation-peer-not-scrubbed", node = name).into());
     }
     check_readable(name, status)
+}
+
+/// Clears the last scrub's count of unrecoverable blocks in a node's status, if they have all been repaired, overwritten or
+/// deleted since. From [`INTEGRITY_FORMAT`] on, each node has an alert for as long as any block is unreadable.
+pub fn discount_repaired(status: &mut Status, format: u32) {
+    if format >= INTEGRITY_FORMAT && status.attention.iter().all(|alert| alert.kind != UNREADABLE_ALERT) {
+        status.pools.iter_mut().flat_map(|pool| &mut pool.scrub).for_each(|scrub| scrub.unrecoverable = 0);
+    }
 }
 
 /// Checks that a node knows of no unreadable data in its pool.
@@ -85,6 +94,8 @@ pub fn check_peer(
     }
 }
 
+const UNREADABLE_ALERT: &str = "data-unrecoverable";
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -93,7 +104,7 @@ mod tests {
     use gemel_cluster::state::history::KeptThrough;
     use gemel_cluster::state::volume::{Redundancy, SectorSize, Transition};
     use gemel_cluster::state::{ClusterUuid, Command};
-    use gemel_rpc::management::Witness;
+    use gemel_rpc::management::{Attention, Witness};
 
     const WITNESS: Witness = Witness { state: WitnessState::Up as i32, room: String::new() };
 
@@ -188,6 +199,25 @@ mod tests {
         for scrub in unproven {
             assert!(refusal(PoolState::Ok, false, scrub).contains("has not completed a scrub"));
         }
+    }
+
+    #[test]
+    fn blocks_that_were_repaired_after_the_scrub_do_not_count() {
+        let check = |format, alert: &str, awaited_blocks| {
+            let scrub = Some(Scrub { unrecoverable: 3, ..Scrub::default() });
+            let mut status = Status {
+                pools: vec![Pool { scrub, awaited_blocks, ..Pool::default() }],
+                attention: vec![Attention { kind: alert.to_owned(), ..Attention::default() }],
+                ..Status::default()
+            };
+            discount_repaired(&mut status, format);
+            check_readable(&"b".parse().unwrap(), &status)
+        };
+        assert_eq!(check(INTEGRITY_FORMAT, "not-redundant", 0), Ok(()));
+        assert!(check(INTEGRITY_FORMAT, "not-redundant", 1).is_err());
+        assert!(check(INTEGRITY_FORMAT, UNREADABLE_ALERT, 0).is_err());
+        let refusal = check(INTEGRITY_FORMAT - 1, "not-redundant", 0).unwrap_err();
+        assert!(refusal.contains("gemel pool scrub start --node b"), "{refusal}");
     }
 
     #[test]

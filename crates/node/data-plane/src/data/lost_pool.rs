@@ -374,10 +374,11 @@ async fn why_needed(
     if let Some(record) = state.volumes().find(|record| record.in_sync.contains(&pair.own)) {
         return Some(message!("pool-recreation-peer-not-solo", peer, volume = record.name));
     }
-    let theirs = match others.status(peer).await {
+    let mut theirs = match others.status(peer).await {
         Ok(theirs) => theirs,
         Err(reason) => return Some(reason.into()),
     };
+    pool_recreation::discount_repaired(&mut theirs, state.format());
     if let Err(reason) = check_other(peer, &theirs) {
         return Some(reason.into());
     }

@@ -18,11 +18,7 @@ impl Walk {
             self.wait_for(|walk| {
                 let scrub = &walk.view.pool(node)["scrub"];
                 if scrub.number("started_ms") >= since_ms {
-                    // After a repair from the other node, the next scrub finds the blocks intact (disks.md, Scrub).
-                    let missing = walk.missing_redundancy();
-                    if !missing.is_empty() || scrub.number("unrecoverable") == 0 {
-                        return missing;
-                    }
+                    return walk.missing_redundancy();
                 }
                 vec![Violation::new("progress/scrub", walk.site.gemel(node, "pool scrub start").errors)]
             })?;
