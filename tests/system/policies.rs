@@ -175,11 +175,8 @@ fn check_console(pair: &Pair) {
         &[("each", "db, claim"), ("each_field", "volume"), ("initiator", "iqn.2026-01.org:kvm1")],
     );
     let entries = run(pair, "access list");
-    assert_eq!(
-        entries.iter().filter(|own| own["initiator"] == "host:kvm1" && own["lun"].is_u64()).count(),
-        2,
-        "{entries:?}"
-    );
+    let luns = entries.iter().filter(|own| own["initiator"] == "host:kvm1").map(|own| own["lun"].as_u64());
+    assert_eq!(BTreeSet::from_iter(luns).len(), 2, "{entries:?}");
 }
 
 #[test]
