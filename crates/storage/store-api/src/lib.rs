@@ -439,7 +439,9 @@ pub fn recovery_point_record(times: RecoveryPointTimes) -> Vec<u8> {
 pub fn recovery_point_of(record: &[u8]) -> Option<RecoveryPointTimes> {
     let (head, rest) = record.split_first_chunk::<9>()?;
     let [RECOVERY_POINT, taken @ ..] = *head else { return None };
-    let kept_since = u64::from_le_bytes(rest.try_into().ok()?);
+    let (kept_since, _) =
+        rest.split_first_chunk().filter(|(_, order)| matches!(order.len(), 0 | POINT_ORDER_BYTES))?;
+    let kept_since = u64::from_le_bytes(*kept_since);
     Some(RecoveryPointTimes { taken_unix_ms: u64::from_le_bytes(taken), kept_since_unix_ms: kept_since })
 }
 
@@ -483,6 +485,8 @@ pub struct SnapshotSummary {
 
 /// First byte of the record of a recovery point.
 const RECOVERY_POINT: u8 = 3;
+/// The length of what may follow the timestamps: the point's order among those of other volumes.
+const POINT_ORDER_BYTES: usize = 33;
 
 /// Maximum size of a snapshot's record.
 pub const MAX_SNAPSHOT_RECORD_BYTES: usize = BLOCK_SIZE;

@@ -17,6 +17,7 @@
 
 mod blocks;
 mod copying;
+pub mod cuts;
 pub mod device;
 pub mod digest;
 mod gate;
@@ -26,10 +27,12 @@ pub mod mutant;
 mod operations;
 mod pin;
 pub mod range_lock;
+pub mod recovery_line;
 mod recovery_points;
 mod resize;
 mod rollback;
 mod rollback_cursor;
+mod rollback_member;
 mod rollback_renewal;
 mod sharing;
 pub mod snapshot;
@@ -107,6 +110,8 @@ impl<S: BlockStore + 'static> Volume<S> {
                 last_change: Cell::new(Version { epoch, sequence: next_sequence.saturating_sub(1) }),
                 last_point: Cell::new(None),
                 is_window_closed: Cell::new(false),
+                cuts: cuts::Membership::default(),
+                group_rollback: Cell::default(),
                 may_be_rolled_back: Cell::new(true),
                 wants_space: Cell::new(false),
                 space_wait: space_wait::SpaceWait::default(),
@@ -244,6 +249,9 @@ struct Shared<S> {
     last_point: Cell<Option<RecoveryPoint>>,
     /// All recovery points were dropped: the next one starts a new window.
     is_window_closed: Cell<bool>,
+    cuts: cuts::Membership,
+    /// The last group rollback that this volume has done its part of.
+    group_rollback: Cell<Option<u64>>,
     /// A rollback marker exists, or this has not been checked yet.
     may_be_rolled_back: Cell<bool>,
     /// This node or the replica rejected a write for lack of space.

@@ -14,12 +14,13 @@
 
 use std::rc::Rc;
 
-use futures::future::join_all;
+use futures::future::{LocalBoxFuture, join_all};
 
 use super::Volume;
 use super::history::SnapshotError;
 use super::mutant::{self, Mutant};
 use super::range_lock::LockMode;
+use super::recovery_line::surplus_points;
 use gemel_base::units::Version;
 use gemel_store_api::{
     BlockWrite, RecoveryPointTimes, SnapshotEntry, SnapshotStore, StoreError, kept_since, recovery_point_of,
@@ -120,16 +121,22 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         if !self.needs_new_point(last) || self.is_rolled_back()? {
             return Ok(false);
         }
+        let times = self.next_times(last, now_unix_ms);
+        shared.cuts.tick(now_unix_ms);
+        self.append_point(times, times.kept_since_unix_ms, lock).await?;
+        Ok(true)
+    }
+
+    /// The timestamps of the point that follows `last`.
+    pub(super) fn next_times(&self, last: Option<RecoveryPoint>, now_unix_ms: u64) -> RecoveryPointTimes {
         // A previous point far in the future was dated by a wrong clock.
         let next_ms = last.map_or(0, |last| last.times.taken_unix_ms + 1);
         let taken_unix_ms =
             if next_ms <= now_unix_ms + MAX_AHEAD_MS { next_ms.max(now_unix_ms) } else { now_unix_ms };
-        let goes_on = last.filter(|_| !shared.is_window_closed.get());
+        let goes_on = last.filter(|_| !self.shared.is_window_closed.get());
         let kept_since_unix_ms =
             goes_on.map_or(taken_unix_ms, |last| last.times.kept_since_unix_ms.min(taken_unix_ms));
-        let times = RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms };
-        self.append_point(times, kept_since_unix_ms, lock).await?;
-        Ok(true)
+        RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms }
     }
 
     /// The former name of [`Self::take_recovery_point`].
@@ -171,6 +178,14 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                     shared.last_point.set(Some(last));
                 }
                 points[..first.unwrap_or(0)].to_vec()
+            }
+            PruneRule::EverySecond if shared.cuts.has_joined() => {
+                surplus_points(&points[..points.len() / 2], points.len() / 4)
+            }
+            PruneRule::Lacked { common, most } if shared.cuts.has_joined() => {
+                let lacked =
+                    Vec::from_iter(points.into_iter().filter(|point| !point.version.is_covered_by(common)));
+                if lacked.len() > most { surplus_points(&lacked, most / 2) } else { Vec::new() }
             }
             PruneRule::EverySecond => {
                 let older = points[..points.len() / 2].iter().skip(1).step_by(2);
@@ -296,32 +311,41 @@ impl<S: SnapshotStore + 'static> Volume<S> {
 
     /// Appends a recovery point immediately. `kept_since_unix_ms` is the real start of the window, even for a point
     /// that begins a gap.
-    async fn append_point(
+    pub(super) fn append_point(
         &self,
         times: RecoveryPointTimes,
         kept_since_unix_ms: u64,
         lock: impl Sized + 'static,
-    ) -> Result<(), StoreError> {
-        let shared = &self.shared;
-        let before = (shared.last_point.get(), shared.is_window_closed.take());
-        let durable =
-            self.settle(vec![BlockWrite::Snapshot { record: recovery_point_record(times).into() }], lock);
+    ) -> LocalBoxFuture<'static, Result<(), StoreError>> {
+        let shared = self.shared.clone();
+        let before = (shared.last_point.get(), shared.is_window_closed.take(), shared.cuts.current.get());
+        let record = [recovery_point_record(times), shared.cuts.order_of_next()].concat();
+        let durable = self.settle(vec![BlockWrite::Snapshot { record: record.into() }], lock);
+        shared.cuts.note_current(self.latest_version());
+        shared.cuts.is_unsettled.set(true);
         // After a gap, take the next point even if nothing was written.
         let version = if times.begins_gap() { Version::default() } else { self.latest_version() };
         let last = Some(RecoveryPoint { version, times: RecoveryPointTimes { kept_since_unix_ms, ..times } });
         shared.last_point.set(last);
-        let appended = durable.await;
-        if appended.is_err() && shared.last_point.get() == last {
-            shared.last_point.set(before.0);
-            shared.is_window_closed.set(before.1);
-        }
-        appended
+        Box::pin(async move {
+            let appended = durable.await;
+            shared.cuts.is_unsettled.set(appended.is_err());
+            if appended.is_err() && shared.last_point.get() == last {
+                shared.last_point.set(before.0);
+                shared.is_window_closed.set(before.1);
+                shared.cuts.current.set(before.2);
+            }
+            appended
+        })
     }
 
     /// Whether a new recovery point would differ from `last`.
-    fn needs_new_point(&self, last: Option<RecoveryPoint>) -> bool {
+    pub(super) fn needs_new_point(&self, last: Option<RecoveryPoint>) -> bool {
         self.shared.is_window_closed.get()
-            || last.is_none_or(|last| last.version.sequence < self.shared.last_change.get().sequence)
+            || last.is_none_or(|last| {
+                last.version == Version::default()
+                    || last.version.sequence < self.shared.last_change.get().sequence
+            })
     }
 
     /// The newest recovery point, with the start of the window. Reads the snapshot list unless the result is cached.
@@ -349,7 +373,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     }
 
     /// Whether a rollback is in progress. The caller holds the snapshot lock, so no marker is in flight.
-    fn is_rolled_back(&self) -> Result<bool, StoreError> {
+    pub(super) fn is_rolled_back(&self) -> Result<bool, StoreError> {
         let may_be = &self.shared.may_be_rolled_back;
         if may_be.get() {
             may_be.set(self.rollback()?.is_some());
@@ -365,296 +389,4 @@ const DROP_BATCH: usize = 512;
 const MAX_AHEAD_MS: u64 = 10_000;
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use bytes::Bytes;
-
-    use super::*;
-    use crate::device::{BlockDevice, DeviceGeometry};
-    use crate::snapshot::{SnapshotKind, SnapshotRecord};
-    use crate::{VolumeParameters, VolumeServices};
-    use gemel_base::buffer::BufferPool;
-    use gemel_base::units::VolumeId;
-    use gemel_testkit::executor::Executor;
-    use gemel_testkit::memory_store::MemoryStore;
-
-    /// Per volume.
-    const MAX_SNAPSHOTS: usize = 400;
-
-    fn with_volume<F: Future<Output = ()>>(work: impl FnOnce(Volume<MemoryStore>) -> F) {
-        let executor = Executor::new(1);
-        let runtime = executor.world("node");
-        let store = Rc::new(MemoryStore::new(runtime.clone(), Duration::from_micros(100)));
-        store.limit_snapshots(MAX_SNAPSHOTS);
-        let geometry = DeviceGeometry { logical_block_bytes: 4096, block_count: 64 };
-        let parameters = VolumeParameters { id: VolumeId(5), epoch: 1, next_sequence: 1, geometry };
-        let services = VolumeServices { store, runtime, pool: BufferPool::new(1 << 20) };
-        executor.block_on(work(Volume::open(parameters, services))).unwrap();
-    }
-
-    fn block(value: u8) -> Vec<Bytes> {
-        vec![Bytes::from(vec![value; 4096])]
-    }
-
-    fn times(volume: &Volume<MemoryStore>) -> Vec<u64> {
-        volume.recovery_points().unwrap().iter().map(|point| point.times.taken_unix_ms).collect()
-    }
-
-    #[test]
-    fn a_recovery_point_is_taken_after_a_write() {
-        with_volume(|volume| async move {
-            volume.write(0, block(1)).await.unwrap();
-            assert_eq!(volume.take_recovery_point(1000, &[]).await, Ok(true));
-            assert_eq!(volume.take_recovery_point(2000, &[]).await, Ok(false), "nothing is new");
-            volume.write(0, block(2)).await.unwrap();
-            assert_eq!(volume.take_recovery_point(900, &[]).await, Ok(true), "the clock was set back");
-            volume.unmap(0, 1).await.unwrap();
-            assert_eq!(volume.take_recovery_point(5000, &[]).await, Ok(true));
-            let points = volume.recovery_points().unwrap();
-            assert_eq!(times(&volume), [1000, 1001, 5000]);
-            for (point, value) in points.iter().zip([1, 2, 0]) {
-                let shown = volume.read_at(point.version, 0, 1).await.unwrap().concat();
-                assert!(shown.iter().all(|byte| *byte == value), "{value}");
-            }
-            assert_eq!(volume.snapshots().await, Ok(Vec::new()), "they are in no list");
-        });
-    }
-
-    #[test]
-    fn what_the_window_needs_stays() {
-        with_volume(|volume| async move {
-            for second in 1..=9 {
-                volume.write(0, block(second)).await.unwrap();
-                assert_eq!(volume.take_recovery_point(u64::from(second) * 1000, &[]).await, Ok(true));
-            }
-            let points = volume.recovery_points().unwrap();
-            let needed = [points[1].version];
-            assert_eq!(volume.drop_recovery_points(PruneRule::Before(5500), &needed).await, Ok(3));
-            assert_eq!(
-                times(&volume),
-                [2000, 5000, 6000, 7000, 8000, 9000],
-                "that of 5 s says what was at 5.5 s"
-            );
-            assert_eq!(volume.drop_recovery_points(PruneRule::Before(5500), &needed).await, Ok(0));
-            assert_eq!(
-                volume.take_recovery_point(9500, &[]).await,
-                Ok(true),
-                "it says that not all are kept"
-            );
-            // The state at 3 s is no longer known, although the point before it is kept for a clone.
-            let kept = volume.recovery_points().unwrap();
-            let shown = |at| recovery_point_at(&kept, at).map(|point| point.times.taken_unix_ms);
-            assert_eq!(
-                [2000, 3000, 4999, 5000, 5999, 6000, 99_000].map(shown),
-                [None, None, None, Some(5000), Some(5000), Some(6000), Some(9500)]
-            );
-            assert_eq!(volume.take_recovery_point(10_000, &[]).await, Ok(false), "nothing is new");
-            assert_eq!(volume.drop_recovery_points(PruneRule::All, &needed).await, Ok(6));
-            assert_eq!(times(&volume), [2000]);
-            // A restarted window does not cover the time in between.
-            volume.write(0, block(10)).await.unwrap();
-            assert_eq!(volume.take_recovery_point(20_000, &[]).await, Ok(true));
-            let kept = volume.recovery_points().unwrap();
-            assert_eq!(recovery_point_at(&kept, 19_999), None);
-            assert_eq!(recovery_point_at(&kept, 20_000).map(|point| point.version), Some(kept[1].version));
-        });
-    }
-
-    #[test]
-    fn what_a_volume_is_rolled_back_to_stays_and_none_is_taken_meanwhile() {
-        with_volume(|volume| async move {
-            volume.write(0, block(1)).await.unwrap();
-            volume.take_recovery_point(1000, &[]).await.unwrap();
-            volume.write(0, block(2)).await.unwrap();
-            volume.take_recovery_point(2000, &[]).await.unwrap();
-            let to = volume.recovery_points().unwrap()[0].version;
-            let before = SnapshotRecord {
-                id: 1,
-                name: "before".to_owned(),
-                taken_unix_ms: 3000,
-                protected_until_unix_ms: None,
-                kind: SnapshotKind::Manual,
-                group: None,
-            };
-            volume.roll_back(to, &before).await.unwrap();
-            volume.write(1, block(3)).await.unwrap();
-            assert!(volume.rollback().unwrap().is_some());
-            assert_eq!(volume.take_recovery_point(4000, &[]).await, Ok(false));
-            assert_eq!(volume.drop_recovery_points(PruneRule::All, &[]).await, Ok(1));
-            assert_eq!(times(&volume), [1000]);
-        });
-    }
-
-    #[test]
-    fn a_restarted_window_begins_with_the_current_state() {
-        with_volume(|volume| async move {
-            volume.write(0, block(1)).await.unwrap();
-            assert_eq!(volume.take_recovery_point(1000, &[]).await, Ok(true));
-            assert_eq!(volume.drop_recovery_points(PruneRule::All, &[]).await, Ok(1));
-            assert_eq!((volume.kept_since(None), volume.window()), (None, Ok(Vec::new())));
-            assert_eq!(volume.take_recovery_point(9000, &[]).await, Ok(true), "though nothing was written");
-            assert_eq!((times(&volume), volume.kept_since(None)), (vec![9000], Some(9000)));
-        });
-    }
-
-    #[test]
-    fn a_clone_origin_does_not_reopen_a_closed_window() {
-        with_volume(|volume| async move {
-            volume.write(0, block(1)).await.unwrap();
-            volume.take_recovery_point(1000, &[]).await.unwrap();
-            let cloned = [volume.recovery_points().unwrap()[0].version];
-            let volume = reopened(&volume);
-            assert_eq!(volume.take_recovery_point(2000, &cloned).await, Ok(false), "the window goes on");
-            assert_eq!(volume.kept_since(None), Some(1000));
-            volume.drop_recovery_points(PruneRule::All, &cloned).await.unwrap();
-            volume.write(0, block(2)).await.unwrap();
-            let volume = reopened(&volume);
-            assert_eq!(volume.take_recovery_point(9000, &cloned).await, Ok(true));
-            let window = volume.window().unwrap();
-            assert_eq!(
-                [1000, 8999, 9000].map(|at| recovery_point_at(&window, at)),
-                [None, None, Some(window[1])]
-            );
-        });
-    }
-
-    #[test]
-    fn points_dated_by_a_wrong_clock_hide_nothing() {
-        with_volume(|volume| async move {
-            for (value, now_ms) in [(1, 10_000), (2, 900_000), (3, 901_000), (4, 12_000), (5, 13_000)] {
-                volume.write(0, block(value)).await.unwrap();
-                assert_eq!(volume.take_recovery_point(now_ms, &[]).await, Ok(true));
-            }
-            let shown = |at| {
-                let window = volume.window().unwrap();
-                recovery_point_at(&window, at)
-                    .map(|point| (point.version.sequence, point.times.taken_unix_ms))
-            };
-            assert_eq!(times(&volume), [10_000, 900_000, 901_000, 12_000, 13_000]);
-            assert_eq!([10_500, 12_500, 950_000].map(|at| shown(at).unwrap().1), [10_000, 12_000, 13_000]);
-            assert_eq!(volume.drop_recovery_points(PruneRule::Before(12_500), &[]).await, Ok(3));
-            assert_eq!((times(&volume), volume.kept_since(None)), (vec![12_000, 13_000], Some(12_000)));
-        });
-    }
-
-    #[test]
-    fn setting_the_clock_back_does_not_expire_points_early() {
-        with_volume(|volume| async move {
-            // After 80 s the clock is a minute behind, for two recovery points.
-            for (value, now_ms) in
-                [(1, 60_000), (2, 70_000), (3, 80_000), (4, 21_000), (5, 22_000), (6, 90_000)]
-            {
-                volume.write(0, block(value)).await.unwrap();
-                assert_eq!(volume.take_recovery_point(now_ms, &[]).await, Ok(true));
-            }
-            assert_eq!(newer_half_since(&volume.window().unwrap()), Some(80_000));
-            let dropped = async |since| volume.drop_recovery_points(PruneRule::Before(since), &[]).await;
-            assert_eq!(dropped(65_000).await, Ok(0), "that of 60 s says what was at 65 s");
-            assert_eq!(dropped(70_000).await, Ok(1));
-            assert_eq!(times(&volume), [70_000, 80_000, 21_000, 22_000, 90_000]);
-            assert_eq!(dropped(80_000).await, Ok(3));
-            assert_eq!(times(&volume), [22_000, 90_000]);
-        });
-    }
-
-    #[test]
-    fn a_rejected_point_is_taken_after_thinning() {
-        with_volume(|volume| async move {
-            let mut now_ms = 0;
-            let refused = loop {
-                now_ms += 1000;
-                volume.write(0, block(1)).await.unwrap();
-                if let Err(error) = volume.take_recovery_point(now_ms, &[]).await {
-                    break error;
-                }
-            };
-            assert_eq!(refused, StoreError::TooManySnapshots(volume.id()).into());
-            assert_eq!(
-                volume.take_recovery_point(now_ms, &[]).await,
-                Err(refused),
-                "a rejected point does not count as taken"
-            );
-            let before = times(&volume);
-            assert_eq!(volume.drop_recovery_points(PruneRule::EverySecond, &[]).await, Ok(before.len() / 4));
-            assert_eq!(volume.take_recovery_point(now_ms, &[]).await, Ok(true));
-            assert_eq!(times(&volume)[..3], [before[0], before[2], before[4]]);
-            assert_eq!(volume.kept_since(None), Some(1000), "it goes back as far");
-        });
-    }
-
-    #[test]
-    fn thinning_for_a_replica_keeps_the_start_of_the_window() {
-        with_volume(|volume| async move {
-            for second in 1..=200 {
-                volume.write(0, block(second)).await.unwrap();
-                assert_eq!(volume.take_recovery_point(u64::from(second) * 1000, &[]).await, Ok(true));
-            }
-            let lacked = |common| PruneRule::Lacked { common, most: 128 };
-            let had = volume.recovery_points().unwrap();
-            assert_eq!(
-                volume.drop_recovery_points(lacked(had[71].version), &[]).await,
-                Ok(0),
-                "it lacks few"
-            );
-            assert_eq!(volume.drop_recovery_points(lacked(Version::default()), &[]).await, Ok(149));
-            let left = times(&volume);
-            assert_eq!((left[..3].to_vec(), left.last()), (vec![1000, 4000, 8000], Some(&200_000)));
-            assert_eq!(volume.drop_recovery_points(lacked(Version::default()), &[]).await, Ok(0));
-            assert_eq!(
-                (volume.kept_since(None), volume.take_recovery_point(201_000, &[]).await),
-                (Some(1000), Ok(false))
-            );
-        });
-    }
-
-    #[test]
-    fn a_rollback_leaves_a_gap() {
-        with_volume(|volume| async move {
-            volume.write(0, block(1)).await.unwrap();
-            volume.take_recovery_point(1000, &[]).await.unwrap();
-            volume.write(0, block(2)).await.unwrap();
-            volume.take_recovery_point(2000, &[]).await.unwrap();
-            let to = volume.recovery_points().unwrap()[0].version;
-            let before = SnapshotRecord {
-                id: 1,
-                name: "before".to_owned(),
-                taken_unix_ms: 3000,
-                protected_until_unix_ms: None,
-                kind: SnapshotKind::Manual,
-                group: None,
-            };
-            volume.roll_back(to, &before).await.unwrap();
-            let is_known = |volume: &Volume<MemoryStore>, at| {
-                recovery_point_at(&volume.window().unwrap(), at).map(|point| !point.times.begins_gap())
-            };
-            let all = [999, 1000, 2999, 3000, 8999, 9000];
-            let seen = all.map(|at| is_known(&volume, at));
-            assert_eq!(seen, [None, Some(true), Some(true), Some(false), Some(false), Some(false)]);
-            while volume.rollback().unwrap().is_some() {
-                volume.shared.services.runtime.sleep(Duration::from_millis(1)).await;
-            }
-            for volume in [volume.clone(), reopened(&volume)] {
-                assert_eq!(all.map(|at| is_known(&volume, at)), seen, "nor when it has ended");
-            }
-            let volume = reopened(&volume);
-            assert_eq!(volume.take_recovery_point(9000, &[]).await, Ok(true), "though nothing was written");
-            assert_eq!(all.map(|at| is_known(&volume, at))[3..], [Some(false), Some(false), Some(true)]);
-            assert_eq!(volume.kept_since(None), Some(1000));
-        });
-    }
-
-    /// Reopens the volume as another node would.
-    fn reopened(volume: &Volume<MemoryStore>) -> Volume<MemoryStore> {
-        let latest = volume.latest_version();
-        let parameters = VolumeParameters {
-            id: volume.id(),
-            epoch: latest.epoch + 1,
-            next_sequence: latest.sequence + 1,
-            geometry: volume.geometry(),
-        };
-        let VolumeServices { store, runtime, pool } = &volume.shared.services;
-        let services = VolumeServices { store: store.clone(), runtime: runtime.clone(), pool: pool.clone() };
-        Volume::open(parameters, services)
-    }
-}
+mod tests;

@@ -58,19 +58,34 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     /// # Errors
     /// See [`SnapshotError`]. Like any write, the rollback may still take effect after a store error.
     pub async fn roll_back(&self, to: Version, before: &SnapshotRecord) -> Result<Version, SnapshotError> {
+        self.roll_back_keeping(to, before, None).await
+    }
+
+    /// Checks that the blocks to rewrite can be listed. A store that keeps no versions fails here.
+    pub(super) async fn check_target(&self, to: Version) -> Result<(), StoreError> {
+        let (store, id) = (&self.shared.services.store, self.shared.id);
+        store.changed_between(id, Version::default(), to, BlockAddress(0), 1).await?;
+        store.check_changes(id, base(&store.snapshots(id)?, to), 0..u64::MAX)
+    }
+
+    /// Implements [`Self::roll_back`]. `taken` is the snapshot `before`, if an earlier attempt has taken it.
+    pub(super) async fn roll_back_keeping(
+        &self,
+        to: Version,
+        before: &SnapshotRecord,
+        taken: Option<Version>,
+    ) -> Result<Version, SnapshotError> {
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
         let lock = Rc::new(self.shared.snapshot_lock.acquire(0..1, LockMode::Exclusive).await);
         let target = self.record_of(to)?;
-        let kept = self.check_new(before)?;
-        // A store that keeps no versions cannot roll back, and fails here.
-        let (store, id) = (&self.shared.services.store, self.shared.id);
-        store.changed_between(id, Version::default(), to, BlockAddress(0), 1).await?;
-        store.check_changes(id, base(&store.snapshots(id)?, to), 0..u64::MAX)?;
+        let kept = taken.is_none().then(|| self.check_new(before)).transpose()?;
+        self.check_target(to).await?;
+        self.save_horizon(before.taken_unix_ms, lock.clone()).await;
         // No acknowledged write may lie between the two snapshots.
         let blocks = Rc::new(self.shared.locks.acquire(0..u64::MAX, LockMode::Exclusive).await);
-        let kept = self.settle(vec![kept], ());
-        let version = self.latest_version();
-        kept.await?;
+        let kept = kept.map(|kept| self.settle(vec![kept], ()));
+        let version = taken.unwrap_or(self.latest_version());
+        try_join_all(kept).await?;
         let mark = SnapshotRecord {
             id: before.id,
             name: target.name,

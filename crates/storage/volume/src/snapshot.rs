@@ -8,7 +8,7 @@
 //!   an earlier release took it).
 //! - Format 2, a rollback marker: format, epoch (u32) and sequence number (u64) of the target snapshot, then a record
 //!   of format 1, or of format 5 in a renewed marker. The store also reads this format ([`rollback_of`]).
-//! - Format 3, a recovery point: only timestamps ([`recovery_point_of`]).
+//! - Format 3, a recovery point: timestamps ([`recovery_point_of`]), and its order among other volumes' ([`super::cuts`]).
 //! - Format 5, a snapshot taken during a rollback: format, the versions of the rollback's target and marker, then a record
 //!   of format 1. The store also reads this format.
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // a failure here is a failed test
 
 mod behaviour;
+mod groups;
 mod model;
 mod resize;
 mod rollback;
