@@ -150,6 +150,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// initiator's nexuses), write protection, and sanitize state.
     pub(super) fn check_copy(&self, initiator: &InitiatorPort, access: Access) -> Result<(), Failure> {
         self.sanitizer().check(access)?;
+        self.check_not_suspended(access)?;
         if access == Access::Write {
             self.check_writable()?;
             if self.is_read_only_for(&initiator.name) {

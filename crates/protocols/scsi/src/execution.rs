@@ -1,7 +1,7 @@
 //! Command execution: the checks that precede every command, and the dispatch to its handler.
 //!
 //! The checks run in this order: task abort, unit attention, operation code, read-only access, the port's access
-//! state, a sanitize operation in progress, reservations, and then the command's own checks.
+//! state, a sanitize operation in progress, a suspension, reservations, and then the command's own checks.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -69,6 +69,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if !attention_exempt {
             self.sanitizer().check(access)?;
         }
+        self.check_not_suspended(access)?;
         self.check_reservations(context, access)?;
         // There must be no await between the check and this point, so that a reservation change either rejects this
         // command or waits for it.

@@ -51,6 +51,7 @@ mod provisioning;
 pub mod rate_limit;
 mod sanitize;
 mod serving;
+mod suspension;
 mod target_port_groups;
 mod unit_control;
 mod vital_product_data;

@@ -51,6 +51,7 @@ pub struct LogicalUnit<D> {
     services: Services<D>,
     pub(super) nexuses: Nexuses,
     pub(super) write_access: RefCell<WriteAccess>,
+    pub(super) is_suspended: Cell<bool>,
     mode_pages: RefCell<ModePages>,
     tasks: TaskSet,
     reservations: Reservations,
@@ -119,6 +120,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             services,
             nexuses: Nexuses::default(),
             write_access: RefCell::default(),
+            is_suspended: Cell::default(),
             mode_pages: RefCell::default(),
             tasks: TaskSet::default(),
             reservations: Reservations::default(),
@@ -149,6 +151,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         for _ in 0..=limits::FORWARD_ATTEMPTS {
             if self.is_held(task.nexus(), &command.cdb) {
                 Box::pin(self.hold(&task, &command.cdb)).await; // boxed: rare
+            }
+            if self.is_suspended.get() {
+                Box::pin(self.wait_for_resumption(&task, &command.cdb)).await;
             }
             task.start().await;
             let Some(path) = self.forward_path_for(&task, &command) else {

@@ -134,6 +134,13 @@ impl TaskSet {
         Drain { tasks, set: self.shared.clone(), is_reset: false }
     }
 
+    /// The same for all such tasks.
+    pub(super) fn drain_medium(&self) -> Drain {
+        let tasks =
+            self.shared.tasks.borrow().values().filter(|task| task.conflicts.get()).cloned().collect();
+        Drain { tasks, set: self.shared.clone(), is_reset: false }
+    }
+
     /// Handles the detach of the device. Tasks that passed their checks for it start no further request, and fail
     /// unless they have already succeeded. The same applies to forwarded tasks, even queued ones, because the next
     /// serving node will tell their hosts that they can no longer take effect. The drain completes when the tasks that

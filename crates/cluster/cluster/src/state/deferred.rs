@@ -18,6 +18,9 @@ use gemel_store_api::MAX_SNAPSHOTS;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Deferred {
+    /// Since format 22.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) groups: super::group::Groups,
     /// Deleted volumes that are not kept for a day.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) purged: BTreeSet<VolumeId>,
@@ -73,6 +76,8 @@ pub enum DeferCommand {
         /// The ID in the snapshot's record.
         snapshot: u64,
     },
+    /// A step of the rollback or the cloning of a group. Since format 22.
+    Group(super::group::GroupCommand),
     /// Records how far a rollback has come. Since format 22.
     SaveRollback {
         /// The volume.
@@ -232,6 +237,7 @@ impl ControlState {
                 }
                 self.deferred.snapshots.entry(volume).or_default().insert(snapshot)
             }
+            DeferCommand::Group(command) => self.change_groups(command)?,
             DeferCommand::SaveRollback { volume, expected_epoch, mark, cursor } => {
                 self.volume_by_id(volume)
                     .ok_or(Rejection::NoSuchVolumeId(volume))?

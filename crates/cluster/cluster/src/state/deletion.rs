@@ -176,6 +176,7 @@ impl ControlState {
         self.retire_luns(id, None);
         self.compression.volumes.remove(&id);
         self.deferred.rollbacks.remove(&id);
+        self.leave_group_rollback(id);
         self.hosts.nvme.volumes.remove(&id);
         self.detach_policies(id);
         self.deferred.purged.remove(&id);

@@ -106,6 +106,7 @@ impl Command {
     pub fn format(&self) -> u32 {
         match self {
             Self::RaiseFormat { format } => *format,
+            Self::Defer(super::deferred::DeferCommand::Group(_)) => INTEGRITY_FORMAT,
             _ if self.names_nvme_host() => SITE_FORMAT,
             Self::Defer(super::deferred::DeferCommand::Retain { .. })
             | Self::Scopes(ScopeCommand::LimitVolumes { .. } | ScopeCommand::MarkChap { .. }) => {

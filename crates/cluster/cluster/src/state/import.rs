@@ -46,6 +46,7 @@ impl ControlState {
         import: Option<Import>,
     ) -> Result<Outcome, Rejection> {
         let name = self.volume_by_id(id).ok_or(Rejection::NoSuchVolumeId(id))?.name.clone();
+        self.check_no_group_rollback(id, &name)?;
         let record = self.volume_mut(&name)?;
         if record.import != expected {
             return Err(Rejection::OtherImport(name));

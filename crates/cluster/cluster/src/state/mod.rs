@@ -22,6 +22,7 @@ pub mod detach;
 pub mod format;
 pub mod former_chap;
 pub mod former_policy;
+pub mod group;
 mod hexadecimal;
 pub mod history;
 pub mod host;

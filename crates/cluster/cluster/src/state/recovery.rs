@@ -211,6 +211,7 @@ impl ControlState {
             let Some(mut record) = self.volume_by_id(id).filter(is_wanted).cloned() else { continue };
             self.redo_changes(&mut record, &copy);
             self.deferred.rollbacks.remove(&id);
+            self.forget_group_rollback(id);
             record.recovery.get_or_insert_default().insert(node.clone(), copy);
             if !self.nodes.keys().any(|node| record.awaits_report_of(node)) {
                 self.choose_copy(&mut record);

@@ -439,6 +439,7 @@ impl ControlState {
         record.proposer_life = incarnation;
         record.reason = FORCED_PRIMARY.to_owned();
         self.deferred.rollbacks.remove(&id);
+        self.repeat_group_rollback(id);
         Ok(Outcome::EpochBegun { epoch })
     }
 

@@ -4,6 +4,7 @@ mod access;
 mod clones;
 mod epochs;
 mod formats;
+mod groups;
 mod hosts;
 mod lifecycle;
 mod long_work;
