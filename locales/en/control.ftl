@@ -408,7 +408,7 @@ snapshot-needed-by-deleted-clone = snapshot { $volume }@{ $snapshot } cannot be 
 ## Group snapshots
 
 group-snapshots-created = snapshots { $snapshots } were created at the same point in time
-group-size-invalid = a group snapshot must cover 1 to { $max } volumes
+group-size-invalid = a group snapshot must cover 1 to { $max } volumes: split a larger selection with `--group-by KEY`
 group-snapshot-exists = one of these volumes already has a snapshot named { $snapshot }: choose another name
 group-served-by-other-node = these volumes are served by node { $node }
 group-not-served-by-node = node { $node } serves none of these volumes
@@ -417,6 +417,30 @@ group-volume-busy = a move or a resync is holding a volume of the group, so no s
 group-snapshot-timed-out = nodes { $node } and { $other } could not take these snapshots at the same point in time, so none was kept: try again, and see `gemel status` if this persists
 group-peer-too-old = node { $node } serves some of these volumes, but its release does not support group snapshots across nodes: upgrade it, or move the volumes to one node with `gemel volume move`
 group-peer-failed = node { $node } serves some of these volumes and could not take their snapshots: { $error }
+group-members-invalid = name 1 to { $max } volumes, each once
+group-target-required = specify one of a snapshot, a point in time and `abandon`
+group-member-not-served = no node is serving volume { $volume }, so nothing was changed: see `gemel status`
+group-node-failed = node { $node } could not take part, so nothing was changed: { $error }
+group-time-not-consistent = these volumes have no recovery points for { $time } that are consistent with each other: specify another time or a snapshot, or restore the volumes one by one
+group-time-only-earlier = these volumes have no recovery points for { $time } that are consistent with each other. For the last ones before it, specify { $earlier }
+group-rollback-cancelled = no volume was rolled back: { $reason }
+group-rollback-unfinished = the rollback has not ended yet, and the cluster goes on with it: see `gemel status`
+group-rollback-given-up = the rollback was abandoned, so only some volumes may be rolled back: see `gemel event list`
+group-rollback-not-found = these volumes have no unfinished group rollback
+group-rollback-abandoned = the rollback of volumes { $volumes } was abandoned; those that have snapshot { $previous } may be rolled back, and the others are not
+group-member-left-out = volume { $volume } is part of the same rollback: name all its volumes
+group-member-failed = volume { $volume }: { $reason }
+group-members-late = volumes { $volumes } were not ready in time: see `gemel status`
+group-members-awaited = waiting for { $volumes }
+group-rolled-back = volumes { $volumes } were rolled back with their group to { $snapshot }; their previous contents are saved in snapshot { $previous }
+group-rolled-back-for-good = volumes { $volumes } were rolled back with their group to { $snapshot }; their previous contents are discarded
+status-group-rollback = volumes { $volumes } are being rolled back to { $snapshot }, and their hosts wait until all are done: { $cause }
+action-group-rollback = it ends by itself once all these volumes are online. If one cannot come back, run `gemel snapshot rollback` for them with `--abandon`
+group-cloned = volumes { $clones } were created as clones of { $volumes }
+group-clones-not-online = all clones were created, but volume { $volume } is not online yet: see `gemel status`
+group-clone-names-required = name the clones in one way: with a prefix or suffix, with a Proxmox guest, or with one name for each volume
+proxmox-guest-invalid = a Proxmox guest has a number from 100 to 999999999
+proxmox-disk-expected = volume { $volume } is not named like a Proxmox disk: give the name of its clone too, such as `--names san.vm-100-disk-0`
 group-peer-stream-ended = it stopped responding
 
 ## Protected snapshots

@@ -5,6 +5,7 @@
 safe-not-redundant = all acknowledged writes, on the node that has the up-to-date copy. That node keeps serving hosts as long as it runs.
 safe-not-served = all data on the nodes' disks. Waiting loses nothing, and a node never serves a volume without its latest writes.
 safe-started-after-stop = all data. Nothing was written between the shutdown and the restart.
+safe-group-rollback = all data. No host can read or write these volumes while only some are rolled back.
 safe-work-stalled = all acknowledged writes and snapshots. A volume gets no recovery points until its rollback ends.
 safe-recovery-stalled = all acknowledged writes, but without redundancy until the resync or rebuild completes.
 safe-volumes-found = the data and snapshots of these volumes. They are neither served nor overwritten, and no new volume reuses their identity.

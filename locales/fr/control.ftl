@@ -407,7 +407,7 @@ snapshot-needed-by-deleted-clone = l’instantané { $volume }@{ $snapshot } ne 
 ## Group snapshots
 
 group-snapshots-created = les instantanés { $snapshots } ont été créés au même instant
-group-size-invalid = un instantané de groupe doit couvrir de 1 à { $max } volumes
+group-size-invalid = un instantané de groupe doit couvrir de 1 à { $max } volumes : diviser une sélection plus grande avec `--group-by KEY`
 group-snapshot-exists = l’un de ces volumes a déjà un instantané nommé { $snapshot } : choisir un autre nom
 group-served-by-other-node = ces volumes sont servis par le nœud { $node }
 group-not-served-by-node = le nœud { $node } ne sert aucun de ces volumes
@@ -416,6 +416,30 @@ group-volume-busy = un déplacement ou une resynchronisation retient un volume d
 group-snapshot-timed-out = les nœuds { $node } et { $other } n’ont pas pu prendre ces instantanés au même instant, et aucun n’a été conservé : réessayer, et voir `gemel status` si cela persiste
 group-peer-too-old = le nœud { $node } sert certains de ces volumes, mais sa version ne prend pas en charge les instantanés de groupe entre nœuds : le mettre à niveau, ou déplacer les volumes vers un seul nœud avec `gemel volume move`
 group-peer-failed = le nœud { $node } sert certains de ces volumes et n’a pas pu prendre leurs instantanés : { $error }
+group-members-invalid = indiquer de 1 à { $max } volumes, chacun une seule fois
+group-target-required = indiquer soit un instantané, soit un instant, soit `abandon`
+group-member-not-served = aucun nœud ne sert le volume { $volume }, donc rien n’a été modifié : voir `gemel status`
+group-node-failed = le nœud { $node } n’a pas pu participer, donc rien n’a été modifié : { $error }
+group-time-not-consistent = ces volumes n’ont pas de points de récupération cohérents entre eux pour { $time } : indiquer un autre instant ou un instantané, ou restaurer les volumes un par un
+group-time-only-earlier = ces volumes n’ont pas de points de récupération cohérents entre eux pour { $time }. Pour les derniers qui précèdent, indiquer { $earlier }
+group-rollback-cancelled = aucun volume n’a été restauré : { $reason }
+group-rollback-unfinished = la restauration n’est pas encore terminée, et le cluster la poursuit : voir `gemel status`
+group-rollback-given-up = la restauration a été abandonnée, et il se peut que seuls certains volumes soient restaurés : voir `gemel event list`
+group-rollback-not-found = ces volumes n’ont pas de restauration de groupe inachevée
+group-rollback-abandoned = la restauration des volumes { $volumes } a été abandonnée ; ceux qui ont l’instantané { $previous } sont peut-être restaurés, les autres ne le sont pas
+group-member-left-out = le volume { $volume } fait partie de la même restauration : indiquer tous ses volumes
+group-member-failed = volume { $volume } : { $reason }
+group-members-late = les volumes { $volumes } n’ont pas été prêts à temps : voir `gemel status`
+group-members-awaited = en attente de { $volumes }
+group-rolled-back = les volumes { $volumes } ont été restaurés avec leur groupe à { $snapshot } ; leur contenu précédent est conservé dans l’instantané { $previous }
+group-rolled-back-for-good = les volumes { $volumes } ont été restaurés avec leur groupe à { $snapshot } ; leur contenu précédent est abandonné
+status-group-rollback = les volumes { $volumes } sont en cours de restauration à { $snapshot }, et leurs hôtes attendent la fin : { $cause }
+action-group-rollback = elle se termine d’elle-même dès que tous ces volumes sont en ligne. Si l’un d’eux ne peut pas revenir, exécuter `gemel snapshot rollback` pour ces volumes avec `--abandon`
+group-cloned = les volumes { $clones } ont été créés comme clones de { $volumes }
+group-clones-not-online = tous les clones ont été créés, mais le volume { $volume } n’est pas encore en ligne : voir `gemel status`
+group-clone-names-required = nommer les clones d’une seule façon : par un préfixe ou un suffixe, par un invité Proxmox, ou par un nom pour chaque volume
+proxmox-guest-invalid = un invité Proxmox a un numéro de 100 à 999999999
+proxmox-disk-expected = le volume { $volume } n’est pas nommé comme un disque Proxmox : indiquer aussi le nom de son clone, par exemple `--names san.vm-100-disk-0`
 group-peer-stream-ended = il a cessé de répondre
 
 ## Protected snapshots

@@ -5,6 +5,7 @@
 safe-not-redundant = toutes les écritures acquittées, sur le nœud qui a la copie à jour. Ce nœud sert les hôtes tant qu’il fonctionne.
 safe-not-served = toutes les données présentes sur les disques des nœuds. Attendre ne fait rien perdre, et un nœud ne sert jamais un volume sans ses dernières écritures.
 safe-started-after-stop = toutes les données. Rien n’a été écrit entre l’arrêt et le redémarrage.
+safe-group-rollback = toutes les données. Aucun hôte ne peut lire ni écrire ces volumes tant que seuls certains sont restaurés.
 safe-work-stalled = toutes les écritures acquittées et les instantanés. Un volume n’a pas de nouveau point de récupération avant la fin de sa restauration.
 safe-recovery-stalled = toutes les écritures acquittées, mais sans redondance jusqu’à la fin de la resynchronisation ou de la reconstruction.
 safe-volumes-found = les données et les instantanés de ces volumes. Ils ne sont ni servis ni écrasés, et aucun nouveau volume ne réutilise leur identité.

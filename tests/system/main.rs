@@ -31,6 +31,7 @@ mod drill;
 mod encryption;
 mod failover;
 mod floating_address;
+mod groups;
 mod guided_setup;
 mod host_paths;
 mod hostile_input;

@@ -19,7 +19,7 @@ const NESTED_IN_REQUESTS: [&str; 6] =
     ["ChapCredential", "Alert", "MailAlert", "WebhookAlert", "SnapshotSchedule", "PolicySchedule"];
 
 /// Calls that are newer than the frozen library. Its users implement the service trait, which must gain no required method.
-const OPTIONAL_CALLS: [&str; 9] = [
+const OPTIONAL_CALLS: [&str; 13] = [
     "GetRecoveryPlan",
     "PromoteByLabel",
     "ReverseByLabel",
@@ -29,6 +29,10 @@ const OPTIONAL_CALLS: [&str; 9] = [
     "VerifyVolume",
     "GetVerification",
     "VerifyPart",
+    "RollBackGroup",
+    "CloneGroup",
+    "GetGroupSources",
+    "JoinCut",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

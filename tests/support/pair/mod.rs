@@ -48,7 +48,7 @@ impl Pair {
         pair
     }
 
-    fn command(&self, node: &str, arguments: &[&str]) -> Command {
+    pub fn command(&self, node: &str, arguments: &[&str]) -> Command {
         let host = if node == "a" { "127.0.0.1" } else { "127.0.0.2" };
         let mut command = Command::new(env!("CARGO_BIN_EXE_gemel"));
         command.args(["--cluster", &format!("{host}:{}", self.management)]).args(arguments);

@@ -78,6 +78,16 @@ refused { $plugin->volume_resize(@reversed, 'vm-100-disk-0', 4096) } qr/shrink/;
 is_deeply([splice @host, 0, 2], ['attach --guest san-1.vm-100-disk-0', 'grow san-1.vm-100-disk-0']);
 is(scalar $plugin->path($scfg, 'vm-100-disk-0', 'San_1', 'Up_1'), '/dev/gemel-guest/san-1.vm-100-disk-0@pve.Up_1');
 
+# A snapshot of the array's own is restored for another guest, and beside the present disks.
+$plugin->alloc_image(@storage, 300, 'raw', undef, 1024) for 0, 1;
+my @group = (volumes => [map { "san-1.vm-300-disk-$_" } 0, 1]);
+$array->call(POST => 'snapshot-groups', { @group, name => 'nightly' });
+$array->call(POST => 'snapshot-groups/clone', { @group, snapshot => 'nightly', proxmox_guest => $_ }) for 301, 300;
+is_deeply([names(301), names(300)], [[map { "vm-301-disk-$_" } 0, 1], [map { "vm-300-disk-$_" } 0 .. 3]]);
+is($array->get('volumes/san-1.vm-301-disk-1')->{labels}{'pve-vm'}, 301);
+ok($plugin->activate_volume(@storage, 'vm-301-disk-1'));
+$plugin->free_image(@storage, $_, 0) for names(300)->@*, names(301)->@*;
+
 $plugin->volume_snapshot(@reversed, 'vm-100-disk-0', $_) for qw(Up_1 up_1 later vzdump vzdump);
 refused { $plugin->volume_snapshot(@reversed, 'vm-100-disk-0', 'later') } qr/already/;
 refused { $plugin->volume_rollback_is_possible(@reversed, 'vm-100-disk-0', 'none') } qr/no snapshot/;

@@ -164,13 +164,16 @@ pub const DUPLICATE_NAMESPACE: &str = "duplicate-namespace";
 pub const POLICY_FAILED: &str = "policy-failed";
 /// Scheduled snapshots fail, are late, or are taken without quiescing the hosts.
 pub const SNAPSHOT_FAILED: &str = "snapshot-failed";
+/// Hosts wait for the rollback of a group.
+pub const GROUP_ROLLBACK: &str = "group-rollback";
 /// Long work other than a resync or a rebuild makes no progress.
 pub const WORK_STALLED: &str = "work-stalled";
 
 /// The kinds that [`Kind`] lacks, because the library has frozen it.
-pub const OTHER_KINDS: [&str; 12] = [
+pub const OTHER_KINDS: [&str; 13] = [
     WORK_STALLED,
     COPIES_DIFFER,
+    GROUP_ROLLBACK,
     HOST_LIMIT,
     HOST_KEY,
     DUPLICATE_NAMESPACE,

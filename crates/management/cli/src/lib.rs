@@ -33,6 +33,7 @@ mod prompt;
 mod recovery;
 mod remote;
 mod replication;
+mod restore;
 mod secret;
 mod selection;
 pub mod setup_args;

@@ -1,26 +1,29 @@
 //! `gemel snapshot` and `gemel clone`: their options and requests.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use tonic::transport::Channel;
 
 use super::client::require_format;
 use super::commands::Output;
 use super::error::CliError;
 use super::image::DiffArguments;
+use super::restore::{self, CloneArguments, RollbackArguments};
 use super::selection::{self, HELP};
 use super::volume::for_each;
 use super::{image, show};
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
-    CloneVolumeRequest, CreateSnapshotGroupRequest, CreateSnapshotRequest, DeleteSnapshotRequest,
-    GetVolumeRequest, ListSnapshotsRequest, RollBackSnapshotRequest, SetRetentionWindowRequest,
-    SetSnapshotScheduleRequest, Snapshot, SnapshotSchedule,
+    CreateSnapshotGroupRequest, CreateSnapshotRequest, DeleteSnapshotRequest, GetVolumeRequest,
+    ListSnapshotsRequest, ListVolumesRequest, SetRetentionWindowRequest, SetSnapshotScheduleRequest,
+    SnapshotSchedule,
 };
 use gemel_rpc::time::show_seconds;
+use gemel_service::terminal;
 
 /// `gemel snapshot`
 #[derive(Debug, Subcommand)]
@@ -39,6 +42,10 @@ pub enum SnapshotVerb {
         /// power failure.
         #[arg(long)]
         crash_consistent: bool,
+        /// Take one group snapshot for each value of this label, such as one for each machine. A volume without the label is
+        /// its own group.
+        #[arg(long, value_name = "KEY")]
+        group_by: Option<String>,
     },
     /// List snapshots.
     List {
@@ -54,26 +61,11 @@ pub enum SnapshotVerb {
         #[arg(long)]
         deferred: bool,
     },
-    /// Roll a volume back to a snapshot or a point in time.
+    /// Roll a volume, or several together, back to a snapshot or a point in time.
     ///
     /// The rollback takes effect immediately. The current contents are saved as a new snapshot, so it can be undone.
-    Rollback {
-        /// Snapshot to roll back to; with --at, only the volume name.
-        #[arg(value_name = "VOLUME@NAME")]
-        source: String,
-        /// Point in time within the retention window: a UTC time (2027-01-31T14:03:05) or an age (25min).
-        #[arg(long, value_name = "TIME", value_parser = point_in_time)]
-        at: Option<SystemTime>,
-        /// Repeat the volume name to confirm.
-        #[arg(long, value_name = "VOLUME")]
-        confirm: String,
-        /// Roll back even if hosts are logged in (may corrupt their file systems).
-        #[arg(long)]
-        force: bool,
-        /// Keep no snapshot of the current contents, so that the rollback cannot be undone.
-        #[arg(long)]
-        discard: bool,
-    },
+    /// Of several volumes, all are rolled back or none.
+    Rollback(RollbackArguments),
     /// List the ranges that may differ between two snapshots of a volume, as offset and length in bytes.
     Diff(DiffArguments),
     /// Set a volume's retention window for point-in-time recovery.
@@ -117,43 +109,6 @@ pub enum CloneVerb {
     Create(CloneArguments),
 }
 
-/// The source and name of a clone.
-#[derive(Debug, Args)]
-pub struct CloneArguments {
-    /// Snapshot to clone. If only a volume is given, a snapshot named clone-NAME is taken first.
-    #[arg(value_name = "VOLUME[@SNAPSHOT]")]
-    source: String,
-    /// Name of the new volume.
-    name: String,
-    /// Clone the volume as of a point in its retention window: a UTC time (2027-01-31T14:03:05) or an age (25min).
-    #[arg(long, value_name = "TIME", value_parser = point_in_time)]
-    at: Option<SystemTime>,
-    /// Size of the clone, if it is to be larger than its origin.
-    #[arg(long, value_parser = crate::args::size)]
-    size: Option<u64>,
-    /// A label for the clone; may be repeated.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::args::label)]
-    label: Vec<(String, String)>,
-}
-
-impl CloneArguments {
-    /// Builds the request.
-    pub(super) fn request(self) -> CloneVolumeRequest {
-        let Self { source, name, at, size, label } = self;
-        let (volume, snapshot) = source.split_once('@').unwrap_or((&source, ""));
-        let at_ms = at.map(since_epoch_ms);
-        CloneVolumeRequest {
-            volume: volume.to_owned(),
-            snapshot: snapshot.to_owned(),
-            name,
-            at_ms,
-            if_not_exists: false,
-            size_bytes: size.unwrap_or(0),
-            labels: label.into_iter().collect(),
-        }
-    }
-}
-
 /// A snapshot, as VOLUME@NAME.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotName {
@@ -183,7 +138,7 @@ pub(super) async fn run(
     verb: SnapshotVerb,
 ) -> Result<(), CliError> {
     match verb {
-        SnapshotVerb::Create { mut snapshots, protect_until, crash_consistent } => {
+        SnapshotVerb::Create { mut snapshots, protect_until, crash_consistent, group_by } => {
             let last = snapshots.pop().unwrap_or_default();
             let (volume, name) = last.split_once('@').unwrap_or((&last, ""));
             let protected_until_ms = protect_until.map(since_epoch_ms);
@@ -204,6 +159,9 @@ pub(super) async fn run(
                     crash_consistent,
                     if_not_exists: false,
                 };
+                if let Some(key) = group_by {
+                    return create_by_group(client, output, request, &key).await;
+                }
                 let taken = client.create_snapshot_group(request).await?.into_inner();
                 return output.list(&taken.snapshots, show::snapshots);
             }
@@ -238,31 +196,7 @@ pub(super) async fn run(
             };
             selection::each(volumes, delete).await
         }
-        SnapshotVerb::Rollback { source, at, confirm, force, discard } => {
-            require_format(client, discard.then_some(SITE_FORMAT)).await?;
-            let SnapshotName { volume, name } = match at {
-                Some(_) if !source.contains('@') => SnapshotName { volume: source, name: String::new() },
-                Some(_) => {
-                    return Err(CliError::Usage(
-                        "with --at, specify only the volume, without a snapshot".to_owned(),
-                    ));
-                }
-                None => source.parse().map_err(CliError::Usage)?,
-            };
-            if confirm != volume {
-                return Err(CliError::Usage(format!("--confirm must be {volume}: nothing was done")));
-            }
-            let at_ms = at.map(since_epoch_ms);
-            let shown = at_ms.map_or_else(|| name.clone(), show_seconds);
-            let request = RollBackSnapshotRequest { volume, name, force, at_ms, discard };
-            let kept = client.roll_back_snapshot(request).await?.into_inner();
-            output.one(&kept, |Snapshot { volume, name, .. }| match discard {
-                true => format!("rolled back volume {volume} to {shown}\n"),
-                false => format!(
-                    "rolled back volume {volume} to {shown}; its previous contents are in {volume}@{name}\n"
-                ),
-            })
-        }
+        SnapshotVerb::Rollback(arguments) => restore::roll_back(client, output, arguments).await,
         SnapshotVerb::Diff(arguments) => image::diff(client, output, arguments).await,
         SnapshotVerb::Window { volume, window } => {
             let seconds = Some(window.as_secs());
@@ -306,6 +240,45 @@ pub(super) async fn run(
             };
             for_each(client, output, (&volumes, false), set).await
         }
+    }
+}
+
+/// All groups get the same snapshot name. One that is refused does not stop the others.
+async fn create_by_group(
+    client: &mut ManagementClient<Channel>,
+    output: Output,
+    mut request: CreateSnapshotGroupRequest,
+    key: &str,
+) -> Result<(), CliError> {
+    let listed = client.list_volumes(ListVolumesRequest::default()).await?.into_inner().volumes;
+    let values = BTreeMap::from_iter(listed.iter().filter_map(|own| Some((&own.name, own.labels.get(key)?))));
+    if request.volumes.iter().all(|volume| !values.contains_key(volume)) {
+        terminal::notice(&format!("none of these volumes has the label {key}, so each is its own group"));
+    }
+    let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for volume in std::mem::take(&mut request.volumes) {
+        let group = values.get(&volume).map_or_else(|| volume.clone(), |value| format!("{key}={value}"));
+        groups.entry(group).or_default().push(volume);
+    }
+    if request.name.is_empty() {
+        request.name = show_seconds(since_epoch_ms(SystemTime::now()));
+    }
+    let (count, mut taken, mut refused) = (groups.len(), Vec::new(), 0);
+    for (group, volumes) in groups {
+        let request = CreateSnapshotGroupRequest { volumes, ..request.clone() };
+        match client.create_snapshot_group(request).await.map_err(CliError::from) {
+            Err(CliError::Refused(reason)) => {
+                terminal::notice(&format!("{group}: {reason}"));
+                refused += 1;
+            }
+            answer => taken.extend(answer?.into_inner().snapshots),
+        }
+    }
+    output.list(&taken, show::snapshots)?;
+    if refused > 0 {
+        Err(CliError::Refused(format!("refused for {refused} of {count} groups")))
+    } else {
+        Ok(())
     }
 }
 

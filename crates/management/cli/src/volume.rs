@@ -89,8 +89,11 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
             };
             return for_each(client, output, (&names, false), set).await;
         }
+        VolumeVerb::Clone(arguments) if arguments.is_group() => {
+            return super::restore::clone_group(client, output, arguments).await;
+        }
         VolumeVerb::Clone(arguments) => {
-            let request = arguments.request();
+            let request = arguments.request()?;
             require_format(
                 client,
                 (request.size_bytes > 0 || !request.labels.is_empty()).then_some(SITE_FORMAT),

@@ -15,6 +15,10 @@ pub async fn missing(
     request: &Map<String, Value>,
     typed: &str,
 ) -> Option<String> {
+    if call == "roll_back_group" {
+        let count = request.get("volumes").and_then(Value::as_array).map_or(0, Vec::len).to_string();
+        return Some(count).filter(|count| count != typed.trim());
+    }
     let is_loss = is_loss(console, call, request).await;
     unconfirmed(call, request, &cluster(console), is_loss, typed).map(str::to_owned)
 }

@@ -19,6 +19,7 @@ mod downloads;
 mod event_page;
 mod expansion_page;
 mod generated_certificate;
+mod group_dialogs;
 mod host_commands;
 mod host_pages;
 pub mod html;

@@ -64,6 +64,19 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
         "verify_volume" => message!("console-done-verify", name),
         "create_snapshot" => message!("console-done-snapshot", volume, name = answered("name")),
         "delete_snapshot" => message!("console-done-delete-snapshot", volume, name),
+        "create_snapshot_group" => message!(
+            "console-done-group-snapshot",
+            name = answer["snapshots"][0]["name"].as_str().unwrap_or_default()
+        ),
+        "clone_group" => {
+            let clones =
+                answer["volumes"].as_array().into_iter().flatten().filter_map(|own| own["name"].as_str());
+            message!("console-done-group-clone", names = Vec::from_iter(clones).join(", "))
+        }
+        "roll_back_group" if !is_set("discard") && !is_set("abandon") => {
+            let time = gemel_rpc::time::show_seconds(answer["taken_ms"].as_u64().unwrap_or_default());
+            message!("console-done-group-roll-back", time, name = answered("undo_snapshot"))
+        }
         "roll_back_snapshot" if is_set("discard") => message!("console-done"),
         "roll_back_snapshot" => message!("console-done-roll-back", volume),
         "set_snapshot_schedule" if request["schedule"].is_null() => {

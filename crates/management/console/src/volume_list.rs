@@ -9,10 +9,10 @@ use super::host_pages::initiator_field;
 use super::html::{cell, failed, hidden, time};
 use super::layout::{Content, Page};
 use super::list::{Column, Key, Row, list, search};
-use super::present;
 use super::visitor::{EACH, EACH_FIELD};
 use super::volume_page::{labels, node_choices, state, tier_field};
 use super::widgets::{meter, node_name, row_actions, tabs, volume_link};
+use super::{group_dialogs, present};
 use gemel_cluster::state::user::Role;
 use gemel_message::message;
 use gemel_rpc::management::management_server::Management;
@@ -159,6 +159,9 @@ fn deleted_table(page: &Page, volumes: &[Volume]) -> Markup {
 fn bulk_buttons(page: &Page) -> Markup {
     let actions = [
         ("snapshot", "console-snapshot-title", Role::Operator),
+        ("group", "console-group-snapshot-title", Role::Operator),
+        ("clone", "console-clone-title", Role::Operator),
+        ("rollback", "console-roll-back-title", Role::Administrator),
         ("allow", "console-allow-host-title", Role::Operator),
         ("label", "console-label-title", Role::Operator),
         ("protect", "console-protect-title", Role::Operator),
@@ -225,12 +228,18 @@ fn bulk_dialog(page: &Page) -> Markup {
             ]);
             (dialog.danger(&selected.len().to_string(), "console-delete-volumes-warning"), "name")
         }
-        _ => return html! {},
+        _ => match group_dialogs::dialog(page, action, selected.len()) {
+            Some(dialog) => (dialog, "volumes"),
+            None => return html! {},
+        },
     };
     let names = selected.join(", ");
     let subject =
         page.language.translate(&message!("console-selected-volumes", count = selected.len(), names = names));
     let again: Vec<_> = selected.iter().map(|name| ("selected", *name)).chain([("bulk", action)]).collect();
-    let dialog = dialog.about(&subject).hidden(EACH, names).hidden(EACH_FIELD, field);
+    let dialog = match field {
+        "volumes" => dialog.about(&subject).hidden(field, names),
+        _ => dialog.about(&subject).hidden(EACH, names).hidden(EACH_FIELD, field),
+    };
     dialog.back(&page.link(&again), &page.link(&[])).open().render()
 }

@@ -13,6 +13,7 @@ mod configuration;
 mod credentials;
 mod disks;
 mod events;
+mod groups;
 mod hosts;
 mod people;
 mod platforms;

@@ -306,6 +306,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     ];
     let services = Services::start(&config, &control, log, &events, &late)?;
     let verifying = tokio::task::spawn_local(control.clone().verify_volumes(services.others.clone()));
+    let grouping = tokio::task::spawn_local(control.clone().follow_groups(services.others.clone()));
     announce(&config, &events);
     notify::notify(notify::READY);
 
@@ -328,7 +329,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if renewal.is_none() {
         notify::notify(notify::STOPPING);
     }
-    tasks.iter().chain([&verifying]).for_each(tokio::task::JoinHandle::abort);
+    tasks.iter().chain([&verifying, &grouping]).for_each(tokio::task::JoinHandle::abort);
     control.begin_stop();
     let stopped = engine.ask(gemel_node::engine::Request::Stop).await;
     events.log_info("node-stopped", message!("node-service-stopping", node = config.node), &[]);

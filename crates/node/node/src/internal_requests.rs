@@ -5,13 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::damage::{VerifiedPart, VolumeDamage};
-use crate::engine::{ChapRule, EngineReport, ExpandRequest, ExpansionPlan, Reply, VolumeReport};
+use crate::engine::{
+    ChapRule, EngineError, EngineReport, ExpandRequest, ExpansionPlan, Reply, VolumeReport, VolumeSpec,
+};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::group::Phase;
 use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::Message;
 use gemel_store_api::outlook::{CacheUsage, CompressionUsage, SpaceOutlook};
 use gemel_volume::RollbackStatus;
+use gemel_volume::recovery_line::{Candidate, CutNumbers};
+use tokio::sync::oneshot;
 
 /// A request within [`crate::engine::Request::Internal`].
 pub enum InternalRequest {
@@ -39,6 +44,8 @@ pub enum InternalRequest {
     Shortage(u64, Reply<u64>),
     /// Report the rollbacks in progress, and pass them the cursors that this state has saved.
     Rollbacks(Arc<ControlState>, Reply<BTreeMap<VolumeId, RollbackStatus>>),
+    /// A request for several volumes together.
+    Group(GroupRequest),
     /// Report the settings that the pool has stored for a volume.
     StoredSettings(VolumeId, Reply<VolumeSettings>),
     /// Have the other node replace the damaged parts of this node's map of a volume, after moving the volume there. Returns
@@ -52,6 +59,34 @@ pub enum InternalRequest {
     /// Report the bytes that dropping a snapshot would free. If that takes longer than the timeout, the answer is `None`, and
     /// a later request finds the result.
     SnapshotSpace(VolumeId, Version, Duration, Reply<Option<u64>>),
+}
+
+/// A request within [`InternalRequest::Group`].
+pub enum GroupRequest {
+    /// Take a cut. Returns the cuts that this node knows, and the due volumes that have taken part.
+    Cut(NewCut, Reply<(CutNumbers, BTreeSet<VolumeId>)>),
+    /// List up to this many recovery points of a volume, ending with the given one.
+    Candidates(VolumeId, Version, usize, Reply<Vec<Candidate>>),
+    /// Carry out the current phase of the group rollback with this number, at this time, for the volumes that this node
+    /// serves.
+    RollBack(u64, u64, Reply<Option<PhaseResults>>),
+    /// Open new local volumes, with one change of the control state.
+    Open(Vec<VolumeSpec>, Reply<()>),
+}
+
+/// A phase of a group rollback, and for each volume the epoch in which it has completed that phase.
+pub type PhaseResults = (Phase, Vec<(VolumeId, Result<u32, EngineError>)>);
+
+/// The parameters of a cut ([`gemel_volume::cuts`]).
+pub struct NewCut {
+    /// The volumes, each with whether a recovery point is due.
+    pub volumes: Vec<(VolumeId, bool)>,
+    /// The time.
+    pub now_unix_ms: u64,
+    /// The cuts that the other node has reported.
+    pub known: CutNumbers,
+    /// On the leading node: the other node's answer, for which acknowledgements wait.
+    pub answer: Option<oneshot::Receiver<CutNumbers>>,
 }
 
 /// Decrypts the CHAP credentials that are in force in a state. An initiator's former credentials precede its present ones.

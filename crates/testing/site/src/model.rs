@@ -69,11 +69,18 @@ impl Model {
             self.files.insert(act.argument(1).to_owned(), source.clone());
         }
         for volume in after.volumes.values() {
-            let is_target =
-                volume.cluster == act.cluster() && volume.name() == target && !volume.is_deleted();
+            let is_named = target.split(',').any(|name| name == volume.name());
+            let is_target = volume.cluster == act.cluster() && is_named && !volume.is_deleted();
+            let source = match is_target && target.contains(',') {
+                true => self.contents(Some(volume), act.source().1),
+                false => source.clone(),
+            };
             if !self.volumes.contains_key(volume.wwid()) {
                 let current = match volume.facts.text("origin").split_once('@') {
                     Some(_) if is_target => source.clone(),
+                    Some((origin, _)) if verb == "clone create" => {
+                        self.contents(after.find(volume.cluster, origin), act.source().1)
+                    }
                     Some((origin, name)) => self.contents(after.find(volume.cluster, origin), name),
                     None => Contents::blank(),
                 };

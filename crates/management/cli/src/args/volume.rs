@@ -4,8 +4,8 @@ use clap::{Args, Subcommand};
 
 use super::{Sector, sector, size};
 use crate::image::{ExportArguments, ImportArguments};
+use crate::restore::CloneArguments;
 use crate::selection::HELP;
-use crate::snapshot::CloneArguments;
 
 /// `gemel volume`
 #[derive(Debug, Subcommand)]

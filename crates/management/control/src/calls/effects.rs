@@ -29,14 +29,14 @@ pub(crate) enum Labelling<'a> {
 
 /// What a caller may do.
 #[derive(Clone, Copy)]
-pub(super) struct Authority<'a> {
+pub(crate) struct Authority<'a> {
     pub role: Role,
     pub scope: Option<&'a Scope>,
 }
 
 impl Authority<'_> {
     /// Refuses a labelling whose effect is beyond this caller.
-    pub(super) fn check(self, state: &ControlState, labelling: Labelling<'_>) -> Result<(), Message> {
+    pub(crate) fn check(self, state: &ControlState, labelling: Labelling<'_>) -> Result<(), Message> {
         if self.role >= Role::Administrator && self.scope.is_none() {
             return Ok(());
         }

@@ -36,6 +36,11 @@ pub(crate) struct Tenant {
 }
 
 impl Tenant {
+    /// The state against which the call is checked.
+    pub(crate) fn state(&self) -> &ControlState {
+        &self.state
+    }
+
     /// The refusal for what lies outside the scope.
     pub(crate) fn denied<T>(&self, what: Message) -> Result<T, Status> {
         Err(error::status(

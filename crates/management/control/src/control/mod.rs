@@ -11,6 +11,7 @@ mod core;
 mod data_plane;
 mod disks;
 mod follow;
+pub(crate) mod groups;
 mod hosts;
 mod imports;
 mod inventory;
@@ -59,6 +60,7 @@ pub use gemel_node::volume_spec::volume_spec;
 use self::core::Core;
 use self::data_plane::DataPlane;
 use self::disks::Disks;
+use self::groups::Groups;
 use self::hosts::Hosts;
 use self::imports::Imports;
 use self::inventory::PoolInventory;
@@ -93,6 +95,7 @@ pub struct Control {
     inventory: Arc<PoolInventory>,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) volumes: Arc<Volumes>,
+    pub(crate) groups: Arc<Groups>,
     pub(crate) imports: Arc<Imports>,
     pub(crate) retention: Arc<Retention>,
     pub(crate) policies: Arc<Policies>,
@@ -144,6 +147,7 @@ impl Control {
         let snapshots = Arc::new(Snapshots::new(&core, &data_plane, clock, commands));
         let volumes =
             Arc::new(Volumes::new(&core, &data_plane, &hosts, &inventory, &snapshots, activities.clone()));
+        let groups = Arc::new(Groups::new(&core, &data_plane, &snapshots, &volumes));
         let imports = Arc::new(Imports::new(&core, &data_plane, &snapshots, &volumes));
         let retention = Arc::new(Retention::new(&core, &data_plane, &snapshots, &volumes, &imports));
         let policies = Arc::new(Policies::new(&core, &snapshots));
@@ -164,6 +168,7 @@ impl Control {
             &inventory,
             &snapshots,
             &volumes,
+            &groups,
             &imports,
             &hosts,
             &disks,
@@ -182,6 +187,7 @@ impl Control {
             inventory,
             snapshots,
             volumes,
+            groups,
             imports,
             retention,
             policies,

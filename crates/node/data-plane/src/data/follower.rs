@@ -33,7 +33,7 @@ use gemel_volume::Volume;
 
 /// Follows the control state.
 pub(super) struct Follower<P: Pool> {
-    node: NodeName,
+    pub(super) node: NodeName,
     volumes: Rc<Volumes<P>>,
     newest: RefCell<Option<Arc<ControlState>>>,
     applied: RefCell<BTreeMap<VolumeId, Applied>>,
@@ -83,6 +83,7 @@ impl<P: Pool> Follower<P> {
         let deleted = state.disposable_volumes().map(|record| record.id);
         self.volumes.pool().set_deleted(deleted.chain(state.tombstones().map(|(id, _)| id)).collect());
         self.follow_compression(&state);
+        self.volumes.follow_group_rollbacks(&state);
         for id in changed.iter().filter(|id| state.volume_by_id(**id).is_none()) {
             self.applied.borrow_mut().remove(id);
             self.pending_labels.borrow_mut().remove(id);
@@ -129,6 +130,11 @@ impl<P: Pool> Follower<P> {
         if let Some(state) = newest {
             self.apply_state(state, opened);
         }
+    }
+
+    /// The state that was applied last.
+    pub(super) fn state(&self) -> Option<Arc<ControlState>> {
+        self.newest.borrow().clone()
     }
 
     /// Tells a volume which snapshot names are free, and what the members' releases allow.

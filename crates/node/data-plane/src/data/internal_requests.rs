@@ -1,6 +1,7 @@
 //! Handles the requests of [`gemel_node::internal_requests`]. None waits for the queue of changes, because writes that
 //! wait for space depend on them.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -11,7 +12,7 @@ use gemel_message::message;
 use gemel_node::internal_requests::InternalRequest;
 
 impl<P: Pool> DataThread<P> {
-    pub(super) fn handle_internal(&self, request: InternalRequest) {
+    pub(super) fn handle_internal(self: &Rc<Self>, request: InternalRequest) {
         match request {
             InternalRequest::Follow(state, labelled, reply) => {
                 let follower = self.follower.clone();
@@ -82,6 +83,7 @@ impl<P: Pool> DataThread<P> {
                 };
                 answer(reply, Ok(state.volumes().map(|record| record.id).filter_map(rollback).collect()));
             }
+            InternalRequest::Group(request) => self.handle_group(request),
             InternalRequest::StoredSettings(id, reply) => answer(reply, Ok(self.pool.settings(id))),
             InternalRequest::Compress(reply) => {
                 self.pool.begin_compressing();

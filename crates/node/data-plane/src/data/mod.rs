@@ -16,7 +16,8 @@ mod driven_disk;
 pub mod driver;
 mod encryption;
 mod follower;
-pub mod healing;
+pub mod groups;
+mod healing;
 mod images;
 mod internal_requests;
 mod lost_pool;
@@ -71,6 +72,7 @@ use gemel_node::pool_recreation;
 use gemel_pair::ForceRefused;
 use gemel_service::notify;
 use gemel_threads::IoThreads;
+use gemel_volume::cuts::CutClock;
 use lost_pool::PoolRecreator;
 use mirrored::{Mirrored, PairSetup};
 use pool::Pool;
@@ -264,6 +266,7 @@ struct DataThread<P: Pool> {
     snapshot_lock: tokio::sync::Mutex<()>,
     snapshot_space: snapshot_space::SnapshotSpace,
     slow_parts: verification::SlowParts,
+    cut_clock: Rc<CutClock>,
     thread_times: ThreadTimes,
 }
 
@@ -276,6 +279,7 @@ impl<P: Pool> DataThread<P> {
     ) -> Result<(Rc<Self>, mpsc::Receiver<Request>), StartError> {
         let Setup {
             config,
+            state,
             volumes: specs,
             purge,
             portal_group_tag,
@@ -306,6 +310,7 @@ impl<P: Pool> DataThread<P> {
             control,
             soft_threshold_percent,
         );
+        volumes.follow_group_rollbacks(&state);
         for volume in purge {
             volumes.purge(volume).await.map_err(|error| message!("start-cannot-delete-volume", error))?;
         }
@@ -374,6 +379,7 @@ impl<P: Pool> DataThread<P> {
                 snapshot_lock: tokio::sync::Mutex::default(),
                 snapshot_space: Default::default(),
                 slow_parts: Default::default(),
+                cut_clock: CutClock::new(portal_group_tag > 1),
                 thread_times,
             }),
             requests,

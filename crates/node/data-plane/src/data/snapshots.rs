@@ -24,7 +24,7 @@ impl<P: Pool> DataThread<P> {
         in_step: Option<GroupParticipant>,
     ) -> Result<Vec<VolumeSnapshot>, EngineError> {
         let _lock = self.snapshot_lock.lock().await;
-        let member = |(id, record): (VolumeId, SnapshotRecord)| Ok((self.device(id)?, record));
+        let member = |(id, record): (VolumeId, SnapshotRecord)| Ok((self.unsuspended(id)?, record));
         let members: Vec<_> = wanted.into_iter().map(member).collect::<Result<_, EngineError>>()?;
         members.iter().for_each(|(volume, _)| self.follower.prepare_snapshot(volume));
         let versions = take_group_snapshot(&members, in_step, &self.runtime, SNAPSHOT_TIMEOUT).await?;
@@ -42,7 +42,7 @@ impl<P: Pool> DataThread<P> {
         now_unix_ms: u64,
     ) -> Result<(), EngineError> {
         let _lock = self.snapshot_lock.lock().await;
-        let volume = self.device(id)?;
+        let volume = self.unsuspended(id)?;
         with_snapshot_timeout(volume.drop_snapshot(snapshot, now_unix_ms)).await
     }
 
@@ -54,19 +54,23 @@ impl<P: Pool> DataThread<P> {
         due_unix_ms: Option<u64>,
         cloned: &[Version],
     ) -> Result<bool, EngineError> {
-        let volume = self.device(id)?;
-        // After a recovery point, each overwritten block needs new space once. Allow for that until the next check.
-        // For a compressed block, the point costs only what it keeps.
-        let (used, kept) = (self.pool.used_bytes(id), self.pool.snapshot_bytes(id));
-        let stored_bytes = used.min((used + kept).saturating_sub(self.pool.saved_bytes(id)));
-        let room_bytes = (stored_bytes / HEADROOM_DIVISOR).min(MAX_HEADROOM_BYTES);
-        if volume.take_want_of_space() || !self.pool.has_room(id, room_bytes) {
+        let volume = self.with_window(id)?;
+        if volume.take_want_of_space() || !self.has_room_for_point(id) {
             return Ok(true);
         }
         if let Some(now_unix_ms) = due_unix_ms {
             with_snapshot_timeout(volume.take_recovery_point(now_unix_ms, cloned)).await?;
         }
         Ok(false)
+    }
+
+    pub(super) fn has_room_for_point(&self, id: VolumeId) -> bool {
+        // After a recovery point, each overwritten block needs new space once. Allow for that until the next check.
+        // For a compressed block, the point costs only what it keeps.
+        let (used, kept) = (self.pool.used_bytes(id), self.pool.snapshot_bytes(id));
+        let stored_bytes = used.min((used + kept).saturating_sub(self.pool.saved_bytes(id)));
+        let room_bytes = (stored_bytes / HEADROOM_DIVISOR).min(MAX_HEADROOM_BYTES);
+        self.pool.has_room(id, room_bytes)
     }
 
     /// Drops recovery points that are no longer needed.
@@ -77,7 +81,8 @@ impl<P: Pool> DataThread<P> {
         needed: &[Version],
     ) -> Result<usize, EngineError> {
         let volume = self.device(id)?;
-        with_snapshot_timeout(volume.drop_recovery_points(rule, needed)).await
+        let needed = Vec::from_iter(needed.iter().copied().chain(self.volumes.rollback_target(id)));
+        with_snapshot_timeout(volume.drop_recovery_points(rule, &needed)).await
     }
 
     /// The recovery points in a volume's retention window, oldest first.
@@ -93,7 +98,7 @@ impl<P: Pool> DataThread<P> {
         before: SnapshotRecord,
     ) -> Result<VolumeSnapshot, EngineError> {
         let _lock = self.snapshot_lock.lock().await;
-        let volume = self.device(id)?;
+        let volume = self.unsuspended(id)?;
         self.follower.prepare_snapshot(&volume);
         let rolled_back = with_snapshot_timeout(volume.roll_back(to, &before)).await;
         // The rollback may have taken effect despite an error.
@@ -156,7 +161,7 @@ impl<P: Pool> DataThread<P> {
     }
 }
 
-async fn with_snapshot_timeout<T>(
+pub(super) async fn with_snapshot_timeout<T>(
     work: impl Future<Output = Result<T, SnapshotError>>,
 ) -> Result<T, EngineError> {
     let outcome = tokio::time::timeout(SNAPSHOT_TIMEOUT, work).await;

@@ -11,7 +11,8 @@ use super::pool::{Pool, PoolError};
 use super::reservations::ReservationSaver;
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
-use gemel_base::units::VolumeId;
+use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::state::ControlState;
 use gemel_message::{ToMessage, message};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::{EngineError, VolumeReport, VolumeSpec};
@@ -73,6 +74,8 @@ pub struct Volumes<P: Pool> {
     soft_threshold_percent: u64,
     chunks: ChunkSemaphore,
     pub(crate) throttles: Throttles,
+    /// The volumes of group rollbacks, with their targets.
+    suspended: RefCell<BTreeMap<VolumeId, Version>>,
 }
 
 impl<P: Pool> Volumes<P> {
@@ -98,6 +101,7 @@ impl<P: Pool> Volumes<P> {
             soft_threshold_percent,
             chunks,
             throttles,
+            suspended: RefCell::default(),
         })
     }
 
@@ -128,8 +132,17 @@ impl<P: Pool> Volumes<P> {
 
     /// Opens a volume and serves it.
     pub async fn open(self: &Rc<Self>, spec: VolumeSpec) -> Result<(), EngineError> {
-        let first_sequence = self.open_in_pool(&spec).await?;
-        for (spec, epoch, first_sequence) in self.begin_epochs(vec![(spec, first_sequence)]).await? {
+        self.open_all(vec![spec]).await
+    }
+
+    /// The same for several volumes.
+    pub(super) async fn open_all(self: &Rc<Self>, specs: Vec<VolumeSpec>) -> Result<(), EngineError> {
+        let mut opened = Vec::new();
+        for spec in specs {
+            let first_sequence = self.open_in_pool(&spec).await?;
+            opened.push((spec, first_sequence));
+        }
+        for (spec, epoch, first_sequence) in self.begin_epochs(opened).await? {
             self.serve(spec, epoch, first_sequence).await?;
         }
         Ok(())
@@ -230,6 +243,7 @@ impl<P: Pool> Volumes<P> {
 
     fn add(&self, spec: VolumeSpec, unit: Rc<Unit<P>>) {
         self.apply_access(spec.id, &unit);
+        unit.set_suspended(self.rollback_target(spec.id).is_some());
         let served = ServedVolume {
             id: spec.id,
             name: spec.name.clone(),
@@ -288,6 +302,21 @@ impl<P: Pool> Volumes<P> {
         if unit.device().is_some_and(|volume| volume.pin(self.access.pinned(id))) {
             unit.contents_changed();
         }
+    }
+
+    /// Suspends the volumes of group rollbacks, and no others.
+    pub(super) fn follow_group_rollbacks(&self, state: &ControlState) {
+        let targets = state.group_rollbacks().values().flat_map(|rollback| &rollback.plan.targets);
+        let before = self.suspended.replace(targets.map(|(id, target)| (*id, (*target).into())).collect());
+        let now = self.suspended.borrow();
+        for served in before.keys().chain(now.keys()).filter_map(|id| self.get(*id)) {
+            served.unit.set_suspended(now.contains_key(&served.id));
+        }
+    }
+
+    /// The target of a volume that a group rollback has suspended.
+    pub(super) fn rollback_target(&self, id: VolumeId) -> Option<Version> {
+        self.suspended.borrow().get(&id).copied()
     }
 
     /// The access rules.

@@ -79,6 +79,13 @@ const SNAPSHOTS: Subject = Subject {
         (3, "DeleteSnapshot", "gemel snapshot delete $snapshot (|--deferred)"),
         (4, "RollBackSnapshot", "gemel snapshot rollback $snapshot --confirm $volume --force (|--discard)"),
         (4, "CloneVolume", "gemel volume clone ($snapshot|$volume) $new_name (||--label $label|--size 3M)"),
+        (
+            3,
+            "RollBackGroup",
+            "(|gemel snapshot create $volume,$other@$day; write $other $range $pattern); \
+             gemel snapshot rollback $volume,$other@$day --confirm 2 --force (|--discard)",
+        ),
+        (2, "CloneGroup", "gemel clone create $volume,$other(|@$day) --suffix .copy (|--set-label $label)"),
         (3, "DetachClone", "gemel volume detach $clone (|||--cancel)"),
         (
             2,
@@ -345,6 +352,12 @@ const MACHINES: Subject = Subject {
             "kill $node (5|20|60)ms; \
              (write $volume 0 1M $pattern|gemel snapshot rollback $snapshot --confirm $volume --force|gemel \
              snapshot create $volume $other@$day|gemel volume move $volume --to (a|b))",
+        ),
+        (
+            1,
+            "",
+            "gemel snapshot create $volume,$other@$day; write $volume $range $pattern; kill $node (5|20|60)ms; \
+             gemel snapshot rollback $volume,$other@$day --confirm 2 --force",
         ),
         (2, "", "cut (a|b|a b|$node w)"),
         (3, "", "end-faults"),

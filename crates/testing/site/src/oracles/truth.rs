@@ -13,6 +13,10 @@ pub fn check(step: &Step) -> Vec<Violation> {
     let has_effect = match verb.as_str() {
         "volume create" | "volume undelete" => find(act.argument(0)).is_some(),
         "volume clone" | "volume rename" | "volume import" => find(act.argument(1)).is_some(),
+        "clone create" => act.source().0.split(',').all(|origin| {
+            let name = format!("{origin}{}", act.option("--suffix").unwrap_or_default());
+            step.after.find(act.cluster(), &name).is_some()
+        }),
         "volume delete" => step.survivors().all(|(old, new)| !old.is_named_by(act) || new.is_deleted()),
         "volume set" => {
             act.option("--label").zip(find(act.argument(0))).is_none_or(|(label, own)| own.has_label(label))

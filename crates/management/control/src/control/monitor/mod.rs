@@ -17,6 +17,7 @@ use super::data_plane::DataPlane;
 use super::disks::Disks;
 use super::disks::pool::pool_state;
 use super::disks::pool_alerts::pool_alerts;
+use super::groups::Groups;
 use super::hosts::{Hosts, duplicates};
 use super::imports::Imports;
 use super::inventory::PoolInventory;
@@ -48,6 +49,7 @@ pub(crate) struct Monitor {
     inventory: Arc<PoolInventory>,
     snapshots: Arc<Snapshots>,
     volumes: Arc<Volumes>,
+    groups: Arc<Groups>,
     imports: Arc<Imports>,
     hosts: Arc<Hosts>,
     disks: Arc<Disks>,
@@ -72,6 +74,7 @@ impl Monitor {
         inventory: &Arc<PoolInventory>,
         snapshots: &Arc<Snapshots>,
         volumes: &Arc<Volumes>,
+        groups: &Arc<Groups>,
         imports: &Arc<Imports>,
         hosts: &Arc<Hosts>,
         disks: &Arc<Disks>,
@@ -88,6 +91,7 @@ impl Monitor {
             inventory: inventory.clone(),
             snapshots: snapshots.clone(),
             volumes: volumes.clone(),
+            groups: groups.clone(),
             imports: imports.clone(),
             hosts: hosts.clone(),
             disks: disks.clone(),
@@ -122,6 +126,7 @@ impl Monitor {
                     items.extend(self.volume_alerts(state, report));
                     items.extend(self.inventory.found_volumes_alert(state));
                     items.extend(self.watchdog_alerts(state, report));
+                    items.extend(self.groups.rollback_alerts(state));
                     items.extend(self.imports.import_alerts(state));
                     items.extend(self.remotes.replication_alerts(state));
                     items.extend(self.policies.policy_alerts(state));

@@ -8,6 +8,7 @@
 //! are taken less often when that node is down for long, are thinned out if it still lacks too many, and are rare
 //! during its resync. When space is low, recovery points are dropped before anything else.
 
+mod cuts;
 pub(super) mod jobs;
 pub(super) mod schedules;
 mod window;
@@ -42,6 +43,7 @@ use gemel_volume::{PruneRule, newer_half_since, recovery_point_interval_seconds}
 pub(crate) struct Retention {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
+    pub(crate) cuts: cuts::Cuts,
     snapshots: Arc<Snapshots>,
     volumes: Arc<Volumes>,
     imports: Arc<Imports>,
@@ -74,6 +76,7 @@ impl Retention {
         Self {
             core: core.clone(),
             data_plane: data_plane.clone(),
+            cuts: cuts::Cuts::new(core, data_plane),
             snapshots: snapshots.clone(),
             volumes: volumes.clone(),
             imports: imports.clone(),
@@ -189,7 +192,10 @@ impl Retention {
     /// Takes a recovery point if one is due, and closes the window if there is no space for it.
     async fn take_recovery_point(&self, kept: &VolumeWindow, progress: &mut Progress, clocks: Clocks) {
         let is_due = progress.is_point_due(clocks, kept.interval_ms);
-        let (due_ms, cloned) = (is_due.then_some(clocks.unix_ms), self.snapshots.cloned_snapshots(kept.id));
+        // On its own, a volume takes only the first point of a window, and those that the cuts could not.
+        let is_in_cuts = self.cuts.plan(kept.id, progress.interval_ms(clocks, kept.interval_ms + SLACK_MS));
+        let (due_ms, cloned) =
+            ((is_due && !is_in_cuts).then_some(clocks.unix_ms), self.snapshots.cloned_snapshots(kept.id));
         let asked =
             self.data_plane.ask(|reply| engine::TakeRecoveryPoint(kept.id, due_ms, cloned, reply)).await;
         let volume = &kept.name;
@@ -237,6 +243,9 @@ impl Retention {
     async fn drop_recovery_points(&self, kept: &VolumeWindow, rule: PruneRule) -> Option<usize> {
         // The lock keeps them from being cloned meanwhile.
         let _change_lock = self.core.change_lock().await;
+        if self.core.look(|state| state.is_being_cloned(kept.id)) {
+            return None;
+        }
         let needed = self.snapshots.cloned_snapshots(kept.id);
         let dropped =
             self.data_plane.ask(|reply| engine::DropRecoveryPoints(kept.id, rule, needed, reply)).await;

@@ -61,18 +61,25 @@ impl Progress {
     /// Whether a recovery point is due.
     pub fn is_point_due(&self, clocks: Clocks, interval_ms: u64) -> bool {
         let since = |then_ms: u64| clocks.uptime_ms.saturating_sub(then_ms);
-        let interval_ms = interval_ms.max(match self.alone_ms.map(since) {
-            // A resync replans after each recovery point, so take few of them during a long one.
-            _ if self.resync_checks > 1 => MAX_INTERVAL_MS,
-            Some(alone_ms) if alone_ms > SOLO_GRACE_MS => {
-                (alone_ms / SOLO_INTERVAL_DIVISOR).min(MAX_INTERVAL_MS)
-            }
-            _ => 0,
-        });
+        let interval_ms = self.interval_ms(clocks, interval_ms);
         match self.is_closed {
             true => since(self.lacking_ms) >= self.pause_ms,
             false => self.taken_ms.is_none_or(|taken_ms| since(taken_ms) >= interval_ms),
         }
+    }
+
+    /// The interval between recovery points, which is longer than `usual_ms` while the other node lacks them. It doubles
+    /// in steps, so that volumes keep taking theirs together.
+    pub fn interval_ms(&self, clocks: Clocks, usual_ms: u64) -> u64 {
+        usual_ms.max(match self.alone_ms.map(|then_ms| clocks.uptime_ms.saturating_sub(then_ms)) {
+            // A resync replans after each recovery point, so take few of them during a long one.
+            _ if self.resync_checks > 1 => MAX_INTERVAL_MS,
+            Some(alone_ms) if alone_ms > SOLO_GRACE_MS => {
+                let steps = (alone_ms / SOLO_INTERVAL_DIVISOR).div_ceil(SOLO_STEP_MS).next_power_of_two();
+                (steps * SOLO_STEP_MS).min(MAX_INTERVAL_MS)
+            }
+            _ => 0,
+        })
     }
 
     /// Records whether the other node is out of sync, and whether it is resyncing.
@@ -181,6 +188,7 @@ const SOLO_GRACE_MS: u64 = 600_000;
 /// After that, the interval is the downtime divided by this number. After a day, the node still lacks fewer recovery
 /// points than a resync copies.
 const SOLO_INTERVAL_DIVISOR: u64 = 64;
+const SOLO_STEP_MS: u64 = 15_000;
 /// The maximum interval between recovery points, which also applies during a resync.
 const MAX_INTERVAL_MS: u64 = 900_000;
 /// How many times expired recovery points are dropped per window length. A window can exceed its length by one such

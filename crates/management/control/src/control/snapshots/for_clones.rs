@@ -7,7 +7,7 @@
 //! Such a snapshot is marked in its record, so that any primary recognizes it after a restart or a failover. Its name
 //! proves nothing: an administrator may choose the same.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Snapshots, free_name};
@@ -116,11 +116,14 @@ impl Snapshots {
         self.data_plane.catch_up().await
     }
 
-    /// The volumes that this node serves, and whose epoch or clones have changed since they were last returned.
+    /// The volumes that this node serves, and whose circumstances or clones have changed since they were last returned.
     fn volumes_to_check(&self, state: &ControlState) -> Vec<(VolumeId, VolumeName)> {
         let served = state.live_volumes().filter(|record| record.primary == self.core.node);
-        let mut now: BTreeMap<VolumeId, (u32, Vec<Version>)> =
-            served.map(|record| (record.id, (record.epoch, Vec::new()))).collect();
+        let circumstances = |record: &VolumeRecord| {
+            (record.epoch, state.is_being_cloned(record.id), state.deleted_snapshots(record.id))
+        };
+        let mut now: BTreeMap<VolumeId, (Circumstances, Vec<Version>)> =
+            served.map(|record| (record.id, (circumstances(record), Vec::new()))).collect();
         let purged = state.tombstones().map(|(_, tombstone)| &tombstone.origin);
         for origin in state.volumes().map(|record| &record.origin).chain(purged).flatten() {
             now.entry(origin.volume).and_modify(|(_, cloned)| cloned.push(origin.version()));
@@ -185,10 +188,17 @@ impl Snapshots {
 
     fn is_cloning(&self, snapshot: &VolumeSnapshot) -> bool {
         let epoch = self.cloning().pending.get(&(snapshot.volume, snapshot.version)).copied();
-        epoch.is_some_and(|epoch| {
-            self.core
-                .look(|state| state.volume_by_id(snapshot.volume).is_some_and(|record| record.epoch == epoch))
-        })
+        self.core.look(|state| state.is_being_cloned(snapshot.volume))
+            || epoch.is_some_and(|epoch| {
+                self.core.look(|state| {
+                    state.volume_by_id(snapshot.volume).is_some_and(|record| record.epoch == epoch)
+                })
+            })
+    }
+
+    /// Looks for unused clone snapshots of a volume again.
+    pub(super) fn check_again(&self, volume: VolumeId) {
+        self.cloning().checked.remove(&volume);
     }
 
     pub(crate) fn note_cloning(&self, snapshot: (VolumeId, Version), epoch: Option<u32>) {
@@ -222,12 +232,15 @@ pub(super) struct Cloning {
     /// Snapshots with a requested clone whose outcome is not known yet, each with its volume's epoch. Once the epoch
     /// changes, the clone can no longer be created.
     pending: BTreeMap<(VolumeId, Version), u32>,
-    /// The volumes that had no unused clone snapshot, each with its epoch and its cloned snapshots at that time.
-    checked: BTreeMap<VolumeId, (u32, Vec<Version>)>,
+    /// The volumes that had no unused clone snapshot, each with its circumstances and its cloned snapshots at that time.
+    checked: BTreeMap<VolumeId, (Circumstances, Vec<Version>)>,
 }
 
+/// A volume's epoch, whether a group clone holds it, and its deleted snapshots.
+type Circumstances = (u32, bool, BTreeSet<u64>);
+
 /// The mark is a group number, which older releases keep and ignore. Real groups have random numbers.
-const MARK: u64 = u64::from_le_bytes(*b"gemelCLN");
+pub(crate) const MARK: u64 = u64::from_le_bytes(*b"gemelCLN");
 const INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

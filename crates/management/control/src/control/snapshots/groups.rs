@@ -9,12 +9,15 @@ use std::time::Duration;
 use futures::channel::mpsc as steps;
 use futures::future::{Either, FutureExt, ready, select};
 use futures::{Stream, StreamExt, stream};
+use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use super::for_clones::MARK;
 use super::{Snapshots, checked, refusal};
+use crate::control::groups::abridged;
 use crate::control::{Refusal, now_ms};
 use crate::management::status;
 use gemel_base::units::VolumeId;
@@ -100,7 +103,7 @@ impl Snapshots {
         };
         taken.sort_by(|one, other| one.volume.cmp(&other.volume));
         let names: Vec<String> = taken.iter().map(|taken| format!("{}@{name}", taken.volume)).collect();
-        let message = message!("group-snapshots-created", snapshots = names.join(", "));
+        let message = message!("group-snapshots-created", snapshots = abridged(names));
         // Replication takes one as often as every minute, which would push other events out of the log.
         if !gemel_replication::is_cut_name(&name) && mark.is_none() {
             self.core.events.log_info("snapshot-created", message, &[]);
@@ -274,6 +277,7 @@ impl Snapshots {
         };
         let wanted = own.iter().map(record).collect::<Result<_, EngineError>>()?;
         let taken = self.data_plane.ask(|reply| Request::TakeSnapshots(wanted, in_step, reply)).await?;
+        own.iter().filter(|_| number == MARK).for_each(|member| self.check_again(member.id));
         Ok(own
             .iter()
             .zip(&taken)
@@ -318,6 +322,9 @@ fn refusal_of(members: &[GroupVolume], name: &str, error: EngineError) -> Refusa
         EngineError::Snapshot(SnapshotError::NameTaken(_)) => {
             Refusal::Exists(message!("group-snapshot-exists", snapshot = name).into())
         }
+        EngineError::NotServedHere(volume) => {
+            Refusal::Elsewhere(message!("volume-temporarily-not-served", volume).into())
+        }
         error => refusal(&members[0].volume, name, error),
     }
 }
@@ -333,9 +340,14 @@ fn not_ready() -> Refusal {
     Refusal::Elsewhere(message!("group-volume-busy").into())
 }
 
-/// The volumes' IDs and epochs, as text.
+/// The volumes' IDs and epochs, as text. For a large group it is a hash, which fits a header.
 fn placement(members: &[GroupVolume]) -> String {
-    members.iter().map(|member| format!("{}:{}", member.id.0, member.epoch)).collect::<Vec<_>>().join(",")
+    let text = members
+        .iter()
+        .map(|member| format!("{}:{}", member.id.0, member.epoch))
+        .collect::<Vec<_>>()
+        .join(",");
+    if members.len() > MAX_LISTED_VOLUMES { hex::encode(Sha256::digest(text)) } else { text }
 }
 
 /// The refusal for an error that the other node returned.
@@ -354,4 +366,6 @@ const PLACEMENT_KEY: &str = "gemel-group-placement";
 /// Timeout for the other node to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of volumes in a group.
-pub(crate) const MAX_GROUP_VOLUMES: usize = 64;
+pub(crate) const MAX_GROUP_VOLUMES: usize = 1024;
+/// The largest group of releases before control state format 22.
+const MAX_LISTED_VOLUMES: usize = 64;

@@ -143,4 +143,4 @@ impl Volumes {
 }
 
 /// A clone with more ancestors is made independent in the background, because reads look through all of them.
-const MAX_SHARED_DEPTH: usize = 32;
+pub(crate) const MAX_SHARED_DEPTH: usize = 32;

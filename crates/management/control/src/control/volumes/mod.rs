@@ -1,7 +1,8 @@
 //! Commands for volumes: create, resize, rename and list.
 
 mod adoption;
-mod clones;
+mod batch;
+pub(super) mod clones;
 mod deleted_names;
 mod deletion;
 mod detach;

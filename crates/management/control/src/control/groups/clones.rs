@@ -1,0 +1,151 @@
+//! Creates many clones in one change of the control state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::sources::peer_refusal;
+use super::{Groups, abridged, new_number};
+use crate::control::snapshots::for_clones::MARK;
+use crate::control::volumes::clones::MAX_SHARED_DEPTH;
+use crate::control::{Refusal, now_ms};
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::group::GroupCommand;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{Command, Rejection};
+use gemel_message::{Message, message};
+use gemel_node::peer_clients::PeerClients;
+use gemel_rpc::management::{CreateSnapshotGroupRequest, GetGroupSourcesRequest};
+
+/// A clone to create.
+#[derive(Clone, Debug)]
+pub(crate) struct NewClone {
+    /// Its origin.
+    pub volume: VolumeName,
+    /// For [`Moment::Named`]. If empty, the recovery point that a replica shows.
+    pub snapshot: String,
+    pub name: VolumeName,
+    pub labels: BTreeMap<String, String>,
+    pub description: String,
+}
+
+/// The state of the origins that the clones start from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Moment {
+    /// The snapshot that each clone names.
+    Named,
+    /// The consistent recovery points for this time.
+    At(u64),
+    /// A new group snapshot, which is deleted with the clones. This node must be the one to lead it.
+    Now,
+}
+
+impl Groups {
+    /// Creates all clones or none, and waits until they are online. It goes on if the caller is dropped.
+    pub(crate) async fn clone_all(
+        self: &Arc<Self>,
+        clones: Vec<NewClone>,
+        moment: Moment,
+        others: Option<PeerClients>,
+    ) -> Result<(), Refusal> {
+        self.core.check_format(INTEGRITY_FORMAT)?;
+        let (state, groups, hold) = (self.core.state(), self.clone(), new_number()?);
+        let mut members = Vec::new();
+        for clone in clones {
+            if state.volume(&clone.name).is_some() {
+                return Err(Rejection::VolumeExists(clone.name).into());
+            }
+            let origin = state
+                .snapshot_source(&clone.volume)
+                .ok_or_else(|| Rejection::NoSuchVolume(clone.volume.clone()))?;
+            members.push((origin.clone(), clone));
+        }
+        let origins = members.iter().map(|(origin, _)| origin.id).collect();
+        let task = tokio::spawn(async move {
+            groups.core.apply(vec![GroupCommand::Hold(hold, origins).into_command()]).await?;
+            let created = groups.clone_held(hold, &members, moment, others).await;
+            if created.is_err() {
+                // If this fails too, the hold has ended or will expire.
+                let _ = groups.core.apply(vec![GroupCommand::Release(hold).into_command()]).await;
+            }
+            created
+        });
+        task.await.map_err(|error| Refusal::Broken(Message::plain(error).into()))?
+    }
+
+    async fn clone_held(
+        &self,
+        hold: u64,
+        members: &[(VolumeRecord, NewClone)],
+        moment: Moment,
+        others: Option<PeerClients>,
+    ) -> Result<(), Refusal> {
+        let mut wanted = GetGroupSourcesRequest { for_clones: true, ..Default::default() };
+        let (mut live, taken) = (Vec::new(), format!("clone-group-{hold:016x}"));
+        for (origin, clone) in members {
+            let snapshot = match moment {
+                Moment::At(at_ms) => {
+                    wanted.at_ms = Some(at_ms);
+                    String::new()
+                }
+                Moment::Named => self.core.or_shown(&origin.name, &clone.snapshot)?,
+                Moment::Now => {
+                    live.push(origin.name.to_string());
+                    taken.clone()
+                }
+            };
+            wanted.volume_ids.push(origin.id.0);
+            wanted.snapshots.push(snapshot);
+        }
+        if !live.is_empty() {
+            self.take_snapshots(live, taken, others.as_ref()).await?;
+        }
+        let sources = self.sources(&wanted, others.as_ref()).await?;
+        let (state, mut commands) = (self.core.state(), vec![GroupCommand::Release(hold).into_command()]);
+        for ((origin, clone), source) in members.iter().zip(sources) {
+            let NewClone { name, labels, description, .. } = clone.clone();
+            commands.push(Command::CloneVolume {
+                name: name.clone(),
+                origin: origin.id,
+                expected_epoch: source.epoch,
+                snapshot: source.point.version.into(),
+                snapshot_name: source.name,
+                created_unix_ms: now_ms(),
+            });
+            if state.ancestor_count(origin) >= MAX_SHARED_DEPTH {
+                commands.push(Command::SetDetaching { volume: name.clone(), is_on: true });
+            }
+            commands.push(Command::DescribeVolume { volume: name, description: Some(description), labels });
+        }
+        let names = Vec::from_iter(members.iter().map(|(_, clone)| clone.name.clone()));
+        self.volumes.create_together(&names, commands).await?;
+        let volumes = abridged(members.iter().map(|(origin, _)| &origin.name));
+        self.core.events.log_info(
+            "volume-created",
+            message!("group-cloned", clones = abridged(&names), volumes),
+            &[],
+        );
+        Ok(())
+    }
+
+    async fn take_snapshots(
+        &self,
+        volumes: Vec<String>,
+        name: String,
+        others: Option<&PeerClients>,
+    ) -> Result<(), Refusal> {
+        let other = volumes
+            .iter()
+            .filter_map(|volume| self.core.primary_of(volume))
+            .find(|node| *node != self.core.node);
+        let client = match others.zip(other) {
+            Some((others, node)) => {
+                Some(others.client(&node).await.map_err(|status| peer_refusal(&node, &status))?)
+            }
+            None => None,
+        };
+        let request =
+            CreateSnapshotGroupRequest { volumes, name, crash_consistent: true, ..Default::default() };
+        self.snapshots.take_group(request, Some(MARK), async move |_| Ok(client)).await.map(drop)
+    }
+}

@@ -1,0 +1,154 @@
+//! Has all volumes take their recovery points together ([`gemel_volume::cuts`]), once a second.
+//!
+//! If both nodes serve volumes with a window, the node that is first by name leads. The other cuts on its own whenever it is
+//! not led. Volumes with a longer interval are due at its multiples, by the leader's clock.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use tokio::time::{MissedTickBehavior, timeout};
+use tonic::transport::Channel;
+
+use super::TICK;
+use crate::control::core::Core;
+use crate::control::data_plane::DataPlane;
+use crate::control::{Refusal, now_ms};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_node::engine::Request;
+use gemel_node::internal_requests::{GroupRequest, InternalRequest, NewCut};
+use gemel_node::peer_clients::{PeerClients, forwarded};
+use gemel_rpc::management::management_client::ManagementClient;
+use gemel_rpc::management::{JoinCutRequest, JoinCutResponse};
+use gemel_volume::recovery_line::CutNumbers;
+
+/// This node's cuts.
+pub(crate) struct Cuts {
+    core: Arc<Core>,
+    data_plane: Arc<DataPlane>,
+    plan: Mutex<Plan>,
+}
+
+#[derive(Default)]
+struct Plan {
+    members: BTreeMap<VolumeId, Member>,
+    /// When the other node last led a cut.
+    led: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Member {
+    interval_ms: u64,
+    /// The leader's time at the last cut for which the volume was due, if it took part.
+    taken_ms: Option<u64>,
+}
+
+impl Cuts {
+    pub(super) fn new(core: &Arc<Core>, data_plane: &Arc<DataPlane>) -> Self {
+        Self { core: core.clone(), data_plane: data_plane.clone(), plan: Mutex::default() }
+    }
+
+    /// Sets the interval of a volume's recovery points. Returns whether the cuts are taking them.
+    pub(super) fn plan(&self, volume: VolumeId, interval_ms: u64) -> bool {
+        let mut plan = self.lock();
+        let member = plan.members.entry(volume).or_default();
+        member.interval_ms = interval_ms;
+        member.taken_ms.is_some()
+    }
+
+    /// Runs until the task is cancelled.
+    pub(crate) async fn run(&self, others: Option<PeerClients>) {
+        let (mut ticks, mut client) = (tokio::time::interval(TICK), None);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let is_led = self.lock().led.is_some_and(|led| led.elapsed() < TICK * 3 / 2);
+            if is_led || self.lock().members.is_empty() {
+                continue;
+            }
+            let connected = match (others.as_ref().zip(self.follower()), client.take()) {
+                (Some((others, node)), None) => {
+                    timeout(PEER_TIMEOUT, others.client(&node)).await.ok().and_then(Result::ok)
+                }
+                (follower, known) => follower.and(known),
+            };
+            match connected {
+                Some(mut other) => client = self.lead(&mut other).await.map(|()| other),
+                // This fails only during a shutdown.
+                None => drop(self.cut(now_ms(), CutNumbers::default(), None).await),
+            }
+        }
+    }
+
+    /// Takes this node's cut, after that of the leader.
+    pub(crate) async fn join(&self, request: JoinCutRequest) -> Result<JoinCutResponse, Refusal> {
+        self.lock().led = Some(Instant::now());
+        let known = request.cuts.first_chunk().copied().unwrap_or_default();
+        Ok(JoinCutResponse { cuts: self.cut(request.time_ms, known, None).await?.into() })
+    }
+
+    /// `None` if the other node has not answered.
+    async fn lead(&self, other: &mut ManagementClient<Channel>) -> Option<()> {
+        let ((confirm, answer), time_ms) = (oneshot::channel(), now_ms());
+        let cuts = self.cut(time_ms, CutNumbers::default(), Some(answer)).await.ok()?.into();
+        let theirs = timeout(PEER_TIMEOUT, other.join_cut(forwarded(JoinCutRequest { time_ms, cuts })))
+            .await
+            .ok()?
+            .ok()?;
+        let _ = confirm.send(*theirs.get_ref().cuts.first_chunk()?); // the data plane may have stopped waiting
+        Some(())
+    }
+
+    async fn cut(
+        &self,
+        time_ms: u64,
+        known: CutNumbers,
+        answer: Option<oneshot::Receiver<CutNumbers>>,
+    ) -> Result<CutNumbers, Refusal> {
+        let state = self.core.state();
+        let is_own = |record: &VolumeRecord| record.primary == self.core.node && is_member(&state, record);
+        self.lock().members.retain(|id, _| state.volume_by_id(*id).is_some_and(is_own));
+        let volumes = Vec::from_iter(self.lock().members.iter().map(|(id, own)| (*id, own.is_due(time_ms))));
+        let cut = NewCut { volumes, now_unix_ms: now_ms(), known, answer };
+        let request = |reply| Request::Internal(InternalRequest::Group(GroupRequest::Cut(cut, reply)));
+        let (known, taken) = self.data_plane.ask(request).await?;
+        for (id, member) in self.lock().members.iter_mut().filter(|(_, own)| own.is_due(time_ms)) {
+            member.taken_ms = taken.contains(id).then_some(time_ms);
+        }
+        Ok(known)
+    }
+
+    /// The node to lead, if any.
+    fn follower(&self) -> Option<NodeName> {
+        let state = self.core.state();
+        let theirs =
+            state.volumes().find(|record| record.primary > self.core.node && is_member(&state, record))?;
+        Some(theirs.primary.clone()).filter(|node| self.core.is_reachable(node))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Plan> {
+        self.plan.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Member {
+    fn is_due(&self, time_ms: u64) -> bool {
+        Duration::from_millis(self.interval_ms) <= TICK
+            || self.taken_ms.is_none_or(|taken_ms| taken_ms / self.interval_ms != time_ms / self.interval_ms)
+    }
+}
+
+fn is_member(state: &ControlState, record: &VolumeRecord) -> bool {
+    state.format() >= INTEGRITY_FORMAT
+        && !record.is_deleted()
+        && !state.is_replica(record.id)
+        && state.window_in_effect(record).is_some()
+}
+
+/// Short enough not to miss the next cut.
+const PEER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,0 +1,126 @@
+//! Requests for several volumes together: cuts, the phases of a group rollback, and opening many clones.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::pool::Pool;
+use super::snapshots::with_snapshot_timeout;
+use super::{DataThread, answer};
+use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::group::Phase;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_node::engine::EngineError;
+use gemel_node::internal_requests::{GroupRequest, NewCut, PhaseResults};
+use gemel_pair::ServedStore;
+use gemel_volume::Volume;
+use gemel_volume::recovery_line::CutNumbers;
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+
+impl<P: Pool> DataThread<P> {
+    pub(super) fn handle_group(self: &Rc<Self>, request: GroupRequest) {
+        let thread = self.clone();
+        match request {
+            GroupRequest::Cut(cut, reply) => answer(reply, Ok(self.cut(cut))),
+            GroupRequest::Candidates(id, newest, count, reply) => self.spawn_request(reply, async move {
+                let volume = thread.device(id)?;
+                with_snapshot_timeout(volume.candidates(newest, count)).await
+            }),
+            GroupRequest::RollBack(id, now_unix_ms, reply) => {
+                self.spawn_request(reply, async move { Ok(thread.advance_rollback(id, now_unix_ms).await) })
+            }
+            GroupRequest::Open(specs, reply) => self.spawn_request(reply, async move {
+                let ids = specs.iter().map(|spec| spec.id).collect();
+                let opened = thread.volumes.open_all(specs).await;
+                thread.follower.follow_again(&ids);
+                opened
+            }),
+        }
+    }
+
+    /// A volume whose snapshots may change. During a group rollback, a new one could show the group half rolled back.
+    pub(super) fn unsuspended(&self, id: VolumeId) -> Result<Volume<ServedStore<P>>, EngineError> {
+        match self.volumes.rollback_target(id).and(self.volumes.get(id)) {
+            Some(served) => Err(EngineError::NotServedHere(served.name())),
+            None => self.device(id),
+        }
+    }
+
+    /// A volume that is ready to take a recovery point.
+    pub(super) fn with_window(&self, id: VolumeId) -> Result<Volume<ServedStore<P>>, EngineError> {
+        let volume = self.unsuspended(id)?;
+        if self.follower.state().is_some_and(|state| state.format() >= INTEGRITY_FORMAT) {
+            volume.join_cuts(&self.cut_clock);
+        }
+        Ok(volume)
+    }
+
+    fn cut(
+        &self,
+        NewCut { volumes, now_unix_ms, known, answer }: NewCut,
+    ) -> (CutNumbers, BTreeSet<VolumeId>) {
+        let member = |(id, is_due)| Some((self.with_window(id).ok()?, is_due && self.has_room_for_point(id)));
+        self.cut_clock.learn(known);
+        let cut = self.cut_clock.cut(volumes.into_iter().filter_map(member).collect(), now_unix_ms);
+        let taken = cut.volumes().map(Volume::id).collect();
+        if let Some(answer) = answer {
+            tokio::task::spawn_local(async move {
+                if let Ok(Ok(theirs)) = tokio::time::timeout(MAX_HOLD, answer).await {
+                    cut.confirm(theirs);
+                }
+            });
+        }
+        (self.cut_clock.known(), taken)
+    }
+
+    /// Works from the state that has suspended the volumes, so a late request does nothing.
+    async fn advance_rollback(&self, id: u64, now_unix_ms: u64) -> Option<PhaseResults> {
+        let _lock = self.snapshot_lock.lock().await;
+        let state = self.follower.state()?;
+        let rollback = state.group_rollbacks().get(&id)?;
+        let before = SnapshotRecord {
+            id,
+            name: rollback.plan.undo_name.clone(),
+            taken_unix_ms: now_unix_ms,
+            protected_until_unix_ms: None,
+            kind: SnapshotKind::Manual,
+            group: Some(id),
+        };
+        let steps = rollback.due_on(&state, &self.follower.node).map(async |record| {
+            let to = (*rollback.plan.targets.get(&record.id)?).into();
+            Some((record.id, self.advance_member(record, rollback.phase, to, &before).await))
+        });
+        Some((rollback.phase, join_all(steps).await.into_iter().flatten().collect()))
+    }
+
+    async fn advance_member(
+        &self,
+        record: &VolumeRecord,
+        phase: Phase,
+        to: Version,
+        before: &SnapshotRecord,
+    ) -> Result<u32, EngineError> {
+        let served = self.volumes.get(record.id).ok_or(EngineError::NoSuchVolume(record.id))?;
+        let volume = self.device(record.id)?;
+        if volume.latest_version().epoch != record.epoch || served.unit.is_sanitizing() {
+            return Err(EngineError::NotServedHere(served.name()));
+        }
+        self.follower.prepare_snapshot(&volume);
+        let step = async {
+            served.unit.drain_medium().await;
+            match phase {
+                Phase::Preparing => volume.check_rollback(to, before).await,
+                Phase::Committed => {
+                    volume.roll_back_once(to, before).await.inspect(|()| served.unit.contents_changed())
+                }
+            }
+        };
+        with_snapshot_timeout(step).await.map(|()| record.epoch)
+    }
+}
+
+/// How long hosts may have to wait for the other node's cut.
+const MAX_HOLD: Duration = Duration::from_millis(100);
