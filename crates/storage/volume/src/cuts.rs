@@ -118,6 +118,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     #[doc(hidden)]
     pub async fn candidates(&self, newest: Version, count: usize) -> Result<Vec<Candidate>, SnapshotError> {
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
+        self.recover_horizon().await?;
         let (points, current) = (self.ordered_points()?, self.shared.cuts.current.get());
         let end = points.partition_point(|(version, ..)| *version <= newest);
         let (mut candidates, mut horizon) = (Vec::new(), CutNumbers::default());
@@ -185,6 +186,21 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         shared.services.runtime.spawn(Box::pin(durable.map(drop)));
         shared.cuts.lacks_order.set(false);
         Some(self.latest_version())
+    }
+
+    /// Gives the last point of a volume that has just been opened a horizon, if nothing was written since that point.
+    async fn recover_horizon(&self) -> Result<(), StoreError> {
+        let cuts = &self.shared.cuts;
+        let is_unknown = || cuts.current.get().0 == 0 && matches!(self.rollback(), Ok(None));
+        if let Some(known) = cuts.clock.get().map(|clock| clock.known())
+            && is_unknown()
+            && let Some((last, ..)) = self.ordered_points()?.pop()
+            && self.are_equal(last, Version::GREATEST).await
+            && is_unknown()
+        {
+            cuts.current.set((last.sequence, known));
+        }
+        Ok(())
     }
 
     fn ordered_points(&self) -> Result<Vec<(Version, RecoveryPointTimes, Option<Order>)>, StoreError> {

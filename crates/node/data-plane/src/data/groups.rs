@@ -26,7 +26,7 @@ impl<P: Pool> DataThread<P> {
         match request {
             GroupRequest::Cut(cut, reply) => answer(reply, Ok(self.cut(cut))),
             GroupRequest::Candidates(id, newest, count, reply) => self.spawn_request(reply, async move {
-                let volume = thread.device(id)?;
+                let volume = thread.with_window(id)?;
                 with_snapshot_timeout(volume.candidates(newest, count)).await
             }),
             GroupRequest::RollBack(id, now_unix_ms, reply) => {
