@@ -157,7 +157,7 @@ fn find(state: &ControlState, remote: &RemoteName, offer: &Offer) -> Result<Opti
         // A cluster that only sends to a remote has not agreed to store its volumes.
         None if !known.addresses.is_empty()
             && known.policy.quota_bytes == 0
-            && of_remote().any(|(_, own)| own.source().is_some()) =>
+            && of_remote().any(|(record, own)| own.source().is_some() && !record.is_deleted()) =>
         {
             Err(refused(message!("replica-needs-quota", remote)))
         }

@@ -22,7 +22,8 @@ pub fn confirm_by_name(
     let given = match given {
         Some(given) => given,
         None => {
-            eprintln!("{}\nType the volume name to continue:", terminal::page(&warning(), &()));
+            let what = if volume.contains('=') { "label" } else { "volume name" };
+            eprintln!("{}\nType the {what} to continue:", terminal::page(&warning(), &()));
             read_line()?
         }
     };

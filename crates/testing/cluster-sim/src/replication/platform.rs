@@ -92,8 +92,11 @@ impl Sites {
             let deleted = state.deleted_volumes().filter(|record| !state.is_replica(record.id)).last();
             (labelled(state).any(|record| record.name == name), deleted.map(|record| record.name.clone()))
         });
+        // A source sends a purged replica again.
+        let may_purge = !is_third
+            || self.state_of(false, |state| labelled(state).all(|record| state.is_replica(record.id)));
         let delete = match random.below(3) {
-            0 => Command::DeleteVolume { name: name.clone(), force: true, deleted_unix_ms: 1 },
+            0 if may_purge => Command::DeleteVolume { name: name.clone(), force: true, deleted_unix_ms: 1 },
             _ => Command::TrashVolume { name: name.clone(), force: true, deleted_unix_ms: 1 },
         };
         let rename = |name, new_name: &VolumeName, vm| {
@@ -126,6 +129,8 @@ impl Sites {
 
     async fn try_change(&self, is_third: bool, commands: Vec<Command>) -> Option<()> {
         let place = if is_third { THIRD } else { self.cluster.random.index(2) };
+        // A fault at the pair must not leave a disk without its labels.
+        let commands = if is_third { commands } else { vec![Command::Batch(commands)] };
         let replicator = self.replicator(place);
         let change = async move {
             let replicator = replicator?;
