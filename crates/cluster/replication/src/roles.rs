@@ -389,11 +389,12 @@ impl Settings {
 
 /// The commands that give a volume its source's labels and description, if its promotion is about to begin. A platform must not
 /// see a disk that it has deleted, unless that is the one that was asked for.
-fn description(state: &ControlState, id: VolumeId, is_named: bool) -> Option<[Command; 2]> {
+pub(super) fn description(state: &ControlState, id: VolumeId, is_named: bool) -> Option<[Command; 2]> {
     let (record, own) = (state.volume_by_id(id)?, state.replication(id)?);
     let has_point = own.shown().is_some_and(|point| point.cut.is_some()) || awaited_copy(state, id).is_some();
     let entry = state.catalog_entry(own).filter(|entry| is_named || !entry.is_deleted())?;
-    (has_point && !is_promoting(state, id)).then(|| entry.commands(record, &record.name))
+    // This cluster's own labels may put the volume in a scope or under a policy.
+    (has_point && !is_promoting(state, id)).then(|| entry.additions_to(record).commands(record, &record.name))
 }
 
 pub(super) fn check_group_size(count: usize) -> Result<(), Failure> {

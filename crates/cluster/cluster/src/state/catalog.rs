@@ -107,6 +107,16 @@ impl Entry {
             && is_line(&self.machine, MAX_MACHINE_CHARS)
     }
 
+    /// Only the labels and the description that a volume lacks, and has room for.
+    #[must_use]
+    pub fn additions_to(&self, record: &VolumeRecord) -> Self {
+        let new = self.labels.clone().into_iter().filter(|(key, _)| !record.labels.contains_key(key));
+        let labels = new.take(MAX_LABELS.saturating_sub(record.labels.len())).collect();
+        let description =
+            if record.description.is_empty() { self.description.clone() } else { String::new() };
+        Self { labels, description, ..self.clone() }
+    }
+
     /// The commands that give a volume `name`, and the source's labels and description. Its other labels stay, as far as they fit.
     #[must_use]
     pub fn commands(&self, record: &VolumeRecord, name: &VolumeName) -> [Command; 2] {
@@ -152,6 +162,7 @@ impl ControlState {
             }
             CatalogCommand::Restore(remote, catalog) => (remote, catalog),
             CatalogCommand::Update { remote, expected, digest, changes } => {
+                self.remote(&remote)?;
                 let mut catalog = self.catalog(&remote).clone();
                 if std::mem::replace(&mut catalog.digest, digest) != expected {
                     return Ok(Outcome::Unchanged);
@@ -161,7 +172,6 @@ impl ControlState {
                 (remote, catalog)
             }
         };
-        self.remote(&remote)?;
         if !catalog.entries.values().all(Entry::is_valid) {
             return Err(Category::Invalid.because(message!("remote-catalog-invalid", remote)));
         }

@@ -173,6 +173,7 @@ impl ControlState {
         if let Some(own) = self.replications.remove(&id).filter(|own| !own.is_read_only()) {
             self.set_departure(&own, Some(super::catalog::Departure::Deleted));
         }
+        self.drop_unused_catalogs();
         self.retire_luns(id, None);
         self.compression.volumes.remove(&id);
         self.deferred.rollbacks.remove(&id);

@@ -196,8 +196,16 @@ impl ControlState {
             return Err(Rejection::RemoteInUse { remote: name.clone(), volume: record.name.clone() });
         }
         self.remotes.known.remove(name);
-        self.catalogs.remove(name);
+        self.drop_unused_catalogs();
         Ok(Outcome::Changed)
+    }
+
+    /// A removed remote's catalogue stays with its replicas, whose promotion needs it.
+    pub(super) fn drop_unused_catalogs(&mut self) {
+        let (known, replications) = (&self.remotes.known, &self.replications);
+        self.catalogs.retain(|name, _| {
+            known.contains_key(name) || replications.values().any(|own| own.remote == *name)
+        });
     }
 }
 

@@ -158,6 +158,28 @@ fn only_the_remotes_own_replicas_give_way() {
 }
 
 #[test]
+fn a_source_that_is_cut_off_is_still_recovered_by_label() {
+    let mut third = Third::with(&[(1, "old", 5)]);
+    third.learn(&[(1, "a0")], &[]);
+    third.apply(Command::Replicate(ReplicationCommand::RemoveRemote(campus())));
+    let restoring = third.0.catalog_commands().next().unwrap();
+    third.apply(restoring);
+    assert_eq!(third.promote(), "a0:1");
+}
+
+#[test]
+fn a_promotion_by_name_keeps_the_labels_that_the_replica_has() {
+    let mut third = Third::with(&[(1, "a0", 5)]);
+    third.learn(&[(1, "a0")], &[]);
+    let (id, labels) =
+        (VolumeId(third.0.last_volume_id()), [("platform".to_owned(), "standby".to_owned())].into());
+    third.apply(Command::DescribeVolume { volume: "a0".parse().unwrap(), description: None, labels });
+    let commands = crate::roles::description(&third.0, id, true).unwrap();
+    third.apply(Command::Batch(commands.into()));
+    assert_eq!(third.0.volume_by_id(id).unwrap().labels["platform"], "standby");
+}
+
+#[test]
 fn a_source_that_has_forgotten_a_disk_has_not_deleted_it() {
     let mut third = Third::with(&[(1, "a0", 5)]);
     third.learn(&[(1, "a0"), (2, "a1")], &[]);
