@@ -74,6 +74,7 @@ mod pair_soak;
 mod pair_verify;
 mod persistent_reservations;
 mod platform;
+mod platform_disaster;
 mod policies;
 mod pool_expansion;
 mod pool_space;

@@ -15,9 +15,9 @@ use crate::support::service::{Service, copy, wait_until};
 const MIB: usize = 1 << 20;
 const DATA_PROTECT: u8 = 7;
 
-/// A source, and a destination that it knows as `dr`. There it is called `test`.
-pub fn paired(token_options: &[&str]) -> (Service, Service) {
-    let (source, mut third, port) = (Service::serving(), Service::new(4), free_port());
+/// A node whose replication port is on the loopback address.
+pub fn third_site() -> Service {
+    let (mut third, port) = (Service::new(4), free_port());
     third.extra = format!("[replication]\nlisten = [\"127.0.0.1:{port}\"]\n");
     third.configure();
     third.format();
@@ -26,6 +26,12 @@ pub fn paired(token_options: &[&str]) -> (Service, Service) {
         std::net::TcpStream::connect(("127.0.0.1", port)).is_err(),
         "the port is closed until it is needed"
     );
+    third
+}
+
+/// A source, and a destination that it knows as `dr`. There it is called `test`.
+pub fn paired(token_options: &[&str]) -> (Service, Service) {
+    let (source, third) = (Service::serving(), third_site());
     let token = third.json(&[&["remote", "token", "--address", "localhost"], token_options].concat());
     let token = token[0]["token"].as_str().unwrap();
     assert!(third.refuse(&["remote", "add", "self", token]).1.contains("this cluster issued the token"));

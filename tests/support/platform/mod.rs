@@ -28,11 +28,7 @@ impl Platform {
         pair.list("a", &["user", "add", "plugins", "--role", "administrator", "--link"]);
         let token = Self::token(&pair, "test", &[&["--scope", "platform=test"], token_options].concat());
         std::fs::write(pair.dir.join("token"), &token).unwrap();
-        let mut openssl = Command::new("openssl");
-        openssl
-            .args(["x509", "-noout", "-fingerprint", "-sha256", "-in"])
-            .arg(pair.dir.join("a/state/console-ca.crt"));
-        let fingerprint = output(openssl).trim().rsplit('=').next().unwrap().to_owned();
+        let fingerprint = fingerprint_of(&pair.dir.join("a/state/console-ca.crt"));
         let [a, b]: [SocketAddr; 2] = ["a", "b"].map(|node| pair.console(node).address);
         let mut web = pair.console("b").script(&token);
         wait_until("both nodes know the token", || web.get("/api/v1/caller").status == 200);
@@ -54,15 +50,7 @@ impl Platform {
 
     /// Starts the driver with the controller service, or with the node service of a machine that has no disks.
     pub fn driver(&self, node: Option<&str>) -> (Process, Channel) {
-        let name = node.unwrap_or("controller");
-        let (socket, mut command) =
-            (self.pair.dir.join(format!("{name}.sock")), self.command(driver_program()));
-        let _ = std::fs::remove_file(&socket);
-        command.arg("--endpoint").arg(&socket).arg("--host-root").arg(self.pair.dir.join(name));
-        command.args(node.map_or(vec!["--controller"], |node| vec!["--node", node]));
-        let process = Process::start(command);
-        wait_until("the driver listens", || std::os::unix::net::UnixStream::connect(&socket).is_ok());
-        (process, Endpoint::try_from(format!("unix://{}", socket.display())).unwrap().connect_lazy())
+        start_driver(self.command(driver_program()), &self.pair.dir, node)
     }
 
     /// The names of the scope's volumes.
@@ -109,6 +97,24 @@ impl Platform {
         host.run("ln -s /proc/mounts /etc/mtab; iscsid; multipathd; until multipathd show daemon | grep -q idle; do sleep 1; done");
         (host, port)
     }
+}
+
+/// [`Platform::driver`] for any array. `command` is [`driver_program`] with the array's settings.
+pub fn start_driver(mut command: Command, dir: &Path, node: Option<&str>) -> (Process, Channel) {
+    let name = node.unwrap_or("controller");
+    let socket = dir.join(format!("{name}.sock"));
+    let _ = std::fs::remove_file(&socket);
+    command.arg("--endpoint").arg(&socket).arg("--host-root").arg(dir.join(name));
+    command.args(node.map_or(vec!["--controller"], |node| vec!["--node", node]));
+    let process = Process::start(command);
+    wait_until("the driver listens", || std::os::unix::net::UnixStream::connect(&socket).is_ok());
+    (process, Endpoint::try_from(format!("unix://{}", socket.display())).unwrap().connect_lazy())
+}
+
+pub fn fingerprint_of(certificate: &Path) -> String {
+    let mut openssl = Command::new("openssl");
+    openssl.args(["x509", "-noout", "-fingerprint", "-sha256", "-in"]).arg(certificate);
+    output(openssl).trim().rsplit('=').next().unwrap().to_owned()
 }
 
 /// Makes a Linux host use NVMe/TCP. For [`Platform::host`].
@@ -217,7 +223,7 @@ pub fn new_snapshot(id: &str, name: &str) -> proto::CreateSnapshotRequest {
 }
 
 /// It belongs to another package, which cargo builds for the test `csi_program`.
-fn driver_program() -> PathBuf {
+pub fn driver_program() -> PathBuf {
     let program = Path::new(env!("CARGO_BIN_EXE_gemel")).with_file_name("gemel-csi");
     assert!(program.exists(), "build gemel-csi too, as `make system` does");
     program
