@@ -1,6 +1,7 @@
 //! What the Kubernetes driver and the Proxmox plugin wait for, with few volumes and with 1,000, and 50 disks at once.
 //!
 //! Build `gemel-csi` with the same profile first. With the argument `host`, an emulated Linux host attaches the 50 disks too.
+//! With the argument `rehearsal`, it measures only the recovery rehearsal of 200 machines.
 
 #![allow(clippy::unwrap_used, dead_code)] // a failure here ends the benchmark, which uses a part of each helper
 
@@ -19,7 +20,7 @@ mod platform;
 mod service;
 
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 #[cfg(target_arch = "x86_64")]
@@ -31,9 +32,11 @@ use gemel_csi::proto::node_client::NodeClient;
 use gemel_csi::proto::{Empty, Mode};
 
 use self::platform::{Platform, create, new_volume, output, publish, sources};
+use self::service::Service;
 
 const AT_ONCE: usize = 50;
 const SAMPLES: usize = 9;
+const MACHINES: usize = 200;
 
 /// Prints the median time of the plugin's allocation, which runs under Proxmox's storage lock.
 const ALLOCATE: &str = r#"
@@ -47,6 +50,9 @@ const ALLOCATE: &str = r#"
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
+    if std::env::args().any(|word| word == "rehearsal") {
+        return rehearsal();
+    }
     let platform = Platform::start(&[]);
     let ((_controller, channel), (_node, node)) = (platform.driver(None), platform.driver(Some("k1")));
     let node = NodeClient::new(node).node_get_info(Empty {}).await.unwrap().into_inner().node_id;
@@ -96,4 +102,58 @@ async fn main() {
             start.elapsed()
         );
     }
+}
+
+/// Replicates machines of two disks from one node to another, and rehearses their recovery there.
+fn rehearsal() {
+    let (campus, mut third) = (Service::serving(), Service::new(4));
+    third.extra = format!("[replication]\nlisten = [\"127.0.0.1:{}\"]\n", ports::free_port());
+    third.configure();
+    third.format();
+    third.start();
+    let token = run(&third, "remote token --address localhost");
+    run(&campus, &format!("remote add dr {}", token["token"].as_str().unwrap()));
+    for disk in 0..2 * MACHINES {
+        run(
+            &campus,
+            &format!("volume create disk-{disk} --size 1M --label platform=pve --label vm={}", disk / 2),
+        );
+    }
+    let data = vec![7; 1 << 20];
+    campus.fill("disk-0", &data);
+    run(&campus, "policy add far --replicate-to dr --group-by vm");
+    run(&campus, "policy attach far --label platform=pve");
+    let start = Instant::now();
+    loop {
+        let plan = run(&third, "replication promote --label platform=pve --dry-run");
+        if plan["machines"].as_array().unwrap().len() == MACHINES && plan["missing_disks"] == 0 {
+            break;
+        }
+        assert!(
+            start.elapsed() < Duration::from_secs(900),
+            "{} disks have not arrived",
+            plan["missing_disks"]
+        );
+        std::thread::sleep(Duration::from_secs(2));
+    }
+    println!("{MACHINES} machines of two disks were replicated in {:.1?}", start.elapsed());
+    let start = Instant::now();
+    assert_eq!(run(&third, "replication rehearse --label platform=pve")["clones"], 2 * MACHINES);
+    let elapsed = start.elapsed();
+    println!("their rehearsal took {elapsed:.1?}");
+    assert!(third.contents("disk-0") == data);
+    let start = Instant::now();
+    assert_eq!(
+        run(&third, "replication rehearse --label platform=pve --end")["deleted_clones"],
+        2 * MACHINES
+    );
+    println!("ending it took {:.1?}", start.elapsed());
+    assert!(elapsed < Duration::from_secs(60), "a rehearsal must take under a minute");
+}
+
+/// The first line of a command's JSON, without the time limit of the tests.
+fn run(node: &Service, command: &str) -> serde_json::Value {
+    let answer = node.gemel_command(&["--json"]).args(command.split(' ')).output().unwrap();
+    assert!(answer.status.success(), "{command}: {}", service::errors(&answer));
+    serde_json::from_str(String::from_utf8_lossy(&answer.stdout).lines().next().unwrap_or("null")).unwrap()
 }

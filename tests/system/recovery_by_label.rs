@@ -115,3 +115,59 @@ fn a_platform_fails_over_and_back_to_its_old_cluster_and_to_a_new_one() {
     assert!(disks(&campus) == expected);
     assert_eq!(run(&campus, "replication list vm-1-a").len(), 2);
 }
+
+#[test]
+fn a_rehearsal_leaves_replication_alone_and_gives_way_to_a_promotion() {
+    const REHEARSE: &str = "replication rehearse --label platform=pve";
+    let (campus, third) = paired(&[]);
+    let end = || run(&third, &format!("{REHEARSE} --end"))[0]["deleted_clones"].clone();
+    let has_alert =
+        || third.status()["attention"].as_array().unwrap().iter().any(|own| own["kind"] == "rehearsal");
+    let has_data = |name: &str, seed: u64| third.contents(name) == noise(seed, 1 << 20);
+    run(&third, "volume create vm-2-a --size 1M");
+    run(&third, "policy add local --window 1h");
+    run(&third, "policy attach local --label platform=pve");
+    for (seed, name) in (1..).zip(["vm-1-a", "vm-1-b", "vm-2-a"]) {
+        create(&campus, name, seed);
+    }
+    campus.succeed(&["volume", "set", "vm-1-a", "--description", "Kubernetes claim lab/data"]);
+    protect(&campus);
+    wait_for_plan(&third, "ready ready, name-taken");
+    let failed = third.gemel(&Vec::from_iter(REHEARSE.split(' ')));
+    assert_eq!(failed.status.code(), Some(65));
+    assert!(String::from_utf8_lossy(&failed.stdout).contains("Missing: vm-2-a"));
+    run(&third, "volume rename vm-2-a own");
+    assert_eq!([end(), end()], [2, 0]);
+    assert_eq!(run(&third, "volume show vm-1-a")[0]["replication"]["role"], "replica");
+
+    let report = run(&third, REHEARSE).remove(0);
+    assert!(report["passed"] == true && has_data("vm-1-a", 1) && has_data("vm-2-a", 3) && has_alert());
+    let clone = run(&third, "volume show vm-1-a").remove(0);
+    assert!(clone["labels"]["platform"] == "pve" && clone["policies"] == serde_json::json!([]));
+    let objects = run(&third, "replication manifests --label platform=pve");
+    assert!(objects.len() == 2 && objects[0]["spec"]["csi"]["volumeHandle"] == clone["wwid"]);
+    assert!(third.refuse(&["replication", "add", "vm-1-a", "--to", "test"]).1.contains("rehearsal"));
+    assert!(third.refuse(&["replication", "rehearse", "--label", "vm=1"]).1.contains("--end"));
+    third.fill("vm-1-a", &noise(4, 1 << 20));
+    campus.fill("vm-1-a", &noise(5, 1 << 20));
+    run(&campus, "replication run vm-1-a --wait");
+    assert_eq!(run(&third, REHEARSE)[0], report);
+    assert!(has_data("vm-1-a", 4));
+
+    run(&third, "access allow vm-1-a *");
+    by_label(&third, "promote");
+    assert!(disks(&third) == disks(&campus) && has_alert());
+    let withdrawn = run(&third, &format!("volume show {}", clone["wwid"].as_str().unwrap())).remove(0);
+    let name = withdrawn["name"].as_str().unwrap();
+    assert!(has_data(name, 4) && run(&third, &format!("access list {name}")).is_empty());
+    assert!(end() == 3 && !has_alert() && has_data("vm-1-a", 5));
+
+    by_label(&third, "accept --from test");
+    run(&campus, "replication run vm-1-a");
+    run(&campus, "replication run vm-2-a");
+    wait_for_plan(&third, "ready ready, ready");
+    run(&third, REHEARSE);
+    assert_eq!(disks(&third).len(), 3, "the platform sees no replica beside its clone");
+    run(&third, "replication promote vm-1-a --confirm vm-1-a");
+    assert!(disks(&third) == disks(&campus)[..2]);
+}

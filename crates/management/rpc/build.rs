@@ -19,7 +19,10 @@ const NESTED_IN_REQUESTS: [&str; 6] =
     ["ChapCredential", "Alert", "MailAlert", "WebhookAlert", "SnapshotSchedule", "PolicySchedule"];
 
 /// Calls that are newer than the frozen library. Its users implement the service trait, which must gain no required method.
-const OPTIONAL_CALLS: [&str; 13] = [
+const OPTIONAL_CALLS: [&str; 16] = [
+    "StartRehearsal",
+    "GetRehearsal",
+    "EndRehearsal",
     "GetRecoveryPlan",
     "PromoteByLabel",
     "ReverseByLabel",

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::admission::refused;
 use super::names::spare;
 use super::records::{Group, group_of, superseded};
+use super::recovery::rehearsal::check_not_member;
 use super::roles::{check_group_size, request};
 use super::{Event, Failure, FailureKind, Replicator, Settings, Site};
 use gemel_base::runtime::Instant;
@@ -127,6 +128,7 @@ impl<S: Site> Replicator<S> {
         record: &VolumeRecord,
         remote: &RemoteName,
     ) -> Result<Replication, Failure> {
+        self.site.state(|state| check_not_member(state, record))?;
         let (id, is_promised) = self.site.state(|state| {
             let is_rival = |other: &Replication| {
                 (&other.remote, &other.remote_volume) == (remote, &record.name)

@@ -104,7 +104,7 @@ pub(super) fn is_free(state: &ControlState, name: &VolumeName) -> bool {
     state.volume(name).is_none() && state.deleted_volume(name).is_none()
 }
 
-fn with_ending(name: &VolumeName, ending: &str) -> VolumeName {
+pub(super) fn with_ending(name: &VolumeName, ending: &str) -> VolumeName {
     let stem: String = name.as_str().chars().take(MAX_VOLUME_NAME_BYTES - ending.len()).collect();
     format!("{stem}{ending}").parse().unwrap_or_else(|_| name.clone())
 }

@@ -9,6 +9,7 @@ use super::admission::{is_accepted, refused};
 use super::frame::Intent;
 use super::incoming::{awaited_copy, copy_of, is_taking_copy, origin_of};
 use super::records::{Group, group_of, superseded};
+use super::recovery::rehearsal::{check_not_member, clear_replicas, renamed_replica};
 use super::{Failure, FailureKind, Replicator, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{RemoteName, VolumeName};
@@ -163,6 +164,9 @@ impl<S: Site> Replicator<S> {
     /// # Errors
     /// If there is no such recovery point, or hosts use a source.
     pub async fn promote(&self, volume: &VolumeName) -> Result<Vec<VolumeId>, Failure> {
+        let renamed =
+            self.site.state(|state| renamed_replica(state, volume).map(|record| record.name.clone()));
+        let volume = renamed.as_ref().unwrap_or(volume);
         let (id, now_ms) = (self.find_ordinary(volume)?.0.id, self.now_ms());
         let select = |state: &ControlState| {
             let copy = awaited_copy(state, id)
@@ -188,9 +192,10 @@ impl<S: Site> Replicator<S> {
                 .collect();
             match records.get(&id).and_then(Replication::source) {
                 _ if promoted.contains(&id) => {
+                    let (cleared, mut commands) = clear_replicas(state, &promoted)?;
                     let described =
-                        promoted.iter().filter_map(|member| description(state, *member, *member == id));
-                    let commands = described.flatten().collect();
+                        promoted.iter().filter_map(|member| description(&cleared, *member, *member == id));
+                    commands.extend(described.flatten());
                     Ok((promoted, commands))
                 }
                 Some(_) if awaited_copy(state, id).is_none() => {
@@ -346,6 +351,7 @@ impl<S: Site> Replicator<S> {
     fn find(&self, volume: &VolumeName) -> Result<(VolumeRecord, Option<Replication>), Failure> {
         self.site.state(|state| {
             let record = state.volume(volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
+            check_not_member(state, record)?;
             Ok((record.clone(), state.replication(record.id).cloned()))
         })
     }

@@ -156,13 +156,17 @@ fn show(plan: &RecoveryPlan) -> String {
         + &missing.map(|disk| format!("  {}: {}\n", disk.name, reason(disk))).collect::<String>()
 }
 
-fn reason(disk: &RecoveryDisk) -> &str {
+pub(super) fn reason(disk: &RecoveryDisk) -> &str {
     match disk.state.as_str() {
         "no-point" => "no recovery point has arrived",
         "other-point" => "its recovery point is of another instant than the rest of the machine",
         "name-taken" => "another volume has this name",
         "blocked" => "another disk of the machine cannot have its name",
         "not-sent" => "the remote does not send it; --partial makes it writable as it was",
+        "not-cloned" => "it became ready after the rehearsal began, or its clone was deleted",
+        "deleted" => "the source has deleted it",
+        "stopped" => "the source has stopped replicating it",
+        "replaced" => "a newer disk has its name",
         other => other,
     }
 }

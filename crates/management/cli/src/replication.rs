@@ -10,8 +10,10 @@ use super::client::warned;
 use super::commands::Output;
 use super::error::CliError;
 use super::image::progress::Progress;
+use super::manifests::{self, ManifestOptions};
 use super::prompt;
 use super::recovery::{self, PromoteOptions};
+use super::rehearsal::{self, RehearseOptions};
 use super::show::table;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
@@ -78,12 +80,18 @@ pub enum ReplicationVerb {
         /// The volume.
         volume: String,
     },
+    /// Test the recovery of a platform on clones, while replication continues.
+    ///
+    /// Reports the age of each machine's data, and what is missing. Exits with 65 if a disk is missing or too old.
+    Rehearse(RehearseOptions),
+    /// Print the Kubernetes PersistentVolumes and claims of promoted or rehearsed volumes.
+    Manifests(ManifestOptions),
     /// Make a replica and its group writable, at their last recovery point. This ends their replication.
     ///
     /// On a source whose remote has reversed the replication, this takes the remote's data. What the volumes held is kept
     /// as snapshots.
     ///
-    /// To test recovery instead, use `gemel volume clone`.
+    /// To test recovery instead, use `gemel replication rehearse` or `gemel volume clone`.
     Promote {
         /// The replica.
         #[arg(required_unless_present = "label")]
@@ -190,6 +198,8 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
             warned(client.remove_replication(RemoveReplicationRequest { volume: volume.clone() }).await?);
             return output.done_with_text("removed", &volume, &format!("{volume} is no longer replicated"));
         }
+        ReplicationVerb::Rehearse(options) => return rehearsal::run(client, output, options).await,
+        ReplicationVerb::Manifests(options) => return manifests::run(client, output, options).await,
         ReplicationVerb::Promote { label: Some(label), options, confirm, .. } => {
             return recovery::promote(client, output, label, options, confirm).await;
         }

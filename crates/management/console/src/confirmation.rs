@@ -131,7 +131,7 @@ fn unconfirmed<'a>(
         "attach_policy" if has("detach") => text("name"),
         "set_maintenance" if is_loss => text("node"),
         "promote_replica" | "reverse_replication" | "accept_replication" => text("volume"),
-        "promote_by_label" | "reverse_by_label" | "accept_by_label" => text("label"),
+        "promote_by_label" | "reverse_by_label" | "accept_by_label" | "end_rehearsal" => text("label"),
         "remove_remote" => text("name"),
         "fail_disk" => text("disk"),
         "replace_disk" if has("force") => text("path"),

@@ -1,4 +1,4 @@
-//! The part of the Replication page that recovers a platform by its label: the plan, and the steps of a failover and a failback.
+//! The part of the Replication page that recovers a platform by its label: the plan, its rehearsal, and the steps of a failover and a failback.
 
 use maud::{Markup, html};
 use tonic::Request;
@@ -10,7 +10,9 @@ use super::replication_page::remote_choice;
 use super::widgets::{card, volume_link};
 use gemel_message::message;
 use gemel_rpc::management::management_server::Management;
-use gemel_rpc::management::{GetRecoveryPlanRequest, RecoveryDisk, RecoveryMachine, RecoveryPlan, Remote};
+use gemel_rpc::management::{
+    GetRecoveryPlanRequest, GetRehearsalRequest, RecoveryDisk, RecoveryMachine, RecoveryPlan, Remote,
+};
 
 /// The card, with the plan for the label in the page's query.
 pub async fn recovery(page: &Page, remotes: &[Remote]) -> Markup {
@@ -27,12 +29,41 @@ pub async fn recovery(page: &Page, remotes: &[Remote]) -> Markup {
     let request = GetRecoveryPlanRequest { label: label.to_owned(), ..Default::default() };
     match page.console.calls.look().get_recovery_plan(Request::new(request)).await {
         Ok(plan) => {
-            card(title, steps(page, plan.get_ref(), remotes), html! { (form) (disks(page, plan.get_ref())) })
+            let (rehearsed, plan) = (rehearsal(page, label).await, plan.into_inner());
+            let planned =
+                card(title, steps(page, &plan, remotes), html! { (form) (disks(page, &plan.machines)) });
+            html! { (rehearsed) (planned) }
         }
         Err(refusal) => {
             card(title, "", html! { (form) p.danger { (page.text(&gemel_rpc::error::message(&refusal))) } })
         }
     }
+}
+
+/// The report of the label's rehearsal, while it has clones.
+async fn rehearsal(page: &Page, label: &str) -> Markup {
+    let request = GetRehearsalRequest { label: label.to_owned(), ..Default::default() };
+    let report = match page.console.calls.look().get_rehearsal(Request::new(request)).await {
+        Ok(report) if report.get_ref().clones > 0 => report.into_inner(),
+        _ => return html! {},
+    };
+    let end = page
+        .dialog("end_rehearsal", "console-end-rehearsal", "console-end-rehearsal")
+        .for_administrators()
+        .about(label)
+        .hidden("label", label)
+        .field(Field::check("force", "console-force-delete"))
+        .danger(label, "console-end-rehearsal-warning");
+    let verdict = if report.passed { "console-rehearsal-passed" } else { "console-rehearsal-failed" };
+    let body = html! {
+        @if let Some(started_ms) = report.started_ms {
+            p { (report.label) " · " (time(started_ms)) " · " strong { (page.label(verdict)) } }
+            (disks(page, &report.machines))
+        } @else {
+            p { (page.label("console-rehearsal-withdrawn")) }
+        }
+    };
+    card(page.label("console-rehearsal"), html! { (end) }, body)
 }
 
 fn steps(page: &Page, plan: &RecoveryPlan, remotes: &[Remote]) -> Markup {
@@ -44,6 +75,7 @@ fn steps(page: &Page, plan: &RecoveryPlan, remotes: &[Remote]) -> Markup {
         || remote_choice(remotes).value(plan.machines.first().map_or("", |machine| machine.remote.as_str()));
     html! {
         @if !plan.machines.is_empty() {
+            (dialog("start_rehearsal", "console-rehearse", "console-rehearse").help("console-rehearse-help"))
             (dialog("promote_by_label", "console-promote-title", "console-promote")
                 .fields((plan.missing_disks > 0).then(|| Field::check("partial", "console-promote-partial")))
                 .danger(label, "console-promote-by-label-warning"))
@@ -56,14 +88,20 @@ fn steps(page: &Page, plan: &RecoveryPlan, remotes: &[Remote]) -> Markup {
     }
 }
 
-fn disks(page: &Page, plan: &RecoveryPlan) -> Markup {
+fn disks(page: &Page, machines: &[RecoveryMachine]) -> Markup {
     let mut all = Vec::from_iter(
-        plan.machines.iter().flat_map(|machine| machine.disks.iter().map(move |disk| (machine, disk))),
+        machines.iter().flat_map(|machine| machine.disks.iter().map(move |disk| (machine, disk))),
     );
-    all.sort_by_key(|(_, disk)| !disk.missing);
+    all.sort_by_key(|(machine, disk)| (!disk.missing, !machine.late));
     let rows = Vec::from_iter(all.iter().take(MAX_ROWS).map(|(machine, disk)| row(page, machine, disk)));
-    let head =
-        ["console-recovery-machine", "console-name", "console-state", "console-last-point", "console-volume"];
+    let head = [
+        "console-recovery-machine",
+        "console-name",
+        "console-state",
+        "console-last-point",
+        "console-objective",
+        "console-volume",
+    ];
     html! {
         (table(page.view(), &head.map(|id| page.label(id)), &rows))
         @if all.len() > MAX_ROWS { p { (page.text(&message!("console-and-more", count = all.len() - MAX_ROWS))) } }
@@ -73,6 +111,9 @@ fn disks(page: &Page, plan: &RecoveryPlan) -> Markup {
 fn row(page: &Page, machine: &RecoveryMachine, disk: &RecoveryDisk) -> Vec<Markup> {
     let state = match disk.state.as_str() {
         "ready" => page.label("console-recovery-ready"),
+        "cloned" if machine.late => page.label("console-recovery-late"),
+        "cloned" => page.label("console-recovery-cloned"),
+        "not-cloned" => page.label("console-recovery-not-cloned"),
         "no-point" => page.label("console-recovery-no-point"),
         "other-point" => page.label("console-recovery-other-point"),
         "name-taken" => page.label("console-recovery-name-taken"),
@@ -81,12 +122,15 @@ fn row(page: &Page, machine: &RecoveryMachine, disk: &RecoveryDisk) -> Vec<Marku
         "deleted" | "replaced" => page.label("console-recovery-deleted"),
         other => page.language.words().term(other),
     };
-    let is_ready = disk.state == "ready";
+    let is_ready = matches!(disk.state.as_str(), "ready" | "cloned");
+    let is_bad = disk.missing || is_ready && machine.late;
+    let ages = [machine.age_seconds, machine.objective_seconds].into_iter().flatten().filter(|_| is_ready);
     vec![
         cell(format!("{}:{}", machine.remote, machine.name)),
         html! { (disk.name) small.long { (disk.description) } },
-        html! { span.state.error[disk.missing].ok[is_ready] { (state) } },
+        html! { span.state.error[is_bad].ok[is_ready && !is_bad] { (state) } },
         machine.point_ms.filter(|_| is_ready).map(time).unwrap_or_default(),
+        cell(Vec::from_iter(ages.map(gemel_rpc::time::show_duration)).join(" / ")),
         html! { @if !disk.volume.is_empty() { (volume_link(&disk.volume)) } },
     ]
 }

@@ -20,6 +20,7 @@ mod platforms;
 mod policies;
 mod rebalance;
 mod recovery;
+mod rehearsal;
 mod replication;
 mod snapshots;
 mod verification;

@@ -87,7 +87,7 @@ impl View {
     pub fn counterpart(&self, volume: &Volume) -> Option<&Volume> {
         self.live().find(|other| {
             other.cluster != volume.cluster
-                && other.name() == volume.remote_name()
+                && other.is_known_as(volume.remote_name(), self)
                 && other.remote_name() == volume.name()
         })
     }
@@ -143,6 +143,20 @@ impl Volume {
     /// An exported snapshot or an incoming copy, which the product creates and removes by itself.
     pub fn is_auxiliary(&self) -> bool {
         self.facts["snapshot_export"] == true || self.name().contains("-incoming-")
+    }
+
+    /// The label whose rehearsal has created this clone.
+    pub fn rehearsed_label(&self) -> Option<&str> {
+        self.facts["labels"]["gemel.io/rehearsal"].as_str()?.splitn(3, ' ').nth(2)
+    }
+
+    /// Whether it has this name, or has lent it to a rehearsal's clone (disaster-recovery.md, Rehearse).
+    pub fn is_known_as(&self, name: &str, view: &View) -> bool {
+        let is_origin_of = |clone: &Volume| clone.facts.text("origin").split('@').next() == Some(self.name());
+        self.name() == name
+            || view
+                .find(self.cluster, name)
+                .is_some_and(|clone| clone.rehearsed_label().is_some() && is_origin_of(clone))
     }
 
     pub fn is_only_on(&self, node: &str) -> bool {

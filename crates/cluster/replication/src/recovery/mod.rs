@@ -7,6 +7,7 @@
 
 mod failback;
 mod promotion;
+pub mod rehearsal;
 #[cfg(test)]
 mod tests;
 
@@ -156,9 +157,16 @@ impl DiskState {
     }
 }
 
-/// Plans the recovery of the selected machines.
+/// Plans the recovery of the selected machines. The clones of a rehearsal give way.
 #[must_use]
 pub fn plan(state: &ControlState, selection: &Selection) -> Plan {
+    match rehearsal::clear_selection(state, selection) {
+        Ok((cleared, _)) => plan_as_is(&cleared, selection),
+        Err(_) => plan_as_is(state, selection),
+    }
+}
+
+fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
     let remotes =
         state.remotes().map(|(name, _)| name).chain(state.replications().map(|(_, own)| &own.remote));
     let mut plan = Plan::default();

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::rehearsal::clear_selection;
 use super::{Disk, DiskState, Plan, Selection, plan};
 use crate::admission::refused;
 use crate::names::{aside, has_spare_name};
@@ -23,6 +24,8 @@ impl<S: Site> Replicator<S> {
     /// If a disk is missing, unless `is_partial`, or if hosts use a source that would change. Nothing has changed.
     pub async fn promote_selection(&self, selection: &Selection, is_partial: bool) -> Result<Plan, Failure> {
         let select = |state: &ControlState| {
+            let (cleared, _) = clear_selection(state, selection)?;
+            let state: &ControlState = &cleared;
             let plan = plan(state, selection);
             check(&plan, selection, is_partial)?;
             let promoted = plan.disks().filter(|disk| is_promoted(disk));
@@ -43,8 +46,9 @@ impl<S: Site> Replicator<S> {
             if records.iter().any(|(id, own)| own.source().is_some() && !unused.contains(id)) {
                 return Err(superseded());
             }
-            let plan = plan(state, selection);
-            let commands = begin(state, (&plan, selection), records, now_ms)?;
+            let (cleared, mut commands) = clear_selection(state, selection)?;
+            let plan = plan(&cleared, selection);
+            commands.extend(begin(&cleared, (&plan, selection), records, now_ms)?);
             Ok((plan, commands))
         })
         .await

@@ -87,6 +87,28 @@ impl Third {
         Vec::from_iter(plan.disks().map(show)).join(", ")
     }
 
+    /// The batch that begins a rehearsal.
+    fn rehearsal(&self) -> Command {
+        let clones = rehearsal::planned_clones(&self.0, &selection()).unwrap();
+        let mut commands = rehearsal::make_way(&self.0, &selection(), &clones).unwrap();
+        for clone in clones {
+            commands.extend(self.cloning(clone.replica, clone.name.as_str(), clone.labels));
+        }
+        Command::Batch(commands)
+    }
+
+    fn cloning(&self, origin: VolumeId, name: &str, labels: BTreeMap<String, String>) -> [Command; 2] {
+        let clone = Command::CloneVolume {
+            name: name.parse().unwrap(),
+            origin,
+            expected_epoch: self.0.volume_by_id(origin).unwrap().epoch,
+            snapshot: Watermark::default(),
+            snapshot_name: "point".to_owned(),
+            created_unix_ms: 1,
+        };
+        [clone, Command::DescribeVolume { volume: name.parse().unwrap(), description: None, labels }]
+    }
+
     /// Begins the promotion, and returns the names and numbers of labels.
     fn promote(&mut self) -> String {
         let mut records = self.0.replications().map(|(record, own)| (record.id, own.clone())).collect();
@@ -205,4 +227,34 @@ fn an_announcement_is_checked_and_bounded() {
     let entry = all.volumes.pop_first().unwrap().1;
     all.volumes.extend((0..7000u128).map(|id| (ClusterUuid(id.to_be_bytes()), entry.clone())));
     assert_eq!(all.changes(&Third::with(&[]).0, &campus(), 1), Err(crate::catalog::too_large()));
+}
+
+#[test]
+fn a_rehearsal_that_a_promotion_overtakes_changes_nothing() {
+    let mut third = Third::with(&[(1, "a0", 5)]);
+    third.learn(&[(1, "a0")], &[]);
+    let late = third.rehearsal();
+    third.promote();
+    assert!(third.0.apply(third.0.applied_index() + 1, late).is_err());
+    assert!(rehearsal::planned_clones(&third.0, &selection()).is_err());
+}
+
+#[test]
+fn a_withdrawal_takes_the_platforms_linked_clones_and_no_other_copy() {
+    let mut third = Third::with(&[(1, "a0", 5)]);
+    third.learn(&[(1, "a0")], &[]);
+    third.apply(third.rehearsal());
+    assert_eq!(third.planned(None), "a0#1 ready");
+    assert!(rehearsal::planned_clones(&third.0, &selection()).unwrap().is_empty());
+    let clone = third.0.volume(&"a0".parse().unwrap()).unwrap().clone();
+    for (name, key) in [("linked", "platform"), ("kept", rehearsal::MARK)] {
+        let labels = [(key.to_owned(), clone.labels[key].clone())].into();
+        third.apply(Command::Batch(third.cloning(clone.id, name, labels).into()));
+    }
+    third.apply(Command::Batch(rehearsal::withdrawal(&third.0, &["platform=pve"].into())));
+    let names = third.0.volumes().map(|record| record.name.as_str().rsplitn(2, '.').last().unwrap());
+    assert_eq!(Vec::from_iter(names), ["a0", "a0.rehearsal", "linked.rehearsal", "kept"]);
+    assert!(third.0.is_replica(third.0.volume(&clone.name).unwrap().id));
+    assert!(third.0.volumes().all(|record| !record.labels.contains_key("platform")));
+    assert_eq!(rehearsal::members(&third.0).len(), 2);
 }

@@ -13,6 +13,7 @@ use gemel_cluster::state::scope::Scope;
 use gemel_cluster::state::user::Role;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
+use gemel_replication::recovery::rehearsal::MARK;
 
 type Labels = BTreeMap<String, String>;
 
@@ -39,6 +40,13 @@ impl Authority<'_> {
     pub(crate) fn check(self, state: &ControlState, labelling: Labelling<'_>) -> Result<(), Message> {
         if self.role >= Role::Administrator && self.scope.is_none() {
             return Ok(());
+        }
+        // This label decides what the end of a rehearsal deletes, and what a promotion takes away from the platform.
+        if let Labelling::New(volume, labels) | Labelling::Set(volume, labels) = labelling
+            && let Some(mark) = labels.get(MARK)
+            && volume.parse().ok().and_then(|name| state.volume(&name)?.labels.get(MARK)) != Some(mark)
+        {
+            return Err(message!("rehearsal-label-reserved", key = MARK));
         }
         let mut policies = state.policies().iter();
         match labelling {

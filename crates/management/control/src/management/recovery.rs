@@ -124,7 +124,11 @@ impl Call for messages::AcceptByLabelRequest {
     }
 }
 
-fn selection(label: &str, remote: &str, deleted_within_seconds: Option<u64>) -> Result<Selection, Refusal> {
+pub(super) fn selection(
+    label: &str,
+    remote: &str,
+    deleted_within_seconds: Option<u64>,
+) -> Result<Selection, Refusal> {
     let parts = label.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
     let parts = parts
         .filter(|(key, value)| !(key.is_empty() || value.is_empty() || label.contains(char::is_control)));
@@ -153,17 +157,22 @@ async fn list_of(service: &ManagementService, volumes: &[VolumeId]) -> Replicati
 }
 
 fn plan_message(state: &ControlState, selection: &Selection, plan: &Plan) -> messages::RecoveryPlan {
-    let machine = |machine: &Machine| messages::RecoveryMachine {
+    messages::RecoveryPlan {
+        label: selection.label(),
+        machines: plan.machines.iter().map(|machine| machine_message(state, machine)).collect(),
+        missing_disks: plan.disks().filter(|disk| disk.state.is_missing()).count() as u32,
+    }
+}
+
+pub(super) fn machine_message(state: &ControlState, machine: &Machine) -> messages::RecoveryMachine {
+    messages::RecoveryMachine {
         name: machine.name.clone(),
         remote: machine.remote.to_string(),
         point_ms: machine.point_unix_ms,
         age_seconds: machine.point_unix_ms.and_then(|unix_ms| age_ms(unix_ms, now_ms())).map(|ms| ms / 1000),
         disks: machine.disks.iter().map(|disk| disk_message(state, disk)).collect(),
-    };
-    messages::RecoveryPlan {
-        label: selection.label(),
-        machines: plan.machines.iter().map(machine).collect(),
-        missing_disks: plan.disks().filter(|disk| disk.state.is_missing()).count() as u32,
+        objective_seconds: None,
+        late: false,
     }
 }
 

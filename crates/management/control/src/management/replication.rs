@@ -8,6 +8,7 @@ use gemel_cluster::state::format::REPLICATION_FORMAT;
 use gemel_cluster::state::{ControlState, Rejection};
 use gemel_node::own_addresses::expand_portals;
 use gemel_peer::settings::with_port;
+use gemel_replication::recovery::rehearsal::renamed_replica;
 use gemel_replication::{NewReplication, Settings};
 
 pub(super) type Replications = Answer<messages::ListReplicationsResponse>;
@@ -407,6 +408,10 @@ async fn act<F: Future<Output = Result<(), gemel_replication::Failure>> + 'stati
 
 /// The replications of a volume's group or, without a volume, all. Each is reported by its primary.
 pub(super) async fn list(service: &ManagementService, volume: &str) -> Replications {
+    let renamed = service
+        .control
+        .look(|state| Some(renamed_replica(state, &volume.parse::<VolumeName>().ok()?)?.name.to_string()));
+    let volume = renamed.as_deref().unwrap_or(volume);
     let status = messages::GetStatusRequest::run(service, Request::new(messages::GetStatusRequest {}))
         .await?
         .into_inner();

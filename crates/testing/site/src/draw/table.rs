@@ -164,6 +164,16 @@ const THIRD_SITE: Subject = Subject {
             "far: gemel volume clone $sent rehearsal; far: read rehearsal; \
              far: gemel volume delete rehearsal --force --purge",
         ),
+        (
+            3,
+            "StartRehearsal EndRehearsal",
+            "settle; far: gemel replication rehearse --label app=epr; far: read db; far: write db $range $pattern; \
+             write db $range $pattern; gemel replication run db; \
+             (settle|kill far; settle|far: gemel replication rehearse --label app=epr|\
+             far: gemel replication promote --label app=epr --confirm app=epr --partial; far: read db; \
+             far: gemel replication accept --label app=epr --from campus); far: read db; \
+             far: gemel replication rehearse --label app=epr --end --force; far: read db",
+        ),
         (2, "", "(kill far|kill far 30ms|cut far|end-faults)"),
         (
             2,

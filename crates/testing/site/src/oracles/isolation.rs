@@ -13,7 +13,14 @@ pub fn check(step: &Step) -> Vec<Violation> {
     let mut found = Vec::from_iter(check_platform(step));
     // A replica follows its source, and a deleted volume gives up its name.
     let is_bystander = |own: &Volume| {
-        !(own.is_named_by(step.act) || own.is_replica() || own.is_deleted() || own.is_auxiliary())
+        // disaster-recovery.md, Rehearse.
+        let is_withdrawn =
+            own.rehearsed_label().is_some() && (step.act.has("promote") || step.act.has("--end"));
+        !(is_withdrawn
+            || own.is_named_by(step.act)
+            || own.is_replica()
+            || own.is_deleted()
+            || own.is_auxiliary())
     };
     for (old, new) in step.survivors().filter(|(old, new)| is_bystander(old) && is_bystander(new)) {
         for (field, _) in VOLUME_SETTINGS.iter().filter(|(field, _)| old.facts[field] != new.facts[field]) {

@@ -24,7 +24,8 @@ pub fn check(step: &Step) -> Vec<Violation> {
             let detail = format!("{}@{}", old.name(), snapshot.text("name"));
             found.push(Violation::new("protection/snapshot-lost", detail));
         }
-        if old.is_named_by(step.act) && !old.is_deleted() && !new.is_deleted() {
+        let is_withdrawn = old.rehearsed_label().is_some() && step.act.has("promote");
+        if old.is_named_by(step.act) && !is_withdrawn && !old.is_deleted() && !new.is_deleted() {
             found.extend(omitted(step, "volume", VOLUME_SETTINGS, &old.facts, &new.facts));
             found.extend(check_schedules(step, "volume", "snapshot_schedules", &old.facts, &new.facts));
         }

@@ -17,6 +17,14 @@ pub fn check(step: &Step) -> Vec<Violation> {
             let name = format!("{origin}{}", act.option("--suffix").unwrap_or_default());
             step.after.find(act.cluster(), &name).is_some()
         }),
+        "replication rehearse" => {
+            let mut labels = step.after.live().filter_map(Volume::rehearsed_label);
+            labels.any(|label| act.option("--label") == Some(label)) != act.has("--end")
+        }
+        "replication promote" => act.option("--label").is_none_or(|label| {
+            let mut clones = step.after.live().filter(|own| own.rehearsed_label().is_some());
+            !clones.any(|own| own.cluster == act.cluster() && own.has_label(label))
+        }),
         "volume delete" => step.survivors().all(|(old, new)| !old.is_named_by(act) || new.is_deleted()),
         "volume set" => {
             act.option("--label").zip(find(act.argument(0))).is_none_or(|(label, own)| own.has_label(label))
@@ -84,7 +92,10 @@ fn neglected_protection(view: &View, volume: &Volume) -> Option<&'static str> {
     };
     let replication = &volume.facts["replication"];
     // Until it is accepted, a reversal goes to an incoming copy (disaster-recovery.md, Recover).
-    let is_destination = |far: &Volume| far.name().split("-incoming-").next() == Some(volume.remote_name());
+    let is_destination = |far: &Volume| {
+        far.name().split("-incoming-").next() == Some(volume.remote_name())
+            || far.is_known_as(volume.remote_name(), view)
+    };
     let has_point = |far: &Volume| {
         far.cluster != volume.cluster && far.snapshots.iter().any(|own| own["kind"] == "received")
     };
@@ -123,6 +134,7 @@ fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> b
         });
     let is_hindered = is_interrupted || has_lost_volume || is_at_quota || CLUSTERS.into_iter().any(is_full);
     match alert.text("kind") {
+        "rehearsal" => view.live().any(|volume| volume.rehearsed_label().is_some()),
         _ if alert["severity"] == "info" => true,
         "pool-filling" => is_full(cluster),
         "volume-quota" => is_at_quota,

@@ -118,6 +118,13 @@ impl Walk {
         if outcome == Outcome::Refused && !act.argument(0).starts_with("label:") {
             return;
         }
+        if verb == "replication rehearse" && act.has("--end") {
+            let clones = self
+                .view
+                .of(act.cluster())
+                .filter(|own| own.rehearsed_label().is_some_and(|label| act.has(label)));
+            causes.purged.extend(clones.map(|own| own.wwid().to_owned()));
+        }
         for volume in self.view.volumes.values().filter(|volume| volume.is_named_by(act)) {
             if verb == "volume purge" || act.has("--purge") {
                 causes.purged.insert(volume.wwid().to_owned());

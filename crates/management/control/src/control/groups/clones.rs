@@ -12,7 +12,7 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::group::GroupCommand;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{Command, Rejection};
+use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, message};
 use gemel_node::peer_clients::PeerClients;
 use gemel_rpc::management::{CreateSnapshotGroupRequest, GetGroupSourcesRequest};
@@ -40,6 +40,9 @@ pub(crate) enum Moment {
     Now,
 }
 
+/// Gives the commands that free the clones' names, in the batch that creates them. It is called again if they turn out to be stale.
+pub(crate) type Prelude = dyn Fn(&ControlState) -> Result<Vec<Command>, Refusal> + Send + Sync;
+
 impl Groups {
     /// Creates all clones or none, and waits until they are online. It goes on if the caller is dropped.
     pub(crate) async fn clone_all(
@@ -48,13 +51,28 @@ impl Groups {
         moment: Moment,
         others: Option<PeerClients>,
     ) -> Result<(), Refusal> {
+        let taken = self
+            .core
+            .look(|state| clones.iter().find_map(|clone| Some(state.volume(&clone.name)?.name.clone())));
+        if let Some(name) = taken {
+            return Err(Rejection::VolumeExists(name).into());
+        }
+        let prelude: Box<Prelude> = Box::new(|_: &ControlState| Ok(Vec::new()));
+        self.clone_all_after(prelude, clones, moment, others).await
+    }
+
+    /// Like [`Self::clone_all`], for names that other volumes have until then.
+    pub(crate) async fn clone_all_after(
+        self: &Arc<Self>,
+        prelude: Box<Prelude>,
+        clones: Vec<NewClone>,
+        moment: Moment,
+        others: Option<PeerClients>,
+    ) -> Result<(), Refusal> {
         self.core.check_format(INTEGRITY_FORMAT)?;
         let (state, groups, hold) = (self.core.state(), self.clone(), new_number()?);
         let mut members = Vec::new();
         for clone in clones {
-            if state.volume(&clone.name).is_some() {
-                return Err(Rejection::VolumeExists(clone.name).into());
-            }
             let origin = state
                 .snapshot_source(&clone.volume)
                 .ok_or_else(|| Rejection::NoSuchVolume(clone.volume.clone()))?;
@@ -63,7 +81,7 @@ impl Groups {
         let origins = members.iter().map(|(origin, _)| origin.id).collect();
         let task = tokio::spawn(async move {
             groups.core.apply(vec![GroupCommand::Hold(hold, origins).into_command()]).await?;
-            let created = groups.clone_held(hold, &members, moment, others).await;
+            let created = groups.clone_held(hold, &*prelude, &members, moment, others).await;
             if created.is_err() {
                 // If this fails too, the hold has ended or will expire.
                 let _ = groups.core.apply(vec![GroupCommand::Release(hold).into_command()]).await;
@@ -76,6 +94,7 @@ impl Groups {
     async fn clone_held(
         &self,
         hold: u64,
+        prelude: &Prelude,
         members: &[(VolumeRecord, NewClone)],
         moment: Moment,
         others: Option<PeerClients>,
@@ -118,7 +137,7 @@ impl Groups {
             commands.push(Command::DescribeVolume { volume: name, description: Some(description), labels });
         }
         let names = Vec::from_iter(members.iter().map(|(_, clone)| clone.name.clone()));
-        self.volumes.create_together(&names, commands).await?;
+        self.volumes.create_together(&names, prelude, commands).await?;
         let volumes = abridged(members.iter().map(|(origin, _)| &origin.name));
         self.core.events.log_info(
             "volume-created",

@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 
 use super::Remotes;
-use crate::control::attention::Kind;
+use crate::control::attention::{Kind, REHEARSAL, item};
 use crate::control::now_ms;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::replication::{Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
+use gemel_replication::recovery::rehearsal::members;
 use gemel_replication::{Activities, Activity, FailureKind, Transfer, age_ms, is_taking_copy};
 use gemel_rpc::management::{self as messages, Attention, Severity};
 use gemel_rpc::text::encode;
-use gemel_rpc::time::show_duration;
+use gemel_rpc::time::{show_duration, show_seconds};
 
 impl Remotes {
     /// One alert for each kind and remote. It gives the details of the volume that is furthest behind.
@@ -37,6 +38,24 @@ impl Remotes {
                 node: self.core.node.to_string(),
                 ..kind.item(severity, remote.as_str(), message, action)
             }
+        });
+        alerts.collect()
+    }
+
+    /// One alert for each rehearsal that has clones, from the primary of the oldest.
+    pub(crate) fn rehearsal_alerts(&self, state: &ControlState) -> Vec<Attention> {
+        let mut rehearsals: BTreeMap<&str, (&VolumeRecord, usize)> = BTreeMap::new();
+        for member in members(state) {
+            rehearsals.entry(member.label).or_insert((member.record, 0)).1 += 1;
+        }
+        rehearsals.retain(|_, (oldest, _)| oldest.primary == self.core.node);
+        let alerts = rehearsals.into_iter().map(|(label, (oldest, count))| {
+            let is_forgotten = age_seconds(oldest.created_unix_ms) > Some(MAX_REHEARSAL_SECONDS);
+            let severity = if is_forgotten { Severity::Warning } else { Severity::Info };
+            let message =
+                message!("status-rehearsal", label, count, time = show_seconds(oldest.created_unix_ms));
+            let alert = item(REHEARSAL, severity, label, message, message!("action-end-rehearsal", label));
+            Attention { node: self.core.node.to_string(), ..alert }
         });
         alerts.collect()
     }
@@ -189,6 +208,9 @@ fn transfer_message(transfer: Transfer) -> messages::ReplicationTransfer {
         full: transfer.is_full,
     }
 }
+
+/// A rehearsal that lasts longer raises a warning.
+const MAX_REHEARSAL_SECONDS: u64 = 7 * 86_400;
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,7 @@
 //! Creates many volumes in one change of the control state, and brings them online together.
 
 use super::Volumes;
+use crate::control::groups::clones::Prelude;
 use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
@@ -14,19 +15,31 @@ impl Volumes {
     pub(crate) async fn create_together(
         &self,
         names: &[VolumeName],
+        prelude: &Prelude,
         commands: Vec<Command>,
     ) -> Result<(), Refusal> {
         let change_lock = self.core.change_lock().await;
         self.check_volume_limit(names.len())?;
         let namesakes =
             names.iter().map(|name| self.deleted_namesake(name)).collect::<Result<Vec<_>, _>>()?;
-        self.core.apply_together(commands).await?;
+        let holders = self
+            .core
+            .look(|state| Vec::from_iter(names.iter().filter_map(|name| Some(state.volume(name)?.id))));
+        for attempt in 1..=MAX_ATTEMPTS {
+            let first = prelude(&self.core.state())?;
+            let may_retry = !first.is_empty() && attempt < MAX_ATTEMPTS;
+            match self.core.apply_together([first, commands.clone()].concat()).await {
+                Ok(_) => break,
+                Err(Refusal::Stale(_)) if may_retry => {}
+                Err(refusal) => return Err(refusal),
+            }
+        }
         namesakes.iter().zip(names).for_each(|(namesake, name)| self.report_new_name(*namesake, name));
         self.data_plane.catch_up().await?;
         if self.core.quorum().is_none() {
             self.open_together(names).await?;
         }
-        let renamed = Vec::from_iter(namesakes.into_iter().flatten());
+        let renamed = Vec::from_iter(namesakes.into_iter().flatten().chain(holders));
         self.data_plane.store_labels(renamed).await?;
         // The nodes of a pair open their volumes when they see them, for which they need the lock.
         drop(change_lock);
@@ -58,3 +71,6 @@ impl Volumes {
         Err(error.into())
     }
 }
+
+/// For a batch whose prelude other changes keep overtaking.
+const MAX_ATTEMPTS: u32 = 32;

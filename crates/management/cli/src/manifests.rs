@@ -1,0 +1,248 @@
+//! `gemel replication manifests`: the Kubernetes objects that bind volumes to their claims again.
+//!
+//! Labels and descriptions may come from a remote. Each value is checked against what Kubernetes allows, and is quoted.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::commands::Output;
+use super::error::CliError;
+use super::replication::Client;
+use gemel_rpc::claims;
+use gemel_rpc::management::{ListVolumesRequest, Volume};
+use gemel_service::terminal;
+
+#[derive(Debug, Default, Args)]
+pub struct ManifestOptions {
+    /// The writable volumes with this label.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::args::label)]
+    label: (String, String),
+    /// The storage class of the volumes and claims.
+    #[arg(long, value_name = "NAME", default_value = "gemel")]
+    storage_class: String,
+    /// Only the claims of this namespace.
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+}
+
+pub(super) async fn run(
+    client: &mut Client,
+    output: Output,
+    options: ManifestOptions,
+) -> Result<(), CliError> {
+    if !is_name(&options.storage_class) {
+        return Err(CliError::Usage("--storage-class must be a Kubernetes name, such as gemel".to_owned()));
+    }
+    let request = ListVolumesRequest { labels: [options.label.clone()].into(), ..Default::default() };
+    let volumes = client.list_volumes(request).await?.into_inner().volumes;
+    let Manifests { objects, warnings, problems } = manifests(&volumes, &options);
+    output.list(&objects, |all| all.iter().map(|object| format!("---\n{}", yaml(object, 0))).collect())?;
+    for warning in warnings {
+        terminal::notice(&format!("warning: {warning}"));
+    }
+    match (problems.is_empty(), objects.is_empty()) {
+        (false, _) => Err(CliError::Refused(format!("volumes were left out; correct their labels:\n{}", problems.join("\n")))),
+        (true, true) => Err(CliError::Refused(
+            "no writable volume with this label has such a claim: run `gemel replication promote` or `rehearse` first".to_owned(),
+        )),
+        (true, false) => Ok(()),
+    }
+}
+
+#[derive(Default)]
+struct Manifests {
+    objects: Vec<Value>,
+    warnings: Vec<String>,
+    problems: Vec<String>,
+}
+
+fn manifests(volumes: &[Volume], options: &ManifestOptions) -> Manifests {
+    let (mut all, mut by_claim) = (Manifests::default(), BTreeMap::<(String, String), Vec<&Volume>>::new());
+    for volume in
+        volumes.iter().filter(|own| !own.snapshot_export && !own.labels.contains_key(claims::DELETED))
+    {
+        let role = volume.replication.as_ref().map(|own| own.role.as_str());
+        match claim_of(volume) {
+            Some((namespace, _)) if options.namespace.as_ref().is_some_and(|only| *only != namespace) => {}
+            _ if matches!(role, Some("replica" | "promoting")) => {
+                all.warnings.push(format!("{} is a replica, and is left out", volume.name))
+            }
+            Some(claim) => by_claim.entry(claim).or_default().push(volume),
+            None => all.warnings.push(format!("{} has no record of a claim, and is left out", volume.name)),
+        }
+    }
+    for ((namespace, claim), holders) in &by_claim {
+        let names = Vec::from_iter(holders.iter().map(|volume| volume.name.as_str())).join(", ");
+        let made = match holders.as_slice() {
+            [volume] => objects_of(volume, namespace, claim, options),
+            _ => Err("they have the same claim"),
+        };
+        match made {
+            Ok(objects) => {
+                all.objects.extend(objects);
+                if !holders[0].labels.contains_key(claims::VOLUME_MODE) {
+                    all.warnings.push(format!("{names} has no record of its mode: if {namespace}/{claim} was a Block claim, change volumeMode"));
+                }
+            }
+            Err(reason) => all.problems.push(format!("{names}: {reason}")),
+        }
+    }
+    all
+}
+
+/// The namespace and the name, unchecked. An earlier release of the driver has recorded them only in the description.
+fn claim_of(volume: &Volume) -> Option<(String, String)> {
+    let label = |key: &str| volume.labels.get(key).map(String::as_str);
+    if let Some((namespace, name)) = label(claims::NAMESPACE).zip(label(claims::CLAIM)) {
+        return Some((
+            namespace.to_owned(),
+            format!("{name}{}", label(claims::CLAIM_REST).unwrap_or_default()),
+        ));
+    }
+    let (namespace, name) = volume.description.strip_prefix(claims::DESCRIPTION_PREFIX)?.split_once('/')?;
+    Some((namespace.to_owned(), name.to_owned()))
+}
+
+/// A PersistentVolume and its claim, each reserved for the other.
+fn objects_of(
+    volume: &Volume,
+    namespace: &str,
+    claim: &str,
+    options: &ManifestOptions,
+) -> Result<[Value; 2], &'static str> {
+    let label = |key: &str| volume.labels.get(key).map(String::as_str);
+    if !is_name(claim) || !is_name(namespace) || namespace.len() > 63 || namespace.contains('.') {
+        return Err("the namespace or the name of its claim is invalid");
+    }
+    let mode = label(claims::VOLUME_MODE).unwrap_or("Filesystem");
+    let mut access = Vec::from_iter(label(claims::ACCESS_MODES).unwrap_or("ReadWriteOnce").split(' '));
+    let file_system = label(claims::FILE_SYSTEM).filter(|_| mode != "Block");
+    if !["Block", "Filesystem"].contains(&mode)
+        || !access.iter().all(|own| ACCESS_MODES.contains(own))
+        || file_system.is_some_and(|own| !FILE_SYSTEMS.contains(&own))
+    {
+        return Err("its volume mode, access mode or file system is unknown");
+    }
+    // Kubernetes allows no other mode beside this one.
+    if access.contains(&"ReadWriteOncePod") {
+        access = vec!["ReadWriteOncePod"];
+    }
+    let requested = label(claims::REQUESTED_BYTES).and_then(|bytes| bytes.parse::<u64>().ok());
+    let requested =
+        requested.filter(|bytes| (1..=volume.size_bytes).contains(bytes)).unwrap_or(volume.size_bytes);
+    let name = if is_name(&volume.name) { volume.name.clone() } else { format!("gemel-{}", volume.wwid) };
+    let mut csi = json!({ "driver": DRIVER, "volumeHandle": volume.wwid });
+    if let Some(file_system) = file_system {
+        csi["fsType"] = json!(file_system);
+    }
+    let persistent_volume = json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": { "name": name, "annotations": { "pv.kubernetes.io/provisioned-by": DRIVER } },
+        "spec": {
+            "accessModes": access,
+            "capacity": { "storage": volume.size_bytes.to_string() },
+            "claimRef": { "namespace": namespace, "name": claim },
+            "csi": csi,
+            "persistentVolumeReclaimPolicy": "Retain",
+            "storageClassName": options.storage_class,
+            "volumeMode": mode,
+        },
+    });
+    let claim = json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": { "namespace": namespace, "name": claim },
+        "spec": {
+            "accessModes": access,
+            "resources": { "requests": { "storage": requested.to_string() } },
+            "storageClassName": options.storage_class,
+            "volumeMode": mode,
+            "volumeName": name,
+        },
+    });
+    Ok([persistent_volume, claim])
+}
+
+/// Whether this is what Kubernetes calls a DNS subdomain name.
+fn is_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_part =
+        |part: &str| !part.is_empty() && part.trim_matches('-') == part && part.bytes().all(is_allowed);
+    text.len() <= 253 && text.split('.').all(is_part)
+}
+
+/// An object as a block mapping. Strings and lists are written as JSON, which is also YAML.
+fn yaml(object: &Value, depth: usize) -> String {
+    let indent = "  ".repeat(depth);
+    let lines = object.as_object().into_iter().flatten().map(|(key, value)| match value {
+        Value::Object(_) => format!("{indent}{key}:\n{}", yaml(value, depth + 1)),
+        _ => format!("{indent}{key}: {value}\n"),
+    });
+    lines.collect()
+}
+
+const DRIVER: &str = "csi.gemel.io";
+const FILE_SYSTEMS: [&str; 2] = ["ext4", "xfs"];
+const ACCESS_MODES: [&str; 4] = ["ReadWriteOnce", "ReadWriteOncePod", "ReadOnlyMany", "ReadWriteMany"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn volume(claim: &str, labels: &[(&str, &str)]) -> Volume {
+        Volume {
+            name: "pvc-1".to_owned(),
+            wwid: "36001".to_owned(),
+            size_bytes: 8192,
+            description: format!("{}{claim}", claims::DESCRIPTION_PREFIX),
+            labels: labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+            ..Volume::default()
+        }
+    }
+
+    fn of(volumes: &[Volume]) -> Manifests {
+        manifests(volumes, &ManifestOptions::default())
+    }
+
+    #[test]
+    fn labels_take_precedence_over_the_description() {
+        let labels = [
+            (claims::NAMESPACE, "lab"),
+            (claims::CLAIM, "da"),
+            (claims::CLAIM_REST, "ta"),
+            (claims::VOLUME_MODE, "Block"),
+            (claims::REQUESTED_BYTES, "8000"),
+        ];
+        let Manifests { objects, warnings, .. } = of(&[volume("other/name", &labels)]);
+        assert_eq!(objects[0]["spec"]["claimRef"], json!({ "namespace": "lab", "name": "data" }));
+        assert_eq!(objects[1]["spec"]["resources"]["requests"]["storage"], "8000");
+        assert!(objects.iter().all(|own| own["spec"]["volumeMode"] == "Block") && warnings.is_empty());
+    }
+
+    #[test]
+    fn what_yaml_would_read_as_a_number_or_a_boolean_is_quoted() {
+        let Manifests { objects, warnings, .. } = of(&[volume("no/123", &[])]);
+        let text = yaml(&objects[0], 0);
+        for line in ["namespace: \"no\"", "name: \"123\"", "volumeHandle: \"36001\""] {
+            assert!(text.contains(&format!("\n    {line}\n")), "{text}");
+        }
+        assert_eq!(warnings.len(), 1, "its mode is unknown");
+    }
+
+    #[test]
+    fn an_invalid_or_ambiguous_claim_gets_no_manifest() {
+        let names = ["a/b\", x: \"y", "a.b/c", "a/", "A/b", "a/-b", "a/twice", "a/twice"];
+        let mut volumes = Vec::from(names.map(|claim| volume(claim, &[])));
+        for (claim, key) in
+            [("a/c", claims::VOLUME_MODE), ("a/d", claims::ACCESS_MODES), ("a/e", claims::FILE_SYSTEM)]
+        {
+            volumes.push(volume(claim, &[(key, "{}")]));
+        }
+        volumes.extend([volume("a/good", &[(claims::DELETED, "true")]), volume("a/good", &[])]);
+        let Manifests { objects, problems, .. } = of(&volumes);
+        assert_eq!((objects.len(), problems.len()), (2, 9));
+    }
+}
