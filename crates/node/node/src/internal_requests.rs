@@ -85,7 +85,9 @@ pub struct NewCut {
     pub now_unix_ms: u64,
     /// The cuts that the other node has reported.
     pub known: CutNumbers,
-    /// On the leading node: the other node's answer, for which acknowledgements wait.
+    /// The volumes whose hosts may have to wait for `answer`.
+    pub held: BTreeSet<VolumeId>,
+    /// On the leading node: the other node's answer.
     pub answer: Option<oneshot::Receiver<CutNumbers>>,
 }
 

@@ -4,20 +4,22 @@
 //! that took it. It also records the *horizon* of the point before it: for each node, a cut that was taken before the volume
 //! acknowledged any write which that point lacks. [`super::recovery_line`] chooses consistent points from this.
 //!
-//! A node cuts all its volumes in one step of its thread. The leading node then holds their acknowledgements until the other
-//! node has taken its cut, so each cut is within the horizon of the other. A late or lost answer, a skipped volume or a
-//! failover only leaves a horizon lower: nothing ever has to be taken back.
+//! A node cuts all its volumes in one step of its thread. The leading node then *holds* them until the other node has taken its
+//! cut: a volume that is written meanwhile acknowledges nothing more. So each cut is within the horizon of the other. A late or
+//! lost answer, a skipped volume or a failover only leaves a horizon lower: nothing ever has to be taken back.
 
 use std::cell::{Cell, OnceCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use futures::FutureExt;
 
+use super::gate::Gate;
 use super::range_lock::LockMode;
 use super::recovery_line::{Candidate, CutNumbers, newest_of};
 use super::{Freeze, SnapshotError, Volume};
 use gemel_base::codec::{Reader, Writer};
-use gemel_base::units::{BlockAddress, Version};
+use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{RecoveryPointTimes, SnapshotEntry, SnapshotStore, StoreError, recovery_point_of};
 
 /// The newest cuts that a node knows to have been taken.
@@ -45,8 +47,8 @@ impl CutClock {
         self.known.set(newest_of(self.known(), cuts));
     }
 
-    /// Takes a cut of volumes that have joined this clock, each with whether a recovery point is due for it. Their
-    /// acknowledgements wait until the result is dropped.
+    /// Takes a cut of volumes that have joined this clock, each with whether a recovery point is due for it. Those
+    /// are held until the result is dropped.
     pub fn cut<S: SnapshotStore + 'static>(
         self: &Rc<Self>,
         volumes: Vec<(Volume<S>, bool)>,
@@ -55,7 +57,8 @@ impl CutClock {
         self.tick(now_unix_ms);
         let member = |(volume, is_due): (Volume<S>, bool)| {
             let point = volume.take_part(is_due.then_some(now_unix_ms)).filter(|_| is_due)?;
-            let freeze = volume.freeze();
+            let freeze = Rc::new(OnceCell::new());
+            volume.shared.cuts.hold.set(Rc::downgrade(&freeze));
             Some((volume, point, freeze))
         };
         Cut { clock: self.clone(), members: volumes.into_iter().filter_map(member).collect() }
@@ -69,11 +72,11 @@ impl CutClock {
     }
 }
 
-/// A cut whose volumes acknowledge nothing yet.
+/// A cut whose volumes are held.
 #[must_use = "dropping it lets the volumes go on"]
 pub struct Cut<S: SnapshotStore> {
     clock: Rc<CutClock>,
-    members: Vec<(Volume<S>, Version, Freeze)>,
+    members: Vec<(Volume<S>, Version, Rc<OnceCell<Freeze>>)>,
 }
 
 impl<S: SnapshotStore + 'static> Cut<S> {
@@ -82,11 +85,21 @@ impl<S: SnapshotStore + 'static> Cut<S> {
         self.members.iter().map(|(volume, ..)| volume)
     }
 
+    /// Lets the other volumes go on. The answer still counts for those that are not written before it arrives.
+    pub fn hold_only(&self, is_held: impl Fn(VolumeId) -> bool) {
+        for volume in self.volumes().filter(|volume| !is_held(volume.id())) {
+            volume.shared.cuts.hold.set(Weak::new());
+        }
+    }
+
     /// Ends the cut with the answer of the other node.
     pub fn confirm(self, theirs: CutNumbers) {
         self.clock.learn(theirs);
-        for (volume, point, _) in &self.members {
-            if volume.shared.cuts.current.get().0 == point.sequence {
+        for (volume, point, freeze) in &self.members {
+            let is_unchanged = volume.shared.last_change.get().sequence <= point.sequence;
+            if (is_unchanged || freeze.get().is_some())
+                && volume.shared.cuts.current.get().0 == point.sequence
+            {
                 volume.shared.cuts.note_current(*point);
             }
         }
@@ -97,10 +110,13 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     /// From now on, recovery points record their order. Releases before control state format 22 cannot read such points.
     #[doc(hidden)]
     pub fn join_cuts(&self, clock: &Rc<CutClock>) {
-        if self.shared.cuts.clock.set(clock.clone()).is_err() {
+        if self.shared.cuts.has_joined() {
             return;
         }
-        match self.ordered_points().unwrap_or_default().pop() {
+        // The list needs a lease, as does the first point. The next call tries again.
+        let Ok(mut points) = self.ordered_points() else { return };
+        self.shared.cuts.clock.get_or_init(|| clock.clone());
+        match points.pop() {
             Some((.., Some(order))) => {
                 let mut known = order.horizon;
                 known[order.node] = order.cut;
@@ -156,7 +172,9 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             .shared
             .last_point
             .get()
-            .filter(|_| self.shared.cuts.has_joined() && !self.shared.is_window_closed.get());
+            .filter(|_| self.shared.cuts.has_joined() && !self.shared.is_window_closed.get())
+            // An earlier rollback has begun the gap, and allows no point.
+            .filter(|_| matches!(self.rollback(), Ok(None)));
         let gap = last.map(|last| RecoveryPointTimes {
             kept_since_unix_ms: u64::MAX,
             ..self.next_times(Some(last), now_unix_ms)
@@ -230,7 +248,9 @@ pub(super) struct Membership {
     clock: OnceCell<Rc<CutClock>>,
     /// The sequence number of the newest point, or zero, and its horizon so far.
     pub(super) current: Cell<(u64, CutNumbers)>,
-    /// The last point is in flight or has failed. Cuts then skip the volume.
+    /// Where the next write puts its freeze, while a cut holds the volume.
+    hold: Cell<Weak<OnceCell<Freeze>>>,
+    /// The last point is in flight, or has failed or timed out. Cuts skip the volume until it has taken one on its own.
     pub(super) is_unsettled: Cell<bool>,
     /// The last point is from an earlier release, so even an idle volume needs a new one.
     lacks_order: Cell<bool>,
@@ -239,6 +259,13 @@ pub(super) struct Membership {
 impl Membership {
     pub(super) fn has_joined(&self) -> bool {
         self.clock.get().is_some()
+    }
+
+    /// Freezes a held volume at its first write. Until then, hosts can see nothing that its point lacks.
+    pub(super) fn note_write(&self, gate: &Rc<Gate>) {
+        if let Some(freeze) = self.hold.take().upgrade() {
+            freeze.get_or_init(|| gate.freeze());
+        }
     }
 
     /// Begins a cut of this volume alone.
@@ -290,6 +317,8 @@ impl Order {
     }
 }
 
+/// How long a cut may hold its volumes.
+pub const MAX_HOLD: Duration = Duration::from_millis(50);
 /// The format byte and the two timestamps.
 const TIMES_BYTES: usize = 17;
 /// How many later points are searched for the horizon of an idle volume. Each reopening adds one.

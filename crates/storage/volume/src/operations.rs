@@ -304,6 +304,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         };
         if writes.blocks().is_none_or(|writes| writes.first().is_some_and(is_change)) {
             shared.last_change.set(version);
+            shared.cuts.note_write(&shared.gate);
         }
         shared.watches.note(&writes);
         let append = shared.services.store.start_writes(shared.id, version, writes);

@@ -342,6 +342,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     /// Whether a new recovery point would differ from `last`.
     pub(super) fn needs_new_point(&self, last: Option<RecoveryPoint>) -> bool {
         self.shared.is_window_closed.get()
+            || self.shared.cuts.has_joined() && self.shared.cuts.is_unsettled.get()
             || last.is_none_or(|last| {
                 last.version == Version::default()
                     || last.version.sequence < self.shared.last_change.get().sequence

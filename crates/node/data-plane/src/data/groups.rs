@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::Duration;
 
 use futures::future::join_all;
 
@@ -17,6 +16,7 @@ use gemel_node::engine::EngineError;
 use gemel_node::internal_requests::{GroupRequest, NewCut, PhaseResults};
 use gemel_pair::ServedStore;
 use gemel_volume::Volume;
+use gemel_volume::cuts::MAX_HOLD;
 use gemel_volume::recovery_line::CutNumbers;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
@@ -60,13 +60,14 @@ impl<P: Pool> DataThread<P> {
 
     fn cut(
         &self,
-        NewCut { volumes, now_unix_ms, known, answer }: NewCut,
+        NewCut { volumes, now_unix_ms, known, held, answer }: NewCut,
     ) -> (CutNumbers, BTreeSet<VolumeId>) {
         let member = |(id, is_due)| Some((self.with_window(id).ok()?, is_due && self.has_room_for_point(id)));
         self.cut_clock.learn(known);
         let cut = self.cut_clock.cut(volumes.into_iter().filter_map(member).collect(), now_unix_ms);
         let taken = cut.volumes().map(Volume::id).collect();
         if let Some(answer) = answer {
+            cut.hold_only(|id| held.contains(&id));
             tokio::task::spawn_local(async move {
                 if let Ok(Ok(theirs)) = tokio::time::timeout(MAX_HOLD, answer).await {
                     cut.confirm(theirs);
@@ -121,6 +122,3 @@ impl<P: Pool> DataThread<P> {
         with_snapshot_timeout(step).await.map(|()| record.epoch)
     }
 }
-
-/// How long hosts may have to wait for the other node's cut.
-const MAX_HOLD: Duration = Duration::from_millis(100);

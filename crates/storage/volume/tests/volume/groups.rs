@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use futures::future::{maybe_done, select};
 use gemel_volume::cuts::CutClock;
 use gemel_volume::recovery_line::recovery_line;
 use gemel_volume::{PruneRule, recovery_point_at};
@@ -171,6 +172,25 @@ fn a_repeated_rollback_keeps_the_first_undo_snapshot_and_earlier_lines() {
             assert_eq!(volume.latest_version(), version, "hosts may have written since");
         }
         assert_eq!(site.check().await, (ROUNDS as usize, 0));
+    });
+}
+
+#[test]
+fn a_cut_delays_only_volumes_that_are_held_and_written() {
+    after_cuts(3, false, async |site| {
+        let (volume, pause) = (site.volume(3), || site.runtime.sleep(Duration::from_millis(10)));
+        for (is_held, theirs) in [(true, 100_000), (false, 200_000)] {
+            let cut = site.clocks[0].cut(vec![(volume.clone(), true)], theirs);
+            cut.hold_only(|_| is_held);
+            volume.read(0, 1).await.unwrap();
+            let mut write = std::pin::pin!(maybe_done(volume.write(0, vec![vec![1u8; 4096].into()])));
+            select(write.as_mut(), pause()).await;
+            assert_eq!(write.as_mut().output_mut().is_none(), is_held);
+            cut.confirm([0, theirs]);
+            write.await;
+            let newest = volume.candidates(volume.latest_version(), 1).await.unwrap()[0];
+            assert_eq!(newest.horizon[1] == theirs, is_held);
+        }
     });
 }
 

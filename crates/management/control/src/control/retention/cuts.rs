@@ -2,8 +2,10 @@
 //!
 //! If both nodes serve volumes with a window, the node that is first by name leads. The other cuts on its own whenever it is
 //! not led. Volumes with a longer interval are due at its multiples, by the leader's clock.
+//!
+//! The leader's hosts wait for a round trip through both control threads. [`HoldBudget`] limits what a slow one costs them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -25,6 +27,7 @@ use gemel_node::internal_requests::{GroupRequest, InternalRequest, NewCut};
 use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{JoinCutRequest, JoinCutResponse};
+use gemel_volume::cuts::MAX_HOLD;
 use gemel_volume::recovery_line::CutNumbers;
 
 /// This node's cuts.
@@ -39,6 +42,16 @@ struct Plan {
     members: BTreeMap<VolumeId, Member>,
     /// When the other node last led a cut.
     led: Option<Instant>,
+    /// The last report of the other node. One that is too late for its cut still extends the horizons of idle volumes.
+    known: CutNumbers,
+    budget: HoldBudget,
+}
+
+/// Keeps holds to a share of the time. A cut without a hold takes its points, but they may not be a recovery line.
+#[derive(Default)]
+struct HoldBudget {
+    /// How far recent holds have exceeded that share.
+    excess: Duration,
 }
 
 #[derive(Default)]
@@ -80,7 +93,7 @@ impl Cuts {
             match connected {
                 Some(mut other) => client = self.lead(&mut other).await.map(|()| other),
                 // This fails only during a shutdown.
-                None => drop(self.cut(now_ms(), CutNumbers::default(), None).await),
+                None => drop(self.cut(now_ms(), None).await),
             }
         }
     }
@@ -88,33 +101,31 @@ impl Cuts {
     /// Takes this node's cut, after that of the leader.
     pub(crate) async fn join(&self, request: JoinCutRequest) -> Result<JoinCutResponse, Refusal> {
         self.lock().led = Some(Instant::now());
-        let known = request.cuts.first_chunk().copied().unwrap_or_default();
-        Ok(JoinCutResponse { cuts: self.cut(request.time_ms, known, None).await?.into() })
+        self.lock().known = request.cuts.first_chunk().copied().unwrap_or_default();
+        Ok(JoinCutResponse { cuts: self.cut(request.time_ms, None).await?.into() })
     }
 
     /// `None` if the other node has not answered.
     async fn lead(&self, other: &mut ManagementClient<Channel>) -> Option<()> {
-        let ((confirm, answer), time_ms) = (oneshot::channel(), now_ms());
-        let cuts = self.cut(time_ms, CutNumbers::default(), Some(answer)).await.ok()?.into();
-        let theirs = timeout(PEER_TIMEOUT, other.join_cut(forwarded(JoinCutRequest { time_ms, cuts })))
-            .await
-            .ok()?
-            .ok()?;
-        let _ = confirm.send(*theirs.get_ref().cuts.first_chunk()?); // the data plane may have stopped waiting
+        let ((confirm, answer), time_ms, began) = (oneshot::channel(), now_ms(), Instant::now());
+        let cuts = self.cut(time_ms, Some(answer)).await.ok()?.to_vec();
+        let joined = timeout(PEER_TIMEOUT, other.join_cut(forwarded(JoinCutRequest { time_ms, cuts }))).await;
+        self.lock().budget.record_cut(began.elapsed());
+        let theirs: CutNumbers = *joined.ok()?.ok()?.get_ref().cuts.first_chunk()?;
+        let _ = confirm.send(theirs); // the data plane may have stopped waiting
+        self.lock().known = theirs;
         Some(())
     }
 
     async fn cut(
         &self,
         time_ms: u64,
-        known: CutNumbers,
         answer: Option<oneshot::Receiver<CutNumbers>>,
     ) -> Result<CutNumbers, Refusal> {
         let state = self.core.state();
         let is_own = |record: &VolumeRecord| record.primary == self.core.node && is_member(&state, record);
         self.lock().members.retain(|id, _| state.volume_by_id(*id).is_some_and(is_own));
-        let volumes = Vec::from_iter(self.lock().members.iter().map(|(id, own)| (*id, own.is_due(time_ms))));
-        let cut = NewCut { volumes, now_unix_ms: now_ms(), known, answer };
+        let cut = self.lock().cut(time_ms, answer);
         let request = |reply| Request::Internal(InternalRequest::Group(GroupRequest::Cut(cut, reply)));
         let (known, taken) = self.data_plane.ask(request).await?;
         for (id, member) in self.lock().members.iter_mut().filter(|(_, own)| own.is_due(time_ms)) {
@@ -136,6 +147,31 @@ impl Cuts {
     }
 }
 
+impl HoldBudget {
+    /// Whether the next cut may hold a volume. With a long interval, even the longest holds are within the share.
+    fn allows(&self, interval: Duration) -> bool {
+        self.excess <= MAX_EXCESS || interval >= MAX_HOLD * HOLD_DIVISOR
+    }
+
+    fn record_cut(&mut self, round_trip: Duration) {
+        let held = if self.allows(TICK) { round_trip.min(MAX_HOLD) } else { Duration::ZERO };
+        self.excess = (self.excess + held).saturating_sub(TICK / HOLD_DIVISOR);
+    }
+}
+
+impl Plan {
+    fn cut(&self, time_ms: u64, answer: Option<oneshot::Receiver<CutNumbers>>) -> NewCut {
+        let (mut volumes, mut held) = (Vec::new(), BTreeSet::new());
+        for (id, member) in &self.members {
+            volumes.push((*id, member.is_due(time_ms)));
+            if self.budget.allows(Duration::from_millis(member.interval_ms)) {
+                held.insert(*id);
+            }
+        }
+        NewCut { volumes, now_unix_ms: now_ms(), known: self.known, held, answer }
+    }
+}
+
 impl Member {
     fn is_due(&self, time_ms: u64) -> bool {
         Duration::from_millis(self.interval_ms) <= TICK
@@ -152,3 +188,28 @@ fn is_member(state: &ControlState, record: &VolumeRecord) -> bool {
 
 /// Short enough not to miss the next cut.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+/// A volume is held for a hundredth of the time at most.
+const HOLD_DIVISOR: u32 = 100;
+/// A few slow round trips in a row cost no recovery line.
+const MAX_EXCESS: Duration = Duration::from_millis(150);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_round_trips_make_holds_rarer() {
+        let mut budget = HoldBudget::default();
+        for (round_trip_ms, expected) in
+            [(10, 1000..=1000), (20, 500..=510), (500, 195..=205), (1, 995..=1000)]
+        {
+            let mut holds = 0u32;
+            for _ in 0..1000 {
+                holds += u32::from(budget.allows(TICK));
+                assert!(budget.allows(TICK * 5));
+                budget.record_cut(Duration::from_millis(round_trip_ms));
+            }
+            assert!(expected.contains(&holds), "{round_trip_ms} ms: {holds}");
+        }
+    }
+}
