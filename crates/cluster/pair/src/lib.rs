@@ -29,6 +29,7 @@
 //! The caller provides consensus, leases, connections and host access ([`Hosts`]). The crate uses no clock or socket,
 //! so the simulator (`gemel-cluster-sim`), which is also its test, runs the same code.
 
+pub mod group_rollback;
 pub mod mutant;
 mod node;
 mod proposals;

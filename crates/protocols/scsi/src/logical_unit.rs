@@ -35,6 +35,7 @@ use super::sanitize::Sanitizer;
 use super::sense::{AdditionalSense, Sense, SenseKey};
 use super::space::{PoolSpace, SpaceWatch};
 use super::statistics::Statistics;
+use super::suspension::Suspension;
 use super::task_set::{Abort, Drain, Task, TaskAttribute, TaskSet};
 use super::write_access::WriteAccess;
 use gemel_base::runtime::RuntimeHandle;
@@ -51,7 +52,7 @@ pub struct LogicalUnit<D> {
     services: Services<D>,
     pub(super) nexuses: Nexuses,
     pub(super) write_access: RefCell<WriteAccess>,
-    pub(super) is_suspended: Cell<bool>,
+    pub(super) suspension: Suspension,
     mode_pages: RefCell<ModePages>,
     tasks: TaskSet,
     reservations: Reservations,
@@ -120,7 +121,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             services,
             nexuses: Nexuses::default(),
             write_access: RefCell::default(),
-            is_suspended: Cell::default(),
+            suspension: Suspension::default(),
             mode_pages: RefCell::default(),
             tasks: TaskSet::default(),
             reservations: Reservations::default(),
@@ -152,7 +153,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             if self.is_held(task.nexus(), &command.cdb) {
                 Box::pin(self.hold(&task, &command.cdb)).await; // boxed: rare
             }
-            if self.is_suspended.get() {
+            if self.is_suspended() {
                 Box::pin(self.wait_for_resumption(&task, &command.cdb)).await;
             }
             task.start().await;

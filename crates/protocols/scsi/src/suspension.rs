@@ -1,6 +1,8 @@
 //! Keeps hosts from reading and writing a unit for a while. Their commands wait, and then get BUSY, so sessions and paths
 //! stay up.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::cdb::Cdb;
@@ -10,22 +12,38 @@ use super::operation::{Access, Operation};
 use super::task_set::Task;
 use gemel_volume::device::BlockDevice;
 
+/// The reasons for which a unit is suspended.
+#[derive(Default)]
+pub(super) struct Suspension {
+    is_wanted: Cell<bool>,
+    /// Each [`LogicalUnit::while_suspended`] in progress has a clone.
+    workers: Rc<()>,
+}
+
 #[doc(hidden)]
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Begins or ends a suspension.
     pub fn set_suspended(&self, is_suspended: bool) {
-        self.is_suspended.set(is_suspended);
+        self.suspension.is_wanted.set(is_suspended);
     }
 
-    /// Waits for the commands that began before the suspension. Offloaded copies are aborted.
-    pub async fn drain_medium(&self) {
+    /// Whether hosts are kept away.
+    pub fn is_suspended(&self) -> bool {
+        self.suspension.is_wanted.get() || Rc::strong_count(&self.suspension.workers) > 1
+    }
+
+    /// Runs `work` once the commands from before the suspension have ended. Offloaded copies are aborted. The suspension lasts
+    /// at least until `work` ends. `None` if there is no suspension.
+    pub async fn while_suspended<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let _worker = self.suspension.is_wanted.get().then(|| self.suspension.workers.clone())?;
         self.end_copies().wait().await;
         self.tasks().drain_medium().wait().await;
+        Some(work.await)
     }
 
     pub(super) fn check_not_suspended(&self, access: Access) -> Result<(), Failure> {
         match access {
-            Access::Read | Access::Write if self.is_suspended.get() => Err(Failure::Status(RETRY_STATUS)),
+            Access::Read | Access::Write if self.is_suspended() => Err(Failure::Status(RETRY_STATUS)),
             _ => Ok(()),
         }
     }

@@ -8,17 +8,17 @@ use futures::future::join_all;
 use super::pool::Pool;
 use super::snapshots::with_snapshot_timeout;
 use super::{DataThread, answer};
-use gemel_base::units::{Version, VolumeId};
+use gemel_base::units::VolumeId;
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::group::Phase;
-use gemel_cluster::state::volume::VolumeRecord;
 use gemel_node::engine::EngineError;
 use gemel_node::internal_requests::{GroupRequest, NewCut, PhaseResults};
 use gemel_pair::ServedStore;
-use gemel_volume::Volume;
+use gemel_pair::group_rollback::carry_out_phase;
 use gemel_volume::cuts::MAX_HOLD;
 use gemel_volume::recovery_line::CutNumbers;
-use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+use gemel_volume::{SnapshotError, Volume};
 
 impl<P: Pool> DataThread<P> {
     pub(super) fn handle_group(self: &Rc<Self>, request: GroupRequest) {
@@ -82,43 +82,33 @@ impl<P: Pool> DataThread<P> {
         let _lock = self.snapshot_lock.lock().await;
         let state = self.follower.state()?;
         let rollback = state.group_rollbacks().get(&id)?;
-        let before = SnapshotRecord {
-            id,
-            name: rollback.plan.undo_name.clone(),
-            taken_unix_ms: now_unix_ms,
-            protected_until_unix_ms: None,
-            kind: SnapshotKind::Manual,
-            group: Some(id),
-        };
-        let steps = rollback.due_on(&state, &self.follower.node).map(async |record| {
-            let to = (*rollback.plan.targets.get(&record.id)?).into();
-            Some((record.id, self.advance_member(record, rollback.phase, to, &before).await))
-        });
-        Some((rollback.phase, join_all(steps).await.into_iter().flatten().collect()))
+        let due = Vec::from_iter(rollback.due_on(&state, &self.follower.node).map(|record| record.id));
+        let steps =
+            due.iter().map(|member| self.advance_member(&state, *member, rollback.phase, now_unix_ms));
+        let results = join_all(steps).await;
+        Some((rollback.phase, due.into_iter().zip(results).collect()))
     }
 
     async fn advance_member(
         &self,
-        record: &VolumeRecord,
+        state: &ControlState,
+        id: VolumeId,
         phase: Phase,
-        to: Version,
-        before: &SnapshotRecord,
+        now_unix_ms: u64,
     ) -> Result<u32, EngineError> {
-        let served = self.volumes.get(record.id).ok_or(EngineError::NoSuchVolume(record.id))?;
-        let volume = self.device(record.id)?;
-        if volume.latest_version().epoch != record.epoch || served.unit.is_sanitizing() {
-            return Err(EngineError::NotServedHere(served.name()));
-        }
+        let served = self.volumes.get(id).ok_or(EngineError::NoSuchVolume(id))?;
+        let volume = self.device(id)?;
         self.follower.prepare_snapshot(&volume);
-        let step = async {
-            served.unit.drain_medium().await;
-            match phase {
-                Phase::Preparing => volume.check_rollback(to, before).await,
-                Phase::Committed => {
-                    volume.roll_back_once(to, before).await.inspect(|()| served.unit.contents_changed())
-                }
+        let step = served.unit.while_suspended(async {
+            // A sanitize operation goes on after its command has ended.
+            if served.unit.is_sanitizing() {
+                return Err(SnapshotError::Closed);
             }
-        };
-        with_snapshot_timeout(step).await.map(|()| record.epoch)
+            if phase == Phase::Committed {
+                served.unit.contents_changed();
+            }
+            carry_out_phase(state, &volume, now_unix_ms).await
+        });
+        with_snapshot_timeout(async { step.await.unwrap_or(Err(SnapshotError::Closed)) }).await
     }
 }
