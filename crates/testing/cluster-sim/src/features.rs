@@ -47,6 +47,10 @@ pub(super) enum Feature {
     Window,
     /// The first volume has snapshot schedules.
     Schedules,
+    /// Both volumes are rolled back, all or none.
+    GroupRollbacks,
+    /// The nodes take recovery points in step.
+    RecoveryLines,
 }
 
 /// Features with their chances in percent.
@@ -81,6 +85,8 @@ pub(super) const ALL: &Chances = &[
     (Feature::Clones, 35),
     (Feature::Window, 35),
     (Feature::Schedules, 25),
+    (Feature::GroupRollbacks, 25),
+    (Feature::RecoveryLines, 25),
 ];
 
 /// The features of a seed, and those that they need.
@@ -113,6 +119,8 @@ pub(super) fn exercised(features: &[Feature], counts: CoverageCounts) -> Exercis
             Feature::Clones => "clones made",
             Feature::Window => "recovery points taken",
             Feature::Schedules => "snapshots taken by schedule",
+            Feature::GroupRollbacks => "group rollbacks",
+            Feature::RecoveryLines => "recovery lines checked",
             _ => return true,
         })
     };

@@ -385,6 +385,7 @@ impl Cluster {
         }
         if state.applied_index() > self.newest_state.borrow().applied_index() {
             *self.newest_state.borrow_mut() = state.clone();
+            self.record_group_endings(state);
         }
     }
 

@@ -127,6 +127,11 @@ impl Oracle {
         operation
     }
 
+    /// The number of the newest command.
+    pub(super) fn last_number(&self) -> u64 {
+        self.operations.borrow().len() as u64
+    }
+
     pub(super) fn end(&self, operation: &Operation, outcome: impl FnOnce(u64) -> Outcome) {
         *operation.outcome.borrow_mut() = outcome(self.tick());
     }
@@ -358,6 +363,7 @@ impl Cluster {
         }
         if period == self.oracle.period(volume) {
             self.check_fence(operation);
+            self.check_group_is_whole(operation);
         }
     }
 }

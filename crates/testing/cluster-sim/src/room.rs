@@ -24,6 +24,7 @@ use gemel_testkit::executor::World;
 use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
 use gemel_testkit::random::Random;
+use gemel_volume::cuts::CutClock;
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// The state of a machine that survives a restart.
@@ -77,6 +78,9 @@ pub(super) struct DataPlane {
     incarnation: Weak<Incarnation>,
     pub store: Rc<Store>,
     pub node: Node<Store>,
+    pub cut_clock: Rc<CutClock>,
+    /// The control state by which the units are suspended, if it has a group rollback.
+    pub suspending: RefCell<Option<ControlState>>,
     /// The control state index up to which the replicas have been updated.
     pub seen_index: Rc<Cell<u64>>,
     pub luns: Rc<RefCell<BTreeMap<VolumeId, ExportedLun>>>,
@@ -278,6 +282,8 @@ impl DataPlane {
             incarnation: Rc::downgrade(incarnation),
             store,
             node,
+            cut_clock: CutClock::new(index > 0),
+            suspending: RefCell::default(),
             seen_index,
             luns,
             is_leaving: Cell::default(),
@@ -290,6 +296,9 @@ impl DataPlane {
         incarnation.world.spawn(Box::pin(data.clone().report_pool()));
         if cluster.has(Feature::Clones) {
             incarnation.world.spawn(Box::pin(data.clone().detach_clones()));
+        }
+        if cluster.has(Feature::GroupRollbacks) {
+            incarnation.world.spawn(Box::pin(data.clone().advance_group_rollbacks()));
         }
         if cluster.has(Feature::FullPool) {
             incarnation.world.spawn(Box::pin(data.clone().report_space()));

@@ -108,7 +108,10 @@ async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
     for volume in VOLUMES {
         cluster.read_all_snapshots(volume).await?;
         until_caught_up(&cluster, volume).await?;
-        if cluster.has(Feature::Rollbacks) || cluster.has(Feature::FinalRollbacks) {
+        if [Feature::Rollbacks, Feature::FinalRollbacks, Feature::GroupRollbacks]
+            .iter()
+            .any(|own| cluster.has(*own))
+        {
             cluster.until_restored(volume).await?;
             read_all_blocks(&cluster, &Host::new(&cluster, 2 * HOSTS, volume)).await?;
             until_caught_up(&cluster, volume).await?;
@@ -245,6 +248,10 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "clones made independent",
     "writes to clones",
     "rollbacks",
+    "group rollbacks",
+    "group rollbacks cancelled",
+    "recovery lines of both nodes",
+    "recovery lines before the newest points",
     "recovery points taken",
     "recovery points dropped",
     "snapshots taken",

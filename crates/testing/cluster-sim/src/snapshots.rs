@@ -7,6 +7,8 @@
 //! request that is still pending on its node: a paused node executes it when it resumes.
 
 mod clones;
+mod group_rollbacks;
+mod recovery_lines;
 mod recovery_points;
 mod schedules;
 mod workload;
@@ -38,6 +40,8 @@ pub(super) struct Snapshots {
     rollbacks: RefCell<Vec<Rc<RolledBack>>>,
     clone_writes: RefCell<clones::Writes>,
     schedules: schedules::Schedules,
+    group_rollbacks: RefCell<group_rollbacks::Requests>,
+    acknowledged: RefCell<Vec<recovery_lines::Acknowledged>>,
 }
 
 /// A requested rollback. For each sector it counts as a write of the snapshot's contents.
@@ -74,7 +78,7 @@ pub(super) struct KnownSnapshot {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// It was requested but not acknowledged.
+    /// It was requested, but its version has not been reported.
     InDoubt,
     There,
     DropAsked,
@@ -150,15 +154,25 @@ impl Cluster {
         Some(Served { node, period: device.period(), volume: device.volume().clone() })
     }
 
-    /// Runs `work` on the serving node. Returns `None` if it times out or the node is down.
+    /// Runs `work` on the serving node. Returns `None` if it times out, the node is down, or a group rollback has
+    /// suspended the volume.
     async fn with_served<T: 'static, F: Future<Output = Result<T, SnapshotError>> + 'static>(
         &self,
         served: &Served,
         work: impl FnOnce(Volume<ServedStore<Store>>) -> F,
     ) -> Option<Result<T, SnapshotError>> {
         let incarnation = self.incarnation(served.node)?;
+        let work = Box::pin(work(served.volume.clone()));
+        let unit = incarnation.data().and_then(|data| data.unit(served.volume.id()));
+        let unless_suspended =
+            async move { if unit.is_some_and(|unit| unit.is_suspended()) { None } else { Some(work.await) } };
+        self.on_node(served.node, unless_suspended).await?
+    }
+
+    /// Runs `work` on a node. Returns `None` if it times out or the node is down.
+    async fn on_node<T: 'static>(&self, node: usize, work: impl Future<Output = T> + 'static) -> Option<T> {
+        let incarnation = self.incarnation(node)?;
         let (sender, done) = oneshot::channel();
-        let work = work(served.volume.clone());
         let world = incarnation.world.clone();
         incarnation.world.spawn(Box::pin(async move {
             world.sleep(micros(world.random() % 100)).await;
@@ -338,6 +352,9 @@ impl Cluster {
                     self.count_event("snapshots listed with a request pending");
                 }
                 (State::There, None) => self.fail(format!("snapshot {name} of {volume:?} is missing (I19)")),
+                (State::InDoubt, None) if known.acknowledged.get().is_some() => {
+                    self.fail(format!("a group rollback has not kept snapshot {name} of {volume:?}"));
+                }
                 (State::Gone, Some(_)) => {
                     self.fail(format!("snapshot {name} of {volume:?} has reappeared (I19)"));
                 }

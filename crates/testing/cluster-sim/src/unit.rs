@@ -50,6 +50,10 @@ pub(super) fn target_port(node: usize) -> TargetPort {
 }
 
 impl DataPlane {
+    pub(super) fn unit(&self, volume: VolumeId) -> Option<Rc<Unit>> {
+        self.luns.borrow().get(&volume).map(|lun| lun.unit.clone())
+    }
+
     pub(super) async fn take_state(self: &Rc<Self>, state: &ControlState) {
         let own = self.incarnation().index;
         self.is_awaiting.set(false);
@@ -76,6 +80,7 @@ impl DataPlane {
             self.update(own, record);
         }
         self.forget_lost(state);
+        self.follow_group_rollbacks(state);
         self.node.handle_state(state);
         self.purge(state).await;
         self.seen_index.set(state.applied_index());
@@ -382,7 +387,10 @@ impl BlockDevice for Device {
 
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError> {
         let using = self.begin();
-        self.volume.write(address, data).await.inspect_err(|error| self.note_error(&using, error))
+        let before = self.volume.latest_version();
+        self.volume.write(address, data).await.inspect_err(|error| self.note_error(&using, error))?;
+        self.cluster.record_acknowledgement(self.volume.id(), before);
+        Ok(())
     }
 
     async fn write_together(&self, writes: &[(u64, &[Bytes])]) -> Option<Result<(), DeviceError>> {

@@ -18,8 +18,11 @@ impl Cluster {
         let served = self.served(volume)?;
         let (asked, now_ms) = (self.oracle.tick(), self.clock.now().0 / 1000);
         let taking = self.with_served(&served, move |volume| async move {
+            let before = volume.latest_version();
             let is_taken = volume.take_recovery_point(now_ms, &[]).await?;
-            Ok(volume.recovery_points()?.last().copied().filter(|_| is_taken))
+            // A later point may be that of a cut, and not durable yet.
+            let is_new = |point: &RecoveryPoint| point.version > before && !point.times.begins_gap();
+            Ok(volume.recovery_points()?.into_iter().find(is_new).filter(|_| is_taken))
         });
         let point = taking.await?.ok()??;
         self.count_event("recovery points taken");

@@ -3,38 +3,52 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use super::{State, schedules};
+use super::{State, group_rollbacks, recovery_lines, schedules};
 use crate::{Cluster, Feature, VOLUMES, micros};
-use gemel_base::runtime::Runtime;
+use gemel_base::runtime::{LocalBoxFuture, Runtime};
 use gemel_base::units::{Version, VolumeId};
 use gemel_store_api::SnapshotStore;
 use gemel_volume::PruneRule;
 
 /// Runs random snapshot operations on each volume until `is_ending`.
 pub(crate) fn run_workload(cluster: &Rc<Cluster>, is_ending: &Rc<Cell<bool>>, working: &Rc<Cell<usize>>) {
-    for volume in VOLUMES {
+    let spawn = |task: LocalBoxFuture<'static, ()>| {
         working.set(working.get() + 1);
-        let (cluster, is_ending, working) = (cluster.clone(), is_ending.clone(), working.clone());
-        cluster.clock.clone().spawn(Box::pin(async move {
+        let working = working.clone();
+        cluster.clock.spawn(Box::pin(async move {
+            task.await;
+            working.set(working.get() - 1);
+        }));
+    };
+    for volume in VOLUMES {
+        let (cluster, is_ending) = (cluster.clone(), is_ending.clone());
+        spawn(Box::pin(async move {
             while !is_ending.get() {
                 cluster.clock.sleep(micros(cluster.random.below(16_000))).await;
                 random_operation(&cluster, volume).await;
             }
-            working.set(working.get() - 1);
         }));
     }
     if cluster.has(Feature::Schedules) {
-        working.set(working.get() + 1);
-        let (cluster, is_ending, working) = (cluster.clone(), is_ending.clone(), working.clone());
-        cluster.clock.clone().spawn(Box::pin(async move {
+        let (cluster, is_ending) = (cluster.clone(), is_ending.clone());
+        spawn(Box::pin(async move {
             schedules::run_workload(&cluster, VOLUMES[0], &is_ending).await;
-            working.set(working.get() - 1);
         }));
+    }
+    if cluster.has(Feature::GroupRollbacks) {
+        spawn(Box::pin(group_rollbacks::run_workload(cluster.clone(), is_ending.clone())));
+    }
+    if cluster.has(Feature::RecoveryLines) {
+        spawn(Box::pin(recovery_lines::run_workload(cluster.clone(), is_ending.clone())));
     }
 }
 
 async fn random_operation(cluster: &Cluster, volume: VolumeId) {
     let random = &cluster.random;
+    if cluster.has(Feature::RecoveryLines) && random.below(5) == 0 {
+        let since_ms = (cluster.clock.now().0 / 1000).saturating_sub(60_000);
+        cluster.drop_recovery_points(volume, PruneRule::Before(since_ms)).await;
+    }
     let there = cluster.snapshots.of(volume, State::There);
     let chosen = || there.get(random.index(there.len().max(1)));
     match random.below(12) {
