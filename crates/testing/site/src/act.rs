@@ -64,6 +64,21 @@ impl Act {
         self.argument(0).split_once('@').unwrap_or((self.argument(0), ""))
     }
 
+    /// The label that selects the volumes of a command.
+    pub(crate) fn selector(&self) -> Option<&str> {
+        match self.source().0 {
+            "" if self.restores_group() => self.option("--label"),
+            name => name.strip_prefix("label:"),
+        }
+    }
+
+    /// Whether it rolls back or clones several volumes, all or none.
+    pub(crate) fn restores_group(&self) -> bool {
+        let name = self.source().0;
+        matches!(self.verb().as_str(), "snapshot rollback" | "clone create")
+            && (name.is_empty() || name.contains([',', ':']))
+    }
+
     pub(crate) fn has(&self, word: &str) -> bool {
         self.words.iter().any(|own| own == word)
     }

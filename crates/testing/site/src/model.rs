@@ -60,6 +60,7 @@ impl Model {
     /// Follows an act. `ended_ms` is when it returned.
     pub fn follow(&mut self, act: &Act, outcome: Outcome, ended_ms: u64, before: &View, after: &View) {
         let (verb, source) = (act.verb(), self.source_of(act, before));
+        let group = self.group_sources(act, before);
         let target = match verb.as_str() {
             "snapshot rollback" => act.source().0,
             "volume clone" | "volume import" => act.argument(1),
@@ -69,17 +70,20 @@ impl Model {
             self.files.insert(act.argument(1).to_owned(), source.clone());
         }
         for volume in after.volumes.values() {
-            let is_named = target.split(',').any(|name| name == volume.name());
+            let member = group.get(volume.name()).filter(|_| verb == "snapshot rollback");
+            let is_named = member.is_some() || volume.name() == target;
             let is_target = volume.cluster == act.cluster() && is_named && !volume.is_deleted();
-            let source = match is_target && target.contains(',') {
-                true => self.contents(Some(volume), act.source().1),
-                false => source.clone(),
-            };
+            let source = member.unwrap_or(&source);
             if !self.volumes.contains_key(volume.wwid()) {
                 let current = match volume.facts.text("origin").split_once('@') {
                     Some(_) if is_target => source.clone(),
-                    Some((origin, _)) if verb == "clone create" => {
-                        self.contents(after.find(volume.cluster, origin), act.source().1)
+                    Some((origin, _))
+                        if group.contains_key(origin)
+                            && act
+                                .option("--suffix")
+                                .is_some_and(|suffix| volume.name().ends_with(suffix)) =>
+                    {
+                        group[origin].clone()
                     }
                     Some((origin, name)) => self.contents(after.find(volume.cluster, origin), name),
                     None => Contents::blank(),
@@ -114,6 +118,23 @@ impl Model {
             "" => history.current.clone(),
             name => history.snapshots.get(name).map(|(_, contents)| contents.clone()).unwrap_or_default(),
         }
+    }
+
+    /// The newest time that was noted for a volume of an act's group.
+    pub fn group_time(&self, act: &Act, view: &View) -> Option<String> {
+        let points = view.group_of(act).into_iter().filter_map(|own| self.volumes[own.wwid()].point.as_ref());
+        points.map(|point| point.time.clone()).max()
+    }
+
+    /// What an act restores of each volume of its group, by name.
+    pub fn group_sources(&self, act: &Act, view: &View) -> BTreeMap<String, Contents> {
+        let time = self.group_time(act, view).filter(|_| act.has("--at"));
+        let source = |volume: &Volume| match &time {
+            // The consistent state may be older than the volume's own point (snapshots.md, Restoring a group).
+            Some(time) => self.volumes[volume.wwid()].until(time_ms(time)),
+            None => self.contents(Some(volume), act.source().1),
+        };
+        view.group_of(act).into_iter().map(|own| (own.name().to_owned(), source(own))).collect()
     }
 
     /// What a command copies.
@@ -167,6 +188,13 @@ impl History {
     /// Any state from this time until now.
     pub fn since(&self, time_ms: u64) -> Contents {
         self.states_since(time_ms).fold(self.current.clone(), Contents::or)
+    }
+
+    /// Any state up to this time.
+    fn until(&self, time_ms: u64) -> Contents {
+        let ended = self.earlier.iter().filter(|(until_ms, _)| *until_ms < time_ms);
+        let then = self.states_since(time_ms).next().unwrap().clone();
+        ended.fold(then, |all, (_, contents)| all.or(contents))
     }
 
     fn states_since(&self, time_ms: u64) -> impl Iterator<Item = &Contents> {

@@ -7,7 +7,7 @@ use crate::act::{Act, size};
 /// The method, path and body; `None` if the walk gives this command only to root.
 pub fn of(act: &Act) -> Option<(String, String, Value)> {
     let ((name, snapshot), second) = (act.source(), act.argument(1));
-    if name.starts_with("label:") {
+    if name.starts_with("label:") || act.restores_group() {
         return None;
     }
     let (verb, volume) = (act.verb(), format!("/volumes/{name}"));

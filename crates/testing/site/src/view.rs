@@ -53,6 +53,16 @@ impl View {
         self.live().find(|volume| volume.cluster == cluster && volume.name() == name)
     }
 
+    /// The volumes that an act restores as a group. A label leaves out scratch disks (snapshots.md, Restoring a group).
+    pub fn group_of(&self, act: &Act) -> Vec<&Volume> {
+        let mut group =
+            Vec::from_iter(self.live().filter(|own| act.restores_group() && own.is_named_by(act)));
+        if act.selector().is_some() && group.iter().any(|own| !own.has_label("scratch=yes")) {
+            group.retain(|own| !own.has_label("scratch=yes"));
+        }
+        group
+    }
+
     pub fn status(&self, cluster: Cluster) -> &Value {
         &self.status[cluster as usize]
     }
@@ -195,7 +205,7 @@ impl Volume {
     }
 
     pub fn is_named_by(&self, act: &Act) -> bool {
-        let by_label = act.source().0.strip_prefix("label:").is_some_and(|label| self.has_label(label));
+        let by_label = act.selector().is_some_and(|label| self.has_label(label));
         self.cluster == act.cluster() && (by_label || act.mentions(self.name()))
     }
 }

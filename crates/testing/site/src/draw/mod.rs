@@ -133,7 +133,7 @@ impl Drawing {
 
     fn guess_effect(&mut self, act: &Act) {
         let (verb, first, second) = (act.verb(), act.argument(0), act.argument(1));
-        if first.starts_with("label:") {
+        if first.starts_with("label:") || first.contains(',') {
             return;
         }
         match verb.as_str() {

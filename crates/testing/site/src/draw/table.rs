@@ -86,6 +86,22 @@ const SNAPSHOTS: Subject = Subject {
              gemel snapshot rollback $volume,$other@$day --confirm 2 --force (|--discard)",
         ),
         (2, "CloneGroup", "gemel clone create $volume,$other(|@$day) --suffix .copy (|--set-label $label)"),
+        (
+            2,
+            "RollBackGroup CloneGroup",
+            "gemel volume set $volume $other --label $label; \
+             gemel snapshot create label:$label@$day (|--group-by app|--group-by platform); \
+             write $volume $range $pattern; \
+             gemel (snapshot rollback @$day --confirm $label --force|clone create @$day --suffix .copy) --label $label",
+        ),
+        (
+            1,
+            "RollBackGroup CloneGroup",
+            "gemel volume set $volume $other --label $label; gemel snapshot window label:$label 8h; \
+             write $volume $range $pattern; note-point $volume; note-point $other; write $other $range $pattern; \
+             gemel (snapshot rollback ($volume,$other --confirm 2|--label $label --confirm $label) --force|clone \
+             create ($volume,$other|--label $label) --suffix .then) --at NOTED-POINT",
+        ),
         (3, "DetachClone", "gemel volume detach $clone (|||--cancel)"),
         (
             2,
@@ -366,7 +382,8 @@ const MACHINES: Subject = Subject {
         (
             1,
             "",
-            "gemel snapshot create $volume,$other@$day; write $volume $range $pattern; kill $node (5|20|60)ms; \
+            "gemel snapshot create $volume,$other@$day; write $volume $range $pattern; \
+             write $other $range $pattern; kill $node (5|20|60)ms; \
              gemel snapshot rollback $volume,$other@$day --confirm 2 --force",
         ),
         (2, "", "cut (a|b|a b|$node w)"),

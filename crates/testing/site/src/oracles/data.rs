@@ -15,6 +15,18 @@ pub fn check_read(what: &str, expected: &Contents, size_bytes: u64, data: &[u8])
     })
 }
 
+/// Checks that the volumes of a group all read as before its rollback, or all as after it.
+pub fn check_group(read: &[(&str, &[Contents; 2], Vec<u8>)]) -> Result<(), Violation> {
+    let differs =
+        |state: usize| read.iter().find(|(_, states, data)| states[state].first_difference(data).is_some());
+    differs(0).zip(differs(1)).map_or(Ok(()), |((changed, ..), (kept, ..))| {
+        Err(Violation::new(
+            "data/half-rolled-back",
+            format!("{changed} has changed, but {kept} is not rolled back"),
+        ))
+    })
+}
+
 /// A copy that was visibly cut short is an error (snapshots.md, Export and import).
 pub fn check(step: &Step) -> Vec<Violation> {
     let signature = match (step.act.input(), step.act.output_limit()) {
@@ -52,6 +64,17 @@ mod tests {
         assert_eq!(found(&new.clone().cut_at(4096), &second), "data/wrong-page");
         assert_eq!(found(&new.or(&old), &torn), "data/wrong-page");
         assert_eq!(found(&old.with(&write(2, false)), &torn), "");
+    }
+
+    #[test]
+    fn a_group_that_is_half_rolled_back_is_found() {
+        let write =
+            |number: u32| Write { pages: 0..1, pattern: Pattern::Text, number, is_acknowledged: true };
+        let states = [2, 1].map(|number| Contents::blank().with(&write(number)));
+        for (db, log, expected) in [(1, 1, ""), (2, 2, ""), (1, 2, "data/half-rolled-back")] {
+            let read = [("db", &states, write(db).data()), ("log", &states, write(log).data())];
+            assert_eq!(signatures(check_group(&read).err()), expected);
+        }
     }
 
     #[test]

@@ -13,10 +13,18 @@ pub fn check(step: &Step) -> Vec<Violation> {
     let has_effect = match verb.as_str() {
         "volume create" | "volume undelete" => find(act.argument(0)).is_some(),
         "volume clone" | "volume rename" | "volume import" => find(act.argument(1)).is_some(),
-        "clone create" => act.source().0.split(',').all(|origin| {
-            let name = format!("{origin}{}", act.option("--suffix").unwrap_or_default());
-            step.after.find(act.cluster(), &name).is_some()
-        }),
+        "clone create" => {
+            let is_cloned = |origin: &Volume| {
+                let name = format!("{}{}", origin.name(), act.option("--suffix").unwrap_or_default());
+                let clone = step.after.find(act.cluster(), &name);
+                clone.is_some_and(|clone| !step.before.volumes.contains_key(clone.wwid()))
+            };
+            let cloned = Vec::from_iter(step.before.group_of(act).into_iter().map(is_cloned));
+            if cloned.contains(&true) && cloned.contains(&false) {
+                return vec![Violation::new("truth/half-cloned", act)];
+            }
+            !cloned.contains(&false)
+        }
         "replication rehearse" => {
             let mut labels = step.after.live().filter_map(Volume::rehearsed_label);
             labels.any(|label| act.option("--label") == Some(label)) != act.has("--end")

@@ -36,7 +36,9 @@ impl Walk {
             _ => {}
         }
         let source = self.view.find(act.cluster(), act.source().0).map(Volume::size_bytes);
+        let in_doubt = self.members_in_doubt(act, answer.outcome);
         self.observe(act, &answer)?;
+        self.check_all_or_none(&in_doubt)?;
         let file = act.argument(1);
         if verb == "volume export" && answer.outcome == Outcome::Accepted && file.ends_with(".raw") {
             let (data, expected) =
@@ -55,6 +57,7 @@ impl Walk {
             "FAR-ADDRESS" => self.site.route("a", "far", REPLICATION_PORT).to_string(),
             "DEAD-URL" => format!("http://{}/", self.site.address("w", CLOSED_PORT)),
             "TOKEN" => Some(self.pairing_token.clone()).filter(|token| !token.is_empty())?,
+            "NOTED-POINT" if act.restores_group() => self.model.group_time(act, &self.view)?,
             "NOTED-POINT" => self.model.of(volume?).point.as_ref()?.time.clone(),
             "NEXT-WEEK" => {
                 let time = UNIX_EPOCH + Duration::from_secs(self.site.now_ms() / 1000 + 7 * 86_400);

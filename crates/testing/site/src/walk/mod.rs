@@ -6,6 +6,7 @@
 mod accidents;
 mod audit;
 mod commands;
+mod groups;
 mod hosts;
 mod observe;
 mod settle;

@@ -82,7 +82,7 @@ impl Walk {
         Ok(if acts.is_empty() { Outcome::Inapplicable } else { Outcome::Accepted })
     }
 
-    fn wait_for(&mut self, objections: impl Fn(&Self) -> Vec<Violation>) -> Checked {
+    pub(super) fn wait_for(&mut self, objections: impl Fn(&Self) -> Vec<Violation>) -> Checked {
         self.eventually(|walk, waited| {
             walk.refresh()?;
             let Some(first) = objections(walk).into_iter().next() else { return Ok(Ok(())) };
