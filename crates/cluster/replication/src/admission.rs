@@ -2,6 +2,7 @@
 //! only a replica of that remote, or creates a new one.
 
 use super::frame::{Intent, Offer, Point};
+use super::grouping;
 use super::incoming::{copy_of, is_taking_copy, origin_of};
 use super::mutant::{self, Mutant};
 use super::names;
@@ -107,7 +108,11 @@ impl<S: Site> Replicator<S> {
 }
 
 /// The volume that an offer is for. `None` if the remote may create it.
-fn find(state: &ControlState, remote: &RemoteName, offer: &Offer) -> Result<Option<VolumeId>, Failure> {
+pub(super) fn find(
+    state: &ControlState,
+    remote: &RemoteName,
+    offer: &Offer,
+) -> Result<Option<VolumeId>, Failure> {
     let (known, is_reversal) =
         (paired(state, remote)?, matches!(offer.intent, Intent::CheckReverse | Intent::Reverse));
     let is_own = |(record, own): &(&VolumeRecord, &Replication)| {
@@ -125,7 +130,10 @@ fn find(state: &ControlState, remote: &RemoteName, offer: &Offer) -> Result<Opti
     let is_free = state.volumes().all(|record| record.name != offer.name);
     let is_named = |(record, own): &(&VolumeRecord, &Replication)| {
         let has_received = own.shown().is_some_and(|shown| shown.cut.is_some());
-        let is_another = is_automatic(state, remote, offer) && state.catalog_entry(own).is_some();
+        // Platforms reuse names. What was accepted by label is open only to its own counterpart, even before any announcement.
+        let is_by_label = own.id.is_some() && grouping::is_automatic(own.group);
+        let is_identified = state.catalog_entry(own).is_some() || own.id == Some(state.volume_uuid(record));
+        let is_another = is_by_label || is_identified && is_automatic(state, remote, offer);
         !is_another
             && (record.name == offer.name
                 || is_free && has_received && own.remote_volume == offer.source_name)

@@ -202,7 +202,7 @@ impl<S: Site> Replicator<S> {
             Some(groups.filter(is_kept).max_by_key(Group::len)?.pop_first()?.1.group)
         });
         whole.unwrap_or_else(|| match is_to_be_automatic {
-            true => (AUTOMATIC << RANDOM_BITS) | (self.runtime.random() >> (64 - RANDOM_BITS)),
+            true => automatic_number(self.runtime.random()),
             false => self.runtime.random(),
         })
     }
@@ -259,6 +259,10 @@ pub(super) fn companions(state: &ControlState, members: &BTreeSet<VolumeId>) -> 
 
 pub(super) fn is_sent_to(own: &Replication, remote: &RemoteName) -> bool {
     own.remote == *remote && own.source().is_some_and(|source| !source.is_paused)
+}
+
+pub(super) fn automatic_number(random: u64) -> u64 {
+    (AUTOMATIC << RANDOM_BITS) | (random >> (64 - RANDOM_BITS))
 }
 
 pub(super) fn is_automatic(group: u64) -> bool {

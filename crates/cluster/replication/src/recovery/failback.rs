@@ -6,7 +6,9 @@ use super::Selection;
 use crate::admission::refused;
 use crate::catalog::machine_key;
 use crate::frame::Intent;
-use crate::grouping::{Newcomers, companions, is_automatic, is_formed, is_sent_to, of_volume};
+use crate::grouping::{
+    Newcomers, automatic_number, companions, is_automatic, is_formed, is_sent_to, of_volume,
+};
 use crate::names::spare;
 use crate::pairing::paired;
 use crate::records::{Group, superseded};
@@ -64,7 +66,7 @@ impl<S: Site> Replicator<S> {
                     has_unsaved_contents: true,
                     ..ReplicaState::default()
                 });
-                (own.since_unix_ms, own.group) = (now_ms, self.runtime.random());
+                (own.since_unix_ms, own.group) = (now_ms, automatic_number(self.runtime.random()));
             }
             Ok(())
         };

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::catalog::Announcement;
+use crate::frame::{Intent, Offer};
 use crate::names::renamings;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::catalog::CatalogCommand;
@@ -257,4 +258,36 @@ fn a_withdrawal_takes_the_platforms_linked_clones_and_no_other_copy() {
     assert!(third.0.is_replica(third.0.volume(&clone.name).unwrap().id));
     assert!(third.0.volumes().all(|record| !record.labels.contains_key("platform")));
     assert_eq!(rehearsal::members(&third.0).len(), 2);
+}
+
+#[test]
+fn a_new_disk_never_overwrites_an_accepted_namesake_whose_first_copy_was_lost() {
+    for is_by_label in [true, false] {
+        let mut site = Third::with(&[(1, "a0", 5)]);
+        let (record, own) = site.0.replications().next().unwrap();
+        let (volume, identity) = (record.id, site.0.volume_uuid(record));
+        let role =
+            ReplicationRole::Replica(ReplicaState { has_unsaved_contents: true, ..ReplicaState::default() });
+        let group = if is_by_label { crate::grouping::automatic_number(7) } else { 7 };
+        let swap = (Some(own.revision), Some(Replication { id: Some(identity), role, group, ..own.clone() }));
+        site.apply(Command::Replicate(ReplicationCommand::Swap([(volume, swap)].into())));
+        let found = |site: &Third, id: ClusterUuid| {
+            let offer = Offer {
+                id,
+                name: "a0".parse().unwrap(),
+                source_name: "a0".parse().unwrap(),
+                sector: SectorSize::Emulated512,
+                group: 1,
+                every_seconds: 60,
+                objective_seconds: 120,
+                intent: Intent::Check,
+                question: None,
+            };
+            crate::admission::find(&site.0, &campus(), &offer)
+        };
+        assert_eq!(found(&site, ClusterUuid([2; 16])).ok(), (!is_by_label).then_some(Some(volume)));
+        site.learn(&[(2, "a0")], &[]);
+        assert_eq!(found(&site, ClusterUuid([2; 16])), Ok(None));
+        assert_eq!(found(&site, identity), Ok(Some(volume)));
+    }
 }
