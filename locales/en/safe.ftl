@@ -67,6 +67,7 @@ safe-last-path = all data. The hosts wait, or report I/O errors, until the node 
 ## Replication
 safe-replication-behind = all data at the source, and the recovery points that have arrived.
 safe-replication-failed = all data at the source, and the recovery points that have arrived.
+safe-replicas-orphaned = the replicas and their last recovery points, until you delete them.
 safe-rehearsal = all replicas and their recovery points. What is written to the clones is not protected.
 safe-replication-diverged = both copies. Neither is overwritten until you choose one.
 safe-host-key = No data is affected. The host keeps the sessions that it has.

@@ -67,6 +67,7 @@ safe-last-path = toutes les données. Les hôtes attendent, ou signalent des err
 ## Replication
 safe-replication-behind = toutes les données de la source, et les points de reprise déjà arrivés.
 safe-replication-failed = toutes les données de la source, et les points de reprise déjà arrivés.
+safe-replicas-orphaned = les répliques et leurs derniers points de reprise, jusqu’à ce que vous les supprimiez.
 safe-rehearsal = toutes les répliques et leurs points de reprise. Ce qui est écrit sur les clones n’est pas protégé.
 safe-replication-diverged = les deux copies. Aucune n'est écrasée avant votre choix.
 safe-host-key = Aucune donnée n’est touchée. L’hôte garde ses sessions en cours.

@@ -171,3 +171,37 @@ fn a_rehearsal_leaves_replication_alone_and_gives_way_to_a_promotion() {
     run(&third, "replication promote vm-1-a --confirm vm-1-a");
     assert!(disks(&third) == disks(&campus)[..2]);
 }
+
+#[test]
+fn a_source_that_relabels_and_deletes_all_raises_an_alert_and_is_recovered_or_pruned() {
+    let (campus, third) = paired(&[]);
+    create(&campus, "vm-1-a", 1);
+    create(&campus, "vm-2-a", 2);
+    protect(&campus);
+    wait_for_plan(&third, "ready, ready");
+    // The age is in whole seconds, and the command takes a while to start.
+    let intact = std::time::Instant::now();
+    let expected = disks(&campus);
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    run(&campus, "volume rename vm-1-a lost");
+    run(&campus, "volume set lost --label platform=none --label vm=9");
+    wait_for_plan(&third, "ready");
+    run(&campus, "volume delete lost");
+    run(&campus, "volume delete vm-2-a");
+    let has_warning = || {
+        let is_it = |own: &Value| own["kind"] == "replicas-orphaned" && own["severity"] == "warning";
+        third.status()["attention"].as_array().unwrap().iter().any(is_it)
+    };
+    wait_until("the third site warns", has_warning);
+    let prune = |options: &str| {
+        let listed = run(&third, &format!("replication prune test --confirm test{options}"));
+        Vec::from_iter(listed.iter().map(|own| own["state"].as_str().unwrap())).join(" ")
+    };
+    assert_eq!(prune(""), "kept kept");
+    assert_eq!(prune(" --older-than 0s --dry-run"), "due due");
+    let age = intact.elapsed().as_secs();
+    run(&third, &format!("replication promote --label vm=1 --confirm vm=1 --labels-age {age}s"));
+    assert_eq!(prune(" --older-than 0s"), "deleted");
+    assert!(disks(&third) == expected[..1] && !has_warning());
+    run(&third, "volume undelete vm-2-a");
+}

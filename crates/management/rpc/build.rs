@@ -19,7 +19,8 @@ const NESTED_IN_REQUESTS: [&str; 6] =
     ["ChapCredential", "Alert", "MailAlert", "WebhookAlert", "SnapshotSchedule", "PolicySchedule"];
 
 /// Calls that are newer than the frozen library. Its users implement the service trait, which must gain no required method.
-const OPTIONAL_CALLS: [&str; 16] = [
+const OPTIONAL_CALLS: [&str; 17] = [
+    "PruneReplicas",
     "StartRehearsal",
     "GetRehearsal",
     "EndRehearsal",

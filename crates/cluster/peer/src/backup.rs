@@ -536,7 +536,7 @@ mod tests {
     fn a_restore_keeps_catalogues() {
         let mut before =
             ControlState::decode(include_bytes!("../../cluster/src/state/fixtures/state-19.json")).unwrap();
-        let update = r#"{"defer":{"catalog":{"update":{"remote":"campus","expected":0,"digest":7,"changes":
+        let update = r#"{"defer":{"catalog":{"update":{"remote":"campus","expected":0,"digest":7,"unix_ms":1,"changes":
             {"01010101010101010101010101010101":{"name":"db","labels":{"app":"epr"},"machine":"app=epr"}}}}}}"#;
         let update: Command = serde_json::from_str(update).unwrap();
         assert!(

@@ -8,6 +8,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::lock::Mutex;
@@ -26,7 +27,7 @@ use gemel_cluster::state::catalog::CatalogCommand;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::replication::ReplicationCommand;
 
-/// This node's memory of its announcements to one remote.
+/// This node's memory of its announcements to one remote, and from it.
 #[derive(Default)]
 pub(super) struct Announcer {
     /// The route that has worked last. A lock, so that the cuts of many groups send a change only once.
@@ -38,6 +39,19 @@ pub(super) struct Announcer {
     due_at: Cell<Instant>,
     is_running: Cell<bool>,
     problem: RefCell<Option<Failure>>,
+    received: RateLimit,
+}
+
+/// A token bucket for a remote's changes of its catalogue: the time at which it is full again.
+#[derive(Default)]
+struct RateLimit(Cell<Instant>);
+
+impl RateLimit {
+    /// Takes `tokens`, of which one is added in each `second`. Returns how long to wait for them.
+    fn take(&self, tokens: u32, now: Instant, second: Duration) -> Duration {
+        self.0.set(Instant(self.0.get().max(now).0 + (second * tokens).as_nanos() as u64));
+        self.0.get().since(now).saturating_sub(second * BURST_TOKENS)
+    }
 }
 
 impl<S: Site> Replicator<S> {
@@ -129,6 +143,12 @@ impl<S: Site> Replicator<S> {
     ) -> Result<(), Failure> {
         let key = || self.site.state(|state| paired(state, remote).map(|known| known.key.clone()));
         let stored = || self.site.state(|state| state.catalog(remote).digest);
+        key()?;
+        let own = self.announcer(remote);
+        if offered != stored() {
+            // A refusal would also fail the source's cut. The sessions that can wait here are limited.
+            self.runtime.sleep(own.received.take(1, self.runtime.now(), self.second)).await;
+        }
         let (first_key, expected) = (key()?, stored());
         if self.site.state(ControlState::format) < INTEGRITY_FORMAT {
             return Ok(());
@@ -138,7 +158,18 @@ impl<S: Site> Replicator<S> {
             let now_ms = self.now_ms();
             let changes = self.site.state(|state| all.changes(state, remote, now_ms))?;
             if key()? == first_key && stored() == expected {
-                let update = CatalogCommand::Update { remote: remote.clone(), expected, digest, changes };
+                own.received.take(
+                    (changes.len() / ENTRIES_PER_TOKEN) as u32,
+                    self.runtime.now(),
+                    self.second,
+                );
+                let update = CatalogCommand::Update {
+                    remote: remote.clone(),
+                    expected,
+                    digest,
+                    changes,
+                    unix_ms: now_ms,
+                };
                 self.site.apply_batch(vec![update.into()]).await?;
             }
             if stored() != digest {
@@ -197,3 +228,20 @@ async fn read(link: &mut Link) -> Result<(u64, Announcement), Failure> {
 const REPEAT_SECONDS: u32 = 60;
 const RETRY_SECONDS: u32 = 2;
 const TIMEOUT_SECONDS: u32 = 120;
+const BURST_TOKENS: u32 = 30;
+const ENTRIES_PER_TOKEN: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_burst_one_announcement_passes_each_second() {
+        let (limit, second) = (RateLimit::default(), Duration::from_secs(1));
+        let wait = |at: u64| limit.take(1, Instant(at * 1_000_000_000), second).as_secs();
+        for at in [100, 1000] {
+            assert!((0..BURST_TOKENS).all(|_| wait(at) == 0));
+            assert_eq!([wait(at), wait(at), wait(at + 2)], [1, 2, 1]);
+        }
+    }
+}

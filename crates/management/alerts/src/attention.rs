@@ -166,13 +166,16 @@ pub const POLICY_FAILED: &str = "policy-failed";
 pub const SNAPSHOT_FAILED: &str = "snapshot-failed";
 /// Hosts wait for the rollback of a group.
 pub const GROUP_ROLLBACK: &str = "group-rollback";
+/// A source has deleted volumes whose replicas are still here.
+pub const REPLICAS_ORPHANED: &str = "replicas-orphaned";
 /// The clones of a recovery rehearsal exist.
 pub const REHEARSAL: &str = "rehearsal";
 /// Long work other than a resync or a rebuild makes no progress.
 pub const WORK_STALLED: &str = "work-stalled";
 
 /// The kinds that [`Kind`] lacks, because the library has frozen it.
-pub const OTHER_KINDS: [&str; 14] = [
+pub const OTHER_KINDS: [&str; 15] = [
+    REPLICAS_ORPHANED,
     REHEARSAL,
     WORK_STALLED,
     COPIES_DIFFER,

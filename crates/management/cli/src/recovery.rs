@@ -1,4 +1,4 @@
-//! `gemel replication promote`, `reverse` and `accept` with `--label`: all machines of a platform at once.
+//! `gemel replication promote`, `reverse` and `accept` with `--label`: all machines of a platform at once. Also `prune`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use super::prompt;
 use super::replication::{Client, Listed, StallDetector, list, warn_of_living_source};
 use super::show::table;
 use gemel_rpc::management::{
-    AcceptByLabelRequest, GetRecoveryPlanRequest, PromoteByLabelRequest, RecoveryDisk, RecoveryPlan,
-    Replication, ReverseByLabelRequest,
+    AcceptByLabelRequest, GetRecoveryPlanRequest, OrphanedReplica, PromoteByLabelRequest,
+    PruneReplicasRequest, RecoveryDisk, RecoveryPlan, Replication, ReverseByLabelRequest,
 };
 use gemel_rpc::time::{parse_duration, show_duration, show_seconds};
 use gemel_service::terminal;
@@ -31,19 +31,42 @@ pub struct PromoteOptions {
     /// With --label: also the disks that the source has deleted, or stopped replicating, within this time.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "volume")]
     deleted_within: Option<Duration>,
+    /// With --label: use the names and labels that the disks had this long ago, such as before an attack.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "volume")]
+    labels_age: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub struct PruneOptions {
+    /// The source.
+    remote: String,
+    /// Only if the volume was deleted at least this long ago (default: the remote's retention).
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    older_than: Option<Duration>,
+    /// Only list the replicas.
+    #[arg(long)]
+    dry_run: bool,
+    /// The remote's name, to confirm without a prompt.
+    #[arg(long, value_name = "REMOTE")]
+    confirm: Option<String>,
 }
 
 pub(super) async fn promote(
     client: &mut Client,
     output: Output,
     label: String,
-    PromoteOptions { dry_run, partial, from, deleted_within }: PromoteOptions,
+    PromoteOptions { dry_run, partial, from, deleted_within, labels_age }: PromoteOptions,
     confirm: Option<String>,
 ) -> Result<(), CliError> {
     let (remote, deleted_within_seconds) =
         (from.unwrap_or_default(), deleted_within.map(|time| time.as_secs()));
-    let wanted =
-        GetRecoveryPlanRequest { label: label.clone(), remote: remote.clone(), deleted_within_seconds };
+    let labels_age_seconds = labels_age.map(|time| time.as_secs());
+    let wanted = GetRecoveryPlanRequest {
+        label: label.clone(),
+        remote: remote.clone(),
+        deleted_within_seconds,
+        labels_age_seconds,
+    };
     let planned = client.get_recovery_plan(wanted).await?.into_inner();
     if dry_run {
         return output.one(&planned, show);
@@ -61,7 +84,8 @@ pub(super) async fn promote(
             show(&planned)
         )
     })?;
-    let request = PromoteByLabelRequest { label, remote, deleted_within_seconds, partial };
+    let request =
+        PromoteByLabelRequest { label, remote, deleted_within_seconds, partial, labels_age_seconds };
     let mut plan = client.promote_by_label(request).await?.into_inner();
     let disks = plan.machines.iter_mut().flat_map(|machine| &mut machine.disks);
     let (mut slow, mut watch) =
@@ -108,6 +132,35 @@ pub(super) async fn accept(
         )
     })?;
     Ok(client.accept_by_label(AcceptByLabelRequest { label, remote }).await?)
+}
+
+pub(super) async fn prune(
+    client: &mut Client,
+    output: Output,
+    options: PruneOptions,
+) -> Result<(), CliError> {
+    let PruneOptions { remote, older_than, dry_run, confirm } = options;
+    let older_than_seconds = older_than.map(|time| time.as_secs());
+    let request = |dry_run| PruneReplicasRequest { name: remote.clone(), older_than_seconds, dry_run };
+    let mut replicas = client.prune_replicas(request(true)).await?.into_inner().replicas;
+    if !dry_run && replicas.iter().any(|own| own.state == "due") {
+        prompt::confirm_by_name(&remote, confirm, || {
+            format!("{}The replicas of {remote} that are due are deleted.", show_orphans(&replicas))
+        })?;
+        replicas = client.prune_replicas(request(false)).await?.into_inner().replicas;
+    }
+    output.list(&replicas, show_orphans)?;
+    if replicas.iter().any(|own| own.state == "refused") {
+        return Err(CliError::Refused("some replicas could not be deleted".to_owned()));
+    }
+    Ok(())
+}
+
+fn show_orphans(replicas: &[OrphanedReplica]) -> String {
+    let rows = replicas.iter().map(|own| {
+        vec![own.volume.clone(), show_seconds(own.orphaned_ms), own.state.clone(), own.problem.clone()]
+    });
+    table(&["REPLICA", "SOURCE DELETED", "STATE", "PROBLEM"], rows)
 }
 
 async fn wait_for_transfers(client: &mut Client, started: &[Replication]) -> Result<Listed, CliError> {

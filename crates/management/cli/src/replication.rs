@@ -12,7 +12,7 @@ use super::error::CliError;
 use super::image::progress::Progress;
 use super::manifests::{self, ManifestOptions};
 use super::prompt;
-use super::recovery::{self, PromoteOptions};
+use super::recovery::{self, PromoteOptions, PruneOptions};
 use super::rehearsal::{self, RehearseOptions};
 use super::show::table;
 use gemel_rpc::management::management_client::ManagementClient;
@@ -80,6 +80,8 @@ pub enum ReplicationVerb {
         /// The volume.
         volume: String,
     },
+    /// Delete the replicas of volumes that their source has deleted.
+    Prune(PruneOptions),
     /// Test the recovery of a platform on clones, while replication continues.
     ///
     /// Reports the age of each machine's data, and what is missing. Exits with 65 if a disk is missing or too old.
@@ -198,6 +200,7 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
             warned(client.remove_replication(RemoveReplicationRequest { volume: volume.clone() }).await?);
             return output.done_with_text("removed", &volume, &format!("{volume} is no longer replicated"));
         }
+        ReplicationVerb::Prune(options) => return recovery::prune(client, output, options).await,
         ReplicationVerb::Rehearse(options) => return rehearsal::run(client, output, options).await,
         ReplicationVerb::Manifests(options) => return manifests::run(client, output, options).await,
         ReplicationVerb::Promote { label: Some(label), options, confirm, .. } => {

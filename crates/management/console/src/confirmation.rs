@@ -132,7 +132,7 @@ fn unconfirmed<'a>(
         "set_maintenance" if is_loss => text("node"),
         "promote_replica" | "reverse_replication" | "accept_replication" => text("volume"),
         "promote_by_label" | "reverse_by_label" | "accept_by_label" | "end_rehearsal" => text("label"),
-        "remove_remote" => text("name"),
+        "remove_remote" | "prune_replicas" => text("name"),
         "fail_disk" => text("disk"),
         "replace_disk" if has("force") => text("path"),
         "expand_pool" if has("force") => text("node"),

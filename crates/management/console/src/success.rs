@@ -123,6 +123,11 @@ fn what_was_done(call: &str, request: &Value, answer: &Value) -> Message {
         "start_rehearsal" if answer["passed"] == true => message!("console-rehearsal-passed"),
         "start_rehearsal" => message!("console-rehearsal-failed"),
         "end_rehearsal" => message!("console-done-end-rehearsal", label = given("label")),
+        "prune_replicas" => {
+            let all = || answer["replicas"].as_array().into_iter().flatten();
+            let (count, total) = (all().filter(|own| own["state"] == "deleted").count(), all().count());
+            message!("console-done-prune", count, total)
+        }
         "promote_by_label" => message!("console-done-promote-by-label", label = given("label")),
         "accept_replication" => message!("console-done-accept", volume),
         "fail_disk" => message!("console-done-fail-disk", disk = given("disk")),

@@ -2,8 +2,9 @@
 //! sends. Since format 22.
 //!
 //! A catalogue is data from an untrusted party. No scope and no policy reads it: its labels reach a volume only by a promotion.
+//! It also keeps what was said earlier about each replica. Those entries that were valid longest stay, so no flood displaces them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gemel_message::message;
@@ -28,6 +29,9 @@ pub struct Catalog {
     pub entries: BTreeMap<ClusterUuid, Entry>,
     /// This cluster's volumes whose replication record is gone, oldest first.
     pub departures: Vec<(ClusterUuid, Departure)>,
+    /// The earlier entries of each replica, oldest first, each with the time at which it was replaced.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub history: BTreeMap<ClusterUuid, Vec<(u64, Entry)>>,
 }
 
 /// A volume, as its source describes it.
@@ -78,6 +82,8 @@ pub enum CatalogCommand {
         digest: u64,
         /// The entries to replace or remove.
         changes: BTreeMap<ClusterUuid, Option<Entry>>,
+        /// The time, in milliseconds since the Unix epoch.
+        unix_ms: u64,
     },
     /// Restores a catalogue from a backup.
     Restore(RemoteName, Catalog),
@@ -88,6 +94,33 @@ pub enum CatalogCommand {
 impl From<CatalogCommand> for Command {
     fn from(command: CatalogCommand) -> Self {
         Self::Defer(DeferCommand::Catalog(command))
+    }
+}
+
+impl Catalog {
+    /// What the remote had said about a volume at this time, or first.
+    #[must_use]
+    pub fn entry_at(&self, id: ClusterUuid, unix_ms: u64) -> Option<&Entry> {
+        let earlier = self.history.get(&id).into_iter().flatten().find(|(until_ms, _)| unix_ms < *until_ms);
+        earlier.map(|(_, entry)| entry).or_else(|| self.entries.get(&id))
+    }
+
+    /// Keeps an entry that has been replaced. An entry that has to give way leaves its time to the one before it.
+    fn remember(&mut self, id: ClusterUuid, entry: Entry, now_ms: u64, keep_ms: u64) {
+        let all = self.history.entry(id).or_default();
+        all.push((now_ms, entry));
+        while all.len() > MAX_HISTORY
+            || all.iter().map(|(_, entry)| entry.text_bytes()).sum::<usize>() > MAX_HISTORY_BYTES
+        {
+            let duration = |index: &usize| all[*index].0.saturating_sub(all[index - 1].0);
+            let Some(shortest) = (1..all.len()).rev().min_by_key(duration) else { break };
+            if all[0].0.saturating_add(keep_ms) < now_ms {
+                all.remove(0);
+            } else {
+                let (until_ms, _) = all.remove(shortest);
+                all[shortest - 1].0 = until_ms;
+            }
+        }
     }
 }
 
@@ -105,6 +138,11 @@ impl Entry {
             && self.labels.iter().all(|(key, value)| !value.is_empty() && is_label(key, value))
             && is_line(&self.description, MAX_DESCRIPTION_CHARS)
             && is_line(&self.machine, MAX_MACHINE_CHARS)
+    }
+
+    fn text_bytes(&self) -> usize {
+        let labels: usize = self.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+        labels + self.name.as_str().len() + self.description.len() + self.machine.len()
     }
 
     /// Only the labels and the description that a volume lacks, and has room for.
@@ -137,7 +175,8 @@ impl ControlState {
     /// A remote's catalogue.
     #[must_use]
     pub fn catalog(&self, remote: &RemoteName) -> &Catalog {
-        static EMPTY: Catalog = Catalog { digest: 0, entries: BTreeMap::new(), departures: Vec::new() };
+        static EMPTY: Catalog =
+            Catalog { digest: 0, entries: BTreeMap::new(), departures: Vec::new(), history: BTreeMap::new() };
         self.catalogs.get(remote).map_or(&EMPTY, Arc::as_ref)
     }
 
@@ -161,14 +200,25 @@ impl ControlState {
                 return self.rename_volume(&name, new_name);
             }
             CatalogCommand::Restore(remote, catalog) => (remote, catalog),
-            CatalogCommand::Update { remote, expected, digest, changes } => {
-                self.remote(&remote)?;
+            CatalogCommand::Update { remote, expected, digest, changes, unix_ms } => {
+                let keep_ms = self.remote(&remote)?.policy.keep_seconds.saturating_mul(1000);
                 let mut catalog = self.catalog(&remote).clone();
                 if std::mem::replace(&mut catalog.digest, digest) != expected {
                     return Ok(Outcome::Unchanged);
                 }
-                catalog.entries.retain(|id, _| !changes.contains_key(id));
-                catalog.entries.extend(changes.into_iter().filter_map(|(id, entry)| Some((id, entry?))));
+                let replicas =
+                    self.replications.values().filter(|own| own.remote == remote && own.is_read_only());
+                let replicas = BTreeSet::from_iter(replicas.filter_map(|own| own.id));
+                for (id, entry) in changes {
+                    let Some(entry) = entry else {
+                        catalog.entries.remove(&id);
+                        continue;
+                    };
+                    if let Some(former) = catalog.entries.insert(id, entry) {
+                        catalog.remember(id, former, unix_ms, keep_ms);
+                    }
+                }
+                catalog.history.retain(|id, _| replicas.contains(id));
                 (remote, catalog)
             }
         };
@@ -199,3 +249,6 @@ impl ControlState {
 const MAX_MACHINE_CHARS: usize = 384;
 /// As many as a remote has replicas.
 const MAX_DEPARTURES: usize = 2048;
+/// The earlier entries of one replica, and their text. One is always kept.
+const MAX_HISTORY: usize = 8;
+const MAX_HISTORY_BYTES: usize = 4096;

@@ -1,11 +1,12 @@
 //! Recovery by label: which disks each machine of a platform gets, under which names, and from which recovery point.
 //!
 //! [`plan`] reads only the control state, and changes nothing. Its guarantees:
-//! - the ready disks of a machine have the same cut;
+//! - the ready disks of a machine have the same cut, unless [`Selection::may_mix_points`];
 //! - no two ready disks have the same name, and none has the name of a volume that cannot give way;
 //! - every disk that the source has announced is listed, with the reason if it is left out.
 
 mod failback;
+pub mod orphans;
 mod promotion;
 pub mod rehearsal;
 #[cfg(test)]
@@ -34,6 +35,10 @@ pub struct Selection {
     pub remote: Option<RemoteName>,
     /// Disregards what the source has deleted or stopped replicating since then, in milliseconds since the Unix epoch.
     pub deleted_since_ms: Option<u64>,
+    /// Uses the catalogue as it was at this time, and leaves out the replicas that were created later.
+    pub catalog_at_ms: Option<u64>,
+    /// Accepts disks whose last recovery points differ, because all will be rolled back to an earlier one.
+    pub may_mix_points: bool,
 }
 
 /// What a promotion would do.
@@ -181,7 +186,7 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
             if disks.iter().all(|disk| disk.state.is_former() || !selection.matches(&disk.entry.labels)) {
                 disks.retain(|disk| selection.matches(&disk.entry.labels));
             }
-            let point_unix_ms = choose_point(&mut disks);
+            let point_unix_ms = choose_point(&mut disks, selection.may_mix_points);
             if !disks.is_empty() {
                 plan.machines.push(Machine { remote: remote.clone(), name, point_unix_ms, disks });
             }
@@ -217,7 +222,7 @@ fn disks_of(state: &ControlState, remote: &RemoteName, selection: &Selection) ->
     present.chain(absent).collect()
 }
 
-/// `None` for a source that the remote has not taken over.
+/// `None` for a source that the remote has not taken over, and for a replica that is newer than the selected catalogue.
 fn disk_of(
     state: &ControlState,
     record: &VolumeRecord,
@@ -226,7 +231,12 @@ fn disk_of(
 ) -> Option<Disk> {
     let point_of =
         |id| Some((id, state.replication(id)?.shown().filter(|point| point.cut.is_some())?.clone()));
-    let (copy, known) = (awaited_copy(state, record.id), state.catalog_entry(own));
+    let known = match selection.catalog_at_ms {
+        Some(at_ms) if own.replica().is_some() && record.created_unix_ms > at_ms => return None,
+        Some(at_ms) => own.id.and_then(|id| state.catalog(&own.remote).entry_at(id, at_ms)),
+        None => state.catalog_entry(own),
+    };
+    let copy = awaited_copy(state, record.id);
     let point = point_of(record.id).or_else(|| copy.and_then(point_of));
     let departure = known.and_then(|entry| entry.departure);
     let departure = departure
@@ -284,7 +294,7 @@ fn mark_replaced(disks: &mut [Disk]) {
 }
 
 /// Chooses the cut that the most disks have, and returns its time. No cut fits disks that hosts may have written.
-fn choose_point(disks: &mut [Disk]) -> Option<u64> {
+fn choose_point(disks: &mut [Disk], may_mix: bool) -> Option<u64> {
     let mut cuts: BTreeMap<Option<u32>, (usize, usize, u64)> = BTreeMap::new();
     for disk in disks.iter().filter(|disk| disk.state == DiskState::Ready) {
         let Some((_, point)) = &disk.point else { continue };
@@ -295,7 +305,7 @@ fn choose_point(disks: &mut [Disk]) -> Option<u64> {
     let has_begun = disks.iter().any(|disk| disk.state.has_begun());
     let chosen = cuts.into_iter().max_by_key(|(_, rank)| *rank).filter(|_| !has_begun);
     for disk in disks.iter_mut().filter(|disk| disk.state == DiskState::Ready) {
-        if disk.point.as_ref().map(|(_, point)| point.cut) != chosen.map(|(cut, _)| cut) {
+        if !may_mix && disk.point.as_ref().map(|(_, point)| point.cut) != chosen.map(|(cut, _)| cut) {
             disk.state = DiskState::OtherPoint;
         }
     }

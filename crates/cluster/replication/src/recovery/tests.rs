@@ -75,14 +75,22 @@ impl Third {
 
     /// Receives an announcement at the time 100.
     fn learn(&mut self, volumes: &[(u8, &str)], deleted: &[u8]) {
-        let (digest, json) = announcement(volumes, deleted).encode();
-        let changes = Announcement::decode(&json).unwrap().changes(&self.0, &campus(), 100).unwrap();
+        self.receive(&announcement(volumes, deleted), 100);
+    }
+
+    fn receive(&mut self, all: &Announcement, unix_ms: u64) {
+        let (digest, json) = all.encode();
+        let changes = Announcement::decode(&json).unwrap().changes(&self.0, &campus(), unix_ms).unwrap();
         let expected = self.0.catalog(&campus()).digest;
-        self.apply(CatalogCommand::Update { remote: campus(), expected, digest, changes }.into());
+        self.apply(CatalogCommand::Update { remote: campus(), expected, digest, changes, unix_ms }.into());
     }
 
     fn planned(&self, deleted_since_ms: Option<u64>) -> String {
-        let plan = plan(&self.0, &Selection { deleted_since_ms, ..selection() });
+        self.plan_of(&Selection { deleted_since_ms, ..selection() })
+    }
+
+    fn plan_of(&self, selection: &Selection) -> String {
+        let plan = plan(&self.0, selection);
         let show =
             |disk: &Disk| format!("{}#{} {}", disk.entry.name, disk.id.unwrap().0[0], disk.state.name());
         Vec::from_iter(plan.disks().map(show)).join(", ")
@@ -289,5 +297,39 @@ fn a_new_disk_never_overwrites_an_accepted_namesake_whose_first_copy_was_lost() 
         site.learn(&[(2, "a0")], &[]);
         assert_eq!(found(&site, ClusterUuid([2; 16])), Ok(None));
         assert_eq!(found(&site, identity), Ok(Some(volume)));
+    }
+}
+
+#[test]
+fn earlier_names_and_labels_outlast_a_flood_of_announcements() {
+    let mut third = Third::with(&[(1, "a0", 5), (2, "a1", 6)]);
+    third.learn(&[(1, "b0"), (2, "b1")], &[]);
+    third.receive(&announcement(&[(1, "a0"), (2, "a1")], &[]), 1000);
+    for unix_ms in 9000..9100 {
+        let mut all = announcement(&[(1, format!("x{unix_ms}").as_str())], &[2]);
+        all.volumes.values_mut().for_each(|entry| entry.labels.clear());
+        third.receive(&all, unix_ms);
+    }
+    assert_eq!(third.planned(None), "a1#2 deleted");
+    assert_eq!(third.0.catalog(&campus()).history[&ClusterUuid([1; 16])].len(), 8);
+    let at = |unix_ms, may_mix_points| {
+        third.plan_of(&Selection { catalog_at_ms: Some(unix_ms), may_mix_points, ..selection() })
+    };
+    assert_eq!(at(8000, false), "a0#1 other-point, a1#2 ready");
+    assert_eq!(at(8000, true), "a0#1 ready, a1#2 ready");
+    assert_eq!(at(500, true), "b0#1 ready, b1#2 ready");
+    assert_eq!(at(0, true), "", "the replicas are newer");
+}
+
+#[test]
+fn many_deletions_raise_an_alert_for_a_week_and_the_last_one_for_good() {
+    let mut third = Third::with(&[(1, "a0", 5), (2, "b0", 5), (3, "c0", 5), (4, "d0", 5), (5, "e0", 5)]);
+    for (count, expected) in [(1, [false, false]), (4, [true, false]), (5, [true, true])] {
+        third.learn(&[], &[1, 2, 3, 4, 5][..count]);
+        assert_eq!(orphans::orphans(&third.0, &campus()).len(), count);
+        assert_eq!(
+            [200, 8 * 86_400_000].map(|now_ms| orphans::is_mass_deletion(&third.0, &campus(), now_ms)),
+            expected
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The calls that recover a platform at the third site, and fail it back, by its label.
+//! The calls that recover a platform at the third site, and fail it back, by its label. Also the removal of its deleted disks.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_replication::age_ms;
+use gemel_replication::recovery::orphans::{orphaned_ms, orphans};
 use gemel_replication::recovery::{Disk, DiskState, Machine, Plan, Selection, plan};
 
 impl Call for messages::GetRecoveryPlanRequest {
@@ -19,8 +20,9 @@ impl Call for messages::GetRecoveryPlanRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::RecoveryPlan> {
-        let Self { label, remote, deleted_within_seconds } = request.into_inner();
-        let selection = selection(&label, &remote, deleted_within_seconds).map_err(status)?;
+        let Self { label, remote, deleted_within_seconds, labels_age_seconds } = request.into_inner();
+        let mut selection = selection(&label, &remote, deleted_within_seconds).map_err(status)?;
+        selection.catalog_at_ms = labels_age_seconds.map(ago_ms);
         let state = service.control.core.state();
         answer(Ok(plan_message(&state, &selection, &plan(&state, &selection))))
     }
@@ -34,8 +36,9 @@ impl Call for messages::PromoteByLabelRequest {
     }
 
     fn audit(&self) -> Option<String> {
-        let within = self.deleted_within_seconds.map(|seconds| format!("{seconds}s")).unwrap_or_default();
-        let options = option("from", &self.remote) + &option("deleted-within", &within);
+        let options = option("from", &self.remote)
+            + &time_option("deleted-within", self.deleted_within_seconds)
+            + &time_option("labels-age", self.labels_age_seconds);
         audited(format!(
             "replication promote --label {}{options}{}",
             self.label,
@@ -44,8 +47,11 @@ impl Call for messages::PromoteByLabelRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::RecoveryPlan> {
-        let Self { label, remote, deleted_within_seconds, partial } = request.into_inner();
-        let selection = selection(&label, &remote, deleted_within_seconds).map_err(status)?;
+        let Self { label, remote, deleted_within_seconds, partial, labels_age_seconds } =
+            request.into_inner();
+        let mut selection = selection(&label, &remote, deleted_within_seconds).map_err(status)?;
+        selection.catalog_at_ms = labels_age_seconds.map(ago_ms);
+        selection.may_mix_points = partial && labels_age_seconds.is_some();
         service.control.core.check_format(INTEGRITY_FORMAT).map_err(status)?;
         let chosen = selection.clone();
         let promoted = service
@@ -124,6 +130,56 @@ impl Call for messages::AcceptByLabelRequest {
     }
 }
 
+impl Call for messages::PruneReplicasRequest {
+    const ROUTES: &[Route] = &[post("/remotes/{name}/prune")];
+
+    fn role(&self, _: &Actor) -> Role {
+        Role::Administrator
+    }
+
+    fn audit(&self) -> Option<String> {
+        let age = time_option("older-than", self.older_than_seconds);
+        audited(format!("replication prune {}{age}{}", self.name, flag(self.dry_run, "dry-run")))
+    }
+
+    async fn run(
+        service: &ManagementService,
+        request: Request<Self>,
+    ) -> Answer<messages::PruneReplicasResponse> {
+        let Self { name, older_than_seconds, dry_run } = request.into_inner();
+        let remote: RemoteName = name.parse().map_err(invalid_name)?;
+        service.control.core.check_format(INTEGRITY_FORMAT).map_err(status)?;
+        service.control.core.refresh().await.map_err(status)?;
+        let state = service.control.core.state();
+        let all = orphans(&state, &remote);
+        let keep_seconds = match state.remote(&remote) {
+            Ok(known) => known.policy.keep_seconds,
+            Err(unknown) if all.is_empty() => return Err(status(unknown.into())),
+            // The points of a removed remote do not expire.
+            Err(_) => u64::MAX,
+        };
+        let (until_ms, mut replicas) = (ago_ms(older_than_seconds.unwrap_or(keep_seconds)), Vec::new());
+        for (record, since_ms) in all {
+            let (outcome, problem) = match since_ms <= until_ms {
+                false => ("kept", String::new()),
+                true if dry_run => ("due", String::new()),
+                true => match delete_orphan(service, record.id, since_ms).await {
+                    Ok(true) => ("deleted", String::new()),
+                    Ok(false) => ("kept", String::new()),
+                    Err(refusal) => ("refused", refusal.message().to_owned()),
+                },
+            };
+            replicas.push(messages::OrphanedReplica {
+                volume: record.name.to_string(),
+                orphaned_ms: since_ms,
+                state: outcome.to_owned(),
+                problem,
+            });
+        }
+        answer(Ok(messages::PruneReplicasResponse { replicas }))
+    }
+}
+
 pub(super) fn selection(
     label: &str,
     remote: &str,
@@ -135,9 +191,33 @@ pub(super) fn selection(
     let (key, value) = parts
         .ok_or_else(|| Refusal::Invalid(message!("label-needs-value", text = label.escape_debug()).into()))?;
     let remote: Option<RemoteName> = (!remote.is_empty()).then(|| remote.parse()).transpose()?;
-    let deleted_since_ms =
-        deleted_within_seconds.map(|seconds| now_ms().saturating_sub(seconds.saturating_mul(1000)));
-    Ok(Selection { key, value, remote, deleted_since_ms })
+    Ok(Selection {
+        key,
+        value,
+        remote,
+        deleted_since_ms: deleted_within_seconds.map(ago_ms),
+        ..Selection::default()
+    })
+}
+
+fn ago_ms(seconds: u64) -> u64 {
+    now_ms().saturating_sub(seconds.saturating_mul(1000))
+}
+
+fn time_option(name: &'static str, seconds: Option<u64>) -> String {
+    let time = seconds.map(|seconds| format!("{seconds}s")).unwrap_or_default();
+    option(name, &time)
+}
+
+/// Deletes a replica, if it has been an orphan since `since_ms`. Its source may have undeleted or renamed it during the call.
+async fn delete_orphan(service: &ManagementService, id: VolumeId, since_ms: u64) -> Result<bool, Status> {
+    let name = service.control.look(|state| {
+        let record = state.volume_by_id(id).filter(|record| !record.is_deleted())?;
+        (orphaned_ms(state, state.replication(id)?) == Some(since_ms)).then(|| record.name.to_string())
+    });
+    let Some(name) = name else { return Ok(false) };
+    let request = messages::DeleteVolumeRequest { name, ..Default::default() };
+    messages::DeleteVolumeRequest::run(service, Request::new(request)).await.map(|_| true)
 }
 
 /// The replications of these volumes, with the requests that the other node's status may not have yet.

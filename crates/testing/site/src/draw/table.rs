@@ -171,7 +171,11 @@ const THIRD_SITE: Subject = Subject {
         (3, "AddReplication", "gemel replication add $volume (||$other) --to dr (|--every 1h)"),
         (4, "RunReplication", "write $sent $range $pattern; gemel replication run $sent (||--verify)"),
         (2, "SetReplication", "gemel replication (pause $sent|resume $sent|set $sent --every 30m)"),
-        (1, "RemoveReplication", "gemel replication remove $sent"),
+        (
+            1,
+            "RemoveReplication PruneReplicas",
+            "gemel replication remove $sent; far: gemel replication prune campus --older-than 2000days --confirm campus",
+        ),
         (2, "", "gemel policy set $policy --replicate-to (dr|dr|none)"),
         (2, "", "gemel volume set $volume --label $label"),
         (

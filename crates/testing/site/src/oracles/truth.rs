@@ -143,6 +143,7 @@ fn has_cause(alert: &Value, cluster: Cluster, view: &View, causes: &Causes) -> b
     let is_hindered = is_interrupted || has_lost_volume || is_at_quota || CLUSTERS.into_iter().any(is_full);
     match alert.text("kind") {
         "rehearsal" => view.live().any(|volume| volume.rehearsed_label().is_some()),
+        "replicas-orphaned" if alert["severity"] != "info" => is_interrupted,
         _ if alert["severity"] == "info" => true,
         "pool-filling" => is_full(cluster),
         "volume-quota" => is_at_quota,

@@ -129,6 +129,7 @@ impl Monitor {
                     items.extend(self.groups.rollback_alerts(state));
                     items.extend(self.imports.import_alerts(state));
                     items.extend(self.remotes.replication_alerts(state));
+                    items.extend(self.remotes.orphan_alerts(state));
                     items.extend(self.remotes.rehearsal_alerts(state));
                     items.extend(self.policies.policy_alerts(state));
                     items.extend(self.retention.schedule_alert());

@@ -1,15 +1,16 @@
 //! The status and the alerts of replicated volumes. Each volume's primary reports them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Remotes;
-use crate::control::attention::{Kind, REHEARSAL, item};
+use crate::control::attention::{Kind, REHEARSAL, REPLICAS_ORPHANED, item};
 use crate::control::now_ms;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::replication::{Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
+use gemel_replication::recovery::orphans::{is_mass_deletion, orphans};
 use gemel_replication::recovery::rehearsal::members;
 use gemel_replication::{Activities, Activity, FailureKind, Transfer, age_ms, is_taking_copy};
 use gemel_rpc::management::{self as messages, Attention, Severity};
@@ -38,6 +39,31 @@ impl Remotes {
                 node: self.core.node.to_string(),
                 ..kind.item(severity, remote.as_str(), message, action)
             }
+        });
+        alerts.collect()
+    }
+
+    /// One alert for each remote that has orphans, from the primary of the oldest. Platforms delete a few disks every day.
+    pub(crate) fn orphan_alerts(&self, state: &ControlState) -> Vec<Attention> {
+        let remotes = BTreeSet::from_iter(state.replications().map(|(_, own)| &own.remote));
+        let alerts = remotes.into_iter().filter_map(|remote| {
+            let all = orphans(state, remote);
+            let count =
+                all.first().filter(|(oldest, _)| oldest.primary == self.core.node).map(|_| all.len())?;
+            let (severity, message, action) = match is_mass_deletion(state, remote, now_ms()) {
+                true => (
+                    Severity::Warning,
+                    message!("status-many-orphans", remote, count),
+                    message!("action-check-deletions", remote),
+                ),
+                false => (
+                    Severity::Info,
+                    message!("status-orphans", remote, count),
+                    message!("action-prune-replicas", remote),
+                ),
+            };
+            let alert = item(REPLICAS_ORPHANED, severity, remote.as_str(), message, action);
+            Some(Attention { node: self.core.node.to_string(), ..alert })
         });
         alerts.collect()
     }
@@ -119,7 +145,7 @@ pub(crate) fn replication_message(
     })
 }
 
-/// Whether this is the replica of a disk that a policy replicated until it was deleted. Platforms delete disks every day.
+/// Whether this is the replica of a disk that a policy replicated until it was deleted. [`Remotes::orphan_alerts`] reports those.
 fn has_outlived_source(state: &ControlState, own: &Replication) -> bool {
     own.replica().is_some()
         && state.catalog_entry(own).is_some_and(|entry| entry.is_automatic && entry.is_deleted())

@@ -1,0 +1,44 @@
+//! Orphans: replicas whose source has announced that it has deleted the volume.
+//!
+//! That is the word of an untrusted party. So only an administrator deletes an orphan, and many at once raise an alert.
+
+use gemel_cluster::name::RemoteName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::replication::Replication;
+use gemel_cluster::state::volume::VolumeRecord;
+
+/// When this cluster learnt that a replica's source was deleted, in milliseconds since the Unix epoch.
+#[must_use]
+pub fn orphaned_ms(state: &ControlState, own: &Replication) -> Option<u64> {
+    let entry = state.catalog_entry(own).filter(|entry| entry.is_deleted() && own.replica().is_some())?;
+    entry.departure.map(|(_, unix_ms)| unix_ms)
+}
+
+/// The orphans of a remote, by number, each with its [`orphaned_ms`].
+#[must_use]
+pub fn orphans<'a>(state: &'a ControlState, remote: &RemoteName) -> Vec<(&'a VolumeRecord, u64)> {
+    let of_remote = state.replications().filter(|(_, own)| own.remote == *remote);
+    of_remote.filter_map(|(record, own)| Some((record, orphaned_ms(state, own)?))).collect()
+}
+
+/// Whether a remote has deleted a quarter of its volumes within a week, or has left none whose age would show its silence.
+///
+/// Only volumes from before the week's first deletion count. So short-lived ones neither raise the alert nor hide a loss.
+#[must_use]
+pub fn is_mass_deletion(state: &ControlState, remote: &RemoteName, now_ms: u64) -> bool {
+    let of_remote = state.replications().filter(|(_, own)| own.remote == *remote);
+    let mut lives =
+        Vec::from_iter(of_remote.map(|(record, own)| (record.created_unix_ms, orphaned_ms(state, own))));
+    if lives.iter().all(|(_, ended)| ended.is_some()) {
+        return !lives.is_empty();
+    }
+    lives.retain(|(_, ended)| ended.is_none_or(|ms| now_ms.saturating_sub(ms) < WEEK_MS));
+    let Some(first_ms) = lives.iter().filter_map(|(_, ended)| *ended).min() else { return false };
+    lives.retain(|(created_ms, _)| *created_ms <= first_ms);
+    let deleted = lives.iter().filter(|(_, ended)| ended.is_some()).count();
+    deleted >= MIN_DELETIONS && deleted * 4 >= lives.len()
+}
+
+const WEEK_MS: u64 = 7 * 86_400_000;
+/// Fewer are probably the disks of one machine.
+const MIN_DELETIONS: usize = 4;
