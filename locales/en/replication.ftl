@@ -11,6 +11,7 @@ replication-superseded = the replication has changed in the meantime
 replication-volume-moved = volume { $volume } is served by the other node, or is changing its primary
 replication-not-found = volume { $volume } is not replicated: `gemel replication list` shows all replications
 replication-exists = volume { $volume } is already replicated with remote { $remote }: use `gemel replication reverse` if it was promoted, or `gemel replication remove`
+replication-group-needs-upgrade = a replication has at most { $max } volumes until all members of both clusters are upgraded
 replication-group-invalid = a replication has 1 to { $max } volumes
 replication-interval-invalid = the interval must be between 1 minute and 31 days
 replication-objective-invalid = the objective must be longer than the interval, and at most 62 days

@@ -11,6 +11,7 @@ replication-superseded = la réplication a changé entre-temps
 replication-volume-moved = le volume { $volume } est servi par l'autre nœud, ou change de primaire
 replication-not-found = le volume { $volume } n'est pas répliqué : `gemel replication list` affiche toutes les réplications
 replication-exists = le volume { $volume } est déjà répliqué avec le site distant { $remote } : utilisez `gemel replication reverse` s'il a été promu, ou `gemel replication remove`
+replication-group-needs-upgrade = une réplication compte au plus { $max } volumes tant que tous les membres des deux clusters ne sont pas mis à niveau
 replication-group-invalid = une réplication compte de 1 à { $max } volumes
 replication-interval-invalid = l'intervalle doit être compris entre 1 minute et 31 jours
 replication-objective-invalid = l'objectif doit dépasser l'intervalle, sans excéder 62 jours

@@ -205,3 +205,21 @@ fn a_source_that_relabels_and_deletes_all_raises_an_alert_and_is_recovered_or_pr
     assert!(disks(&third) == expected[..1] && !has_warning());
     run(&third, "volume undelete vm-2-a");
 }
+
+#[test]
+#[ignore = "replicates 250 volumes, whose offer is too long for an earlier release"]
+fn a_large_group_arrives_at_one_instant() {
+    let (campus, third) = paired(&[]);
+    for number in 0..249 {
+        run(&campus, &format!("volume create disk-{number} --size 1M --label platform=pve --label vm=1"));
+    }
+    create(&campus, "vm-1-last", 1);
+    protect(&campus);
+    assert!(crate::support::cluster::holds_within(std::time::Duration::from_secs(240), || {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        let plan = by_label(&third, "promote --dry-run").remove(0);
+        plan["missing_disks"] == 0 && plan["machines"][0]["disks"].as_array().map(Vec::len) == Some(250)
+    }));
+    assert_eq!(run(&campus, "replication list vm-1-last").len(), 250);
+    assert!(third.contents("vm-1-last") == noise(1, 1 << 20));
+}

@@ -33,6 +33,10 @@ pub const PROTOCOL: u8 = 1;
 pub const MAX_DATA_BLOCKS: u64 = 64;
 /// Maximum runs in a frame.
 pub const MAX_RUNS: usize = 256;
+/// Maximum volumes in a group, as in a group snapshot.
+pub const MAX_GROUP_VOLUMES: usize = 1024;
+/// The same in earlier releases.
+pub const SMALL_GROUP_VOLUMES: usize = 64;
 /// Maximum size of a part of an announcement.
 pub const MAX_PART_BYTES: usize = 256 << 10;
 /// Maximum size of an encoded frame.
@@ -136,6 +140,9 @@ pub struct Holding {
     pub name: Option<VolumeName>,
     /// Whether its hosts can read that cut, or a later one.
     pub has_cut: bool,
+    /// Whether all its nodes take groups of more than [`SMALL_GROUP_VOLUMES`].
+    #[serde(default)]
+    pub takes_large_groups: bool,
 }
 
 /// What a source wants.
@@ -307,7 +314,8 @@ const CONTROL: u8 = 0;
 const SURVEY: u8 = 1;
 const DATA: u8 = 2;
 const PART: u8 = 3;
-const MAX_CONTROL_BYTES: usize = 8 << 10;
+/// An offer lists the members of its group, at 35 bytes each.
+const MAX_CONTROL_BYTES: usize = (8 << 10) + 35 * MAX_GROUP_VOLUMES;
 const _: () =
     assert!(MAX_DATA_BLOCKS as usize * BLOCK_BYTES as usize + MAX_RUNS * 17 + 15 <= MAX_FRAME_BYTES);
 

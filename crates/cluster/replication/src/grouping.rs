@@ -167,6 +167,7 @@ impl<S: Site> Replicator<S> {
         }
         let known = records.iter().min_by_key(|(_, expected, own)| (expected.is_none(), own.every_seconds));
         let (first, _, mut schedule) = known.cloned().ok_or_else(superseded)?;
+        self.check_large_group(members.len(), first, &schedule).await?;
         settings.apply(&mut schedule)?;
         let Replication { every_seconds, objective_seconds, .. } = schedule;
         let group = self.group_number(members, is_automatic);
@@ -198,7 +199,13 @@ impl<S: Site> Replicator<S> {
                         && is_automatic(own.group) == is_to_be_automatic
                 })
             };
-            let groups = members.iter().filter_map(|id| group_of(state, *id).ok());
+            let mut seen = BTreeSet::new();
+            let is_new = |id: &&VolumeId| {
+                state
+                    .replication(**id)
+                    .is_some_and(|own| seen.insert((&own.remote, own.group, own.source().is_some())))
+            };
+            let groups = members.iter().filter(is_new).filter_map(|id| group_of(state, *id).ok());
             Some(groups.filter(is_kept).max_by_key(Group::len)?.pop_first()?.1.group)
         });
         whole.unwrap_or_else(|| match is_to_be_automatic {

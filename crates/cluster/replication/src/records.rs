@@ -1,8 +1,12 @@
 //! Reads and changes replication records. A change is a compare-and-swap on all records of a group, so it fails if it was
 //! computed from an outdated state, and a proposal that arrives late has no effect.
+//!
+//! In a large group, a step that changes only its own record swaps that and the first, which still orders it with all other steps.
+//! Otherwise the log would grow with the square of the group's size for each cut.
 
 use std::collections::BTreeMap;
 
+use super::frame::SMALL_GROUP_VOLUMES;
 use super::incoming::origin_of;
 use super::{Failure, FailureKind, Replicator, Site};
 use gemel_base::units::VolumeId;
@@ -21,9 +25,14 @@ impl<S: Site> Replicator<S> {
     pub(super) async fn modify<T>(
         &self,
         volume: VolumeId,
-        change: impl FnMut(&ControlState, &mut Group) -> Result<T, Failure>,
+        mut change: impl FnMut(&ControlState, &mut Group) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        self.modify_all(|state| Ok(group_of(state, volume)?.into_keys().collect()), change).await
+        self.swap(
+            Some(volume),
+            |state| Ok(group_of(state, volume)?.into_keys().collect()),
+            |state, group| Ok((change(state, group)?, Vec::new())),
+        )
+        .await
     }
 
     /// Like [`Self::modify`], for the volumes that `select` returns.
@@ -39,6 +48,16 @@ impl<S: Site> Replicator<S> {
     pub(super) async fn modify_with<T>(
         &self,
         select: impl Fn(&ControlState) -> Result<Vec<VolumeId>, Failure>,
+        change: impl FnMut(&ControlState, &mut Group) -> Result<(T, Vec<Command>), Failure>,
+    ) -> Result<T, Failure> {
+        self.swap(None, select, change).await
+    }
+
+    /// `subject` is the volume whose step this is.
+    async fn swap<T>(
+        &self,
+        subject: Option<VolumeId>,
+        select: impl Fn(&ControlState) -> Result<Vec<VolumeId>, Failure>,
         mut change: impl FnMut(&ControlState, &mut Group) -> Result<(T, Vec<Command>), Failure>,
     ) -> Result<T, Failure> {
         let mut attempts = 0;
@@ -46,8 +65,16 @@ impl<S: Site> Replicator<S> {
             let (swap, (result, others)) = self.site.state(|state| {
                 let records = select(state)?.into_iter().map(|id| Ok((id, record_in(state, id)?.1.clone())));
                 let mut group = records.collect::<Result<Group, Failure>>()?;
-                let revisions: Vec<_> = group.iter().map(|(id, known)| (*id, known.revision)).collect();
+                let mut revisions: Vec<_> = group.iter().map(|(id, known)| (*id, known.revision)).collect();
                 let result = change(state, &mut group)?;
+                if let Some(subject) = subject.filter(|_| revisions.len() > SMALL_GROUP_VOLUMES)
+                    && revisions
+                        .iter()
+                        .all(|(id, _)| *id == subject || group.get(id) == state.replication(*id))
+                {
+                    let first = revisions[0].0;
+                    revisions.retain(|(id, _)| [first, subject].contains(id));
+                }
                 let swap =
                     revisions.into_iter().map(|(id, revision)| (id, (Some(revision), group.remove(&id))));
                 Ok::<_, Failure>((ReplicationCommand::Swap(swap.collect()), result))

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::admission::{is_accepted, refused};
-use super::frame::Intent;
+use super::frame::{Intent, MAX_GROUP_VOLUMES};
 use super::incoming::{awaited_copy, copy_of, is_taking_copy, origin_of};
 use super::records::{Group, group_of, superseded};
 use super::recovery::rehearsal::{check_not_member, clear_replicas, renamed_replica};
@@ -73,6 +73,9 @@ impl<S: Site> Replicator<S> {
             request(&mut own, false);
             self.inherit_limits(&record, known.as_ref(), &new.remote).await?;
             self.choose_name(&record, &mut own, name.as_ref()).await?;
+            if swap.is_empty() {
+                self.check_large_group(new.volumes.len(), record.id, &own).await?;
+            }
             swap.insert(record.id, (known.map(|known| known.revision), Some(own)));
         }
         self.site.apply(ReplicationCommand::Swap(swap)).await
@@ -460,8 +463,6 @@ pub(super) fn request(own: &mut Replication, verifies: bool) {
     }
 }
 
-/// The size of a group snapshot.
-const MAX_GROUP_VOLUMES: usize = 64;
 const REVERSAL_SECONDS: u32 = 15;
 const MIN_EVERY_SECONDS: u64 = 60;
 const DEFAULT_EVERY_SECONDS: u64 = 900;

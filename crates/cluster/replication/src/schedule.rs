@@ -3,6 +3,7 @@
 //! The primary of a group's first volume takes the cuts. Each volume's primary sends that volume. A new cut is taken only
 //! when the last one has arrived or was abandoned, so a source needs at most two.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::admission::refused;
@@ -12,6 +13,7 @@ use super::records::{Group, group_of, superseded};
 use super::{Failure, FailureKind, Pressure, Replicator, Site};
 use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
+use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_cluster::state::replication::{Cut, Replication, ReplicationRole, SourceState};
@@ -113,7 +115,7 @@ impl<S: Site> Replicator<S> {
             workers.retain(|id, worker| worker.running.is_some() || is_served(*id));
             self.activities.retain(is_served);
             self.verifications.retain(is_served);
-            let mut due = Vec::new();
+            let (mut due, mut groups) = (Vec::new(), Summaries::new());
             for (record, own) in
                 state.replications().filter(|(record, _)| record.primary == *self.site.node())
             {
@@ -132,7 +134,8 @@ impl<S: Site> Replicator<S> {
                 let is_asked = worker.attempted.is_some_and(|(_, known)| known != requests)
                     && own.source().is_some_and(|source| source.is_sent);
                 let check = own.source().filter(|_| now >= worker.check_at || is_asked).map(|_| Work::Check);
-                let attempt = next_work(state, record, own, now_ms).or(check).map(|work| (work, requests));
+                let attempt =
+                    next_work(state, record, own, now_ms, &mut groups).or(check).map(|work| (work, requests));
                 if let Some(attempt) =
                     attempt.filter(|_| now >= worker.retry_at || attempt != worker.attempted)
                 {
@@ -374,8 +377,17 @@ impl<S: Site> Replicator<S> {
     }
 }
 
+/// The first volume of each group of sources, and whether its cut has to be settled. Computed once for all its volumes.
+type Summaries = BTreeMap<(RemoteName, u64), (Option<VolumeId>, bool)>;
+
 /// What a volume's record asks for.
-fn next_work(state: &ControlState, record: &VolumeRecord, own: &Replication, now_ms: u64) -> Option<Work> {
+fn next_work(
+    state: &ControlState,
+    record: &VolumeRecord,
+    own: &Replication,
+    now_ms: u64,
+    groups: &mut Summaries,
+) -> Option<Work> {
     let source = match &own.role {
         ReplicationRole::Source(source) => source,
         ReplicationRole::Replica(replica) if replica.has_unsaved_contents => return Some(Work::SaveContents),
@@ -391,16 +403,19 @@ fn next_work(state: &ControlState, record: &VolumeRecord, own: &Replication, now
     if !is_wanted {
         return None;
     }
-    let group: Vec<_> = state.replication_group(own).collect();
-    let members = || group.iter().filter_map(|(_, member)| member.source());
-    let cut_of = |source: &SourceState| source.pending.map(|cut| cut.id);
-    let is_first = group.first().is_some_and(|(first, _)| first.id == record.id);
-    if members().any(|member| cut_of(member) != cut_of(source)) || members().all(|member| member.is_sent) {
+    let (first, is_unsettled) = *groups.entry((own.remote.clone(), own.group)).or_insert_with(|| {
+        let group: Vec<_> = state.replication_group(own).collect();
+        let members = || group.iter().filter_map(|(_, member)| member.source());
+        let cut_of = |source: &SourceState| source.pending.map(|cut| cut.id);
+        let is_mixed = members().any(|member| cut_of(member) != cut_of(source));
+        (group.first().map(|(first, _)| first.id), is_mixed || members().all(|member| member.is_sent))
+    });
+    if is_unsettled {
         return Some(Work::Settle);
     }
     match source.pending {
         Some(_) => (!source.is_sent).then_some(Work::Send),
-        None => is_first.then_some(Work::Cut),
+        None => (first == Some(record.id)).then_some(Work::Cut),
     }
 }
 

@@ -415,10 +415,14 @@ pub(super) async fn list(service: &ManagementService, volume: &str) -> Replicati
     let status = messages::GetStatusRequest::run(service, Request::new(messages::GetStatusRequest {}))
         .await?
         .into_inner();
-    let all = status.volumes.into_iter().filter_map(|volume| volume.replication);
-    let is_wanted =
-        |own: &messages::Replication| volume.is_empty() || own.group.iter().any(|member| member == volume);
-    let mut replications: Vec<_> = all.filter(is_wanted).collect();
+    let mut replications = Vec::from_iter(status.volumes.into_iter().filter_map(|volume| volume.replication));
+    // The members of a large group name only its first volumes.
+    let group = replications.iter().find(|own| own.volume == volume).map(|own| own.group.clone());
+    replications.retain(|own| {
+        volume.is_empty()
+            || own.group.iter().any(|member| member == volume)
+            || Some(&own.group) == group.as_ref()
+    });
     if replications.is_empty() && !volume.is_empty() {
         return Err(error::status(
             Code::NotFound,

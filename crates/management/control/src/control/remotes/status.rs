@@ -10,6 +10,7 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::replication::{Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
+use gemel_replication::frame::SMALL_GROUP_VOLUMES;
 use gemel_replication::recovery::orphans::{is_mass_deletion, orphans};
 use gemel_replication::recovery::rehearsal::members;
 use gemel_replication::{Activities, Activity, FailureKind, Transfer, age_ms, is_taking_copy};
@@ -127,7 +128,7 @@ pub(crate) fn replication_message(
             _ => "ok",
         }
         .to_owned(),
-        group: group.map(|(member, _)| member.name.to_string()).collect(),
+        group: group.take(SMALL_GROUP_VOLUMES).map(|(member, _)| member.name.to_string()).collect(),
         every_seconds: own.every_seconds,
         objective_seconds: own.objective_seconds,
         last_point_ms: last_point_ms(own),
