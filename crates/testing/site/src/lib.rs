@@ -8,7 +8,6 @@
 mod act;
 mod contents;
 mod draw;
-mod known;
 mod model;
 mod oracles;
 mod report;
@@ -20,7 +19,6 @@ mod walk;
 
 pub use act::Act;
 pub use draw::draw;
-pub use known::{OPEN_FAULTS, OpenFault};
 pub use report::{Counts, Finding, Report};
 pub use shrink::shrink;
 pub use walk::{Settings, run};

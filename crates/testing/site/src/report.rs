@@ -5,13 +5,12 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::act::Act;
-use crate::known::OPEN_FAULTS;
 use crate::model::Outcome;
 
 /// The result of one walk.
 #[derive(Default)]
 pub struct Report {
-    /// The first violation of each signature, including those of open faults.
+    /// The first violation of each signature.
     pub findings: Vec<Finding>,
     /// Its acts and checks.
     pub counts: Counts,
@@ -39,7 +38,6 @@ pub struct Counts {
     /// By verb and [`Outcome`].
     acts: BTreeMap<String, [usize; 4]>,
     checks: BTreeMap<&'static str, usize>,
-    signatures: BTreeMap<String, usize>,
 }
 
 impl Report {
@@ -47,13 +45,6 @@ impl Report {
     #[must_use]
     pub fn finding(&self, signature: &str) -> Option<&Finding> {
         self.findings.iter().find(|finding| finding.signature == signature)
-    }
-
-    /// The findings that are not among the open faults.
-    pub fn failures(&self) -> impl Iterator<Item = &Finding> {
-        self.findings
-            .iter()
-            .filter(|finding| OPEN_FAULTS.iter().all(|fault| fault.signature != finding.signature))
     }
 }
 
@@ -87,10 +78,6 @@ impl Counts {
                 .for_each(|(sum, count)| *sum += count);
         }
         other.checks.iter().for_each(|(kind, count)| *self.checks.entry(kind).or_default() += count);
-        other
-            .signatures
-            .iter()
-            .for_each(|(key, count)| *self.signatures.entry(key.clone()).or_default() += count);
     }
 
     /// Whether most acts were accepted. A product that refuses everything breaks no rule.
@@ -108,9 +95,9 @@ impl Counts {
         *self.checks.entry(kind).or_default() += 1;
     }
 
-    pub(crate) fn add_walk(&mut self, time: Duration, findings: &[Finding]) {
-        let signatures = findings.iter().map(|finding| (finding.signature.clone(), 1)).collect();
-        self.add(&Self { walks: 1, time, signatures, ..Self::default() });
+    pub(crate) fn add_walk(&mut self, time: Duration) {
+        self.walks += 1;
+        self.time += time;
     }
 
     fn totals(&self) -> [usize; 4] {
@@ -132,10 +119,6 @@ impl fmt::Display for Counts {
             .map(|(verb, counts)| format!("{verb} {}/{}", counts[0], counts.iter().sum::<usize>()));
         writeln!(f, "accepted: {}", Vec::from_iter(acts).join(", "))?;
         let checks = self.checks.iter().map(|(kind, count)| format!("{count} {kind}"));
-        writeln!(f, "checks: {}", Vec::from_iter(checks).join(", "))?;
-        OPEN_FAULTS.iter().try_for_each(|fault| {
-            let walks = self.signatures.get(fault.signature).unwrap_or(&0);
-            writeln!(f, "open fault, met in {walks} walks: {} ({})", fault.summary, fault.walk)
-        })
+        writeln!(f, "checks: {}", Vec::from_iter(checks).join(", "))
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use std::{env, fs};
 
 use gemel_counterparts::process::catch_interrupts;
-use gemel_site::{Act, Counts, Finding, OPEN_FAULTS, Report, Settings, draw, run, shrink};
+use gemel_site::{Act, Counts, Finding, Report, Settings, draw, run, shrink};
 use gemel_test_support::sources::{files, root};
 
 /// Each with its number of acts.
@@ -55,31 +55,6 @@ fn saved_walks_of_fixed_faults_keep_the_rules() {
 }
 
 #[test]
-#[ignore = "make test-full"]
-fn saved_walks_of_open_faults_still_show_them() {
-    for fault in OPEN_FAULTS {
-        let report = run(&until(fault.signature), &load(&saved("open").join(fault.walk)).1);
-        assert!(
-            report.finding(fault.signature).is_some(),
-            "{} is no longer open:\n{}",
-            fault.walk,
-            report.log
-        );
-    }
-}
-
-#[test]
-fn each_open_fault_has_its_saved_walk() {
-    for fault in OPEN_FAULTS {
-        assert!(
-            fs::read_to_string(saved("open").join(fault.walk)).unwrap().contains(fault.signature),
-            "{}",
-            fault.walk
-        );
-    }
-}
-
-#[test]
 #[ignore = "make site"]
 fn search() {
     catch_interrupts();
@@ -105,7 +80,7 @@ fn check(walks: impl Iterator<Item = (String, Vec<Act>)>, replays: usize) -> Cou
         save(&format!("{name}.log"), &report.log);
         let findings = match &wanted {
             Some(signature) => Vec::from_iter(report.finding(signature)),
-            None => report.failures().collect(),
+            None => report.findings.iter().collect(),
         };
         for finding in findings {
             explain(

@@ -190,7 +190,7 @@ impl Walk {
             self.report.log += &format!("== log of {name}\n{log}");
         }
         self.report.log += &format!("== last status\n{}\n{}\n", self.view.status[0], self.view.status[1]);
-        self.report.counts.add_walk(self.began.elapsed(), &self.report.findings);
+        self.report.counts.add_walk(self.began.elapsed());
         self.report
     }
 }
