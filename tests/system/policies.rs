@@ -60,7 +60,7 @@ fn each_guest_is_taken_together_as_its_disks_come_and_go() {
     run(&pair, "policy detach guests --label platform=pve");
     run(&pair, "policy remove guests");
     run(&pair, "volume clone vm-1-disk-0 earlier --at 1s");
-    assert_eq!(run(&pair, "snapshot list vm-2-disk-0")[0]["policy"], "guests");
+    assert_eq!(snapshots(&pair, "vm-2-disk-0").len(), 1);
     pair.demo.interrupt();
 }
 
@@ -181,7 +181,7 @@ fn check_console(pair: &Pair) {
 
 #[test]
 #[ignore = "creates 400 volumes, and waits for a window to expire"]
-fn two_hundred_guests_are_taken_on_time_and_what_a_removed_policy_leaves_expires() {
+fn two_hundred_guests_are_taken_on_time_and_a_removed_policy_leaves_only_its_snapshots() {
     let pair = Pair::start_with(&["--disk-size", "1G"]);
     for guest in 0..200 {
         create_disk(&pair, guest, 0, "a");
@@ -207,8 +207,8 @@ fn two_hundred_guests_are_taken_on_time_and_what_a_removed_policy_leaves_expires
     run(&pair, "volume move vm-0-disk-0 --to b");
     let has_points = || !run(&pair, "volume show vm-0-disk-0")[0]["kept_since_ms"].is_null();
     wait_until("the new primary has the recovery points", has_points);
-    assert!(within(120, || !has_points() || snapshots(&pair, "vm-0-disk-0").is_empty()));
+    assert!(within(120, || !has_points()));
     assert!(detached.elapsed() >= Duration::from_secs(60));
-    assert!(within(60, || !has_points() && run(&pair, "snapshot list").is_empty()));
+    assert!(run(&pair, "snapshot list").len() >= 400);
     pair.demo.interrupt();
 }

@@ -35,14 +35,14 @@ pub enum PolicyVerb {
     },
     /// List the policies.
     List,
-    /// Remove a policy that is attached to nothing. Its snapshots are kept until they expire.
+    /// Remove a policy that is attached to nothing. Its snapshots are kept.
     Remove {
         /// Policy name.
         name: String,
     },
     /// Apply a policy to volumes, or to all volumes that have a label now or later.
     Attach(Subjects),
-    /// Stop applying a policy. Replications are kept, and so are snapshots and recovery points until they expire.
+    /// Stop applying a policy. Snapshots and replications are kept, and so are recovery points until they expire.
     Detach(Subjects),
 }
 

@@ -1,4 +1,5 @@
-//! What a volume keeps of the policies that it has lost, until their recovery points and snapshots have expired. Since format 22.
+//! What a volume keeps of the policies that it has lost, until their recovery points have expired. Since format 22.
+//! Their snapshots stay until an administrator deletes them.
 //!
 //! Guarantees: the command that takes a policy or its window from a volume also records that here. The state has no clock, so
 //! the volume's primary adds the dates, and removes what has expired.
@@ -8,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::format::INTEGRITY_FORMAT;
-use super::policy::{PolicyRules, PolicySchedule};
+use super::policy::PolicyRules;
 use super::retention::RetentionSeconds;
 use super::volume::VolumeRecord;
 use super::{ControlState, Outcome, Rejection, is_zero};
@@ -22,9 +23,6 @@ pub struct FormerPolicies {
     /// The longest window that it has lost.
     #[serde(skip_serializing_if = "is_zero")]
     pub window: Option<FormerWindow>,
-    /// The schedules, by their marks.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub schedules: BTreeMap<u64, FormerSchedule>,
 }
 
 /// A window that goes on for its length once more. So it has no gap if the policy comes back.
@@ -33,18 +31,6 @@ pub struct FormerPolicies {
 pub struct FormerWindow {
     /// Its length.
     pub seconds: RetentionSeconds,
-    /// When the primary noticed the loss, in milliseconds since the Unix epoch.
-    pub since_unix_ms: Option<u64>,
-}
-
-/// A schedule that takes no more snapshots, but still expires them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct FormerSchedule {
-    /// Its policy, which may have been removed.
-    pub policy: PolicyName,
-    /// The schedule.
-    pub schedule: PolicySchedule,
     /// When the primary noticed the loss, in milliseconds since the Unix epoch.
     pub since_unix_ms: Option<u64>,
 }
@@ -63,19 +49,6 @@ impl FormerPolicies {
             self.window = Some(FormerWindow { seconds, since_unix_ms: None });
         }
         self.window.take_if(|window| Some(window.seconds) <= present);
-
-        for (name, rules) in after {
-            for schedule in &rules.schedules {
-                self.schedules.remove(&schedule.mark(name));
-            }
-        }
-        for (name, rules) in before.iter().filter(|(name, _)| !after.contains_key(*name)) {
-            for schedule in rules.schedules.iter().take(MAX_SCHEDULES.saturating_sub(self.schedules.len())) {
-                let former =
-                    FormerSchedule { policy: name.clone(), schedule: schedule.clone(), since_unix_ms: None };
-                self.schedules.insert(schedule.mark(name), former);
-            }
-        }
     }
 }
 
@@ -150,6 +123,3 @@ impl ControlState {
         policies.map(|(name, policy)| (name.clone(), policy.rules.clone())).collect()
     }
 }
-
-/// The snapshots of further former schedules stay until an administrator deletes them.
-const MAX_SCHEDULES: usize = 16;

@@ -169,19 +169,6 @@ impl PolicySchedule {
         }
     }
 
-    /// A time within which it takes `count` snapshots, whenever that time begins.
-    #[must_use]
-    pub fn seconds_for(&self, count: u64) -> u64 {
-        let (every_seconds, times) = (self.interval.every_seconds.max(1), self.minutes().count() as u64);
-        let per_day = (DAY_SECONDS / every_seconds).max(1) * times;
-        let (per_cycle, cycle_seconds) = match (self.weekdays, self.day_of_month) {
-            (0, 0) => (times, every_seconds),
-            (0, _) => (per_day, 31 * DAY_SECONDS),
-            (weekdays, _) => (per_day * u64::from(weekdays.count_ones()), 7 * DAY_SECONDS),
-        };
-        count.div_ceil(per_cycle).saturating_mul(cycle_seconds)
-    }
-
     /// A schedule whose interval is the shortest time between two snapshots of this one, for one time of day.
     #[must_use]
     pub fn spacing(&self) -> SnapshotSchedule {
@@ -314,13 +301,9 @@ impl ControlState {
     /// The schedule whose snapshots have this mark, and its policy.
     #[must_use]
     pub fn policy_schedule(&self, mark: u64) -> Option<(PolicyName, PolicySchedule)> {
-        let present = self.policies.iter().find_map(|(name, policy)| {
+        self.policies.iter().find_map(|(name, policy)| {
             let schedule = policy.rules.schedules.iter().find(|schedule| schedule.mark(name) == mark)?;
             Some((name.clone(), schedule.clone()))
-        });
-        present.or_else(|| {
-            let former = self.former_policies.values().find_map(|former| former.schedules.get(&mark))?;
-            Some((former.policy.clone(), former.schedule.clone()))
         })
     }
 

@@ -36,11 +36,11 @@ fn with_volume() -> Machine {
 }
 
 #[test]
-fn no_way_of_losing_a_policy_shortens_the_window_or_forgets_a_schedule() {
+fn no_way_of_losing_a_policy_shortens_the_window() {
     let (id, mut losses) = (VolumeId(1), 0);
     for seed in 0..50 {
         let (mut random, mut machine) = (ChaCha8Rng::seed_from_u64(seed), with_volume());
-        let (mut longest, mut marks) = (None, BTreeSet::new());
+        let mut longest = None;
         for _ in 0..60 {
             let (name, seconds) = *[("p", 600), ("q", 900)].choose(&mut random).unwrap();
             let _ = machine.apply(match random.random_range(0..9) {
@@ -55,11 +55,7 @@ fn no_way_of_losing_a_policy_shortens_the_window_or_forgets_a_schedule() {
             let (state, record) = (&machine.state, machine.state.volume_by_id(id).unwrap());
             longest = longest.max(state.retention_of(record));
             assert_eq!(state.window_in_effect(record), longest, "seed {seed}");
-            let present: BTreeSet<u64> =
-                state.policies_of(record).map(|(name, own)| own.rules.schedules[0].mark(name)).collect();
-            marks.extend(present.iter().copied());
             let former = state.former_policies().get(&id).cloned().unwrap_or_default();
-            assert_eq!(BTreeSet::from_iter(former.schedules.into_keys()), &marks - &present, "seed {seed}");
             losses += usize::from(former.window.is_some());
         }
         assert_eq!(ControlState::decode(&machine.state.encode()).unwrap(), machine.state);
