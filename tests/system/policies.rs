@@ -119,7 +119,8 @@ fn check_permissions(pair: &Pair) {
     let new = |name: &str, key: &str, value: &str| json!({"name": name, "size_bytes": 1 << 20, "if_not_exists": true, "labels": {key: value}});
     for (caller, status, request, body) in [
         (operator, 403, "PATCH volumes/demo", set("app", "epr")),
-        (operator, 403, "POST volumes", new("new", "app", "epr")),
+        (operator, 200, "POST volumes", new("new", "app", "epr")),
+        (operator, 403, "POST volumes", new("demo", "app", "epr")),
         (operator, 403, "POST volumes/db/clone", new("copy", "policy", "away")),
         (operator, 403, "POST volumes/old/undelete", Value::Null),
         (operator, 403, "POST volumes", new("db", "app", "lab")),

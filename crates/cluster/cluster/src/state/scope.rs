@@ -4,7 +4,8 @@
 //! volumes that it is given later.
 //!
 //! A call that adds to a scope's size first claims that size here. So calls on both nodes cannot exceed the quota together.
-//! Since format 22, the batch that creates a volume in a scope is refused beyond the scope's number of volumes.
+//! Since format 22, the batch that creates a volume in a scope is refused beyond a limit that an administrator has set. The
+//! default limit binds only the scope's tokens, and is checked before their calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -201,22 +202,27 @@ impl ControlState {
         (count, self.volume_limit_of(&scope.label()).map_or(default, |limit| limit as usize))
     }
 
-    /// Refuses if a volume with a number above `last_id` is one too many for its scope.
-    pub(super) fn check_volume_limits(&self, last_id: u32) -> Result<(), Rejection> {
-        if self.format < INTEGRITY_FORMAT {
+    /// Refuses if a scope would exceed its limit with `added` more volumes.
+    ///
+    /// # Errors
+    /// [`Rejection`].
+    pub fn check_scope_volumes(&self, scope: &Scope, added: usize) -> Result<(), Rejection> {
+        let (count, limit) = self.scope_volumes(scope);
+        if self.format < INTEGRITY_FORMAT || count + added <= limit {
             return Ok(());
         }
+        Err(Category::Conflict.because(message!("scope-volume-limit-reached", scope = scope.label(), limit)))
+    }
+
+    /// Refuses if a volume with a number above `last_id` exceeds the limit that was set for its scope.
+    pub(super) fn check_volume_limits(&self, last_id: u32) -> Result<(), Rejection> {
         let new = Vec::from_iter(
             (last_id..self.last_volume_id).filter_map(|id| self.volume_by_id(VolumeId(id + 1))),
         );
-        for scope in self.scopes().filter(|scope| new.iter().any(|record| self.is_in_scope(scope, record))) {
-            let (count, limit) = self.scope_volumes(scope);
-            if count > limit {
-                let reason = message!("scope-volume-limit-reached", scope = scope.label(), limit);
-                return Err(Category::Conflict.because(reason));
-            }
-        }
-        Ok(())
+        self.scopes()
+            .filter(|scope| self.volume_limit_of(&scope.label()).is_some())
+            .filter(|scope| new.iter().any(|record| self.is_in_scope(scope, record)))
+            .try_for_each(|scope| self.check_scope_volumes(scope, 0))
     }
 
     /// Whether `entry` names a host or group that exists.

@@ -3,6 +3,7 @@
 //! Guarantees: no caller brings a volume under a policy that does what the caller could not set up itself, and only an
 //! administrator without a scope takes a volume out of one. The exception is a policy that an administrator has offered to a
 //! platform, by attaching it to the platform's scope or to a label that the platform's driver sets.
+//! An operator may also create an empty volume under any policy: that sends no existing data away.
 
 use std::collections::BTreeMap;
 
@@ -20,9 +21,11 @@ type Labels = BTreeMap<String, String>;
 /// How a call gives labels to the volume with this name.
 #[derive(Clone, Copy)]
 pub(crate) enum Labelling<'a> {
-    /// It creates the volume with them.
+    /// It creates an empty volume with them. If the flag is set and the volume exists, it sets them.
+    Empty(&'a str, &'a Labels, bool),
+    /// It creates a clone with them.
     New(&'a str, &'a Labels),
-    /// It sets them, and may first create the volume. An empty value removes a label.
+    /// It sets them. An empty value removes a label.
     Set(&'a str, &'a Labels),
     /// It undeletes the volume, with the labels that it had.
     Undelete(&'a str),
@@ -42,7 +45,9 @@ impl Authority<'_> {
             return Ok(());
         }
         // This label decides what the end of a rehearsal deletes, and what a promotion takes away from the platform.
-        if let Labelling::New(volume, labels) | Labelling::Set(volume, labels) = labelling
+        if let Labelling::New(volume, labels)
+        | Labelling::Set(volume, labels)
+        | Labelling::Empty(volume, labels, _) = labelling
             && let Some(mark) = labels.get(MARK)
             && volume.parse().ok().and_then(|name| state.volume(&name)?.labels.get(MARK)) != Some(mark)
         {
@@ -50,7 +55,13 @@ impl Authority<'_> {
         }
         let mut policies = state.policies().iter();
         match labelling {
-            Labelling::New(volume, labels) => {
+            Labelling::Empty(volume, labels, true)
+                if volume.parse().ok().and_then(|name| state.volume(&name)).is_some() =>
+            {
+                self.check(state, Labelling::Set(volume, labels))
+            }
+            Labelling::Empty(..) if self.scope.is_none() => Ok(()),
+            Labelling::New(volume, labels) | Labelling::Empty(volume, labels, _) => {
                 policies.try_for_each(|policy| self.check_new(policy, volume, labels))
             }
             Labelling::Set(volume, changed) => {

@@ -117,7 +117,26 @@ impl Tenant {
         self.check_name(name)?;
         labels.insert(self.scope.key.clone(), self.scope.value.clone());
         *if_not_exists &= self.volume(name).is_ok();
+        if self.volume(name).is_err() {
+            self.check_count(1)?;
+        }
         Ok(Some(Need::Size(parsed(name)?, size_bytes)))
+    }
+
+    /// Refuses `added` more volumes beyond the scope's limit.
+    pub(crate) fn check_count(&self, added: usize) -> Result<(), Status> {
+        self.state.check_scope_volumes(&self.scope, added).map_err(|full| status(full.into()))
+    }
+
+    /// The same for access to `VOLUME@SNAPSHOT`, which takes a volume unless the snapshot is exported already.
+    pub(crate) fn check_export(&self, name: &str) -> Result<(), Status> {
+        let Some((_, snapshot)) = name.split_once('@') else { return Ok(()) };
+        let id = self.visible(name)?.id;
+        let exports = self.state.live_volumes().filter(|record| record.is_snapshot_export);
+        let is_exported = exports
+            .filter_map(|record| record.origin.as_ref())
+            .any(|origin| origin.volume == id && origin.snapshot_name == snapshot);
+        if is_exported { Ok(()) } else { self.check_count(1) }
     }
 
     /// Refuses a name that a deleted volume outside the scope would have to give up, with its target name.

@@ -63,6 +63,7 @@ impl Call for messages::CloneGroupRequest {
             size_bytes = size_bytes.saturating_add(origin.size_bytes);
         }
         let clones = planned_clones(tenant.state(), self).map_err(status)?;
+        tenant.check_count(clones.len())?;
         // Only the names that are checked here may be used.
         self.names = clones.iter().map(|clone| clone.name.to_string()).collect();
         (self.prefix, self.suffix) = Default::default();

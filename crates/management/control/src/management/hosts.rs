@@ -297,6 +297,7 @@ impl Call for messages::AllowAccessRequest {
         if !tenant.may_map_to(&self.initiator) || (self.force && tenant.own_host(&self.initiator).is_err()) {
             return tenant.denied(message!("scope-host", host = self.initiator));
         }
+        tenant.check_export(&self.volume)?;
         tenant.in_use(&self.volume)
     }
 

@@ -14,10 +14,7 @@ impl Call for messages::CreateVolumeRequest {
     }
 
     fn labelling(&self) -> Option<Labelling<'_>> {
-        Some(match self.if_not_exists {
-            true => Labelling::Set(&self.name, &self.labels),
-            false => Labelling::New(&self.name, &self.labels),
-        })
+        Some(Labelling::Empty(&self.name, &self.labels, self.if_not_exists))
     }
 
     fn audit(&self) -> Option<String> {

@@ -50,7 +50,9 @@ pub fn check(step: &Step) -> Vec<Violation> {
     }
     let is_new =
         |volume: &&Volume| volume.is_named_by(step.act) && !step.before.volumes.contains_key(volume.wwid());
-    for new in step.after.live().filter(is_new).filter(|_| !is_administrator && token.scope.is_none()) {
+    // An empty volume may have any label (snapshots.md, Labels and permissions).
+    let is_restricted = !is_administrator && token.scope.is_none() && step.act.verb() != "volume create";
+    for new in step.after.live().filter(is_new).filter(|_| is_restricted) {
         forbid(
             step.after.policies_of(new).any(|policy| !policy.text("remote").is_empty()),
             "replicates-new-volume",

@@ -270,3 +270,14 @@ fn a_scope_has_a_limited_number_of_volumes() {
     machine.state.format = 21;
     machine.must(new("more", "k8s"));
 }
+
+#[test]
+fn the_default_limit_of_a_scope_does_not_bind_an_administrator() {
+    let (mut machine, scope) = scoped_chain();
+    assert!(machine.state.check_scope_volumes(&scope, 3581).is_ok());
+    assert!(machine.state.check_scope_volumes(&scope, 3582).is_err());
+    let names = (0..3582).map(|number| format!("v{number}"));
+    let commands = names.flat_map(|name| [create(&name, 4096, Redundancy::Local, "a"), label(&name, "k8s")]);
+    machine.must(Command::Batch(commands.collect()));
+    assert_eq!(machine.state.scope_volumes(&scope), (3585, 3584));
+}
