@@ -130,6 +130,7 @@ fn check_permissions(pair: &Pair) {
         (pve, 200, "POST volumes", new("san.vm-1-disk-0", "pve-vm", "1")),
         (pve, 200, "POST volumes/san.vm-1-disk-0/rename", json!({"new_name": "san.vm-1-fleece-0"})),
         (pve, 403, "PATCH volumes/san.vm-1-fleece-0", set("scratch", "yes")),
+        (pve, 200, "PATCH volumes/san.vm-1-fleece-0", set("scratch", "no")),
         (pve, 200, "POST volumes", new("san.vm-1-cloudinit", "pve-vm", "1")),
         (pve, 200, "PATCH volumes/san.vm-1-cloudinit", set("scratch", "yes")),
         (k8s, 200, "POST volumes", new("claim", "policy", "away")),
@@ -212,4 +213,28 @@ fn two_hundred_guests_are_taken_on_time_and_a_removed_policy_leaves_only_its_sna
     assert!(detached.elapsed() >= Duration::from_secs(60));
     assert!(run(&pair, "snapshot list").len() >= 400);
     pair.demo.interrupt();
+}
+
+#[test]
+fn a_disk_that_is_deleted_during_the_pre_snapshot_command_gets_no_snapshot() {
+    let mut node = Service::new(4);
+    let folder = node.folder.path().to_owned();
+    let script =
+        format!("cd {folder:?}; touch asked; until [ -e done ] || [ ! -e asked ]; do sleep 0.02; done");
+    node.extra = format!("[snapshots]\nbefore = [\"sh\", \"-c\", {script:?}]\nafter = [\"true\"]\n");
+    node.configure();
+    node.format();
+    node.start();
+    let run = |line: &str| node.json(&Vec::from_iter(line.split(' ')));
+    run("volume create kept --size 1M");
+    run("volume create gone --size 1M");
+    run("policy add both --on 1 --keep 1 --consistent");
+    run("policy attach both kept gone");
+    wait_until("the command runs", || folder.join("asked").exists());
+    run("volume delete gone");
+    std::fs::write(folder.join("done"), "").unwrap();
+    wait_until("the other disk has its snapshot", || !run("snapshot list kept").is_empty());
+    run("policy set both --on 1 --off --window 1h");
+    run("volume undelete gone");
+    assert!(run("snapshot list gone").is_empty());
 }

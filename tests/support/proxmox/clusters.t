@@ -50,6 +50,12 @@ for my $step (qr/^PATCH$/, qr{/rename$}) {
     is(labels('vm-101-disk-0'), '101');
 }
 
+# A data disk stays under its policy, whatever its name.
+$plugin->rename_volume(@reversed, 'vm-101-disk-0', 101, 'vm-101-fleece-0');
+is(labels('vm-101-fleece-0'), '101 no');
+$plugin->rename_volume(@reversed, 'vm-101-fleece-0', 101, 'vm-101-disk-0');
+is(labels('vm-101-disk-0'), '101');
+
 # An upgrade on a running host.
 create('vm-102-cloudinit', 'pve-vm' => '102');
 create('vm-102-state-records', scratch => 'no');

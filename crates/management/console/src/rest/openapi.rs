@@ -34,6 +34,14 @@ pub fn document() -> Value {
         path[route.method.to_ascii_lowercase()] = operation(route, &mut named);
     }
     let mut schemas = schemas(named);
+    // A property of the named schemas, so that generated clients keep their types.
+    for response in ROUTES.iter().filter(|route| route.method != "GET").filter_map(|route| route.response()) {
+        if let Some(Value::Object(properties)) =
+            schemas.get_mut(response.name).map(|schema| &mut schema["properties"])
+        {
+            properties.entry("warnings").or_insert_with(warnings_schema);
+        }
+    }
     schemas.insert("Error".to_owned(), error_schema());
     let failure = |(_, name, description): (u16, &str, &str)| {
         let content = json!({ "application/json": { "schema": reference("Error") } });
@@ -57,6 +65,15 @@ pub fn document() -> Value {
             "schemas": schemas,
             "responses": Map::from_iter(FAILURES.map(failure)),
         },
+    })
+}
+
+fn warnings_schema() -> Value {
+    json!({
+        "type": "array",
+        "items": { "type": "string" },
+        "readOnly": true,
+        "description": "Only in the answer to a change that a policy undoes or overrides, or that ends a policy's protection.",
     })
 }
 
@@ -274,6 +291,7 @@ mod tests {
         let fields = &create["requestBody"]["content"]["application/json"]["schema"]["properties"];
         assert_eq!(fields["size_bytes"]["type"], "integer");
         let volume = &document["components"]["schemas"]["Volume"]["properties"];
+        assert_eq!(volume["warnings"]["items"]["type"], "string");
         assert_eq!(volume["state"]["enum"][0], "in-sync");
         assert_eq!(
             document["components"]["schemas"]["MailAlert"]["properties"]["password"]["writeOnly"],

@@ -485,10 +485,13 @@ sub _rename ($storeid, $scfg, $volname, $name) {
         # The labels come first, so that the disk keeps its name if they are refused. An empty value removes one.
         my %implied = labels_of($previous);
         my %labels = ((map { $_ => q{} } keys %implied), labels_of($name), 'pve-previous' => $previous);
+        # A new name does not end a disk's protection: that needs the array's administrator.
+        my $scratch = $volume->{labels}{scratch};
+        $labels{scratch} = $scratch // 'no' if $labels{scratch};
         $array->call(PATCH => $volume->{path}, { labels => \%labels });
         if (!eval { _give_name($array, "$volume->{path}/rename", {}, new_name => $new_name) }) {
             my $error = $@;
-            _try_to_change($array, $volume, { labels => { scratch => q{}, %implied } })
+            _try_to_change($array, $volume, { labels => { %implied, scratch => $scratch // q{} } })
                 if _find($storeid, $scfg, $volname);
             die $error;
         }

@@ -195,6 +195,10 @@ impl Policies {
             }
             match &*together {
                 Some(Ok(())) => followed.failure = None,
+                // The next attempt takes the rest of the group.
+                Some(Err(_)) if !group.volumes.keys().all(|id| self.still_applies(turn, *id)) => {
+                    return Ok(false);
+                }
                 _ if size == 1 => {
                     self.take_alone(turn, id, volume, "").await.map(|()| followed.failure = None)?
                 }
@@ -267,6 +271,7 @@ impl Policies {
         self.core.look(|state| {
             state.volume_by_id(id).zip(state.policies().get(&turn.policy)).is_some_and(|(record, policy)| {
                 !record.is_deleted()
+                    && !record.is_retired()
                     && policy.covers(record)
                     && policy.rules.schedules.contains(&turn.schedule)
             })

@@ -86,6 +86,7 @@ impl Snapshots {
             }
         };
         let taking = async {
+            self.check_not_deleted(&members, mark.is_some())?;
             match other {
                 Some(other) => self.take_together(&members, join, other).await,
                 None => {
@@ -302,6 +303,17 @@ impl Snapshots {
             };
             volumes.into_iter().map(member).collect()
         })
+    }
+
+    /// A volume may be deleted while its group waits for the site's commands. A schedule also leaves out a retired one.
+    fn check_not_deleted(&self, members: &[GroupVolume], is_scheduled: bool) -> Result<(), Rejection> {
+        let state = self.core.state();
+        let gone = members.iter().find(|member| {
+            state
+                .volume_by_id(member.id)
+                .is_none_or(|record| record.is_deleted() || is_scheduled && record.is_retired())
+        });
+        gone.map_or(Ok(()), |member| Err(Rejection::NoSuchVolume(member.volume.clone())))
     }
 
     /// Whether every volume still has the same primary and epoch. A node that takes over a volume sees the change
