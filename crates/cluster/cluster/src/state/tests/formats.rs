@@ -208,6 +208,15 @@ fn format_22_is_still_read() {
     let log = include_str!("../fixtures/commands-22.json");
     let state = made_from(ControlState::in_format(22), log, 1 << 60);
     check_read(include_bytes!("../fixtures/state-22.json"), &state);
+
+    let mut state = ControlState::decode(include_bytes!("../fixtures/state-21.json")).unwrap();
+    let log: Vec<Command> =
+        serde_json::from_str(include_str!("../fixtures/commands-22-upgraded.json")).unwrap();
+    for command in log {
+        assert_eq!(command.format(), 22, "{command:?}");
+        state.apply(state.applied_index() + 1, command).unwrap();
+    }
+    check_read(include_bytes!("../fixtures/state-22-upgraded.json"), &state);
 }
 
 /// Members of two releases must get the same state from the same log.
