@@ -19,18 +19,28 @@ pub fn confirm_by_name(
     given: Option<String>,
     warning: impl FnOnce() -> String,
 ) -> Result<(), CliError> {
+    let what = if volume.contains('=') { "label" } else { "volume name" };
+    confirm_typed(what, volume, given, warning)
+}
+
+/// The same for any name. `what` says what it names.
+pub fn confirm_typed(
+    what: &str,
+    name: &str,
+    given: Option<String>,
+    warning: impl FnOnce() -> String,
+) -> Result<(), CliError> {
     let given = match given {
         Some(given) => given,
         None => {
-            let what = if volume.contains('=') { "label" } else { "volume name" };
             eprintln!("{}\nType the {what} to continue:", terminal::page(&warning(), &()));
             read_line()?
         }
     };
-    if given == volume {
+    if given == name {
         return Ok(());
     }
-    Err(CliError::Usage(format!("the name does not match {volume}: nothing was done")))
+    Err(CliError::Usage(format!("the name does not match {name}: nothing was done")))
 }
 
 /// Like [`confirm_by_name`], but a script is not prompted.

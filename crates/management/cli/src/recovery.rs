@@ -144,7 +144,7 @@ pub(super) async fn prune(
     let request = |dry_run| PruneReplicasRequest { name: remote.clone(), older_than_seconds, dry_run };
     let mut replicas = client.prune_replicas(request(true)).await?.into_inner().replicas;
     if !dry_run && replicas.iter().any(|own| own.state == "due") {
-        prompt::confirm_by_name(&remote, confirm, || {
+        prompt::confirm_typed("remote's name", &remote, confirm, || {
             format!("{}The replicas of {remote} that are due are deleted.", show_orphans(&replicas))
         })?;
         replicas = client.prune_replicas(request(false)).await?.into_inner().replicas;

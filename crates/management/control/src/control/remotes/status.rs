@@ -46,7 +46,9 @@ impl Remotes {
 
     /// One alert for each remote that has orphans, from the primary of the oldest. Platforms delete a few disks every day.
     pub(crate) fn orphan_alerts(&self, state: &ControlState) -> Vec<Attention> {
-        let remotes = BTreeSet::from_iter(state.replications().map(|(_, own)| &own.remote));
+        // Other orphans fall behind their objective.
+        let silent = state.replications().filter(|(_, own)| has_outlived_source(state, own));
+        let remotes = BTreeSet::from_iter(silent.map(|(_, own)| &own.remote));
         let alerts = remotes.into_iter().filter_map(|remote| {
             let all = orphans(state, remote);
             let count =
