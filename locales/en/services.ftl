@@ -1,4 +1,4 @@
-# Messages of the control thread's services: accounts, auditing, management, alerts and monitors.
+# Messages of the control thread's services: accounts, alerts and monitors.
 
 ## Accounts
 
@@ -13,40 +13,6 @@ password-set-by-link = { $name } set a password using a link, from { $from }
 own-password-changed = { $name } changed their password
 password-length-invalid = a password must have { $min } to { $max } characters
 password-hashing-failed = cannot save the password: { $reason }
-
-## Authorization and auditing
-
-audit-caller = { $name } ({ $role }, { $way }, { $origin })
-audit-done = { $caller }: { $act }: done
-audit-refused = { $caller }: { $act }: refused: { $reason }
-audit-refused-repeatedly = { $caller }: { $act }: refused: { $reason } (too many refusals: further ones are not logged for a few minutes)
-caller-via-command-line = command line
-caller-via-console = console
-caller-via-rest-api = REST API
-caller-via-other-node = the other node
-caller-this-machine = this machine
-caller-unauthenticated = the request is not authenticated
-role-insufficient = this requires the { $required } role, but { $name } has the { $role } role
-quota-needs-administrator = a lower quota requires the administrator role, because it could delete recovery points of volume { $volume }
-reservation-needs-administrator = a larger reservation requires the administrator role, because it could take the space of deleted volumes or of recovery points, such as those of volume { $volume }
-call-reserved-for-nodes = only the other node can make this call
-call-unknown = unknown call { $name }
-
-## Management
-
-volume-delete-has-sessions = { $sessions ->
-    [one] volume { $volume } is in use by { $sessions } session: log the initiators out, or delete it with --force
-   *[other] volume { $volume } is in use by { $sessions } sessions: log the initiators out, or delete it with --force
-}
-volume-delete-set-aside-snapshot = node { $node } holds snapshot { $volume }@{ $snapshot }, which is protected until { $until } and cannot be deleted before then
-volume-delete-set-aside-unknown = node { $node } cannot be queried and may still hold protected snapshots of volume { $volume }, because a forced promotion or a failover discarded part of the volume's history. Bring the node back first, or remove it from the cluster permanently (`gemel cluster remove { $node }`)
-write-stream-empty = the request does not specify a volume to write to
-identities-need-pair = a single node has no administrator identities for remote management: manage it locally, as root
-identity-name-revoked = the identities of { $name } were permanently revoked: choose another name for the new identity
-backup-needs-pair = a single node has no certificate authority or members to back up: copy its configuration and state directory instead
-forward-connection-failed = the connection to the other node failed during this request ({ $reason }): check whether the request took effect before you repeat it
-node-name-unknown = node { $node } does not exist: `gemel node list` shows the nodes
-disk-owner-unknown = node { $node } may have a disk { $disk } but did not report its disks: specify the node with --node
 
 ## Cluster shutdown
 
@@ -102,4 +68,3 @@ power-hosts-command-not-started = cannot run the host shutdown command: { $error
 power-hosts-command-timed-out = the host shutdown command timed out after { $seconds } s
 
 ## Snapshot commands
-

@@ -1,4 +1,4 @@
-# Messages des services de contrôle : comptes, audit, administration, alertes et surveillance.
+# Messages des services de contrôle : comptes, alertes et surveillance.
 
 ## Comptes
 
@@ -13,40 +13,6 @@ password-set-by-link = { $name } a défini un mot de passe à l’aide d’un li
 own-password-changed = { $name } a changé de mot de passe
 password-length-invalid = un mot de passe doit comporter de { $min } à { $max } caractères
 password-hashing-failed = impossible d’enregistrer le mot de passe : { $reason }
-
-## Autorisation et audit
-
-audit-caller = { $name } ({ $role }, { $way }, { $origin })
-audit-done = { $caller } : { $act } : effectué
-audit-refused = { $caller } : { $act } : refusé : { $reason }
-audit-refused-repeatedly = { $caller } : { $act } : refusé : { $reason } (trop de refus : les suivants ne sont pas journalisés pendant quelques minutes)
-caller-via-command-line = ligne de commande
-caller-via-console = console
-caller-via-rest-api = API REST
-caller-via-other-node = l’autre nœud
-caller-this-machine = cette machine
-caller-unauthenticated = la requête n’est pas authentifiée
-role-insufficient = cette opération exige le rôle { $required }, mais { $name } a le rôle { $role }
-quota-needs-administrator = un quota plus bas exige le rôle administrator, car il pourrait supprimer des points de récupération du volume { $volume }
-reservation-needs-administrator = une réservation plus grande exige le rôle administrator, car elle pourrait prendre l’espace de volumes supprimés ou de points de récupération, comme ceux du volume { $volume }
-call-reserved-for-nodes = seul l’autre nœud peut effectuer cet appel
-call-unknown = appel inconnu : { $name }
-
-## Administration
-
-volume-delete-has-sessions = { $sessions ->
-    [one] le volume { $volume } est utilisé par { $sessions } session : déconnecter les initiateurs, ou le supprimer avec --force
-   *[other] le volume { $volume } est utilisé par { $sessions } sessions : déconnecter les initiateurs, ou le supprimer avec --force
-}
-volume-delete-set-aside-snapshot = le nœud { $node } conserve l’instantané { $volume }@{ $snapshot }, qui est protégé jusqu’au { $until } et ne peut pas être supprimé avant
-volume-delete-set-aside-unknown = le nœud { $node } ne peut pas être interrogé et conserve peut-être des instantanés protégés du volume { $volume }, car une promotion forcée ou un basculement a abandonné une partie de l’historique du volume. Rétablir d’abord le nœud, ou le retirer définitivement du cluster (`gemel cluster remove { $node }`)
-write-stream-empty = la requête n’indique pas dans quel volume écrire
-identities-need-pair = un nœud unique n’a pas d’identités d’administrateur pour l’administration à distance : l’administrer localement, en tant que root
-identity-name-revoked = les identités de { $name } ont été révoquées définitivement : choisir un autre nom pour la nouvelle identité
-backup-needs-pair = un nœud unique n’a ni autorité de certification ni membres à sauvegarder : copier plutôt sa configuration et son répertoire d’état
-forward-connection-failed = la connexion à l’autre nœud a échoué pendant cette requête ({ $reason }) : vérifier si la requête a pris effet avant de la répéter
-node-name-unknown = le nœud { $node } n’existe pas : `gemel node list` affiche les nœuds
-disk-owner-unknown = le nœud { $node } a peut-être un disque { $disk }, mais n’a pas fourni la liste de ses disques : préciser le nœud avec --node
 
 ## Arrêt du cluster
 
@@ -102,4 +68,3 @@ power-hosts-command-not-started = impossible d’exécuter la commande d’arrê
 power-hosts-command-timed-out = la commande d’arrêt des hôtes a dépassé le délai de { $seconds } s
 
 ## Commandes d’instantané
-

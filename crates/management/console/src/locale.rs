@@ -81,6 +81,7 @@ static FRENCH: Catalog = Catalog::new(
         include_str!("../../../../locales/fr/data-plane.ftl"),
         include_str!("../../../../locales/fr/control.ftl"),
         include_str!("../../../../locales/fr/services.ftl"),
+        include_str!("../../../../locales/fr/api.ftl"),
         include_str!("../../../../locales/fr/alerts.ftl"),
         include_str!("../../../../locales/fr/safe.ftl"),
         include_str!("../../../../locales/fr/daemon.ftl"),

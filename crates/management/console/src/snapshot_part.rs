@@ -11,7 +11,7 @@ use super::html::{cell, table, time};
 use super::layout::Page;
 use super::list::{Column, Key, Row, list};
 use super::widgets::{card, row_actions, volume_link};
-use gemel_control::management::PEER_QUERY_TIMEOUT;
+use gemel_api::management::PEER_QUERY_TIMEOUT;
 use gemel_message::message;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{ListSnapshotsRequest, Snapshot, Volume};

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::control::{Control, Refusal};
+use super::control::{self, Control};
 use gemel_cluster::name::NodeName;
 use gemel_message::message;
 use gemel_node::peer_clients::{PeerClients, forwarded};
@@ -60,7 +60,7 @@ pub async fn run(
     force: bool,
     power: bool,
 ) -> Result<ShutdownClusterResponse, Status> {
-    control.operation.check_cluster_stop(force).map_err(refused)?;
+    control.operation.check_cluster_stop(force).map_err(control::status)?;
     let mut other = match (control.members.reachable_others().into_iter().next(), others) {
         (Some(name), Some(others)) => Some(Other { client: others.client(&name).await?, name }),
         _ => None,
@@ -76,7 +76,7 @@ pub async fn run(
     let progress = control.operation.stop_progress();
     let alone = |(volume, node): (String, NodeName)| AloneVolume { volume, node: node.to_string() };
     let own = ShutdownNodeRequest { node: String::new(), force: true, cluster: true, power };
-    control.operation.shutdown(&own).map_err(refused)?;
+    control.operation.shutdown(&own).map_err(control::status)?;
     let nodes = other.iter().map(|other| &other.name).chain([control.node()]);
     Ok(ShutdownClusterResponse {
         on_both: progress.on_both,
@@ -90,7 +90,7 @@ pub async fn run(
 async fn stop_volumes(control: &Control, mut other: Option<&mut Other>, force: bool) -> Result<(), Status> {
     let since = Instant::now();
     loop {
-        control.operation.stop_volumes(STOP_LEASE).await.map_err(refused)?;
+        control.operation.stop_volumes(STOP_LEASE).await.map_err(control::status)?;
         if let Some(other) = &mut other {
             let stopped = other.stop_volumes(STOP_LEASE).await;
             stopped.map_err(|status| node_lost(&other.name, &status))?;
@@ -113,7 +113,7 @@ async fn stop_volumes(control: &Control, mut other: Option<&mut Other>, force: b
 
 /// Shuts down the other node. From here on, no volume is restarted.
 async fn stop_other(control: &Control, other: Option<&mut Other>, power: bool) -> Result<(), Status> {
-    control.operation.stop_volumes(FINAL_STOP_LEASE).await.map_err(refused)?;
+    control.operation.stop_volumes(FINAL_STOP_LEASE).await.map_err(control::status)?;
     let Some(other) = other else { return Ok(()) };
     let failed = |name: &NodeName, status: Status| node_lost(name, &status);
     other.stop_volumes(FINAL_STOP_LEASE).await.map_err(|status| failed(&other.name, status))?;
@@ -137,10 +137,6 @@ async fn undo(control: &Control, other: Option<&mut Other>) {
 fn node_lost(name: &NodeName, status: &Status) -> Status {
     let reason = message!("cluster-stop-node-lost", node = name, error = error::message(status));
     error::status(Code::FailedPrecondition, reason)
-}
-
-fn refused(refusal: Refusal) -> Status {
-    super::management::status(refusal)
 }
 
 /// How long a node keeps volumes stopped unless the request is renewed.

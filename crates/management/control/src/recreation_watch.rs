@@ -137,7 +137,7 @@ async fn is_dispensable(
 }
 
 /// The metadata by which a node confirms that it has located the damage to its map, and that the volume is not affected.
-pub(crate) const MAP_DAMAGE_ELSEWHERE_KEY: &str = "gemel-map-damage-elsewhere";
+pub const MAP_DAMAGE_ELSEWHERE_KEY: &str = "gemel-map-damage-elsewhere";
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(3600);
 /// Marker file in the state directory, written at each attempt.

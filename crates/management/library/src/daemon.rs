@@ -36,7 +36,8 @@ pub mod alerts {
 }
 
 pub mod calls {
-    pub use gemel_control::calls::{Actor, CallSource, Calls, role_of};
+    pub use gemel_api::calls::{Calls, role_of};
+    pub use gemel_control::actor::{Actor, CallSource};
 
     #[deprecated(note = "renamed to `CallSource`")]
     pub use self::CallSource as Way;
@@ -271,7 +272,7 @@ pub mod listen {
 }
 
 pub mod management {
-    pub use gemel_control::management::{ManagementService, PEER_QUERY_TIMEOUT};
+    pub use gemel_api::management::{ManagementService, PEER_QUERY_TIMEOUT};
 }
 
 pub mod memory {

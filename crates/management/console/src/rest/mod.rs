@@ -22,8 +22,8 @@ use super::event_page::EventQuery;
 use super::visitor::Visitor;
 use super::{Console, Language};
 use gemel_admission::Slot;
-use gemel_control::calls::Actor;
-use gemel_control::calls::routes::{EVENTS, ROUTES, Route, Shape};
+use gemel_api::calls::routes::{EVENTS, ROUTES, Route, Shape};
+use gemel_control::actor::Actor;
 use gemel_message::{Message, ToMessage, message};
 use gemel_rpc::schema;
 
@@ -260,7 +260,7 @@ fn error(status: StatusCode, code: &str, reason: &str) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gemel_control::calls::Calls;
+    use gemel_api::calls::Calls;
 
     #[test]
     fn every_route_leads_to_a_call_and_every_call_has_one() {
@@ -270,7 +270,7 @@ mod tests {
             let request = route.request().unwrap();
             assert!(route.response().is_some() && names.insert(route.name), "{route:?}");
             for name in route.parameters() {
-                let selects = |(_, fields): &gemel_control::calls::routes::Step| {
+                let selects = |(_, fields): &gemel_api::calls::routes::Step| {
                     fields.iter().any(|(parameter, _)| *parameter == name)
                 };
                 let is_selector = matches!(route.shape, Shape::Item(steps) if steps.iter().any(selects));

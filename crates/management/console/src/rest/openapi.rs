@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::error_codes;
 use super::selection::MAX_LIMIT;
-use gemel_control::calls::routes::{self, ROUTES, Route, Shape};
+use gemel_api::calls::routes::{self, ROUTES, Route, Shape};
 use gemel_rpc::schema::{self, Field, Kind, Message};
 
 /// The statuses of failed requests, each with the name and the description of its response.

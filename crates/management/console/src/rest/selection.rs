@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 use super::Texts;
-use gemel_control::calls::routes::{Route, Shape, Step};
+use gemel_api::calls::routes::{Route, Shape, Step};
 use gemel_message::{Message, message};
 use gemel_rpc::schema::{Field, Kind};
 
@@ -124,7 +124,7 @@ fn checked(field: &Field, value: String) -> Result<String, Message> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gemel_control::calls::routes::ROUTES;
+    use gemel_api::calls::routes::ROUTES;
     use serde_json::json;
 
     fn select(name: &str, query: &[(&str, &str)], answer: &Value) -> Result<Option<Value>, Message> {

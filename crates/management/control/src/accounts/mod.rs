@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use self::key::Key;
 use self::throttle::{Throttle, ThrottleKey};
-use super::calls::{Actor, CallSource};
+use super::actor::{Actor, CallSource};
 use super::control::{Control, Refusal, now_ms};
 use gemel_cluster::name::UserName;
 use gemel_cluster::state::secret::Secret;

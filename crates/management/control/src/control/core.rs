@@ -23,10 +23,11 @@ use gemel_node::volume_spec::volume_spec;
 use gemel_peer::quorum::{PeerStatus, QuorumHandle};
 
 /// The control state, and what every change of it needs.
-pub(crate) struct Core {
+pub struct Core {
     /// The name of this node.
     pub(super) node: NodeName,
-    pub(crate) events: Opaque<EventReporter>,
+    /// Writes to the event log.
+    pub events: Opaque<EventReporter>,
     pub(super) records: Opaque<Arc<StateDirectory>>,
     machine: Opaque<Machine>,
     // Several calls issue commands concurrently, and each must be applied and take effect as a unit.
@@ -60,7 +61,7 @@ impl Core {
     }
 
     /// Whether a node is reachable. This node always is.
-    pub(crate) fn is_reachable(&self, node: &NodeName) -> bool {
+    pub fn is_reachable(&self, node: &NodeName) -> bool {
         *node == self.node || self.peer(node).is_some_and(|peer| peer.is_reachable)
     }
 
@@ -82,7 +83,7 @@ impl Core {
     }
 
     /// Waits until this node's copy has every change that the cluster has acknowledged so far.
-    pub(crate) async fn refresh(&self) -> Result<(), Refusal> {
+    pub async fn refresh(&self) -> Result<(), Refusal> {
         self.apply(Vec::from_iter(self.quorum().map(|_| Command::Batch(Vec::new())))).await.map(drop)
     }
 
@@ -102,7 +103,7 @@ impl Core {
     }
 
     /// This node's copy of the state, as it is now.
-    pub(crate) fn state(&self) -> Arc<ControlState> {
+    pub fn state(&self) -> Arc<ControlState> {
         self.machine.state()
     }
 
@@ -131,12 +132,12 @@ impl Core {
     }
 
     /// Whether a node belongs to the cluster.
-    pub(crate) fn is_member(&self, node: &NodeName) -> bool {
+    pub fn is_member(&self, node: &NodeName) -> bool {
         self.look(|state| state.nodes().any(|(name, _)| name == node))
     }
 
     /// The portal group of this node.
-    pub(crate) fn portal_group_tag(&self) -> u16 {
+    pub fn portal_group_tag(&self) -> u16 {
         self.look(|state| {
             let own = state.nodes().find(|(name, _)| **name == self.node);
             own.map_or(1, |(_, node)| node.portal_group_tag)
@@ -166,18 +167,18 @@ impl Core {
     }
 
     /// Refuses until all members have been upgraded. A node of an older release would ignore new fields of a request.
-    pub(crate) fn check_lifecycle_format(&self) -> Result<(), Refusal> {
+    pub fn check_lifecycle_format(&self) -> Result<(), Refusal> {
         self.check_format(LIFECYCLE_FORMAT)
     }
 
     /// The same for any format.
-    pub(crate) fn check_format(&self, needed: u32) -> Result<(), Refusal> {
+    pub fn check_format(&self, needed: u32) -> Result<(), Refusal> {
         let present = self.look(ControlState::format);
         if present >= needed { Ok(()) } else { Err(Rejection::NewerFormat { needed, present }.into()) }
     }
 
     /// Ends a host's formatting of the volume, because it has finished or something else is about to write.
-    pub(crate) async fn end_formatting(&self, volume: &VolumeName) -> Result<(), Refusal> {
+    pub async fn end_formatting(&self, volume: &VolumeName) -> Result<(), Refusal> {
         if self.look(|state| state.is_formatting(volume)) {
             let command = HostCommand::SetFormatting { volume: volume.clone(), owner: None };
             self.apply(vec![Command::Hosts(command)]).await?;
@@ -211,7 +212,7 @@ impl Core {
     }
 
     /// Waits, with a timeout, until a volume's record satisfies `is_wanted`. Always false on a single node.
-    pub(crate) async fn wait_for_volume(
+    pub async fn wait_for_volume(
         &self,
         name: &VolumeName,
         is_wanted: impl Fn(&VolumeRecord) -> bool,
@@ -233,13 +234,13 @@ impl Core {
     }
 
     /// The node that serves a volume.
-    pub(crate) fn primary_of(&self, name: &str) -> Option<NodeName> {
+    pub fn primary_of(&self, name: &str) -> Option<NodeName> {
         let name: VolumeName = name.parse().ok()?;
         self.look(|state| state.volume(&name).map(|record| record.primary.clone()))
     }
 
     /// The same, also for a deleted volume that is retained for its snapshots.
-    pub(crate) fn primary_of_source(&self, name: &str) -> Option<NodeName> {
+    pub fn primary_of_source(&self, name: &str) -> Option<NodeName> {
         let name: VolumeName = name.parse().ok()?;
         self.look(|state| state.snapshot_source(&name).map(|record| record.primary.clone()))
     }

@@ -19,7 +19,7 @@ use gemel_node::internal_requests::{ChapSource, InternalRequest, PoolOutlook};
 use gemel_node::volume_access::{VolumeAccess, volume_access};
 
 /// The link to the data plane.
-pub(crate) struct DataPlane {
+pub struct DataPlane {
     core: Arc<Core>,
     secrets: Arc<Secrets>,
     engine: Opaque<EngineHandle>,
@@ -109,7 +109,7 @@ impl DataPlane {
 
     /// Waits until the control state has this entry and the data plane has followed it, and until hosts can use `volume`
     /// through this node.
-    pub(crate) async fn catch_up_with(&self, index: u64, volume: Option<VolumeId>) -> Result<(), Refusal> {
+    pub async fn catch_up_with(&self, index: u64, volume: Option<VolumeId>) -> Result<(), Refusal> {
         let has_entry = |state: &ControlState| state.applied_index() >= index;
         let late = || Refusal::Unknown(message!("change-not-confirmed", node = self.core.node).into());
         if let Some(quorum) = self.core.quorum()
@@ -187,13 +187,14 @@ impl DataPlane {
     }
 
     /// Starts to compress if that could free `bytes`. Returns whether either node is compressing to free space.
-    pub(crate) async fn free_by_compression(&self, bytes: u64) -> bool {
+    pub async fn free_by_compression(&self, bytes: u64) -> bool {
         let Ok(Some(room)) = self.ask(Request::FreeSpace).await else { return false };
         self.shortage_bytes(room.free_bytes + bytes).await == 0
             || self.ask_outlook().await.is_ok_and(|outlook| outlook.is_freeing_space)
     }
 
-    pub(crate) async fn recount_space(&self) {
+    /// Has the pool recount its space. A failure is only logged.
+    pub async fn recount_space(&self) {
         if let Err(error) = self.ask(|reply| Request::Internal(InternalRequest::Recount(reply))).await {
             tracing::debug!(%error, "cannot recount the pool's space");
         }
@@ -227,4 +228,4 @@ impl DataPlane {
 /// status.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a node may take to apply a committed change.
-pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);

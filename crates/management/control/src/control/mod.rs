@@ -11,7 +11,7 @@ mod core;
 mod data_plane;
 mod disks;
 mod follow;
-pub(crate) mod groups;
+pub mod groups;
 mod hosts;
 mod imports;
 mod inventory;
@@ -26,7 +26,7 @@ mod refusal;
 mod remotes;
 mod requests;
 mod retention;
-pub(crate) mod scopes;
+pub mod scopes;
 mod secrets;
 mod snapshots;
 #[cfg(test)]
@@ -38,23 +38,23 @@ mod volumes;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-pub(crate) use self::data_plane::CATCH_UP_TIMEOUT;
-pub(crate) use self::hosts::access::lun_choice;
+pub use self::data_plane::CATCH_UP_TIMEOUT;
+pub use self::hosts::access::lun_choice;
 pub use self::hosts::portals::{host_and_port, usable_portals};
 pub use self::imports::streams as images;
 pub use self::machine::{check_cluster, check_names};
 pub use self::members::portals::OwnPortals;
-pub(crate) use self::monitor::Monitor;
+pub use self::monitor::Monitor;
 pub use self::monitor::next_loss::NextLoss;
-pub(crate) use self::policies::groups_of;
-pub(crate) use self::policies::warnings as policy_warnings;
-pub use self::refusal::Refusal;
-pub(crate) use self::remotes::checked_addresses;
-pub(crate) use self::remotes::replicas::ServedVolume;
-pub(crate) use self::volumes::properties::properties_of;
+pub use self::policies::groups_of;
+pub use self::policies::warnings as policy_warnings;
+pub use self::refusal::{Refusal, status};
+pub use self::remotes::checked_addresses;
+pub use self::remotes::replicas::ServedVolume;
+pub use self::volumes::properties::properties_of;
 pub use self::volumes::quotas;
-pub(crate) use self::volumes::retained::retained_name;
-pub(crate) use self::volumes::status::identity;
+pub use self::volumes::retained::retained_name;
+pub use self::volumes::status::identity;
 pub use gemel_node::volume_spec::volume_spec;
 
 use self::core::Core;
@@ -88,28 +88,48 @@ use gemel_replication::Activities;
 
 /// The services of the control plane. It has no state of its own.
 pub struct Control {
-    pub(crate) core: Arc<Core>,
+    // The public fields are for `gemel-api`. They are hidden because the frozen library exports this type.
+    #[doc(hidden)]
+    pub core: Arc<Core>,
     secrets: Arc<Secrets>,
-    pub(crate) data_plane: Arc<DataPlane>,
-    pub(crate) members: Arc<Members>,
+    #[doc(hidden)]
+    pub data_plane: Arc<DataPlane>,
+    #[doc(hidden)]
+    pub members: Arc<Members>,
     inventory: Arc<PoolInventory>,
-    pub(crate) snapshots: Arc<Snapshots>,
-    pub(crate) volumes: Arc<Volumes>,
-    pub(crate) groups: Arc<Groups>,
-    pub(crate) imports: Arc<Imports>,
-    pub(crate) retention: Arc<Retention>,
-    pub(crate) policies: Arc<Policies>,
-    pub(crate) scopes: Scopes,
-    pub(crate) hosts: Arc<Hosts>,
-    pub(crate) disks: Arc<Disks>,
-    pub(crate) verifications: Arc<Verifications>,
-    pub(crate) remotes: Arc<Remotes>,
-    pub(crate) recipients: Arc<Recipients>,
-    pub(crate) users: Arc<Users>,
-    pub(crate) monitor: Arc<Monitor>,
-    pub(crate) operation: Arc<Operation>,
+    #[doc(hidden)]
+    pub snapshots: Arc<Snapshots>,
+    #[doc(hidden)]
+    pub volumes: Arc<Volumes>,
+    #[doc(hidden)]
+    pub groups: Arc<Groups>,
+    #[doc(hidden)]
+    pub imports: Arc<Imports>,
+    #[doc(hidden)]
+    pub retention: Arc<Retention>,
+    #[doc(hidden)]
+    pub policies: Arc<Policies>,
+    #[doc(hidden)]
+    pub scopes: Scopes,
+    #[doc(hidden)]
+    pub hosts: Arc<Hosts>,
+    #[doc(hidden)]
+    pub disks: Arc<Disks>,
+    #[doc(hidden)]
+    pub verifications: Arc<Verifications>,
+    #[doc(hidden)]
+    pub remotes: Arc<Remotes>,
+    #[doc(hidden)]
+    pub recipients: Arc<Recipients>,
+    #[doc(hidden)]
+    pub users: Arc<Users>,
+    #[doc(hidden)]
+    pub monitor: Arc<Monitor>,
+    #[doc(hidden)]
+    pub operation: Arc<Operation>,
     /// The configuration that the node was started with.
-    pub(crate) config: Config,
+    #[doc(hidden)]
+    pub config: Config,
 }
 
 impl Control {

@@ -1,5 +1,5 @@
 //! The methods that [`Control`] has for other crates and for users of the `gemel` library. Each calls the method of the same name
-//! in one service, where it is documented. Code in this crate calls the services, so a new command needs no line here.
+//! in one service, where it is documented. This crate and `gemel-api` call the services, so a new command needs no line here.
 
 use std::sync::Arc;
 use std::time::Duration;

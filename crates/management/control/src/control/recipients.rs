@@ -14,7 +14,7 @@ use gemel_message::{Message, message};
 use gemel_rpc::management as messages;
 
 /// The alert recipients.
-pub(crate) struct Recipients {
+pub struct Recipients {
     core: Arc<Core>,
     secrets: Arc<Secrets>,
 }
@@ -25,10 +25,7 @@ impl Recipients {
     }
 
     /// Adds an alert recipient, replacing any that has the same name.
-    pub(crate) async fn set_alert(
-        &self,
-        request: messages::SetAlertRequest,
-    ) -> Result<messages::Alert, Refusal> {
+    pub async fn set_alert(&self, request: messages::SetAlertRequest) -> Result<messages::Alert, Refusal> {
         let alert =
             request.alert.ok_or_else(|| Refusal::Invalid(message!("alert-recipient-required").into()))?;
         let name: AlertName = alert.name.parse()?;
@@ -48,7 +45,7 @@ impl Recipients {
     }
 
     /// Removes an alert recipient.
-    pub(crate) async fn remove_alert(&self, name: &str) -> Result<(), Refusal> {
+    pub async fn remove_alert(&self, name: &str) -> Result<(), Refusal> {
         let name: AlertName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
         let command = Command::RemoveAlert { name: name.clone() };
@@ -60,7 +57,7 @@ impl Recipients {
     }
 
     /// The alert recipients.
-    pub(crate) fn alerts(&self) -> Vec<messages::Alert> {
+    pub fn alerts(&self) -> Vec<messages::Alert> {
         self.alert_targets().iter().map(|(name, target)| message(name, target)).collect()
     }
 

@@ -1,9 +1,12 @@
-//! The error of management operations, and its conversions from the errors of the layers below.
+//! The error of management operations, and its conversions from the errors of the layers below and to a gRPC status.
+
+use tonic::{Code, Status};
 
 use gemel_cluster::name::NameError;
 use gemel_cluster::state::{Category, Rejection};
 use gemel_message::{ToMessage, message};
 use gemel_node::engine::EngineError;
+use gemel_rpc::error;
 use gemel_volume::SnapshotError;
 use gemel_volume::device::DeviceError;
 
@@ -112,6 +115,20 @@ impl From<EngineError> for Refusal {
             }
         }
     }
+}
+
+/// Converts a refusal to a gRPC status.
+pub fn status(refusal: Refusal) -> Status {
+    let (category, message) = match refusal {
+        Refusal::Invalid(message) => (Code::InvalidArgument, message),
+        Refusal::NotFound(message) => (Code::NotFound, message),
+        Refusal::Exists(message) => (Code::AlreadyExists, message),
+        Refusal::Impossible(message) | Refusal::Unknown(message) => (Code::FailedPrecondition, message),
+        Refusal::Stale(message) | Refusal::Elsewhere(message) => (Code::Aborted, message),
+        Refusal::Silent(message) => (Code::Unavailable, message),
+        Refusal::Broken(message) => (Code::Internal, message),
+    };
+    error::status(category, message)
 }
 
 /// The refusal for a failure of the operating system's random number generator.

@@ -1,4 +1,4 @@
-//! The quotas, the limits and the hosts of scoped tokens. [`crate::calls::scope`] decides what such a token may do.
+//! The quotas, the limits and the hosts of scoped tokens. `calls::scope` in `gemel-api` decides what such a token may do.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use gemel_message::message;
 use gemel_rpc::management as messages;
 
 /// The space of the other node's local volumes.
-pub(crate) type PeerUsage = BTreeMap<VolumeId, Usage>;
+pub type PeerUsage = BTreeMap<VolumeId, Usage>;
 
 /// What a call of a scoped token needs before it runs.
-pub(crate) enum Need {
+pub enum Need {
     /// Room in the quota for a volume of this size.
     Size(VolumeName, u64),
     /// The same for a volume that starts with the data of this one: its clone, or itself in use again.
@@ -33,7 +33,7 @@ pub(crate) enum Need {
 }
 
 /// Provides what calls of scoped tokens need.
-pub(crate) struct Scopes {
+pub struct Scopes {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
 }
@@ -44,7 +44,7 @@ impl Scopes {
     }
 
     /// Provides for a call, or refuses it. Returns the claim to release afterwards, if any.
-    pub(crate) async fn provide(
+    pub async fn provide(
         &self,
         scope: &Scope,
         need: Need,
@@ -67,22 +67,22 @@ impl Scopes {
     }
 
     /// What counts against a scope's quota.
-    pub(crate) async fn used_bytes(&self, scope: &Scope, peer: PeerUsage) -> Result<u64, Refusal> {
+    pub async fn used_bytes(&self, scope: &Scope, peer: PeerUsage) -> Result<u64, Refusal> {
         Ok(self.extra_bytes(scope, None, peer).await? + self.core.look(|state| state.scope_bytes(scope)))
     }
 
     /// Ends a claim. If that fails, it expires.
-    pub(crate) async fn release(&self, id: u64) {
+    pub async fn release(&self, id: u64) {
         let _ = self.core.apply(vec![Command::Scopes(ScopeCommand::Release { id })]).await;
     }
 
     /// Whether only the other node knows a volume's space.
-    pub(crate) fn is_only_on_peer(&self, record: &VolumeRecord) -> bool {
+    pub fn is_only_on_peer(&self, record: &VolumeRecord) -> bool {
         record.redundancy == Redundancy::Local && record.primary != self.core.node
     }
 
     /// The scopes of all tokens, by label.
-    pub(crate) fn list(&self) -> Vec<messages::TokenScope> {
+    pub fn list(&self) -> Vec<messages::TokenScope> {
         self.core.look(|state| {
             let scopes = BTreeMap::from_iter(state.scopes().map(|scope| (scope.label(), scope)));
             let shown = scopes.into_iter().map(|(label, scope)| {
@@ -99,10 +99,7 @@ impl Scopes {
     }
 
     /// Sets how many volumes a scope may have.
-    pub(crate) async fn set(
-        &self,
-        request: messages::SetScopeRequest,
-    ) -> Result<messages::TokenScope, Refusal> {
+    pub async fn set(&self, request: messages::SetScopeRequest) -> Result<messages::TokenScope, Refusal> {
         let find = || {
             let found = self.list().into_iter().find(|scope| scope.label == request.label);
             found.ok_or_else(|| {
@@ -120,7 +117,7 @@ impl Scopes {
 
     /// Follows up new CHAP credentials of a scope's host. The scope's own replace those of the host's initiators, which would
     /// take precedence and which its driver does not know.
-    pub(crate) async fn follow_chap(&self, entry: &str, is_foreign: bool) -> Result<(), Refusal> {
+    pub async fn follow_chap(&self, entry: &str, is_foreign: bool) -> Result<(), Refusal> {
         let (entry, state): (AllowedInitiator, _) = (entry.parse()?, self.core.state());
         if !matches!(entry, AllowedInitiator::Host(_)) || state.owner_of(&entry).is_none() {
             return Ok(());

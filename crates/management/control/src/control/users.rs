@@ -20,7 +20,7 @@ use gemel_message::{Message, argument, message};
 use gemel_rpc::management as messages;
 
 /// Users, API tokens and administrator identities.
-pub(crate) struct Users {
+pub struct Users {
     core: Arc<Core>,
     secrets: Arc<Secrets>,
     token_changes: Mutex<TokenChanges>,
@@ -39,15 +39,12 @@ impl Users {
     }
 
     /// The users.
-    pub(crate) fn users(&self) -> Vec<messages::User> {
+    pub fn users(&self) -> Vec<messages::User> {
         self.core.look(|state| state.users().map(|(name, user)| message(state, name, user)).collect())
     }
 
     /// Adds a user, with a password or a link to set one.
-    pub(crate) async fn add_user(
-        &self,
-        request: messages::AddUserRequest,
-    ) -> Result<messages::UserAccess, Refusal> {
+    pub async fn add_user(&self, request: messages::AddUserRequest) -> Result<messages::UserAccess, Refusal> {
         let (name, role): (UserName, Role) = (request.name.parse()?, request.role.parse()?);
         let (password, link) = match request.password.as_str() {
             "" => (None, Some(Link::new(&name)?)),
@@ -71,7 +68,7 @@ impl Users {
     }
 
     /// Removes a user.
-    pub(crate) async fn remove_user(&self, name: &str) -> Result<(), Refusal> {
+    pub async fn remove_user(&self, name: &str) -> Result<(), Refusal> {
         let name: UserName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
         if !changed(&self.core.apply(vec![Command::RemoveUser { name: name.clone() }]).await?) {
@@ -82,7 +79,7 @@ impl Users {
     }
 
     /// Changes a user's role, with immediate effect.
-    pub(crate) async fn set_user_role(
+    pub async fn set_user_role(
         &self,
         request: messages::SetUserRoleRequest,
     ) -> Result<messages::User, Refusal> {
@@ -100,7 +97,7 @@ impl Users {
     }
 
     /// Sets a user's password, or creates a link with which the user can set it.
-    pub(crate) async fn set_password(
+    pub async fn set_password(
         &self,
         request: messages::SetPasswordRequest,
     ) -> Result<messages::UserAccess, Refusal> {
@@ -189,7 +186,7 @@ impl Users {
     }
 
     /// Sets or removes a user's second factor.
-    pub(crate) async fn set_second_factor(
+    pub async fn set_second_factor(
         &self,
         name: &str,
         secret: Option<String>,
@@ -216,7 +213,7 @@ impl Users {
     }
 
     /// Creates an API token for a user. Its role cannot exceed the user's or the caller's (`asking`).
-    pub(crate) async fn create_api_token(
+    pub async fn create_api_token(
         &self,
         request: messages::CreateApiTokenRequest,
         asking: Role,
@@ -263,7 +260,7 @@ impl Users {
     }
 
     /// Removes an API token.
-    pub(crate) async fn remove_api_token(
+    pub async fn remove_api_token(
         &self,
         request: messages::RemoveApiTokenRequest,
         asking: Role,
@@ -288,7 +285,7 @@ impl Users {
     }
 
     /// Revokes all identities of an administrator.
-    pub(crate) async fn revoke_administrator(&self, name: NodeName) -> Result<(), Refusal> {
+    pub async fn revoke_administrator(&self, name: NodeName) -> Result<(), Refusal> {
         let _change_lock = self.core.change_lock().await;
         let command = Command::RevokeAdministrator { name: name.clone() };
         self.core.check(command.clone())?;

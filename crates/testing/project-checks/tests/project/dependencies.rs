@@ -23,6 +23,7 @@ const LAYERS: &[&[&str]] = &[
     &["node", "site"],
     &["alerts"],
     &["data-plane", "control", "cli"],
+    &["api"],
     &["console", "rescue"],
     &["daemon", "setup", "rescue-sim", "project-checks"],
     &["library"],
@@ -32,7 +33,7 @@ const LAYERS: &[&[&str]] = &[
 /// Crates, and what each must not depend on, directly or through others.
 const FORBIDDEN: &[(&[&str], &[&str])] = &[
     (&["daemon", "setup", "witness"], &["testkit", "store-sim", "test-support"]),
-    (&["setup", "control", "witness"], &["data-plane", "store", "array", "disk"]),
+    (&["setup", "api", "control", "witness"], &["data-plane", "store", "array", "disk"]),
     (&["csi", "initiator"], &["node", "peer"]),
     (&["witness", "cli", "data-plane"], &["console", "control"]),
 ];

@@ -47,6 +47,7 @@ const EDGES: &[&str] = &[
     "data-plane",
     "alerts",
     "control",
+    "api",
     "console",
     "rescue",
     "daemon",

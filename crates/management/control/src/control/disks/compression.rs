@@ -14,7 +14,7 @@ use gemel_rpc::size::show as show_size;
 
 impl Disks {
     /// Starts a sweep over all data that waits for compression.
-    pub(crate) async fn compress(&self) -> Result<Pool, Refusal> {
+    pub async fn compress(&self) -> Result<Pool, Refusal> {
         if !self.core.look(|state| state.compressed_volumes().values().any(|is_on| *is_on)) {
             return Err(Refusal::Impossible(message!("compression-not-chosen").into()));
         }

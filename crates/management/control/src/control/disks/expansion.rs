@@ -11,7 +11,7 @@ impl Disks {
     /// Expands the pool, or only plans that.
     ///
     /// `peer` is the other node's pool, if there is another node and it is reachable.
-    pub(crate) async fn expand_pool(
+    pub async fn expand_pool(
         &self,
         request: messages::ExpandPoolRequest,
         peer: Option<messages::Pool>,

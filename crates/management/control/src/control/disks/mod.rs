@@ -24,7 +24,7 @@ use gemel_rpc::management as messages;
 use gemel_rpc::text::encode;
 
 /// This node's pool and its disks.
-pub(crate) struct Disks {
+pub struct Disks {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     /// What the devices last reported.
@@ -44,7 +44,7 @@ impl Disks {
 
     /// The node's disks. If the data plane hangs, returns their last known state: callers use this list to find the
     /// node that owns a disk, and would attribute an omitted disk to the other node.
-    pub(crate) async fn look_at_disks(&self) -> Result<Vec<messages::Disk>, Refusal> {
+    pub async fn look_at_disks(&self) -> Result<Vec<messages::Disk>, Refusal> {
         let report = self.data_plane.report_in_time().await?;
         if report.is_silent && report.pool.disks.is_empty() {
             return Err(Refusal::Silent(self.core.not_responding_message().into()));
@@ -57,10 +57,7 @@ impl Disks {
     }
 
     /// Takes a disk out of service.
-    pub(crate) async fn fail_disk(
-        &self,
-        request: messages::FailDiskRequest,
-    ) -> Result<messages::Disk, Refusal> {
+    pub async fn fail_disk(&self, request: messages::FailDiskRequest) -> Result<messages::Disk, Refusal> {
         let _change_lock = self.core.change_lock().await;
         let before = self.data_plane.report().await?;
         let disk = find(&before, &request.disk)?;
@@ -111,7 +108,7 @@ impl Disks {
     }
 
     /// Replaces a disk, either one that is out of service or a working one that is to be removed.
-    pub(crate) async fn replace_disk(
+    pub async fn replace_disk(
         &self,
         request: messages::ReplaceDiskRequest,
     ) -> Result<messages::Disk, Refusal> {
@@ -129,7 +126,7 @@ impl Disks {
     }
 
     /// Adds or removes a spare.
-    pub(crate) async fn change_spare(
+    pub async fn change_spare(
         &self,
         request: messages::ChangeSpareRequest,
     ) -> Result<messages::Pool, Refusal> {
@@ -140,7 +137,7 @@ impl Disks {
     }
 
     /// Sets the rebuild priority.
-    pub(crate) async fn set_rebuild_priority(
+    pub async fn set_rebuild_priority(
         &self,
         request: messages::SetRebuildPriorityRequest,
     ) -> Result<messages::Pool, Refusal> {
@@ -155,7 +152,7 @@ impl Disks {
     }
 
     /// Starts or stops a scrub, and returns its status.
-    pub(crate) async fn control_scrub(
+    pub async fn control_scrub(
         &self,
         request: messages::ControlScrubRequest,
     ) -> Result<messages::Scrub, Refusal> {

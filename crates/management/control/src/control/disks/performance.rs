@@ -11,7 +11,7 @@ use gemel_volume::statistics::OperationKind;
 
 impl Disks {
     /// This node's counters, with the reads and writes of `volume`, or of all volumes if it is empty.
-    pub(crate) async fn performance(&self, volume: &str) -> Result<Performance, Refusal> {
+    pub async fn performance(&self, volume: &str) -> Result<Performance, Refusal> {
         let only: Option<VolumeName> = if volume.is_empty() { None } else { Some(volume.parse()?) };
         if let Some(name) = only.filter(|name| self.core.look(|state| state.volume(name).is_none())) {
             return Err(Rejection::NoSuchVolume(name).into());

@@ -30,7 +30,7 @@ impl Disks {
 
     /// The node's pool for read-only callers, with the unused disks that could be added. Never returns stale data,
     /// because the other node grants space reservations based on it.
-    pub(crate) async fn look_at_pool(&self) -> Result<messages::Pool, Refusal> {
+    pub async fn look_at_pool(&self) -> Result<messages::Pool, Refusal> {
         let report = self.data_plane.current_report().await?;
         let disks = report.pool.disks.iter().filter(|disk| disk.state != DiskState::Missing);
         let taken: Vec<PathBuf> = disks.map(|disk| disk.path.clone().into()).collect();

@@ -19,19 +19,22 @@ use gemel_rpc::management::{CreateSnapshotGroupRequest, GetGroupSourcesRequest};
 
 /// A clone to create.
 #[derive(Clone, Debug)]
-pub(crate) struct NewClone {
+pub struct NewClone {
     /// Its origin.
     pub volume: VolumeName,
     /// For [`Moment::Named`]. If empty, the recovery point that a replica shows.
     pub snapshot: String,
+    /// Its name.
     pub name: VolumeName,
+    /// Its labels.
     pub labels: BTreeMap<String, String>,
+    /// Its description.
     pub description: String,
 }
 
 /// The state of the origins that the clones start from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub enum Moment {
     /// The snapshot that each clone names.
     Named,
     /// The consistent recovery points for this time.
@@ -41,11 +44,11 @@ pub(crate) enum Moment {
 }
 
 /// Gives the commands that free the clones' names, in the batch that creates them. It is called again if they turn out to be stale.
-pub(crate) type Prelude = dyn Fn(&ControlState) -> Result<Vec<Command>, Refusal> + Send + Sync;
+pub type Prelude = dyn Fn(&ControlState) -> Result<Vec<Command>, Refusal> + Send + Sync;
 
 impl Groups {
     /// Creates all clones or none, and waits until they are online. It goes on if the caller is dropped.
-    pub(crate) async fn clone_all(
+    pub async fn clone_all(
         self: &Arc<Self>,
         clones: Vec<NewClone>,
         moment: Moment,
@@ -62,7 +65,7 @@ impl Groups {
     }
 
     /// Like [`Self::clone_all`], for names that other volumes have until then.
-    pub(crate) async fn clone_all_after(
+    pub async fn clone_all_after(
         self: &Arc<Self>,
         prelude: Box<Prelude>,
         clones: Vec<NewClone>,

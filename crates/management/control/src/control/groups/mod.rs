@@ -1,8 +1,8 @@
 //! Rolls back and clones groups of volumes, all or none, whichever nodes serve them. The decisions are those of
 //! [`gemel_cluster::state::group`]; any node takes the call.
 
-pub(crate) mod clones;
-pub(crate) mod names;
+pub mod clones;
+pub mod names;
 mod rollback;
 pub(crate) mod sources;
 mod worker;
@@ -24,7 +24,7 @@ use gemel_message::message;
 use gemel_node::peer_clients::PeerClients;
 
 /// The operations on groups.
-pub(crate) struct Groups {
+pub struct Groups {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     snapshots: Arc<Snapshots>,

@@ -11,10 +11,7 @@ use gemel_message::message;
 use gemel_rpc::management::CloneGroupRequest;
 
 /// The clones that a request asks for. With `proxmox_guest`, `names` replaces only the names.
-pub(crate) fn planned_clones(
-    state: &ControlState,
-    request: &CloneGroupRequest,
-) -> Result<Vec<NewClone>, Refusal> {
+pub fn planned_clones(state: &ControlState, request: &CloneGroupRequest) -> Result<Vec<NewClone>, Refusal> {
     let CloneGroupRequest { snapshot, names, prefix, suffix, proxmox_guest: guest, .. } = request;
     if !snapshot.is_empty() && request.at_ms.is_some() {
         return Err(Refusal::Invalid(message!("clone-source-ambiguous").into()));

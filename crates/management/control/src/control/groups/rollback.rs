@@ -14,7 +14,7 @@ use gemel_rpc::time::show as show_time;
 
 impl Groups {
     /// Rolls all volumes back, or none.
-    pub(crate) async fn roll_back(
+    pub async fn roll_back(
         &self,
         request: RollBackGroupRequest,
         others: Option<&PeerClients>,

@@ -60,7 +60,7 @@ impl Groups {
     }
 
     /// This node's sessions of all volumes, and the points of those that it serves.
-    pub(crate) async fn own_sources(&self, wanted: &GetGroupSourcesRequest) -> Result<GroupSources, Refusal> {
+    pub async fn own_sources(&self, wanted: &GetGroupSourcesRequest) -> Result<GroupSources, Refusal> {
         self.data_plane.catch_up_with(wanted.applied_index, None).await?;
         // Snapshots are dropped under this lock, so whatever drops one from now on knows of the caller's hold.
         drop(self.core.change_lock().await);

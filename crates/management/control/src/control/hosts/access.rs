@@ -19,7 +19,7 @@ use gemel_scsi::reservation::PersistedReservations;
 
 impl Hosts {
     /// Allows an initiator to access a volume.
-    pub(crate) async fn allow_access(&self, request: messages::AllowAccessRequest) -> Result<(), Refusal> {
+    pub async fn allow_access(&self, request: messages::AllowAccessRequest) -> Result<(), Refusal> {
         let (volume, initiator) = entry(&request.volume, &request.initiator)?;
         let _change_lock = self.core.change_lock().await;
         let protocol =
@@ -83,7 +83,7 @@ impl Hosts {
     }
 
     /// Removes an initiator's access to a volume, and ends the sessions or paths that depended on it.
-    pub(crate) async fn deny_access(&self, request: messages::DenyAccessRequest) -> Result<(), Refusal> {
+    pub async fn deny_access(&self, request: messages::DenyAccessRequest) -> Result<(), Refusal> {
         let (volume, initiator) = entry(&request.volume, &request.initiator)?;
         let _change_lock = self.core.change_lock().await;
         // Linux keeps a namespace, with its queued writes, while one of its paths is down. Only the host can tell that it is gone.
@@ -104,7 +104,7 @@ impl Hosts {
     }
 
     /// The entries of a volume's access list that admit an initiator which `initiator` stands for.
-    pub(crate) fn entries_covering(&self, volume: &str, initiator: &str) -> Vec<String> {
+    pub fn entries_covering(&self, volume: &str, initiator: &str) -> Vec<String> {
         let Ok((volume, denied)) = entry(volume, initiator) else { return Vec::new() };
         self.core.look(|state| {
             let members = state.members(&denied);
@@ -122,7 +122,7 @@ impl Hosts {
     }
 
     /// The access lists of all volumes, or of one.
-    pub(crate) async fn access(&self, volume: &str) -> Result<Vec<messages::AccessEntry>, Refusal> {
+    pub async fn access(&self, volume: &str) -> Result<Vec<messages::AccessEntry>, Refusal> {
         let only: Option<VolumeName> = if volume.is_empty() { None } else { Some(volume.parse()?) };
         self.core.look(|state| {
             let records: Vec<&VolumeRecord> = match only {
@@ -134,11 +134,7 @@ impl Hosts {
     }
 
     /// One entry of an access list.
-    pub(crate) fn access_entry(
-        &self,
-        volume: &str,
-        initiator: &str,
-    ) -> Result<messages::AccessEntry, Refusal> {
+    pub fn access_entry(&self, volume: &str, initiator: &str) -> Result<messages::AccessEntry, Refusal> {
         let (volume, initiator) = entry(volume, initiator)?;
         let record = self.core.record_of(&volume)?;
         let entries = self.core.look(|state| entries(state, &[&record]));
@@ -220,7 +216,7 @@ fn entries(state: &ControlState, records: &[&VolumeRecord]) -> Vec<messages::Acc
 }
 
 /// The field `lun` of a request. `None` if it is empty.
-pub(crate) fn lun_choice(text: &str) -> Result<Option<LunChoice>, Refusal> {
+pub fn lun_choice(text: &str) -> Result<Option<LunChoice>, Refusal> {
     let invalid = || {
         let lun: String = text.chars().take(20).collect();
         Refusal::Invalid(message!("lun-text-invalid", lun = lun.escape_debug(), max = MAX_LUN).into())

@@ -58,7 +58,7 @@ impl Hosts {
     }
 
     /// Records which hosts have moved to their new credentials on this node, and which have come back with the former ones.
-    pub(crate) async fn confirm_key_changes(&self) -> Result<(), Refusal> {
+    pub async fn confirm_key_changes(&self) -> Result<(), Refusal> {
         let (state, node) = (self.core.state(), &self.core.node);
         if state.former_chap().is_empty() {
             return Ok(());

@@ -43,7 +43,7 @@ impl Hosts {
     }
 
     /// The load through this node.
-    pub(crate) fn load(&self, request: &GetLoadRequest) -> Result<Load, Refusal> {
+    pub fn load(&self, request: &GetLoadRequest) -> Result<Load, Refusal> {
         let seconds = if request.seconds == 0 { DEFAULT_SECONDS } else { request.seconds };
         if seconds > MINUTES as u64 * 60 {
             return Err(Refusal::Invalid(message!("load-period-too-long").into()));

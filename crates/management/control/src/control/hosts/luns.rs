@@ -16,7 +16,7 @@ use gemel_rpc::management as messages;
 
 impl Hosts {
     /// A host's target, LUNs and portals.
-    pub(crate) async fn luns(&self, name: &str) -> Result<messages::HostLuns, Refusal> {
+    pub async fn luns(&self, name: &str) -> Result<messages::HostLuns, Refusal> {
         let (host, state) = (host_name(name)?, self.core.state());
         state.host(&host).ok_or_else(|| no_such_host(&host))?;
         let owner = AllowedInitiator::Host(host);
@@ -46,7 +46,7 @@ impl Hosts {
     }
 
     /// Frees retired numbers of a host.
-    pub(crate) async fn release_luns(&self, request: messages::ReleaseLunsRequest) -> Result<(), Refusal> {
+    pub async fn release_luns(&self, request: messages::ReleaseLunsRequest) -> Result<(), Refusal> {
         let owner = AllowedInitiator::Host(host_name(&request.name)?);
         let luns: BTreeSet<u16> = request.luns.iter().filter_map(|lun| u16::try_from(*lun).ok()).collect();
         self.core.apply(vec![Command::Hosts(HostCommand::ReleaseRetired { owner, luns })]).await.map(drop)

@@ -36,7 +36,7 @@ use gemel_node::volume_names::list;
 use gemel_rpc::management::{self as messages, Attention, GetSessionsResponse, HostPath, Severity};
 
 /// The hosts: their access, sessions, load and reservations.
-pub(crate) struct Hosts {
+pub struct Hosts {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     secrets: Arc<Secrets>,
@@ -79,7 +79,7 @@ impl Hosts {
     }
 
     /// This node's sessions, fresh from the data plane.
-    pub(crate) async fn own_sessions(&self) -> Result<GetSessionsResponse, Refusal> {
+    pub async fn own_sessions(&self) -> Result<GetSessionsResponse, Refusal> {
         let report = self.session_report().await?;
         let outdated = report.sessions.iter().filter(|own| own.credentials != Validity::Current);
         // Sorted, so that the worst of an initiator's sessions counts.
@@ -116,7 +116,7 @@ impl Hosts {
     }
 
     /// Records the other node's sessions, or that they are unknown.
-    pub(crate) fn set_other_sessions(&self, other: Option<GetSessionsResponse>) {
+    pub fn set_other_sessions(&self, other: Option<GetSessionsResponse>) {
         let state = self.core.state();
         let reach = Reach::new(
             &state,
@@ -133,14 +133,14 @@ impl Hosts {
     }
 
     /// This node's sessions that reach a volume, as last reported.
-    pub(crate) fn own_session_count(&self, volume: VolumeId) -> u64 {
+    pub fn own_session_count(&self, volume: VolumeId) -> u64 {
         let (state, known) = (self.core.state(), self.known_hosts());
         Reach::new(&state, &known.own).count(&known.own).get(&volume).copied().unwrap_or(0)
     }
 
     /// The initiators that are connected or belong to a named host, without their load. With `volume`, only those that are
     /// connected to it, and their paths to it.
-    pub(crate) fn hosts(&self, volume: &str) -> Result<messages::ListHostsResponse, Refusal> {
+    pub fn hosts(&self, volume: &str) -> Result<messages::ListHostsResponse, Refusal> {
         let only = if volume.is_empty() { None } else { Some(self.core.record_of(&volume.parse()?)?) };
         let (state, known) = (self.core.state(), self.known_hosts());
         let reach = Reach::new(&state, known.paths());
@@ -183,10 +183,7 @@ impl Hosts {
     }
 
     /// Turns the alert about a host that reaches only one node off or on.
-    pub(crate) async fn acknowledge_host(
-        &self,
-        request: messages::AcknowledgeHostRequest,
-    ) -> Result<(), Refusal> {
+    pub async fn acknowledge_host(&self, request: messages::AcknowledgeHostRequest) -> Result<(), Refusal> {
         let host: AllowedInitiator = request.initiator.parse()?;
         let _change_lock = self.core.change_lock().await;
         let command = Command::AcceptSinglePath { host: host.clone(), is_accepted: !request.undo };
@@ -225,7 +222,7 @@ impl Hosts {
     }
 
     /// The volumes that some host reaches through their primary only, as far as is known.
-    pub(crate) fn tied_volumes(&self, state: &ControlState) -> BTreeSet<VolumeId> {
+    pub fn tied_volumes(&self, state: &ControlState) -> BTreeSet<VolumeId> {
         let known = self.known_hosts();
         if known.other.is_none() {
             return state.live_volumes().map(|record| record.id).collect();

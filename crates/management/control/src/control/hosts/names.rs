@@ -18,7 +18,7 @@ use gemel_rpc::management as messages;
 
 impl Hosts {
     /// The hosts that have a name.
-    pub(crate) fn named_hosts(&self) -> Vec<messages::NamedHost> {
+    pub fn named_hosts(&self) -> Vec<messages::NamedHost> {
         self.core.look(|state| {
             let mut volumes = volumes_by_entry(state);
             let message = |(name, initiators): (&HostName, &BTreeSet<InitiatorName>)| {
@@ -36,7 +36,7 @@ impl Hosts {
     }
 
     /// Names a host, or changes its initiators.
-    pub(crate) async fn change_host(
+    pub async fn change_host(
         &self,
         request: messages::ChangeHostRequest,
     ) -> Result<messages::NamedHost, Refusal> {
@@ -70,7 +70,7 @@ impl Hosts {
     }
 
     /// Removes a host that is in no group and on no access list.
-    pub(crate) async fn remove_host(&self, name: &str) -> Result<(), Refusal> {
+    pub async fn remove_host(&self, name: &str) -> Result<(), Refusal> {
         let host = host_name(name)?;
         let _change_lock = self.core.change_lock().await;
         if !self.change(Command::Hosts(HostCommand::Remove { name: host.clone() })).await? {
@@ -85,7 +85,7 @@ impl Hosts {
     }
 
     /// The host groups.
-    pub(crate) fn host_groups(&self) -> Vec<messages::HostGroup> {
+    pub fn host_groups(&self) -> Vec<messages::HostGroup> {
         self.core.look(|state| {
             let mut volumes = volumes_by_entry(state);
             let message = |(name, initiators): (&HostGroupName, &BTreeSet<InitiatorName>)| {
@@ -103,7 +103,7 @@ impl Hosts {
     }
 
     /// Changes the members of a host group. Initiators that lose access to a volume have their sessions ended.
-    pub(crate) async fn change_host_group(
+    pub async fn change_host_group(
         &self,
         request: messages::ChangeHostGroupRequest,
     ) -> Result<messages::HostGroup, Refusal> {
@@ -133,7 +133,7 @@ impl Hosts {
     }
 
     /// Removes a host group that is on no access list.
-    pub(crate) async fn remove_host_group(&self, name: &str) -> Result<(), Refusal> {
+    pub async fn remove_host_group(&self, name: &str) -> Result<(), Refusal> {
         let name: HostGroupName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
         if !self.change(Command::RemoveHostGroup { name: name.clone() }).await? {
@@ -145,7 +145,7 @@ impl Hosts {
     }
 
     /// Sets the CHAP credentials of an initiator, a host or a group.
-    pub(crate) async fn set_chap(&self, request: messages::SetChapRequest) -> Result<(), Refusal> {
+    pub async fn set_chap(&self, request: messages::SetChapRequest) -> Result<(), Refusal> {
         let initiator = chap_owner(&request.initiator)?;
         let incoming =
             request.incoming.ok_or_else(|| Refusal::Invalid(message!("chap-secret-required").into()))?;
@@ -177,7 +177,7 @@ impl Hosts {
     }
 
     /// The initiators, hosts and groups that have CHAP credentials.
-    pub(crate) fn chap_users(&self) -> Vec<messages::Chap> {
+    pub fn chap_users(&self) -> Vec<messages::Chap> {
         let user = |credentials: &ChapCredentials| messages::ChapUser { user: credentials.user.clone() };
         self.core.look(|state| {
             let own = state.chap_initiators().map(|(initiator, chap)| (initiator.to_string(), chap));
@@ -192,7 +192,7 @@ impl Hosts {
     }
 
     /// Removes the CHAP credentials of an initiator, a host or a group.
-    pub(crate) async fn clear_chap(&self, request: messages::ClearChapRequest) -> Result<(), Refusal> {
+    pub async fn clear_chap(&self, request: messages::ClearChapRequest) -> Result<(), Refusal> {
         if let Some(owner) = request.initiator.strip_prefix(FORMER_PREFIX) {
             return self.revoke_former_chap(chap_owner(owner)?).await;
         }

@@ -17,7 +17,7 @@ use gemel_scsi::reservation::store::PersistedRegistration;
 impl Hosts {
     /// The reservations of one volume or, if `volume` is empty, of all. Those made with RESERVE are known only for the
     /// volumes that this node serves.
-    pub(crate) async fn reservations(&self, volume: &str) -> Result<Vec<Reservation>, Refusal> {
+    pub async fn reservations(&self, volume: &str) -> Result<Vec<Reservation>, Refusal> {
         if !volume.is_empty() {
             self.core.record_of(&volume.parse()?)?;
         }
@@ -44,7 +44,7 @@ impl Hosts {
     }
 
     /// Removes all reservations and registrations of a volume that this node serves.
-    pub(crate) async fn clear_reservations(&self, volume: &str) -> Result<(), Refusal> {
+    pub async fn clear_reservations(&self, volume: &str) -> Result<(), Refusal> {
         let name: VolumeName = volume.parse()?;
         let (id, _) = self.core.find(&name)?;
         if self.reservations(volume).await?.is_empty() {

@@ -31,7 +31,7 @@ use gemel_rpc::size::show as show_size;
 use gemel_volume::snapshot::SnapshotKind;
 
 /// Imports and exports of volume contents.
-pub(crate) struct Imports {
+pub struct Imports {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     snapshots: Arc<Snapshots>,

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::{Imports, PERIOD, Transaction};
 use crate::control::Refusal;
-use crate::management::status;
+use crate::control::status;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
@@ -37,7 +37,7 @@ pub type ResponseStream<T> = mpsc::Receiver<Result<T, Status>>;
 
 impl Imports {
     /// Starts streaming the contents of a volume that this node serves.
-    pub(crate) async fn read_volume(
+    pub async fn read_volume(
         &self,
         request: ReadVolumeRequest,
     ) -> Result<ResponseStream<VolumePiece>, Refusal> {
@@ -100,13 +100,13 @@ impl Imports {
     }
 
     /// Whether a volume that this node serves is safe to format.
-    pub(crate) async fn allocation(&self, name: &str) -> Result<Allocation, Refusal> {
+    pub async fn allocation(&self, name: &str) -> Result<Allocation, Refusal> {
         let (blank, name) = (self.is_blank(name).await?, name.parse()?);
         Ok(Allocation { blank, formatting: self.core.look(|state| state.is_formatting(&name)) })
     }
 
     /// Records that a host formats a volume that this node serves. Refuses unless that is safe.
-    pub(crate) async fn begin_formatting(&self, name: &str, host: &str) -> Result<Allocation, Refusal> {
+    pub async fn begin_formatting(&self, name: &str, host: &str) -> Result<Allocation, Refusal> {
         let (volume, owner) =
             (name.parse()?, Some(format!("host:{}", host.trim_start_matches("host:")).parse()?));
         match self.allocation(name).await? {
@@ -136,7 +136,7 @@ impl Imports {
 
     /// Starts writing `pieces` to a volume that this node serves, with the options in `first`. No host may be logged in
     /// to the volume.
-    pub(crate) async fn write_volume(
+    pub async fn write_volume(
         self: &Arc<Self>,
         first: WriteVolumeRequest,
         pieces: impl Stream<Item = Result<WriteVolumeRequest, Status>> + Send + Unpin + 'static,

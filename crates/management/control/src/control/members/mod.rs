@@ -23,7 +23,7 @@ use gemel_rpc::management::{NodeState, Severity, WitnessState};
 use gemel_rpc::text::encode;
 
 /// The cluster's members.
-pub(crate) struct Members {
+pub struct Members {
     core: Arc<Core>,
 }
 
@@ -44,7 +44,7 @@ impl Members {
     }
 
     /// The cluster and its members.
-    pub(crate) fn cluster(&self) -> messages::Cluster {
+    pub fn cluster(&self) -> messages::Cluster {
         let cluster = self.core.look(|state| state.cluster().cloned());
         let (space_warning_percent, space_error_percent, resync_limit_bytes_per_second) =
             self.core.look(|state| {
@@ -122,7 +122,7 @@ impl Members {
     }
 
     /// Accepts a member's current incarnation in place of the one that was lost.
-    pub(crate) async fn replace_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
+    pub async fn replace_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
         let name: NodeName = name.parse()?;
         let Some(quorum) = self.core.quorum() else {
             return Err(Refusal::Impossible(message!("single-node-has-no-members").into()));
@@ -164,7 +164,7 @@ impl Members {
     }
 
     /// Removes a node or the witness that is permanently lost. It loses its vote, and its certificate is revoked.
-    pub(crate) async fn remove_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
+    pub async fn remove_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
         let name: NodeName = name.parse()?;
         let Some(quorum) = self.core.quorum() else {
             return Err(Refusal::Impossible(message!("single-node-has-no-members").into()));
@@ -213,7 +213,7 @@ impl Members {
     }
 
     /// Sets the room that a member is in. An empty room clears it.
-    pub(crate) async fn set_room(&self, request: &messages::SetRoomRequest) -> Result<(), Refusal> {
+    pub async fn set_room(&self, request: &messages::SetRoomRequest) -> Result<(), Refusal> {
         let member: NodeName = request.name.parse()?;
         if member != self.core.node && self.core.peer(&member).is_none() {
             return Err(Refusal::NotFound(message!("room-member-not-found", name = member).into()));
@@ -226,7 +226,7 @@ impl Members {
     }
 
     /// Checks that another machine may take over a member's slot. Refuses while the member is in service.
-    pub(crate) fn may_be_joined(&self, name: &NodeName) -> Result<(), Refusal> {
+    pub fn may_be_joined(&self, name: &NodeName) -> Result<(), Refusal> {
         let Some(quorum) = self.core.quorum() else { return Ok(()) };
         let status = quorum.status();
         let is_voter = |peer: &&PeerStatus| {
@@ -239,7 +239,7 @@ impl Members {
     }
 
     /// Reports that a join token was created.
-    pub(crate) fn note_token(&self, name: &NodeName) {
+    pub fn note_token(&self, name: &NodeName) {
         self.core.events.log_info("join-token-made", message!("join-token-issued", name), &[]);
     }
 

@@ -20,7 +20,7 @@ pub(super) struct Differences(BTreeMap<String, (Message, Instant)>);
 
 impl Monitor {
     /// Records the shared settings of this node and of `other`, and how far their clocks are apart.
-    pub(crate) fn compare_nodes(&self, other: &str, settings: [&[String]; 2], skew: Duration) {
+    pub fn compare_nodes(&self, other: &str, settings: [&[String]; 2], skew: Duration) {
         self.differences().update([self.core.node.as_str(), other], settings, skew, Instant::now());
     }
 
@@ -29,7 +29,7 @@ impl Monitor {
     }
 
     /// Adds the notices that need the status of both nodes.
-    pub(crate) fn note_differences(status: &mut Status) {
+    pub fn note_differences(status: &mut Status) {
         let mut note = |subject, message, action| {
             status.attention.push(item(NODES_DIFFER, Severity::Info, subject, message, action))
         };

@@ -42,7 +42,7 @@ use gemel_rpc::management::{Health, NodeState, PoolState, Severity, WitnessState
 use gemel_rpc::text::encode;
 
 /// The status and the active alerts. It reads the other services and changes none.
-pub(crate) struct Monitor {
+pub struct Monitor {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     members: Arc<Members>,
@@ -108,7 +108,7 @@ impl Monitor {
     }
 
     /// The status page: overall health, active alerts, and the nodes, volumes and pool.
-    pub(crate) async fn status(&self) -> Result<messages::Status, Refusal> {
+    pub async fn status(&self) -> Result<messages::Status, Refusal> {
         let report = self.data_plane.report_in_time().await?;
         Ok(self.status_by(&report))
     }

@@ -21,7 +21,7 @@ use gemel_message::{Message, message};
 use gemel_rpc::management as messages;
 
 /// Settings, maintenance and shutdown.
-pub(crate) struct Operation {
+pub struct Operation {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     members: Arc<Members>,
@@ -57,7 +57,7 @@ impl Operation {
     }
 
     /// Changes cluster-wide settings.
-    pub(crate) async fn change_settings(
+    pub async fn change_settings(
         &self,
         request: messages::ChangeSettingsRequest,
     ) -> Result<messages::Cluster, Refusal> {
@@ -87,7 +87,7 @@ impl Operation {
     }
 
     /// Turns maintenance on or off. A node in maintenance hands over its mirrored volumes and takes none back.
-    pub(crate) async fn set_maintenance(
+    pub async fn set_maintenance(
         &self,
         request: messages::SetMaintenanceRequest,
     ) -> Result<messages::Node, Refusal> {
@@ -121,7 +121,7 @@ impl Operation {
     }
 
     /// Requests a shutdown of this process, which first hands over its volumes.
-    pub(crate) fn shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<(), Refusal> {
+    pub fn shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<(), Refusal> {
         let node = self.core.node_or_own(&request.node)?;
         if node != self.core.node {
             return Err(Refusal::Elsewhere(message!("shutdown-on-wrong-node", node).into()));
@@ -146,7 +146,7 @@ impl Operation {
     }
 
     /// The hosts that lose their last path to a volume when this node stops.
-    pub(crate) fn own_last_path_hosts(&self) -> Vec<String> {
+    pub fn own_last_path_hosts(&self) -> Vec<String> {
         self.core.look(|state| self.hosts.last_path_hosts(state, &self.core.node))
     }
 

@@ -79,7 +79,7 @@ impl Operation {
     }
 
     /// Stops the mirrored volumes that this node serves, and starts none for `how_long`. Zero cancels that.
-    pub(crate) async fn stop_volumes(&self, how_long: Duration) -> Result<(), Refusal> {
+    pub async fn stop_volumes(&self, how_long: Duration) -> Result<(), Refusal> {
         Ok(self.data_plane.ask(|reply| Request::StopVolumes(how_long, reply)).await?)
     }
 

@@ -13,7 +13,7 @@ use gemel_cluster::state::volume::VolumeRecord;
 
 impl Policies {
     /// Does so for the volumes that this node serves, until the task is cancelled.
-    pub(crate) async fn expire_former_policies(&self) {
+    pub async fn expire_former_policies(&self) {
         let mut past = ExpiryCutoff::default();
         loop {
             tokio::time::sleep(INTERVAL).await;

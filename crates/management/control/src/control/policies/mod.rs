@@ -4,7 +4,7 @@
 mod calendar;
 mod former;
 mod snapshots;
-pub(crate) mod warnings;
+pub mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,7 +24,7 @@ use gemel_message::{Message, message};
 use gemel_rpc::management::{self as messages, Attention, Severity};
 
 /// The cluster's protection policies.
-pub(crate) struct Policies {
+pub struct Policies {
     core: Arc<Core>,
     snapshots: Arc<Snapshots>,
     /// Why this node cannot carry out a part of a policy: a schedule, by its mark, or the replication.
@@ -37,17 +37,14 @@ impl Policies {
     }
 
     /// All policies.
-    pub(crate) fn policies(&self) -> Vec<messages::Policy> {
+    pub fn policies(&self) -> Vec<messages::Policy> {
         self.core.look(|state| {
             state.policies().iter().map(|(name, policy)| policy_message(state, name, policy)).collect()
         })
     }
 
     /// Creates or changes a policy.
-    pub(crate) async fn set_policy(
-        &self,
-        request: messages::SetPolicyRequest,
-    ) -> Result<messages::Policy, Refusal> {
+    pub async fn set_policy(&self, request: messages::SetPolicyRequest) -> Result<messages::Policy, Refusal> {
         let name: PolicyName = request.name.parse()?;
         let _change_lock = self.core.change_lock().await;
         let known = self.core.look(|state| state.policies().get(&name).map(|policy| policy.rules.clone()));
@@ -131,7 +128,7 @@ impl Policies {
     }
 
     /// Removes a policy.
-    pub(crate) async fn remove_policy(&self, name: &str) -> Result<(), Refusal> {
+    pub async fn remove_policy(&self, name: &str) -> Result<(), Refusal> {
         let name: PolicyName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
         self.policy(&name)?;
@@ -140,7 +137,7 @@ impl Policies {
     }
 
     /// Attaches or detaches a policy.
-    pub(crate) async fn attach_policy(
+    pub async fn attach_policy(
         &self,
         request: messages::AttachPolicyRequest,
     ) -> Result<messages::Policy, Refusal> {
@@ -194,7 +191,7 @@ impl Policies {
     }
 
     /// Records whether a part of a policy has been carried out. A new failure is logged.
-    pub(crate) fn report(&self, policy: &PolicyName, part: Option<u64>, failure: Option<Message>) {
+    pub fn report(&self, policy: &PolicyName, part: Option<u64>, failure: Option<Message>) {
         let key = (policy.clone(), part);
         let Some(reason) = failure else { return drop(self.failures().remove(&key)) };
         let message = message!("status-policy-failed", policy, reason);
@@ -233,7 +230,7 @@ impl Policies {
 }
 
 /// The volumes of a policy, in the groups in which they are snapshotted and replicated.
-pub(crate) fn groups_of<'a>(state: &'a ControlState, policy: &Policy) -> Vec<Vec<&'a VolumeRecord>> {
+pub fn groups_of<'a>(state: &'a ControlState, policy: &Policy) -> Vec<Vec<&'a VolumeRecord>> {
     let covered = state
         .live_volumes()
         .filter(|record| policy.covers(record) && !state.is_replica(record.id) && !record.is_retired());

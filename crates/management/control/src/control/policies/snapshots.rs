@@ -78,7 +78,7 @@ struct Job {
 
 impl Policies {
     /// Carries out the schedules, until the task is cancelled. `take_group` takes a group snapshot with a mark.
-    pub(crate) async fn follow_schedules(
+    pub async fn follow_schedules(
         &self,
         take_group: impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<(), Refusal>,
     ) {

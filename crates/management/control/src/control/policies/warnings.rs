@@ -14,7 +14,7 @@ use gemel_rpc::management::{AddReplicationRequest, SetPolicyRequest, SetReplicat
 use gemel_rpc::time::show_duration;
 
 /// For setting a volume's own retention window.
-pub(crate) fn window(state: &ControlState, volume: &str, seconds: Option<u64>) -> Vec<Message> {
+pub fn window(state: &ControlState, volume: &str, seconds: Option<u64>) -> Vec<Message> {
     let Some((record, seconds)) = find(state, volume).zip(seconds) else { return Vec::new() };
     let Some(longest) = state.window_in_effect(&VolumeRecord { retention_seconds: None, ..record.clone() })
     else {
@@ -35,13 +35,13 @@ pub(crate) fn window(state: &ControlState, volume: &str, seconds: Option<u64>) -
 }
 
 /// For setting or removing a volume's own schedules.
-pub(crate) fn schedules(state: &ControlState, volume: &str) -> Vec<Message> {
+pub fn schedules(state: &ControlState, volume: &str) -> Vec<Message> {
     let scheduled = policies_of(state, volume).filter(|(_, own)| !own.rules.schedules.is_empty());
     scheduled.map(|(policy, _)| message!("policy-keeps-schedules", policy, volume)).collect()
 }
 
 /// For changing a volume's labels.
-pub(crate) fn labels(state: &ControlState, volume: &str, labels: &BTreeMap<String, String>) -> Vec<Message> {
+pub fn labels(state: &ControlState, volume: &str, labels: &BTreeMap<String, String>) -> Vec<Message> {
     let Some(before) = find(state, volume) else { return Vec::new() };
     let mut after = before.clone();
     after.labels.extend(labels.clone());
@@ -54,7 +54,7 @@ pub(crate) fn labels(state: &ControlState, volume: &str, labels: &BTreeMap<Strin
 }
 
 /// For setting up a replication by hand.
-pub(crate) fn added_replication(state: &ControlState, request: &AddReplicationRequest) -> Vec<Message> {
+pub fn added_replication(state: &ControlState, request: &AddReplicationRequest) -> Vec<Message> {
     let warning = |volume: &String| {
         let (policy, own, wanted) = replicating(state, volume)?;
         if wanted.remote.as_str() != request.remote {
@@ -71,7 +71,7 @@ pub(crate) fn added_replication(state: &ControlState, request: &AddReplicationRe
 }
 
 /// For changing or pausing a replication.
-pub(crate) fn changed_replication(state: &ControlState, request: &SetReplicationRequest) -> Vec<Message> {
+pub fn changed_replication(state: &ControlState, request: &SetReplicationRequest) -> Vec<Message> {
     let volume = &request.volume;
     let Some((policy, _, wanted)) = replicating(state, volume) else { return Vec::new() };
     let present = find(state, volume).and_then(|record| state.replication(record.id));
@@ -86,7 +86,7 @@ pub(crate) fn changed_replication(state: &ControlState, request: &SetReplication
 }
 
 /// For removing a replication.
-pub(crate) fn removed_replication(state: &ControlState, volume: &str) -> Vec<Message> {
+pub fn removed_replication(state: &ControlState, volume: &str) -> Vec<Message> {
     Vec::from_iter(
         replicating(state, volume)
             .map(|(policy, ..)| message!("policy-restores-replication", policy, volume)),
@@ -94,7 +94,7 @@ pub(crate) fn removed_replication(state: &ControlState, volume: &str) -> Vec<Mes
 }
 
 /// For removing a remote.
-pub(crate) fn removed_remote(state: &ControlState, remote: &str) -> Vec<Message> {
+pub fn removed_remote(state: &ControlState, remote: &str) -> Vec<Message> {
     let uses_it =
         |policy: &Policy| policy.rules.replication.as_ref().is_some_and(|own| own.remote.as_str() == remote);
     let users = state.policies().iter().filter(|(_, policy)| uses_it(policy));
@@ -102,7 +102,7 @@ pub(crate) fn removed_remote(state: &ControlState, remote: &str) -> Vec<Message>
 }
 
 /// For a change of a policy that may do something else than the caller expects.
-pub(crate) fn changed_policy(state: &ControlState, request: &SetPolicyRequest) -> Vec<Message> {
+pub fn changed_policy(state: &ControlState, request: &SetPolicyRequest) -> Vec<Message> {
     let known = request.name.parse::<PolicyName>().ok().and_then(|name| state.policies().get(&name));
     let Some(Policy { rules, .. }) = known.filter(|_| request.existing) else { return Vec::new() };
     let mut warnings = Vec::new();

@@ -1,5 +1,6 @@
 //! Commands for remotes: the cluster's replication key, pairing, and each remote's limits.
 
+mod bandwidth;
 pub(super) mod replicas;
 pub(super) mod status;
 
@@ -15,7 +16,6 @@ use super::secrets::Secrets;
 use super::snapshots::Snapshots;
 use super::volumes::Volumes;
 use super::{Refusal, now_ms};
-use crate::replication::bandwidth;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_cluster::state::remote::{Remote, RemoteInvitation, RemotePolicy};
@@ -34,7 +34,7 @@ use gemel_replication::pairing::{self, FormerLimits, paired};
 use gemel_rpc::management as messages;
 
 /// Remotes, and replication to and from them.
-pub(crate) struct Remotes {
+pub struct Remotes {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     secrets: Arc<Secrets>,
@@ -66,7 +66,7 @@ impl Remotes {
     }
 
     /// The cluster's replication key. It is created on first use.
-    pub(crate) async fn remote_identity(&self) -> Result<Identity, Refusal> {
+    pub async fn remote_identity(&self) -> Result<Identity, Refusal> {
         let broken = |message: gemel_message::Message| Refusal::Broken(message.into());
         if self.core.look(|state| state.remote_identity().is_none()) {
             let mut key = Secret::new(Identity::generate().map_err(broken)?);
@@ -84,7 +84,7 @@ impl Remotes {
     }
 
     /// Records a pairing token for a cluster that will connect to `addresses`.
-    pub(crate) async fn create_remote_token(
+    pub async fn create_remote_token(
         &self,
         request: &messages::CreateRemoteTokenRequest,
         addresses: Vec<String>,
@@ -104,7 +104,7 @@ impl Remotes {
     }
 
     /// Pairs with a cluster that presents a token.
-    pub(crate) async fn admit_remote(
+    pub async fn admit_remote(
         &self,
         secret: &[u8],
         cluster: &str,
@@ -132,7 +132,7 @@ impl Remotes {
     }
 
     /// Adds the remote that issued a token. `pair` presents the token to it, once nothing else can fail.
-    pub(crate) async fn add_remote(
+    pub async fn add_remote(
         &self,
         request: &messages::AddRemoteRequest,
         pair: impl AsyncFnOnce(Identity, PairingToken) -> Result<(), Refusal>,
@@ -164,7 +164,7 @@ impl Remotes {
     }
 
     /// Changes a remote's limits or addresses.
-    pub(crate) async fn set_remote(&self, request: &messages::SetRemoteRequest) -> Result<(), Refusal> {
+    pub async fn set_remote(&self, request: &messages::SetRemoteRequest) -> Result<(), Refusal> {
         let name: RemoteName = request.name.parse()?;
         let mut remote = self.core.look(|state| paired(state, &name).cloned())?;
         remote.policy = with_limits(remote.policy, request.quota_bytes, request.keep_seconds);
@@ -182,7 +182,7 @@ impl Remotes {
     }
 
     /// Ends a pairing.
-    pub(crate) async fn remove_remote(&self, name: &str) -> Result<(), Refusal> {
+    pub async fn remove_remote(&self, name: &str) -> Result<(), Refusal> {
         let remote: RemoteName = name.parse()?;
         for command in self.core.look(|state| pairing::removal(state, &remote))? {
             self.apply_replication(command).await?;
@@ -192,7 +192,7 @@ impl Remotes {
     }
 
     /// All remotes, given those that this node has a connection to.
-    pub(crate) async fn remotes(&self, connected: &[RemoteName]) -> Result<Vec<messages::Remote>, Refusal> {
+    pub async fn remotes(&self, connected: &[RemoteName]) -> Result<Vec<messages::Remote>, Refusal> {
         let report = self.data_plane.report_in_time().await?;
         Ok(self.core.look(|state| {
             let message = |(name, remote): (&RemoteName, &Remote)| messages::Remote {
@@ -224,7 +224,7 @@ fn with_limits(policy: RemotePolicy, quota_bytes: Option<u64>, keep_seconds: Opt
 }
 
 /// Validates addresses as an administrator types them, and adds the default port.
-pub(crate) fn checked_addresses(addresses: &[String], port: u16) -> Result<Vec<String>, Refusal> {
+pub fn checked_addresses(addresses: &[String], port: u16) -> Result<Vec<String>, Refusal> {
     let checked = |typed: &String| {
         let address = with_port(typed.trim(), port);
         let is_named = address.rsplit_once(':').is_some_and(|(host, port)| {

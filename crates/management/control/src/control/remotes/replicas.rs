@@ -22,7 +22,7 @@ use gemel_volume::snapshot::SnapshotRecord;
 
 impl Remotes {
     /// Applies a command, and makes it take effect in the data plane.
-    pub(crate) async fn apply_replication(&self, command: ReplicationCommand) -> Result<(), Refusal> {
+    pub async fn apply_replication(&self, command: ReplicationCommand) -> Result<(), Refusal> {
         if let ReplicationCommand::CreateReplica { name, .. } = &command {
             let (name, _change_lock) = (name.clone(), self.core.change_lock().await);
             // The new volume's ID must differ from that of every volume in the pool.
@@ -54,7 +54,7 @@ impl Remotes {
     }
 
     /// Applies all of these commands or none, and makes them take effect in the data plane.
-    pub(crate) async fn apply_replication_batch(&self, commands: Vec<Command>) -> Result<(), Refusal> {
+    pub async fn apply_replication_batch(&self, commands: Vec<Command>) -> Result<(), Refusal> {
         let _change_lock = self.core.change_lock().await;
         let before = self.core.state();
         self.propose_replication(Command::Batch(commands)).await?;
@@ -76,11 +76,7 @@ impl Remotes {
 
     /// The bytes that a remote may still write. Its replicas stop short of the error threshold of each pool, at which
     /// deleted volumes would be purged.
-    pub(crate) async fn room_for(
-        &self,
-        remote: &RemoteName,
-        peer: Option<messages::Pool>,
-    ) -> Result<u64, Refusal> {
+    pub async fn room_for(&self, remote: &RemoteName, peer: Option<messages::Pool>) -> Result<u64, Refusal> {
         let (quota_bytes, (_, percent)) = self.core.look(|state| {
             state
                 .remote(remote)
@@ -102,7 +98,8 @@ impl Remotes {
             .min(quota_bytes.saturating_sub(self.core.look(|state| used_bytes(state, remote, &report)))))
     }
 
-    pub(crate) async fn space_pressure(&self, id: VolumeId) -> Pressure {
+    /// How short of space a volume or its pool is.
+    pub async fn space_pressure(&self, id: VolumeId) -> Pressure {
         if matches!(
             self.data_plane.ask(|reply| Request::Internal(InternalRequest::PollStarved(id, reply))).await,
             Ok(true)
@@ -132,11 +129,13 @@ impl Remotes {
         })
     }
 
-    pub(crate) fn replication_activities(&self) -> Activities {
+    /// What the replicator is doing, shared with its thread.
+    pub fn replication_activities(&self) -> Activities {
         self.replication_activities.clone()
     }
 
-    pub(crate) fn log_replication(&self, id: VolumeId, event: Event) {
+    /// Logs an event of a volume's replication.
+    pub fn log_replication(&self, id: VolumeId, event: Event) {
         let Some(volume) = self.core.look(|state| name_of(state, id)) else { return };
         let (events, evidence) = (&self.core.events, &[("volume", volume.to_string())]);
         match event {
@@ -190,9 +189,11 @@ fn name_of(state: &ControlState, id: VolumeId) -> Option<VolumeName> {
 }
 
 /// A volume that this node serves.
-pub(crate) struct ServedVolume {
-    pub(crate) remotes: Arc<Remotes>,
-    pub(crate) id: VolumeId,
+pub struct ServedVolume {
+    /// The service through which it is reached.
+    pub remotes: Arc<Remotes>,
+    /// Its identifier.
+    pub id: VolumeId,
 }
 
 impl ServedVolume {

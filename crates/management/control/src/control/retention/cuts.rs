@@ -31,7 +31,7 @@ use gemel_volume::cuts::MAX_HOLD;
 use gemel_volume::recovery_line::CutNumbers;
 
 /// This node's cuts.
-pub(crate) struct Cuts {
+pub struct Cuts {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     plan: Mutex<Plan>,
@@ -99,7 +99,7 @@ impl Cuts {
     }
 
     /// Takes this node's cut, after that of the leader.
-    pub(crate) async fn join(&self, request: JoinCutRequest) -> Result<JoinCutResponse, Refusal> {
+    pub async fn join(&self, request: JoinCutRequest) -> Result<JoinCutResponse, Refusal> {
         self.lock().led = Some(Instant::now());
         self.lock().known = request.cuts.first_chunk().copied().unwrap_or_default();
         Ok(JoinCutResponse { cuts: self.cut(request.time_ms, None).await?.into() })

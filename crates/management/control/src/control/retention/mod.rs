@@ -40,10 +40,11 @@ use gemel_rpc::time::{show_duration, show_seconds};
 use gemel_volume::{PruneRule, newer_half_since, recovery_point_interval_seconds};
 
 /// Decides how long snapshots and recovery points are kept: schedules, retention windows, and deletion on request.
-pub(crate) struct Retention {
+pub struct Retention {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
-    pub(crate) cuts: cuts::Cuts,
+    /// Takes recovery points in cuts.
+    pub cuts: cuts::Cuts,
     snapshots: Arc<Snapshots>,
     volumes: Arc<Volumes>,
     imports: Arc<Imports>,
@@ -85,7 +86,7 @@ impl Retention {
     }
 
     /// Sets the length of a volume's retention window.
-    pub(crate) async fn set_retention_window(
+    pub async fn set_retention_window(
         &self,
         request: messages::SetRetentionWindowRequest,
     ) -> Result<messages::Volume, Refusal> {
@@ -267,10 +268,7 @@ impl Retention {
     }
 
     /// Deletes a snapshot of a volume that this node serves.
-    pub(crate) async fn delete_snapshot(
-        &self,
-        request: messages::DeleteSnapshotRequest,
-    ) -> Result<(), Refusal> {
+    pub async fn delete_snapshot(&self, request: messages::DeleteSnapshotRequest) -> Result<(), Refusal> {
         let volume: VolumeName = request.volume.parse()?;
         let (id, _) = self.core.find(&volume)?;
         let wanted = self.snapshots.snapshot_named(id, &volume, &request.name).await?;

@@ -48,7 +48,7 @@ impl ScheduleState {
 
 impl Retention {
     /// Sets or removes a snapshot schedule.
-    pub(crate) async fn set_snapshot_schedule(
+    pub async fn set_snapshot_schedule(
         &self,
         request: messages::SetSnapshotScheduleRequest,
     ) -> Result<messages::Volume, Refusal> {

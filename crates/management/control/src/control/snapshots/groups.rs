@@ -18,8 +18,8 @@ use tonic::{Code, Status};
 use super::for_clones::MARK;
 use super::{Snapshots, checked, refusal};
 use crate::control::groups::abridged;
+use crate::control::status;
 use crate::control::{Refusal, now_ms};
-use crate::management::status;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::Rejection;
@@ -46,13 +46,13 @@ struct GroupVolume {
 impl Snapshots {
     /// The node that leads a group snapshot of these volumes. If both nodes serve some of them, the leader is always
     /// the same node. It takes such groups one at a time, so the nodes cannot deadlock.
-    pub(crate) fn leader_of(&self, volumes: &[String]) -> Option<NodeName> {
+    pub fn leader_of(&self, volumes: &[String]) -> Option<NodeName> {
         volumes.iter().filter_map(|volume| self.core.primary_of(volume)).min()
     }
 
     /// Takes snapshots of several volumes at the same point in time. `reach` connects to the other node if that node
     /// serves some of them.
-    pub(crate) async fn create_snapshot_group(
+    pub async fn create_snapshot_group(
         &self,
         request: CreateSnapshotGroupRequest,
         reach: impl AsyncFnOnce(NodeName) -> Result<Option<ManagementClient<Channel>>, Status>,
@@ -61,7 +61,7 @@ impl Snapshots {
     }
 
     /// The same, or with the mark of a policy's schedule.
-    pub(crate) async fn take_group(
+    pub async fn take_group(
         &self,
         request: CreateSnapshotGroupRequest,
         mark: Option<u64>,
@@ -114,7 +114,7 @@ impl Snapshots {
 
     /// Refuses to join a leader that knows other epochs of the volumes than this node. Each node might leave a volume that has
     /// just moved to the other. A leader of an older release names none.
-    pub(crate) fn check_placement(&self, volumes: &[String], leader: &MetadataMap) -> Result<(), Refusal> {
+    pub fn check_placement(&self, volumes: &[String], leader: &MetadataMap) -> Result<(), Refusal> {
         match leader.get(PLACEMENT_KEY) {
             Some(theirs) if *theirs != placement(&self.members(volumes)?) => Err(moved()),
             _ => Ok(()),
@@ -123,7 +123,7 @@ impl Snapshots {
 
     /// Takes this node's share of a group snapshot that the other node leads. This node sends a response for each step
     /// that it completes, and the leader sends a request for each step that both have completed.
-    pub(crate) async fn join_snapshot_group(
+    pub async fn join_snapshot_group(
         self: &Arc<Self>,
         first: JoinSnapshotGroupRequest,
         mut done: impl Stream<Item = Result<JoinSnapshotGroupRequest, Status>> + Send + Unpin + 'static,

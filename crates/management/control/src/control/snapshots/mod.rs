@@ -33,7 +33,7 @@ use gemel_volume::SnapshotError;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// The snapshots of the volumes that this node serves.
-pub(crate) struct Snapshots {
+pub struct Snapshots {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     /// Decides when protection expires.
@@ -62,7 +62,7 @@ impl Snapshots {
     }
 
     /// Takes a snapshot of a volume that this node serves.
-    pub(crate) async fn create_snapshot(
+    pub async fn create_snapshot(
         &self,
         request: messages::CreateSnapshotRequest,
     ) -> Result<messages::Snapshot, Refusal> {
@@ -80,7 +80,7 @@ impl Snapshots {
     }
 
     /// The snapshots of one volume that this node serves or, if `volume` is empty, of all of them. Oldest first.
-    pub(crate) async fn snapshots(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
+    pub async fn snapshots(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
         let mut volumes: Vec<(VolumeId, VolumeName)> = if volume.is_empty() {
             self.core.look(|state| {
                 let own = state
@@ -113,7 +113,7 @@ impl Snapshots {
 
     /// Rolls a volume that this node serves back to a snapshot or recovery point. Returns the snapshot that preserves
     /// its previous contents. `sessions` is the number of host sessions on the volume, across all nodes.
-    pub(crate) async fn roll_back(
+    pub async fn roll_back(
         &self,
         request: messages::RollBackSnapshotRequest,
         sessions: u64,
@@ -161,7 +161,7 @@ impl Snapshots {
 
     /// The snapshots of a volume that this node serves, with the space that each would free, as far as it can be measured in
     /// time.
-    pub(crate) async fn measured_snapshots(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
+    pub async fn measured_snapshots(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
         let name: VolumeName = volume.parse()?;
         let id = self.core.find_source(&name)?.id;
         self.data_plane.current_report().await?;

@@ -40,7 +40,7 @@ impl Snapshots {
     }
 
     /// Tells the protection clock the time that the other node has just reported.
-    pub(crate) fn note_peer_clock(&self, peer_ms: u64) {
+    pub fn note_peer_clock(&self, peer_ms: u64) {
         self.clock.note_peer_clock(peer_ms, now_ms(), clock_ms());
     }
 
@@ -102,7 +102,7 @@ impl Snapshots {
     }
 
     /// The snapshots that are set aside on this node, for one volume or, if `volume` is empty, for all.
-    pub(crate) async fn set_aside(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
+    pub async fn set_aside(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
         let mut snapshots = Vec::new();
         for (id, name) in self.forced_volumes(volume) {
             let aside = self.data_plane.ask(|reply| Request::SetAside(id, reply)).await?;
@@ -118,7 +118,7 @@ impl Snapshots {
 
     /// The volumes that have ever been forced, limited to `name` unless it is empty. Only these can have set-aside
     /// snapshots.
-    pub(crate) fn forced_volumes(&self, name: &str) -> Vec<(VolumeId, VolumeName)> {
+    pub fn forced_volumes(&self, name: &str) -> Vec<(VolumeId, VolumeName)> {
         self.core.look(|state| {
             let is_meant = |record: &&VolumeRecord| name.is_empty() || record.name.as_str() == name;
             let forced = state
@@ -178,7 +178,8 @@ impl Snapshots {
         Refusal::Impossible(message.into())
     }
 
-    pub(crate) fn clocks(&self) -> Clocks {
+    /// The current time on the system clock, the protection clock and the uptime clock.
+    pub fn clocks(&self) -> Clocks {
         Clocks { unix_ms: now_ms(), steady_ms: self.protection_now_ms(), uptime_ms: clock_ms() }
     }
 }

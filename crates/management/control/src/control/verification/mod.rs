@@ -29,7 +29,7 @@ use gemel_peer::authority::write_secret;
 use gemel_rpc::management as messages;
 
 /// The verifications that this node coordinates.
-pub(crate) struct Verifications {
+pub struct Verifications {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     records: Mutex<Records>,
@@ -101,19 +101,19 @@ impl Verifications {
     }
 
     /// The node that coordinates the verification of a volume.
-    pub(crate) fn coordinator_of(&self, name: &str) -> Result<NodeName, Refusal> {
+    pub fn coordinator_of(&self, name: &str) -> Result<NodeName, Refusal> {
         let record = self.core.record_of(&name.parse()?)?;
         Ok(self.core.look(|state| coordinator(state, &record).clone()))
     }
 
     /// Whether a node has a copy of a volume.
-    pub(crate) fn is_stored_on(&self, name: &str, node: &NodeName) -> bool {
+    pub fn is_stored_on(&self, name: &str, node: &NodeName) -> bool {
         let record = name.parse().ok().and_then(|name| self.core.record_of(&name).ok());
         record.is_some_and(|record| has_copy(&record, node))
     }
 
     /// Starts or cancels a verification. Only one in the background may have to wait from the start.
-    pub(crate) async fn control(&self, request: &messages::VerifyVolumeRequest) -> Result<(), Refusal> {
+    pub async fn control(&self, request: &messages::VerifyVolumeRequest) -> Result<(), Refusal> {
         let record = self.core.record_of(&request.name.parse()?)?;
         if request.cancel {
             let mut records = self.records();
@@ -149,7 +149,7 @@ impl Verifications {
     }
 
     /// Verifies the next part of a volume that this node serves.
-    pub(crate) async fn verify_part(&self, volume: VolumeId, from: u64) -> Result<VerifiedPart, Refusal> {
+    pub async fn verify_part(&self, volume: VolumeId, from: u64) -> Result<VerifiedPart, Refusal> {
         let record = self.record(volume)?;
         self.check_comparable(&record)?;
         let part = self

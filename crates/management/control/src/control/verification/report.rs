@@ -67,7 +67,7 @@ impl Verifications {
 
     /// What this node knows: the data that it cannot read, and the verification if it coordinates that. Also returns
     /// whether the damage to its map is known to be in other volumes only.
-    pub(crate) async fn message(&self, name: &str) -> Result<(messages::Verification, bool), Refusal> {
+    pub async fn message(&self, name: &str) -> Result<(messages::Verification, bool), Refusal> {
         let (record, node) = (self.core.record_of(&name.parse()?)?, &self.core.node);
         let own = self.records().volumes.get(&record.id).cloned().unwrap_or_default();
         let current = self.data_plane.outlook_in_time().await;

@@ -14,7 +14,7 @@ use gemel_rpc::management::{self as messages};
 impl Volumes {
     /// Recreates the records of volumes found in this node's pool, with their data, snapshots and settings: the named volume, or
     /// all.
-    pub(crate) async fn adopt_volumes(
+    pub async fn adopt_volumes(
         &self,
         request: messages::AdoptVolumesRequest,
     ) -> Result<messages::ListVolumesResponse, Refusal> {

@@ -13,7 +13,7 @@ use gemel_rpc::size::show as show_size;
 
 impl Volumes {
     /// Clones a volume that this node serves, or one of its snapshots.
-    pub(crate) async fn clone_volume(
+    pub async fn clone_volume(
         &self,
         request: messages::CloneVolumeRequest,
     ) -> Result<messages::Volume, Refusal> {

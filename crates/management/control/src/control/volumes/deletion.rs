@@ -37,7 +37,7 @@ impl Volumes {
     }
 
     /// The same for a volume whose set-aside snapshots are protected until this time. It needs [`Self::may_retain`].
-    pub(crate) async fn delete_with_set_aside(
+    pub async fn delete_with_set_aside(
         &self,
         request: messages::DeleteVolumeRequest,
         set_aside_until_ms: Option<u64>,
@@ -98,7 +98,7 @@ impl Volumes {
     }
 
     /// Restores a deleted volume.
-    pub(crate) async fn undelete_volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
+    pub async fn undelete_volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
         let name: VolumeName = name.parse()?;
         let _change_lock = self.core.change_lock().await;
         let mut commands = vec![Command::UndeleteVolume { name: name.clone() }];
@@ -116,7 +116,7 @@ impl Volumes {
     }
 
     /// Purges a deleted volume.
-    pub(crate) async fn purge_volume(&self, name: &str) -> Result<(), Refusal> {
+    pub async fn purge_volume(&self, name: &str) -> Result<(), Refusal> {
         let name: VolumeName = name.parse()?;
         let record = self.core.look(|state| state.deleted_volume(&name).cloned());
         let record = record.ok_or_else(|| Rejection::NoDeletedVolume(name.clone()))?;
@@ -136,7 +136,7 @@ impl Volumes {
     }
 
     /// The deleted volumes that are still kept.
-    pub(crate) async fn deleted_volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
+    pub async fn deleted_volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
         let report = self.data_plane.ask(Request::Report).await?;
         Ok(self.core.look(|state| {
             let needed = state.needed_volumes();

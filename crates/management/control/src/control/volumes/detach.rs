@@ -33,7 +33,7 @@ pub(super) struct Position {
 
 impl Volumes {
     /// Starts or cancels making a clone independent.
-    pub(crate) async fn detach_clone(
+    pub async fn detach_clone(
         &self,
         request: messages::DetachCloneRequest,
     ) -> Result<messages::Volume, Refusal> {

@@ -40,7 +40,7 @@ use gemel_rpc::management as messages;
 use gemel_rpc::size::show as show_size;
 
 /// The cluster's volumes, from creation to purge.
-pub(crate) struct Volumes {
+pub struct Volumes {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     hosts: Arc<Hosts>,
@@ -88,7 +88,7 @@ impl Volumes {
     }
 
     /// Creates a volume and serves it. `peer` is the other node's pool, which a space reservation needs.
-    pub(crate) async fn create_volume_beside(
+    pub async fn create_volume_beside(
         &self,
         request: messages::CreateVolumeRequest,
         peer: Option<messages::Pool>,
@@ -239,7 +239,7 @@ impl Volumes {
     }
 
     /// Changes a volume's size.
-    pub(crate) async fn resize_volume(
+    pub async fn resize_volume(
         &self,
         request: messages::ResizeVolumeRequest,
     ) -> Result<messages::Volume, Refusal> {
@@ -248,10 +248,7 @@ impl Volumes {
     }
 
     /// Changes the size of any volume, including a replica.
-    pub(crate) async fn resize(
-        &self,
-        request: messages::ResizeVolumeRequest,
-    ) -> Result<messages::Volume, Refusal> {
+    pub async fn resize(&self, request: messages::ResizeVolumeRequest) -> Result<messages::Volume, Refusal> {
         let name: VolumeName = request.name.parse()?;
         let _change_lock = self.core.change_lock().await;
         let (id, before_bytes) = self.core.find(&name)?;
@@ -296,7 +293,7 @@ impl Volumes {
     }
 
     /// Renames a volume that this node serves.
-    pub(crate) async fn rename_volume(
+    pub async fn rename_volume(
         &self,
         request: messages::RenameVolumeRequest,
     ) -> Result<messages::Volume, Refusal> {
@@ -318,13 +315,13 @@ impl Volumes {
     }
 
     /// A volume's name, target name and WWID, without asking the data plane.
-    pub(crate) fn volume_identity(&self, name: &str) -> Result<messages::Volume, Refusal> {
+    pub fn volume_identity(&self, name: &str) -> Result<messages::Volume, Refusal> {
         let record = self.core.record_of(&name.parse()?)?;
         Ok(messages::Volume { name: name.to_owned(), ..self.core.look(|state| identity(state, &record)) })
     }
 
     /// The name of the volume that has `text` as its name, WWID or target name. Otherwise `text` itself.
-    pub(crate) fn volume_name_of(&self, text: &str) -> String {
+    pub fn volume_name_of(&self, text: &str) -> String {
         self.core.look(|state| {
             let is_identified = |record: &&VolumeRecord| identity(state, record).is_identified_by(text);
             let named = text.parse().ok().and_then(|name| state.volume(&name));
@@ -334,7 +331,7 @@ impl Volumes {
     }
 
     /// One volume with this node's sessions only, for a caller that relies on their number.
-    pub(crate) async fn volume_here(&self, name: &str) -> Result<messages::Volume, Refusal> {
+    pub async fn volume_here(&self, name: &str) -> Result<messages::Volume, Refusal> {
         let report = self.data_plane.report().await?;
         let volume = self.volume_by(name, &report)?;
         let sessions = report.volume(VolumeId(volume.id)).map_or(0, |served| served.sessions);
@@ -342,7 +339,7 @@ impl Volumes {
     }
 
     /// One volume. Waits for the data plane without a timeout.
-    pub(crate) async fn volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
+    pub async fn volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
         self.volume_by_id(self.core.record_of(&name.parse()?)?.id).await
     }
 
@@ -355,7 +352,7 @@ impl Volumes {
     }
 
     /// One volume, for read-only callers. Does not wait for a hung data plane.
-    pub(crate) async fn look_at_volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
+    pub async fn look_at_volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
         let report = self.data_plane.report_in_time().await?;
         self.volume_by(name, &report)
     }
@@ -369,7 +366,7 @@ impl Volumes {
     }
 
     /// All volumes, for read-only callers.
-    pub(crate) async fn volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
+    pub async fn volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
         let report = self.data_plane.report_in_time().await?;
         Ok(self.core.look(|state| {
             state.live_volumes().map(|record| self.volume_message(state, record, &report)).collect()

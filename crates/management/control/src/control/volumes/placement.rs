@@ -12,7 +12,7 @@ use gemel_rpc::management as messages;
 
 impl Volumes {
     /// Sets a volume's home: the node to which it fails back automatically.
-    pub(crate) async fn set_volume_home(
+    pub async fn set_volume_home(
         &self,
         request: messages::SetVolumeHomeRequest,
     ) -> Result<messages::Volume, Refusal> {
@@ -27,7 +27,7 @@ impl Volumes {
     }
 
     /// Forces this node to become a volume's primary, although it lacks acknowledged writes. Those writes are lost.
-    pub(crate) async fn force_primary(
+    pub async fn force_primary(
         &self,
         request: messages::ForcePrimaryRequest,
     ) -> Result<messages::Volume, Refusal> {
@@ -67,7 +67,7 @@ impl Volumes {
     }
 
     /// Moves a mirrored volume to the other node, while hosts use it.
-    pub(crate) async fn move_volume(
+    pub async fn move_volume(
         &self,
         request: messages::MoveVolumeRequest,
     ) -> Result<messages::Volume, Refusal> {
@@ -75,7 +75,7 @@ impl Volumes {
     }
 
     /// The same for a reason other than an administrator's request.
-    pub(crate) async fn move_because(
+    pub async fn move_because(
         &self,
         request: messages::MoveVolumeRequest,
         reason: Option<gemel_message::Message>,

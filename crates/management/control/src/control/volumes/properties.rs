@@ -26,7 +26,7 @@ impl Volumes {
     /// Changes the settings of a volume that this node serves, and grows it if the request has a size.
     ///
     /// `peer` is the other node's pool, if there is another node and it is reachable.
-    pub(crate) async fn set_volume(
+    pub async fn set_volume(
         &self,
         request: SetVolumeRequest,
         peer: Option<messages::Pool>,
@@ -161,7 +161,7 @@ impl Volumes {
 
     /// Parses the tier policy of a request, and checks that all members support it. `None` if there is nothing to set:
     /// the text is empty, or it is `auto` in a cluster that knows no other policy yet.
-    pub(crate) fn requested_tier(&self, text: &str) -> Result<Option<Tier>, Refusal> {
+    pub fn requested_tier(&self, text: &str) -> Result<Option<Tier>, Refusal> {
         if text.is_empty() {
             return Ok(None);
         }

@@ -12,7 +12,7 @@ use gemel_rpc::management::{IoLoad, VolumeMove};
 
 impl Volumes {
     /// Refuses unless both nodes are in service and every mirrored volume is in sync.
-    pub(crate) fn check_balanceable(&self, state: &ControlState) -> Result<[NodeName; 2], Refusal> {
+    pub fn check_balanceable(&self, state: &ControlState) -> Result<[NodeName; 2], Refusal> {
         let in_service =
             state.nodes().filter(|(name, node)| !node.is_in_maintenance && self.core.is_reachable(name));
         let nodes = <[NodeName; 2]>::try_from(Vec::from_iter(in_service.map(|(name, _)| name.clone())));
@@ -26,7 +26,7 @@ impl Volumes {
     }
 
     /// The moves for this load of the volumes. No volume moves to a node with which one of its hosts has no session.
-    pub(crate) fn plan_rebalance(&self, loads: &[IoLoad]) -> Result<Vec<VolumeMove>, Refusal> {
+    pub fn plan_rebalance(&self, loads: &[IoLoad]) -> Result<Vec<VolumeMove>, Refusal> {
         let state = self.core.state();
         let nodes = self.check_balanceable(&state)?;
         let cost = |load: &IoLoad| {

@@ -20,7 +20,7 @@ use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 impl Volumes {
     /// Whether a deletion may leave protected snapshots behind. A replica's must stay where a promotion finds them.
-    pub(crate) fn may_retain(&self, request: &DeleteVolumeRequest) -> bool {
+    pub fn may_retain(&self, request: &DeleteVolumeRequest) -> bool {
         request.deferred
             && self.core.check_format(INTEGRITY_FORMAT).is_ok()
             && request.name.parse().is_ok_and(|name| self.core.check_not_replica(&name).is_ok())
@@ -117,7 +117,7 @@ impl Volumes {
 }
 
 /// The name of the retained volume that has `text` as its WWID. Otherwise `text` itself.
-pub(crate) fn retained_name(state: &ControlState, text: &str) -> String {
+pub fn retained_name(state: &ControlState, text: &str) -> String {
     let found =
         state.retained_volumes().find(|record| identity(state, record).wwid.eq_ignore_ascii_case(text));
     found.map_or_else(|| text.to_owned(), |record| record.name.to_string())

@@ -12,7 +12,7 @@ use gemel_rpc::management as messages;
 
 impl Volumes {
     /// The volume that exports a snapshot of a volume that this node serves. It is created if necessary.
-    pub(crate) async fn export_snapshot(
+    pub async fn export_snapshot(
         &self,
         volume: &str,
         snapshot: &str,
@@ -45,7 +45,7 @@ impl Volumes {
     }
 
     /// The volume that exports a snapshot.
-    pub(crate) fn snapshot_export(&self, volume: &str, snapshot: &str) -> Result<VolumeRecord, Refusal> {
+    pub fn snapshot_export(&self, volume: &str, snapshot: &str) -> Result<VolumeRecord, Refusal> {
         let origin = self.core.record_of(&volume.parse()?)?.id;
         let is_it = |record: &&VolumeRecord| {
             record.is_snapshot_export
@@ -56,7 +56,7 @@ impl Volumes {
     }
 
     /// Whether a volume exports a snapshot to nobody.
-    pub(crate) fn is_unused_export(&self, volume: &str) -> bool {
+    pub fn is_unused_export(&self, volume: &str) -> bool {
         let record = volume.parse().ok().and_then(|name| self.core.record_of(&name).ok());
         record.is_some_and(|record| record.is_snapshot_export && record.access.is_empty())
     }

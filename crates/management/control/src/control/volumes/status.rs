@@ -150,7 +150,7 @@ fn origin(state: &ControlState, record: &VolumeRecord) -> String {
 }
 
 /// The fields of a volume's message by which hosts know it.
-pub(crate) fn identity(state: &ControlState, record: &VolumeRecord) -> messages::Volume {
+pub fn identity(state: &ControlState, record: &VolumeRecord) -> messages::Volume {
     let digits = hex::encode(gemel_scsi::identity::naa(state.volume_uuid(record).0));
     // Multipath prefixes the designator's type, which is 3 for NAA.
     let (wwid, naa) = (format!("3{digits}"), format!("naa.{digits}"));

@@ -1,11 +1,11 @@
 //! The calls for remotes and replication.
 
 use super::*;
-use crate::control::checked_addresses;
 use crate::replication::{NodeReplicator, links};
 use gemel_cluster::name::{RemoteName, VolumeName};
 use gemel_cluster::state::format::REPLICATION_FORMAT;
 use gemel_cluster::state::{ControlState, Rejection};
+use gemel_control::control::checked_addresses;
 use gemel_node::own_addresses::expand_portals;
 use gemel_peer::settings::with_port;
 use gemel_replication::recovery::rehearsal::renamed_replica;

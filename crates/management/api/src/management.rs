@@ -1,5 +1,4 @@
-//! The gRPC management service: declares each call ([`Call`]), passes it to a service of [`Control`], and converts
-//! refusals to gRPC statuses.
+//! The gRPC management service: declares each call ([`Call`]), and passes it to a service of [`Control`].
 //!
 //! Any node accepts any call. A call that only the other node can handle, because it serves the volume or has the disk,
 //! is forwarded to it, at most one hop. If the volume has just moved, the call is retried on its new primary.
@@ -38,23 +37,26 @@ use tonic::{Code, Request, Response, Status, Streaming};
 pub use self::forwarding::PEER_QUERY_TIMEOUT;
 pub(crate) use self::forwarding::explain_connection_error;
 use self::forwarding::{MAX_TRIES, RETRY_DELAY, merge};
-use super::alerts::Alerts;
 use super::calls::audit::{audited, flag, forced, option, size, source_argument};
 use super::calls::effects::Labelling;
 use super::calls::routes::{BY_INITIATOR, BY_NAME, Route, Shape, delete, get, patch, post, put};
 use super::calls::scope::{Allowed, Tenant};
-use super::calls::{Actor, Call, CallSource, role_of};
-use super::cluster_stop;
-use super::control::scopes::Need;
-use super::control::{Control, Refusal, lun_choice, policy_warnings, properties_of, retained_name};
-use super::history::History;
+use super::calls::{Call, role_of};
 use super::images::Answers;
 use super::replication::ReplicationHandle;
-use crate::opaque::Opaque;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NameError;
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::user::Role;
+use gemel_control::actor::{Actor, CallSource};
+use gemel_control::alerts::Alerts;
+use gemel_control::cluster_stop;
+use gemel_control::control::scopes::Need;
+use gemel_control::control::{
+    Control, Refusal, lun_choice, policy_warnings, properties_of, retained_name, status,
+};
+use gemel_control::history::History;
+use gemel_control::opaque::Opaque;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::event_log::EventLog;
 use gemel_node::peer_clients::{PeerClients, forwarded, is_forwarded};
@@ -147,20 +149,6 @@ gemel_rpc::with_unary_calls!(service);
 
 fn answer<T>(result: Result<T, Refusal>) -> Answer<T> {
     result.map(Response::new).map_err(status)
-}
-
-/// Converts a refusal to a gRPC status.
-pub(super) fn status(refusal: Refusal) -> Status {
-    let (category, message) = match refusal {
-        Refusal::Invalid(message) => (Code::InvalidArgument, message),
-        Refusal::NotFound(message) => (Code::NotFound, message),
-        Refusal::Exists(message) => (Code::AlreadyExists, message),
-        Refusal::Impossible(message) | Refusal::Unknown(message) => (Code::FailedPrecondition, message),
-        Refusal::Stale(message) | Refusal::Elsewhere(message) => (Code::Aborted, message),
-        Refusal::Silent(message) => (Code::Unavailable, message),
-        Refusal::Broken(message) => (Code::Internal, message),
-    };
-    error::status(category, message)
 }
 
 fn invalid_name(cause: NameError) -> Status {

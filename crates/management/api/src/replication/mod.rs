@@ -1,7 +1,6 @@
 //! The replication thread. It runs the node's [`Replicator`], so that compression, hashing and TLS delay neither hosts
 //! nor management.
 
-pub(crate) mod bandwidth;
 pub(crate) mod links;
 mod policy_groups;
 
@@ -15,7 +14,6 @@ use tokio::task::{LocalSet, spawn_local};
 use tonic::{Request, Status};
 
 use self::links::Links;
-use crate::control::{Control, Refusal, ServedVolume};
 use crate::management::ManagementService;
 use gemel_base::clocks::Clocks;
 use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
@@ -23,6 +21,7 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, RemoteName, VolumeName};
 use gemel_cluster::state::replication::ReplicationCommand;
 use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_control::control::{Control, Refusal, ServedVolume};
 use gemel_message::message;
 use gemel_replication::{
     Event, Failure, FailureKind, Link, PolicyGroup, Pressure, Replicator, Site, Snapshot,

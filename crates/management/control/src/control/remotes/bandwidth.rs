@@ -5,7 +5,7 @@ use gemel_message::{Message, message};
 use gemel_rpc::size;
 
 /// Parses limits that are separated by commas.
-pub(crate) fn parse(text: &str) -> Result<Vec<BandwidthLimit>, Message> {
+pub(super) fn parse(text: &str) -> Result<Vec<BandwidthLimit>, Message> {
     let one = |text: &str| {
         let (hours, rate) = text.split_once('=').unwrap_or(("0-0", text));
         let (from, to) = hours.split_once(['-', '–'])?;
@@ -23,7 +23,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<BandwidthLimit>, Message> {
 }
 
 /// The text that [`parse`] reads back as these limits.
-pub(crate) fn show(limits: &[BandwidthLimit]) -> String {
+pub(super) fn show(limits: &[BandwidthLimit]) -> String {
     let one = |limit: &BandwidthLimit| {
         let rate = match limit.bytes_per_second {
             0 => "none".to_owned(),

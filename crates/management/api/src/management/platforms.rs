@@ -2,10 +2,10 @@
 //! that limit a platform's scope.
 
 use super::*;
-use crate::control::scopes::PeerUsage;
 use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::scope::{Scope, Usage};
 use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
+use gemel_control::control::scopes::PeerUsage;
 
 impl Call for messages::GetCallerRequest {
     const ROUTES: &[Route] = &[get("/caller")];

@@ -7,9 +7,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::control::{Refusal, images};
-use super::management::{ManagementService, explain_connection_error, status};
+use super::management::{ManagementService, explain_connection_error};
 use gemel_cluster::name::{NodeName, VolumeName};
+use gemel_control::control::{Refusal, images, status};
 use gemel_message::message;
 use gemel_node::peer_clients::{forwarded, is_forwarded};
 use gemel_rpc::error;

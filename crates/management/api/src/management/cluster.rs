@@ -1,7 +1,7 @@
 //! The calls for the cluster and its members: status, settings, maintenance, shutdown and identities.
 
 use super::*;
-use crate::control::Monitor;
+use gemel_control::control::Monitor;
 
 impl Call for messages::GetStatusRequest {
     const ROUTES: &[Route] =

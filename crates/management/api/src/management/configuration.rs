@@ -1,7 +1,7 @@
 //! Exchanges the settings and the clocks of the two nodes, so that the status can report differences.
 
 use super::*;
-use crate::control::now_ms;
+use gemel_control::control::now_ms;
 
 impl Call for messages::GetConfigurationRequest {
     const ROUTES: &[Route] = &[];

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::control::groups_of;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::Policy;
 use gemel_cluster::state::volume::VolumeRecord;
+use gemel_control::control::groups_of;
 use gemel_replication::{PolicyGroup, Settings};
 
 /// Of several policies that replicate a volume, the first decides.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::replication::{Replications, list, log_change, wait_for_promotion};
 use super::*;
-use crate::control::{identity, now_ms};
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_control::control::{identity, now_ms};
 use gemel_replication::age_ms;
 use gemel_replication::recovery::orphans::{orphaned_ms, orphans};
 use gemel_replication::recovery::{Disk, DiskState, Machine, Plan, Selection, plan};

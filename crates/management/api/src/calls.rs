@@ -33,10 +33,12 @@ use self::audit::audited;
 use self::effects::{Authority, Labelling};
 use self::routes::Route;
 use self::scope::{Allowed, Tenant};
-use super::management::{ManagementService, explain_connection_error, status};
+use super::management::{ManagementService, explain_connection_error};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::scope::Scope;
 use gemel_cluster::state::user::Role;
+use gemel_control::actor::{Actor, CallSource};
+use gemel_control::control::status;
 use gemel_message::{Message, message};
 use gemel_node::event_log::EventReporter;
 use gemel_rpc::error;
@@ -90,52 +92,6 @@ pub(crate) trait Rpc {
     type Response;
 }
 
-/// The caller.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Actor {
-    /// Name of the user, API token, administrator identity or local account.
-    pub name: String,
-    /// The caller's role.
-    pub role: Role,
-    /// The interface that the caller used.
-    pub way: CallSource,
-    /// The caller's address.
-    pub from: String,
-}
-
-/// The interface through which a call arrived.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CallSource {
-    /// The command line.
-    CommandLine,
-    /// The console.
-    Console,
-    /// The REST API.
-    Script,
-    /// Forwarded by the other node.
-    Member,
-}
-
-impl CallSource {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::CommandLine => "command line",
-            Self::Console => "console",
-            Self::Script => "REST API",
-            Self::Member => "the other node",
-        }
-    }
-
-    fn label(self) -> Message {
-        match self {
-            Self::CommandLine => message!("caller-via-command-line"),
-            Self::Console => message!("caller-via-console"),
-            Self::Script => message!("caller-via-rest-api"),
-            Self::Member => message!("caller-via-other-node"),
-        }
-    }
-}
-
 /// The management service behind authorization and auditing.
 pub struct Calls {
     service: Arc<ManagementService>,
@@ -178,7 +134,7 @@ impl Calls {
         let Actor { name, role, way, from } = actor;
         let origin =
             if from == THIS_MACHINE { message!("caller-this-machine") } else { Message::plain(from) };
-        let caller = message!("audit-caller", name, role, way = way.label(), origin);
+        let caller = message!("audit-caller", name, role, way = source_label(*way), origin);
         let (act, result, message) = match refusal {
             None => (act.to_owned(), "done".to_owned(), message!("audit-done", caller, act)),
             Some(reason) => {
@@ -196,7 +152,7 @@ impl Calls {
         let evidence = [
             ("user", name.clone()),
             ("role", role.to_string()),
-            ("way", way.as_str().to_owned()),
+            ("way", source_name(*way).to_owned()),
             ("from", from.clone()),
             ("act", act),
             ("result", result),
@@ -345,6 +301,24 @@ const MAX_REFUSALS: u32 = 10;
 const REFUSALS_TIME: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of characters logged of a refused action, and of the reason.
 const MAX_REFUSED: usize = 300;
+
+fn source_name(source: CallSource) -> &'static str {
+    match source {
+        CallSource::CommandLine => "command line",
+        CallSource::Console => "console",
+        CallSource::Script => "REST API",
+        CallSource::Member => "the other node",
+    }
+}
+
+fn source_label(source: CallSource) -> Message {
+    match source {
+        CallSource::CommandLine => message!("caller-via-command-line"),
+        CallSource::Console => message!("caller-via-console"),
+        CallSource::Script => message!("caller-via-rest-api"),
+        CallSource::Member => message!("caller-via-other-node"),
+    }
+}
 
 /// The caller's role, as determined by [`Calls`]. The lowest role if the caller is unknown.
 #[must_use]

@@ -1,7 +1,7 @@
 //! The calls that verify volumes.
 
 use super::*;
-use crate::recreation_watch::MAP_DAMAGE_ELSEWHERE_KEY;
+use gemel_control::recreation_watch::MAP_DAMAGE_ELSEWHERE_KEY;
 
 impl Call for messages::VerifyVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/verify")];

@@ -7,12 +7,12 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::{Answer, ManagementService, answer, failed_precondition, invalid_name, status};
-use crate::control::attention::Kind;
-use crate::control::{CATCH_UP_TIMEOUT, NextLoss, Refusal};
-use crate::history::Activity;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
+use gemel_control::control::attention::Kind;
+use gemel_control::control::{CATCH_UP_TIMEOUT, NextLoss, Refusal};
+use gemel_control::history::Activity;
 use gemel_message::{ToMessage, message};
 use gemel_node::peer_clients::{PeerClients, forwarded, is_forwarded};
 use gemel_peer::link::root_cause;

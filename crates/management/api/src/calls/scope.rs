@@ -11,9 +11,6 @@ use std::sync::Arc;
 
 use tonic::{Code, Status};
 
-use crate::control::retained_name;
-use crate::control::scopes::Need;
-use crate::management::status;
 use gemel_cluster::name::{InitiatorName, VolumeName};
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::host::HostCommand;
@@ -21,6 +18,8 @@ use gemel_cluster::state::scope::{Scope, ScopeCommand};
 use gemel_cluster::state::user::Role;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_control::control::scopes::Need;
+use gemel_control::control::{identity, retained_name, status};
 use gemel_message::{Message, message};
 use gemel_rpc::error;
 use gemel_rpc::management::Volume;
@@ -89,8 +88,7 @@ impl Tenant {
 
     /// The name of the scope's volume that has `text` as its name, WWID or target name.
     pub(crate) fn identified(&self, text: &str) -> String {
-        let is_it =
-            |record: &&VolumeRecord| crate::control::identity(&self.state, record).is_identified_by(text);
+        let is_it = |record: &&VolumeRecord| identity(&self.state, record).is_identified_by(text);
         let found = self
             .visible(text)
             .ok()

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::recovery::{machine_message, selection};
 use super::*;
-use crate::control::groups::clones::{Moment, NewClone, Prelude};
-use crate::control::{identity, now_ms};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_control::control::groups::clones::{Moment, NewClone, Prelude};
+use gemel_control::control::{identity, now_ms};
 use gemel_replication::age_ms;
 use gemel_replication::recovery::rehearsal::{Member, make_way, members, planned_clones, withdrawal};
 use gemel_replication::recovery::{DiskState, Machine, Selection, plan};

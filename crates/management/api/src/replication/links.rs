@@ -17,12 +17,11 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{Job, NodeReplicator};
-use crate::control::{Control, Refusal, now_ms};
 use crate::images::Answers;
-use crate::management::status;
 use gemel_admission::limit_guests;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::node::KeyFingerprint;
+use gemel_control::control::{Control, Refusal, now_ms, status};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::faults::FaultKind;
 use gemel_peer::link::root_cause;

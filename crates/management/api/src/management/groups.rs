@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::calls::effects::{Authority, Labelling};
-use crate::control::groups::clones::Moment;
-use crate::control::groups::names::planned_clones;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_control::control::groups::clones::Moment;
+use gemel_control::control::groups::names::planned_clones;
 
 impl Call for messages::RollBackGroupRequest {
     const ROUTES: &[Route] = &[post("/snapshot-groups/rollback")];

@@ -1,0 +1,29 @@
+//! Who makes a management call, and through which interface.
+
+use gemel_cluster::state::user::Role;
+
+/// The caller.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Actor {
+    /// Name of the user, API token, administrator identity or local account.
+    pub name: String,
+    /// The caller's role.
+    pub role: Role,
+    /// The interface that the caller used.
+    pub way: CallSource,
+    /// The caller's address.
+    pub from: String,
+}
+
+/// The interface through which a call arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallSource {
+    /// The command line.
+    CommandLine,
+    /// The console.
+    Console,
+    /// The REST API.
+    Script,
+    /// Forwarded by the other node.
+    Member,
+}
