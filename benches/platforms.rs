@@ -3,36 +3,18 @@
 //! Build `gemel-csi` with the same profile first. With the argument `host`, an emulated Linux host attaches the 50 disks too.
 //! With the argument `rehearsal`, it measures only the recovery rehearsal of 200 machines.
 
-#![allow(clippy::unwrap_used, dead_code)] // a failure here ends the benchmark, which uses a part of each helper
-
-#[path = "../tests/support/cluster/mod.rs"]
-mod cluster;
-#[path = "../tests/support/demo/mod.rs"]
-mod demo;
-
-#[path = "../tests/support/node/mod.rs"]
-mod node;
-#[path = "../tests/support/pair/mod.rs"]
-mod pair;
-#[path = "../tests/support/platform/mod.rs"]
-mod platform;
-#[path = "../tests/support/service/mod.rs"]
-mod service;
+#![allow(clippy::unwrap_used)] // a failure here ends the benchmark
 
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-#[cfg(target_arch = "x86_64")]
-use gemel_counterparts::linux_host;
 use gemel_counterparts::ports;
-use gemel_counterparts::web;
 use gemel_csi::proto::controller_client::ControllerClient;
 use gemel_csi::proto::node_client::NodeClient;
 use gemel_csi::proto::{Empty, Mode};
-
-use self::platform::{Platform, create, new_volume, output, publish, sources};
-use self::service::Service;
+use gemel_harness::platform::{Platform, create, new_volume, output, publish, sources};
+use gemel_harness::service::{self, Service};
 
 const AT_ONCE: usize = 50;
 const SAMPLES: usize = 9;

@@ -4,11 +4,6 @@
 
 #![allow(clippy::unwrap_used)] // a failure here ends the benchmark
 
-#[path = "../tests/support/cluster/mod.rs"]
-mod cluster;
-#[path = "../tests/support/node/mod.rs"]
-mod node;
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -18,11 +13,10 @@ use gemel::rpc::management::management_client::ManagementClient;
 use gemel::rpc::management::*;
 use gemel_counterparts::initiator::{Session, read_command, write_command};
 use gemel_counterparts::ports;
+use gemel_harness::cluster::{Cluster, ClusterSettings, holds_within};
 use gemel_scsi::target::lun_field;
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};
-
-use self::cluster::{Cluster, ClusterSettings, holds_within};
 
 /// Volumes for each host.
 const LUNS: usize = 500;

@@ -70,7 +70,7 @@ fn confirm(browser: &Browser, action: &str, name: &str) {
 
 fn check_accessibility(browser: &Browser) {
     browser.script("document.querySelectorAll('details').forEach((part) => { part.open = true; });");
-    let problems = browser.script(include_str!("../support/browser/accessibility.js"));
+    let problems = browser.script(crate::support::visit::ACCESSIBILITY_CHECK);
     assert_eq!(problems, Value::Array(vec![]), "{}: {problems:#}", browser.url());
 }
 

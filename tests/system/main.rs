@@ -4,8 +4,7 @@
 
 #![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
 
-#[path = "../support/mod.rs"]
-mod support;
+use gemel_harness as support;
 
 mod alerts;
 mod api;

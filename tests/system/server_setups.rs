@@ -1,5 +1,5 @@
 //! Nodes on block devices that discard, with either engine, with one I/O thread or several, and with or
-//! without encryption. The other tests meet these combinations by chance (`support/node/setup.rs`).
+//! without encryption. The other tests meet these combinations by chance (`gemel_harness::node::setup`).
 
 use std::path::Path;
 

@@ -20,14 +20,14 @@ const LAYERS: &[&[&str]] = &[
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "replication", "rpc", "peer", "store-sim", "authentication", "nvme"],
     &["mirror-stream", "witness", "image", "cluster-sim", "csi", "load"],
-    &["node", "site"],
+    &["node", "site", "harness"],
     &["alerts"],
     &["data-plane", "control", "cli"],
     &["api"],
     &["console", "rescue"],
     &["daemon", "setup", "rescue-sim", "project-checks"],
     &["library"],
-    &["gemel", "benchmarks"],
+    &["gemel", "benchmarks", "e2e-bench"],
 ];
 
 /// Crates, and what each must not depend on, directly or through others.

@@ -68,7 +68,9 @@ const FOR_TESTS: &[&str] = &[
     "rescue-sim",
     "protocol-model",
     "counterparts",
+    "harness",
     "site",
+    "e2e-bench",
 ];
 
 /// Lines above which a file has to say why it is not split, in a line that starts with this marker.

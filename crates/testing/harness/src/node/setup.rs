@@ -5,6 +5,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::programs;
+
 /// How a test's nodes reach their disks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setup {
@@ -63,8 +65,7 @@ impl Setup {
             lines += &format!("\n{key} = {value}");
         }
         if self.is_encrypted && !key_file.exists() {
-            let created =
-                Command::new(env!("CARGO_BIN_EXE_gemeld")).args(["key", "new"]).arg(key_file).output();
+            let created = Command::new(programs::gemeld()).args(["key", "new"]).arg(key_file).output();
             assert!(created.expect("gemeld can be run").status.success(), "a key can be created");
         }
         lines

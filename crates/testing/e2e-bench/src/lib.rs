@@ -8,14 +8,10 @@ mod aged;
 mod cache;
 mod case;
 mod cleaning;
-#[path = "../../tests/support/cluster/mod.rs"]
-mod cluster;
 mod copy;
 mod fresh;
 mod gemeld;
 mod goals;
-#[path = "../../tests/support/node/mod.rs"]
-mod node;
 mod pair;
 mod plot;
 mod profile;
@@ -73,7 +69,8 @@ const OTHER_GROUPS: &[Group] = &[
     replication::GROUP,
 ];
 
-fn main() -> ExitCode {
+/// Runs the groups and cases that the command line selects.
+pub fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -124,7 +121,7 @@ fn check_space(base: &Path, groups: &[&Group]) -> Result<()> {
         // One more GiB is for logs and state directories.
         needed = needed.max((group.space_gib)()? + 1);
     }
-    let available = gemel::disk::file::available_bytes(base)? / GIB;
+    let available = gemel_library::disk::file::available_bytes(base)? / GIB;
     println!("The run needs {needed} GiB in {}, where {available} GiB are free.", base.display());
     if available < needed {
         return Err("not enough free space: set BENCH_DIR, or lower BENCH_DISK_GIB".into());

@@ -6,9 +6,9 @@ use std::process::Command;
 
 use gemel_load::Endpoint;
 
-use crate::node::{Node, NodeSettings};
 use crate::target::Portal;
 use crate::{GIB, Result, TARGET_CPU, process, setting};
+use gemel_harness::node::{Node, NodeSettings};
 
 /// The release that was built, and the one that the environment names.
 pub const CURRENT: &str = "gemeld";
@@ -185,7 +185,7 @@ pub fn pool_settings(capacity_bytes: u64) -> Result<String> {
 fn create_key(folder: &Path) -> Result<String> {
     std::fs::create_dir_all(folder)?;
     let path = folder.join("pool.key");
-    let output = Command::new(env!("CARGO_BIN_EXE_gemeld")).args(["key", "new"]).arg(&path).output()?;
+    let output = Command::new(gemel_harness::programs::gemeld()).args(["key", "new"]).arg(&path).output()?;
     if !output.status.success() {
         return Err(format!("gemeld key new: {}", String::from_utf8_lossy(&output.stderr)).into());
     }

@@ -1,9 +1,7 @@
 //! One session of a host with a volume of a demo pair.
 
-#![allow(dead_code)] // each test binary uses a part
-
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command, LoginSettings, Outcome};
+use gemel_iscsi::initiator::{Command, LoginSettings, Outcome};
 
 use super::initiator::{Session, read_command, write_command};
 use super::pair::Pair;

@@ -1,7 +1,5 @@
 //! Three machines of a cluster, each on its own loopback address, set up by `gemel cluster` and run as processes.
 
-#![allow(dead_code)] // each test binary uses a part
-
 use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -10,6 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::Value;
 
+use super::programs;
 use super::service::{create_disk, errors, finish, wait_until};
 
 /// A site of machines `a`, `b` and `w`, each with a folder.
@@ -18,6 +17,12 @@ pub struct Site {
     /// The first two numbers after 127.
     network: (u8, u8),
     running: Vec<(String, Child)>,
+}
+
+impl Default for Site {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl Site {
@@ -88,7 +93,7 @@ impl Site {
     }
 
     pub fn format(&self, machine: &str) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_gemeld"));
+        let mut command = Command::new(programs::gemeld());
         command.arg("--config").arg(self.file(machine, "gemeld.toml")).arg("format");
         succeed(finish(command));
     }
@@ -96,8 +101,8 @@ impl Site {
     /// Starts a machine's service.
     pub fn start(&mut self, machine: &str) {
         let (program, configuration) = match machine {
-            "w" => (env!("CARGO_BIN_EXE_gemel-witness"), "witness.toml"),
-            _ => (env!("CARGO_BIN_EXE_gemeld"), "gemeld.toml"),
+            "w" => (programs::witness(), "witness.toml"),
+            _ => (programs::gemeld(), "gemeld.toml"),
         };
         let log = File::options().create(true).append(true).open(self.file(machine, "log")).unwrap();
         let mut command = Command::new("setpriv");
@@ -185,7 +190,7 @@ pub const ROOM_OF_B: &str = "Building B, basement";
 
 /// Runs the command line as a user without a home directory or identity.
 pub fn gemel(arguments: &[impl AsRef<str>]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_gemel"));
+    let mut command = Command::new(programs::gemel());
     command
         .args(arguments.iter().map(AsRef::as_ref))
         .env("HOME", "/nonexistent")

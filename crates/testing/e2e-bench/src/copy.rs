@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use gemel::iscsi::initiator::{Command, LoginSettings};
+use gemel_library::iscsi::initiator::{Command, LoginSettings};
 
-use crate::node::{Node, NodeSettings};
 use crate::process::Usage;
 use crate::report::median;
 use crate::session::Session;
 use crate::suite::{Group, Suite};
 use crate::target::Portal;
 use crate::{Result, TARGET_CPU, gemeld, pair};
+use gemel_harness::node::{Node, NodeSettings};
 
 pub const GROUP: Group = Group { name: NAME, cases: &[], space_gib: || Ok(12), run };
 const NAME: &str = "copy";

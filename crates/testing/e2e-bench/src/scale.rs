@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::Instant;
 
-use gemel::disk::file::Allocation;
+use gemel_library::disk::file::Allocation;
 
 use crate::case::{RANDOM_READ_1, RANDOM_READ_32, RANDOM_WRITE_32, READ_1M, WRITE_1M};
 use crate::gemeld::{self, Shape, Site};
-use crate::node::{Node, NodeSettings};
 use crate::suite::{Group, Suite};
 use crate::target::Volume;
 use crate::{GIB, Result, TARGET_CPU};
+use gemel_harness::node::{Node, NodeSettings};
 
 pub const LARGE: Group =
     Group { name: "large", cases: &[RANDOM_WRITE_32, WRITE_1M], space_gib: || Ok(20), run: large };

@@ -1,7 +1,5 @@
 //! A pair and its witness as three real processes, by `gemel demo --nodes 2`.
 
-#![allow(dead_code)] // each test binary uses a part
-
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -9,6 +7,7 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 use super::demo::{Demo, signal};
+use super::programs;
 use super::service::{errors, finish, wait_until};
 
 /// A running pair.
@@ -50,7 +49,7 @@ impl Pair {
 
     pub fn command(&self, node: &str, arguments: &[&str]) -> Command {
         let host = if node == "a" { "127.0.0.1" } else { "127.0.0.2" };
-        let mut command = Command::new(env!("CARGO_BIN_EXE_gemel"));
+        let mut command = Command::new(programs::gemel());
         command.args(["--cluster", &format!("{host}:{}", self.management)]).args(arguments);
         command
     }
@@ -165,7 +164,7 @@ impl Pair {
     }
 
     pub fn restart(&self, member: &str) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_gemel"));
+        let mut command = Command::new(programs::gemel());
         command.args(["demo", "restart", member, "--dir"]).arg(&self.dir);
         let output = finish(command);
         assert!(output.status.success(), "{}", errors(&output));

@@ -1,8 +1,6 @@
 //! Real `gemeld` and `gemel` processes for the daemon's tests. They use free ports of 127.0.0.1 and a temporary folder,
 //! and are stopped when the test ends.
 
-#![allow(dead_code)] // each test binary uses a part
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -10,6 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use super::node::setup::Setup;
+use super::programs;
 
 /// Timeout for any step.
 pub const LIMIT: Duration = Duration::from_secs(30);
@@ -94,7 +93,7 @@ impl Service {
 
     /// Runs `gemeld` with these arguments until it exits.
     pub fn gemeld(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_gemeld"));
+        let mut command = Command::new(programs::gemeld());
         command.arg("--config").arg(self.configuration()).args(arguments);
         finish(command)
     }
@@ -113,7 +112,7 @@ impl Service {
     /// Starts the daemon.
     pub fn spawn(&mut self) {
         let log = std::fs::File::options().create(true).append(true).open(self.log_path()).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_gemeld"))
+        let child = Command::new(programs::gemeld())
             .arg("--config")
             .arg(self.configuration())
             .envs(self.environment.iter().cloned())
@@ -159,7 +158,7 @@ impl Service {
     }
 
     pub fn gemel_command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_gemel"));
+        let mut command = Command::new(programs::gemel());
         command.args(["--cluster", &format!("unix:{}", self.socket().display())]).args(arguments);
         command
     }

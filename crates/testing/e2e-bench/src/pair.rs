@@ -5,16 +5,16 @@
 
 use std::path::Path;
 
-use gemel::cluster::state::format::{NEWEST_FORMAT, REPLICATION_FORMAT};
-use gemel::disk::file::Allocation;
+use gemel_library::cluster::state::format::{NEWEST_FORMAT, REPLICATION_FORMAT};
+use gemel_library::disk::file::Allocation;
 use gemel_load::Endpoint;
 
 use crate::case::{RANDOM_READ_32, RANDOM_WRITE_1, RANDOM_WRITE_32, READ_1M, WRITE_1M};
-use crate::cluster::{Cluster, ClusterSettings, NODES, Release};
 use crate::gemeld::{self, HOLE_BYTES, LARGE_DISK_BYTES, TAIL_BYTES};
 use crate::suite::{Group, Suite};
 use crate::target::{Portal, Target, Volume};
 use crate::{GIB, LOAD_CPU, Result, TARGET_CPU, process};
+use gemel_harness::cluster::{Cluster, ClusterSettings, NODES, Release};
 
 pub const GROUP: Group = Group {
     name: "mirror",

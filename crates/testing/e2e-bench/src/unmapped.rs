@@ -4,13 +4,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use gemel::iscsi::initiator::Command;
+use gemel_library::iscsi::initiator::Command;
 
-use crate::cluster::holds_within;
 use crate::copy::{execute, open};
 use crate::suite::{Group, Suite};
 use crate::target::Portal;
 use crate::{Result, pair};
+use gemel_harness::cluster::holds_within;
 
 pub const GROUP: Group = Group { name: NAME, cases: &[], space_gib: || Ok(8), run };
 const NAME: &str = "unmapped";

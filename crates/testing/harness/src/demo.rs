@@ -1,11 +1,10 @@
 //! A running `gemel demo`, stopped when the test ends.
 
-#![allow(dead_code)] // each test binary uses a part
-
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 
+use super::programs;
 use super::service::{LIMIT, wait_until};
 
 /// A running demo and the lines that it prints.
@@ -18,7 +17,7 @@ pub struct Demo {
 impl Demo {
     pub fn start(arguments: &[&str]) -> Self {
         let nodes: &[&str] = if arguments.contains(&"--nodes") { &[] } else { &["--nodes", "1"] };
-        let mut process = Command::new(env!("CARGO_BIN_EXE_gemel"))
+        let mut process = Command::new(programs::gemel())
             .args(["demo", "--port", "0", "--size", "64M"])
             .args(if arguments.contains(&"--disk-size") { &[][..] } else { &["--disk-size", "256M"] })
             .args(nodes)

@@ -1,7 +1,5 @@
 //! A user of the console in a real browser.
 
-#![allow(dead_code)] // each test binary uses a part
-
 use serde_json::Value;
 
 use super::browser::Browser;
@@ -150,7 +148,7 @@ impl Visit {
         self.browser.find("main");
         // All dialogs are checked too. One that is open also stops the refresh.
         self.browser.script("document.querySelectorAll('dialog').forEach((part) => { part.open = true; });");
-        let problems = self.browser.script(include_str!("../browser/accessibility.js"));
+        let problems = self.browser.script(ACCESSIBILITY_CHECK);
         assert_eq!(problems, Value::Array(vec![]), "{}: {problems:#}", self.browser.url());
     }
 
@@ -179,3 +177,6 @@ impl Visit {
         }
     }
 }
+
+/// A script that returns the accessibility problems of the current page.
+pub const ACCESSIBILITY_CHECK: &str = include_str!("accessibility.js");

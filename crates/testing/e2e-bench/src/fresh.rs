@@ -8,12 +8,12 @@ use crate::case::{
     Case, RANDOM_READ_1, RANDOM_READ_4X32, RANDOM_READ_32, RANDOM_WRITE_1, RANDOM_WRITE_4X32,
     RANDOM_WRITE_32, READ_1M, READ_128K, WRITE_1M, WRITE_128K,
 };
-use crate::node::{Node, NodeSettings};
 use crate::raw::{self, Raw};
 use crate::suite::{Group, Suite};
 use crate::target::{Portal, Target, Volume};
 use crate::tgtd::{self, Tgtd};
 use crate::{GIB, Result, TARGET_CPU, gemeld, process, setting};
+use gemel_harness::node::{Node, NodeSettings};
 
 pub const GROUP: Group = Group { name: "fresh", cases: CASES, space_gib, run };
 pub const TARGETS: &[&str] = &[

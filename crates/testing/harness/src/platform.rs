@@ -10,6 +10,7 @@ use gemel_csi::proto::{self, Mode};
 use tonic::transport::{Channel, Endpoint};
 
 use super::pair::Pair;
+use super::programs;
 use super::service::{errors, finish, wait_until};
 
 /// A pair, and what a platform is given to reach it.
@@ -90,7 +91,7 @@ impl Platform {
         std::fs::write(files.join("etc/gemel/api.toml"), settings).unwrap();
         add(&files);
         let driver = driver_program();
-        let programs = [env!("CARGO_BIN_EXE_gemel"), driver.to_str().unwrap()];
+        let programs = [programs::gemel(), driver.to_str().unwrap()];
         let mut host = super::linux_host::LinuxHost::serving_with(port, &programs, &files);
         host.read_until("ready");
         host.run("hostname host1; echo InitiatorName=iqn.1993-08.org.debian:01:host1 >/etc/iscsi/initiatorname.iscsi");
@@ -144,7 +145,7 @@ pub const IS_CLEAN: &str = "left=$(find /sys/class/iscsi_session/ /sys/class/nvm
      grep -v 'nbd\\|loop' || true; grep '^/' /etc/multipath/wwids || true); echo $left; [ -z \"$left\" ]";
 
 pub fn sources() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    gemel_test_support::sources::root()
 }
 
 pub fn tools() -> PathBuf {
@@ -224,7 +225,7 @@ pub fn new_snapshot(id: &str, name: &str) -> proto::CreateSnapshotRequest {
 
 /// It belongs to another package, which cargo builds for the test `csi_program`.
 pub fn driver_program() -> PathBuf {
-    let program = Path::new(env!("CARGO_BIN_EXE_gemel")).with_file_name("gemel-csi");
+    let program = Path::new(programs::gemel()).with_file_name("gemel-csi");
     assert!(program.exists(), "build gemel-csi too, as `make system` does");
     program
 }

@@ -2,8 +2,6 @@
 //! its own network namespace with links that can be cut ([`Network`]). They are killed when the thread that started
 //! them exits.
 
-#![allow(dead_code)] // each user of this module takes a part of it
-
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,14 +13,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use gemel::cluster::state::format::NEWEST_FORMAT;
-use gemel::cluster::state::{ClusterUuid, Command as Change, ControlState};
-use gemel::disk::file::{Allocation, create};
-use gemel::peer::authority::Authority;
-use gemel::peer::quorum;
+use gemel_cluster::state::format::NEWEST_FORMAT;
+use gemel_cluster::state::{ClusterUuid, Command as Change, ControlState};
+use gemel_disk::file::{Allocation, create};
+use gemel_peer::authority::Authority;
+use gemel_peer::quorum;
 use serde_json::Value;
 
 use super::node::setup::{LoopDevice, Setup};
+use super::programs;
 use gemel_counterparts::rooms::Rooms;
 
 /// The data nodes.
@@ -369,8 +368,8 @@ impl Cluster {
 
     fn program(&self, member: &str) -> PathBuf {
         let (name, present) = match member {
-            "w" => ("gemel-witness", env!("CARGO_BIN_EXE_gemel-witness")),
-            _ => ("gemeld", env!("CARGO_BIN_EXE_gemeld")),
+            "w" => ("gemel-witness", programs::witness()),
+            _ => ("gemeld", programs::gemeld()),
         };
         match self.releases.borrow().get(member) {
             Some(Release::Programs(folder)) => folder.join(name),
@@ -482,7 +481,7 @@ impl Cluster {
     /// Builds a command line for a node, without running it.
     pub fn command(&self, node: &str, arguments: &[&str]) -> Command {
         let mut command = self.network.command(node, "timeout");
-        command.args(["--signal", "KILL", "10", env!("CARGO_BIN_EXE_gemel")]);
+        command.args(["--signal", "KILL", "10", programs::gemel()]);
         let socket = format!("unix:{}", self.folder.join(node).join("gemeld.sock").display());
         command.args(["--cluster", &socket, "--json"]).args(arguments).stdin(Stdio::null());
         command

@@ -1,8 +1,6 @@
 //! A real `gemeld` in a temporary folder, for tests and benchmarks. It can be formatted, started, given volumes, killed
 //! and restarted. It listens on free ports of 127.0.0.1, and is killed when its parent exits.
 
-#![allow(dead_code)] // each user of this module takes a part of it
-
 pub mod setup;
 
 use std::fs::File;
@@ -12,9 +10,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use gemel::disk::file::{Allocation, create};
+use gemel_disk::file::{Allocation, create};
 
 use setup::{LoopDevice, Setup};
+
+use super::programs;
 
 /// Settings of a test node.
 #[derive(Clone, Debug)]
@@ -195,7 +195,7 @@ impl Node {
 
     /// Runs the command line against this node.
     pub fn gemel(&self, arguments: &[&str]) -> Output {
-        Command::new(env!("CARGO_BIN_EXE_gemel"))
+        Command::new(programs::gemel())
             .args(["--cluster", &format!("unix:{}", self.folder.join("gemeld.sock").display())])
             .args(arguments)
             .stdin(Stdio::null())
@@ -272,7 +272,7 @@ impl Node {
         if let Some(cpu) = self.settings.cpu {
             command.args(["taskset", "-c", &cpu.to_string()]);
         }
-        let built = Path::new(env!("CARGO_BIN_EXE_gemeld"));
+        let built = Path::new(programs::gemeld());
         command.arg(self.settings.program.as_deref().unwrap_or(built));
         command.arg("--config").arg(self.folder.join("gemeld.toml"));
         command

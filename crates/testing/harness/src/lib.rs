@@ -1,0 +1,16 @@
+//! Runs gemel's programs as real processes, for the system tests and the benchmarks of the root package.
+
+#![allow(missing_docs, clippy::unwrap_used)] // what fails here fails the test
+
+pub mod cluster;
+pub mod demo;
+pub mod guest;
+pub mod node;
+pub mod pair;
+pub mod platform;
+pub mod programs;
+pub mod service;
+pub mod site;
+pub mod visit;
+
+pub use gemel_counterparts::*;

@@ -1,0 +1,26 @@
+//! The paths of the programs that Cargo built with the running test or benchmark.
+//!
+//! Only the root package is compiled with `CARGO_BIN_EXE_*`. Its tests and benchmarks are in `deps`, beside the programs.
+
+use std::sync::LazyLock;
+
+pub fn gemel() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| find("gemel"));
+    PATH.as_str()
+}
+
+pub fn gemeld() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| find("gemeld"));
+    PATH.as_str()
+}
+
+pub fn witness() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| find("gemel-witness"));
+    PATH.as_str()
+}
+
+fn find(name: &str) -> String {
+    let program = std::env::current_exe().unwrap().parent().unwrap().with_file_name(name);
+    assert!(program.exists(), "{} has not been built", program.display());
+    program.into_os_string().into_string().unwrap()
+}
