@@ -30,6 +30,8 @@ pub mod record;
 #[doc(hidden)]
 pub mod savings;
 #[doc(hidden)]
+pub mod snapshots;
+#[doc(hidden)]
 pub mod volume_map;
 
 use std::future::Future;

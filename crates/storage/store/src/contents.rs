@@ -11,12 +11,12 @@ use super::batch::{Content, Entry};
 use super::compression::Backlog;
 use super::map::lsm::{MergeStep, TreeOptions};
 use super::map::savings;
+use super::map::snapshots::Snapshots;
 use super::map::{
     HoleContext, KeyedSince, Map, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View,
 };
 use super::segments::{SegmentTable, SharedRange};
 use super::sharing;
-use super::snapshots::Snapshots;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Location, SegmentIndex};
 use gemel_base::units::{BlockAddress, Version, VolumeId};

@@ -57,7 +57,6 @@ mod saved_table;
 mod scrub;
 mod shared;
 mod sharing;
-mod snapshots;
 mod space;
 mod statistics;
 mod tables;

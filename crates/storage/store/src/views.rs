@@ -15,11 +15,12 @@ use super::Store;
 use super::batch::Content;
 use super::compaction;
 use super::contents::{Contents, VolumeState};
+use super::map::snapshots::Rollback;
 use super::map::{Lineage, Map, StoreMap, View};
 use super::map_repair;
-use super::snapshots::Rollback;
 use gemel_store_api::{
-    BlockRun, BlockWrite, Changes, MAX_ANCESTORS, SnapshotEntry, SnapshotStore, StoreError, set_aside_of,
+    BlockRun, BlockWrite, Changes, MAX_ANCESTORS, SnapshotEntry, SnapshotStore, SnapshotSummary, StoreError,
+    set_aside_of,
 };
 
 impl SnapshotStore for Store {
@@ -142,6 +143,13 @@ impl SnapshotStore for Store {
 }
 
 impl Store {
+    /// A summary of a volume's snapshots. It is cheap even with many recovery points.
+    #[must_use]
+    pub fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
+        let contents = self.shared().contents.borrow();
+        contents.volumes.get(&volume).map(|state| state.snapshots.summary()).unwrap_or_default()
+    }
+
     /// Creates a clone of another volume's snapshot, instantly and without copying. It has a record like any volume,
     /// and its id must never have been used. The origin snapshot cannot be deleted while the clone exists.
     ///

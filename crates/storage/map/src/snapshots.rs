@@ -4,27 +4,17 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use gemel_base::units::{Version, VolumeId};
+use gemel_base::units::Version;
 
-use super::Store;
 use gemel_array::mutant::{self, Mutant};
 use gemel_store_api::{
     MAX_RECOVERY_POINTS, MAX_SNAPSHOTS, SnapshotEntry, SnapshotSummary, kept_since, overlay_of,
     recovery_point_of, rollback_of, set_aside_of,
 };
 
-impl Store {
-    /// A summary of a volume's snapshots. It is cheap even with many recovery points.
-    #[must_use]
-    pub fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
-        let contents = self.shared().contents.borrow();
-        contents.volumes.get(&volume).map(|state| state.snapshots.summary()).unwrap_or_default()
-    }
-}
-
 /// Snapshots in the order of their versions.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Snapshots {
+pub struct Snapshots {
     /// Ascending. Shared with readers, and copied on write.
     versions: Rc<Vec<Version>>,
     /// The record of each entry in `versions`.
@@ -47,16 +37,17 @@ pub(super) struct Snapshots {
 /// A rollback in progress. Blocks whose newest entry is after `to` and at or before `mark` show their contents as of
 /// `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Rollback {
+pub struct Rollback {
     /// The version of its first marker.
-    pub(super) mark: Version,
+    pub mark: Version,
     /// The snapshot that is being restored.
-    pub(super) to: Version,
+    pub to: Version,
 }
 
 impl Snapshots {
     /// The rollback in progress.
-    pub(super) fn rollback(&self) -> Option<Rollback> {
+    #[must_use]
+    pub fn rollback(&self) -> Option<Rollback> {
         let (_, newest) = self.rollbacks.last().filter(|_| !mutant::is(Mutant::RollbackNotShown))?;
         // A rollback has no effect without its target snapshot.
         Some(*newest).filter(|rollback| self.contains(rollback.to))
@@ -66,12 +57,13 @@ impl Snapshots {
     ///
     /// A renewed marker shows the target, so a resync copies a discarded block that the target lacks as a hole between the two. That
     /// hole hides nothing, but must be kept: it alone makes this node rewrite the block, which the other node still has.
-    pub(super) fn renewed_markers(&self) -> impl Iterator<Item = (Version, Version)> {
+    pub fn renewed_markers(&self) -> impl Iterator<Item = (Version, Version)> {
         self.rollbacks.iter().map(|(own, rollback)| (rollback.mark, *own)).filter(|(first, own)| first < own)
     }
 
     /// The rollback that a view shows.
-    pub(super) fn rollback_at(&self, at: Version) -> Option<Rollback> {
+    #[must_use]
+    pub fn rollback_at(&self, at: Version) -> Option<Rollback> {
         match at {
             Version::GREATEST => self.rollback(),
             _ => self.overlays.iter().find(|(own, _)| *own == at).map(|(_, rollback)| *rollback),
@@ -79,12 +71,14 @@ impl Snapshots {
     }
 
     /// Their versions, ascending.
-    pub(super) fn versions(&self) -> &[Version] {
+    #[must_use]
+    pub fn versions(&self) -> &[Version] {
         &self.versions
     }
 
     /// A shared list of the versions, excluding snapshots that are set aside.
-    pub(super) fn listed_versions(&self) -> Rc<Vec<Version>> {
+    #[must_use]
+    pub fn listed_versions(&self) -> Rc<Vec<Version>> {
         if self.aside.is_empty() {
             return self.versions.clone();
         }
@@ -92,13 +86,14 @@ impl Snapshots {
     }
 
     /// All of them, ascending.
-    pub(super) fn entries(&self) -> impl Iterator<Item = SnapshotEntry> {
+    pub fn entries(&self) -> impl Iterator<Item = SnapshotEntry> {
         let all = self.versions.iter().zip(&self.records);
         all.map(|(version, record)| SnapshotEntry { version: *version, record: record.clone() })
     }
 
     /// The snapshots that are set aside, ascending. Cheap if there are none.
-    pub(super) fn set_aside(&self) -> Vec<SnapshotEntry> {
+    #[must_use]
+    pub fn set_aside(&self) -> Vec<SnapshotEntry> {
         let entry = |version| Some(SnapshotEntry { version, record: self.record(version)? });
         self.aside.iter().copied().filter_map(entry).collect()
     }
@@ -107,7 +102,9 @@ impl Snapshots {
         self.versions.binary_search(&version).ok().map(|index| self.records[index].clone())
     }
 
-    fn summary(&self) -> SnapshotSummary {
+    /// Cheap even with many recovery points.
+    #[must_use]
+    pub fn summary(&self) -> SnapshotSummary {
         SnapshotSummary {
             records: self.others.iter().filter_map(|version| self.record(*version)).collect(),
             moment_count: self.versions.len() - self.others.len(),
@@ -117,13 +114,16 @@ impl Snapshots {
         }
     }
 
-    pub(super) fn contains(&self, snapshot: Version) -> bool {
+    /// Whether a snapshot has settled.
+    #[must_use]
+    pub fn contains(&self, snapshot: Version) -> bool {
         self.versions.binary_search(&snapshot).is_ok()
     }
 
     /// Whether a snapshot with this record fits within the limits, or already exists. Recovery points and other
     /// snapshots have separate limits.
-    pub(super) fn has_room(&self, snapshot: Version, record: &[u8]) -> bool {
+    #[must_use]
+    pub fn has_room(&self, snapshot: Version, record: &[u8]) -> bool {
         if self.contains(snapshot) {
             return true;
         }
@@ -135,27 +135,29 @@ impl Snapshots {
     }
 
     /// Records that a snapshot was appended. Later appends are accounted as if it existed.
-    pub(super) fn announce(&mut self, snapshot: Version) {
+    pub fn announce(&mut self, snapshot: Version) {
         self.pending.push(snapshot);
     }
 
     /// Records that the deletion of a snapshot was appended.
-    pub(super) fn announce_drop(&mut self, snapshot: Version) {
+    pub fn announce_drop(&mut self, snapshot: Version) {
         self.dropping.push(snapshot);
     }
 
     /// Whether a snapshot exists and no deletion is pending.
-    pub(super) fn stays(&self, snapshot: Version) -> bool {
+    #[must_use]
+    pub fn stays(&self, snapshot: Version) -> bool {
         self.contains(snapshot) && !self.dropping.contains(&snapshot)
     }
 
     /// The newest snapshot, including pending ones.
-    pub(super) fn newest(&self) -> Option<Version> {
+    #[must_use]
+    pub fn newest(&self) -> Option<Version> {
         self.versions.last().max(self.pending.iter().max()).copied()
     }
 
     /// Adds a settled snapshot, replacing any with the same version.
-    pub(super) fn insert(&mut self, snapshot: Version, record: Bytes) {
+    pub fn insert(&mut self, snapshot: Version, record: Bytes) {
         self.pending.retain(|pending| *pending != snapshot);
         self.record_bytes += record.len() as u64;
         self.rollbacks.retain(|(own, _)| *own != snapshot);
@@ -194,7 +196,7 @@ impl Snapshots {
     }
 
     /// Removes a snapshot. Returns whether it existed.
-    pub(super) fn remove(&mut self, snapshot: Version) -> bool {
+    pub fn remove(&mut self, snapshot: Version) -> bool {
         self.dropping.retain(|dropping| *dropping != snapshot);
         let Ok(index) = self.versions.binary_search(&snapshot) else { return false };
         self.rollbacks.retain(|(own, _)| *own != snapshot);
@@ -209,7 +211,8 @@ impl Snapshots {
     }
 
     /// About how many bytes a checkpoint needs for them.
-    pub(super) fn saved_bytes(&self) -> u64 {
+    #[must_use]
+    pub fn saved_bytes(&self) -> u64 {
         self.record_bytes + self.versions.len() as u64 * SAVED_HEAD_BYTES
     }
 }
