@@ -135,10 +135,15 @@ pub(super) fn request_release(shared: &Shared, volume: VolumeId) -> bool {
     if let Some(changes) = changes.filter(|_| !shared.is_large() && may_merge_all(shared))
         && compaction.merged_for_release.borrow_mut().insert(volume, changes) != Some(changes)
     {
-        compaction.is_full_wanted.set(true);
-        shared.progress.notify();
+        request_rewrite(shared);
     }
     request_merge(shared, Effort::Thorough)
+}
+
+/// Requests a full compaction, which replaces every table.
+pub(super) fn request_rewrite(shared: &Shared) {
+    shared.compaction.is_full_wanted.set(true);
+    shared.progress.notify();
 }
 
 /// Whether a full compaction would include all records so far.
@@ -305,8 +310,7 @@ pub(super) async fn merge_all(shared: &Rc<Shared>) -> Result<(), StoreError> {
     }
     // A compaction that is just starting may miss the latest records. Request another only after this checkpoint.
     checkpoint::write(shared).await?;
-    shared.compaction.is_full_wanted.set(true);
-    shared.progress.notify();
+    request_rewrite(shared);
     let is_merging = || {
         shared.compaction.is_full_wanted.get()
             || shared.contents.borrow().tree().is_some_and(|map| map.tree().has_merges())

@@ -21,12 +21,13 @@ use gemel_base::event::{Event, Severity};
 use gemel_base::runtime::Instant;
 use gemel_message::message;
 
+use super::compaction;
 use super::mac::KeyRecord;
 use super::map::KeyedSince;
 use super::pool::Store;
 use super::restripe::{self, RestripeProgress};
 use super::root::{LogPosition, Root};
-use super::segments::{Segment, SegmentTable};
+use super::segments::{Segment, SegmentState, SegmentTable};
 use super::shared::Shared;
 
 /// The state of the change to keyed checksums.
@@ -110,8 +111,16 @@ pub(super) fn record_at(secret: BlockSecret, position: &LogPosition, segments: &
     KeyRecord { secret, last_number: position.last_number, since }
 }
 
-/// Starts the task that converts, if there is work for it.
+/// Starts to convert the blocks and the map's tables that are left.
 pub(super) fn start(shared: &Rc<Shared>) {
+    let is_old_table = |segment: &Segment| {
+        segment.state == SegmentState::Table && shared.segments.table().has_unconverted(segment)
+    };
+    if shared.array.block_key().is_set()
+        && shared.segments.table().iter().any(|(_, segment)| is_old_table(segment))
+    {
+        compaction::request_rewrite(shared);
+    }
     let blocks = due_blocks(shared);
     if blocks > 0 {
         shared.keying.run.set(Some((shared.runtime.now(), blocks)));

@@ -45,6 +45,18 @@ fn no_reader_or_mover_takes_an_old_page_for_the_right_one() {
 }
 
 #[test]
+fn the_conversion_replaces_every_table_of_the_map() {
+    let [_, pool] = pools();
+    write_all(&pool, 0);
+    pool.block_on(pool.store.merge_map()).unwrap();
+    let tables = || pool.store.shared().contents.borrow().tree().unwrap().tree().tables();
+    let old = tables();
+    convert(&pool);
+    assert!(!old.is_empty() && tables().iter().all(|table| !old.contains(table)));
+    assert_pages(&pool, VOLUME, &[]);
+}
+
+#[test]
 fn an_old_page_does_not_enter_a_reconstruction_or_a_rebuild() {
     let [pool, _] = pools();
     convert(&pool);

@@ -114,3 +114,10 @@ fn a_block_reconstructed_from_the_parity_of_another_table_is_not_intact() {
     assert!(is_intact(TableId(9), 0, &reconstructed(|_| ())), "a plain CRC is linear");
     assert!(!is_intact(TableId(9), 0, &reconstructed(scramble_checksum)));
 }
+
+#[test]
+fn the_scrambled_checksum_keeps_its_stored_form() {
+    let mut bytes = [1, 2, 3, 4];
+    scramble_checksum(&mut bytes);
+    assert_eq!(bytes, [243, 129, 101, 110]);
+}
