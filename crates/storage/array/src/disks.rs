@@ -40,6 +40,7 @@ struct Shared {
     buffers: BufferPool,
     block_key: BlockKey,
     counters: Counters,
+    failed_reads: Cell<u64>,
     replacement: Replacement,
     stall_limit: Cell<Duration>,
     is_read_only: bool,
@@ -156,7 +157,7 @@ impl Array {
         buffers: BufferPool,
         is_read_only: bool,
     ) -> Self {
-        let (block_key, counters, replacement) = Default::default();
+        let (block_key, counters, failed_reads, replacement) = Default::default();
         let stall_limit = Cell::new(STALL_LIMIT);
         let shared = Shared {
             membership,
@@ -164,6 +165,7 @@ impl Array {
             buffers,
             block_key,
             counters,
+            failed_reads,
             replacement,
             stall_limit,
             is_read_only,
@@ -320,6 +322,13 @@ impl Array {
     #[must_use]
     pub fn root(&self) -> Vec<u8> {
         self.shared.membership.root()
+    }
+
+    /// The number of reads that a disk has failed or left unanswered.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failed_reads(&self) -> u64 {
+        self.shared.failed_reads.get()
     }
 
     /// The operation counters.
@@ -543,16 +552,17 @@ impl Array {
         };
         add(&self.shared.counters.reads, 1);
         match self.membership().watched(slot, Operation::Read, start(&*disk)).await {
-            Some(Ok(read)) => Ok(read),
+            Some(Ok(read)) => return Ok(read),
             Some(Err(error)) => {
                 self.note_read_error(slot);
                 if matches!(error.kind, DiskErrorKind::Gone | DiskErrorKind::Short) {
                     self.membership().disk_error(slot, &error);
                 }
-                Err(ArrayError::Unreadable)
             }
-            None => Err(ArrayError::Unreadable),
+            None => {}
         }
+        add(&self.shared.failed_reads, 1);
+        Err(ArrayError::Unreadable)
     }
 
     /// Whether more disks are completely unreadable than parity covers. Media damage is local; a disk that is

@@ -75,7 +75,7 @@ pub fn merges_blocked_for(store: &Store) -> Duration {
 }
 
 /// Lets merges continue without the unreadable rows of a volume that has no other copy. Reading their blocks keeps failing until
-/// they are overwritten. Does nothing while a disk is missing or being rebuilt, because the disk that has the rows may return.
+/// they are overwritten. Only corrupt rows go: a disk that is missing, or fails a read, may still have them.
 ///
 /// # Errors
 /// [`StoreError::Offline`].
@@ -83,8 +83,10 @@ pub async fn abandon_lost_rows(store: &Store, volume: VolumeId) -> Result<(), St
     let (shared, array) = (store.shared(), store.array());
     let has_all_disks = || array.live().difference(array.rebuilding()) == array.geometry().all_slots();
     if has_all_disks() && replaceable(shared).iter().any(|rows| rows.volume == volume) {
+        let failed_reads = array.failed_reads();
         locate(shared).await?;
-        discard_if(shared, |rows| rows.volume == volume && has_all_disks());
+        let are_corrupt = has_all_disks() && array.failed_reads() == failed_reads;
+        discard_if(shared, |rows| rows.volume == volume && are_corrupt);
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
-use super::block::is_intact;
+use super::block::{decode, is_intact};
 use super::lookup::Tree;
 use super::record::{Key, after};
 use super::storage::{TableId, TableStorage};
@@ -105,11 +105,12 @@ pub(super) async fn locate<S: TableStorage>(tree: &Tree<S>) -> Result<Vec<LostRo
 
 async fn lost_in<S: TableStorage>(storage: &S, table: &Rc<Table>) -> Result<Vec<LostRows>, StoreError> {
     let meta = &table.meta;
+    let is_usable = |(number, block): (u32, &[u8])| {
+        is_intact(meta.id, number, block) && (number >= meta.data_blocks || decode(block).is_some())
+    };
     let read = async |first: u32, count: u32| match storage.read(meta.id, first, count).await {
         Err(StoreError::Offline) => Err(StoreError::Offline),
-        read => Ok(read.ok().filter(|bytes| {
-            (first..).zip(bytes.chunks(BLOCK_SIZE)).all(|(number, block)| is_intact(meta.id, number, block))
-        })),
+        read => Ok(read.ok().filter(|bytes| (first..).zip(bytes.chunks(BLOCK_SIZE)).all(is_usable))),
     };
     let rows = |keys: Range<Key>| {
         let (volume, start) = keys.start;

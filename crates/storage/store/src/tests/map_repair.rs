@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use super::hostile::overwrite;
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
 use crate::StoreOptions;
 use crate::cleaner::Round;
@@ -10,8 +11,11 @@ use crate::map::lsm::{TableStorage, is_intact};
 use crate::map_repair::{abandon_lost_rows, has_lost_rows, merges_blocked_for};
 use crate::segments::SegmentState;
 use gemel_array::{MemberSet, SegmentIndex, Tier};
+use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version};
+use gemel_disk::{DiskErrorKind, Operation};
 use gemel_store_api::{BlockStore, ChangeLog, SnapshotStore, StoreError};
+use gemel_testkit::fault::{Effect, Fault};
 
 #[test]
 fn lost_rows_are_replaced_by_range() {
@@ -68,6 +72,40 @@ fn rows_are_not_abandoned_while_a_disk_is_missing() {
     pool.block_on(pool.store.array().fail(gemel_array::Slot(0), "test")).unwrap();
     pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
     assert!(has_lost_rows(pool.store.shared()));
+}
+
+#[test]
+fn rows_are_not_abandoned_for_read_errors_that_may_pass() {
+    let pool = Pool::new(4, 32, 400, uncached());
+    pool.write(VOLUME, 0..2000).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    let start = pool.store.array().offset(tables(&pool)[0], 0);
+    let fault =
+        Fault::always(Operation::Read, Effect::Fail(DiskErrorKind::Io(5))).within(start..start + 4096);
+    pool.media.iter().for_each(|medium| medium.inject(fault.clone()));
+    assert!(pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 1)).is_err());
+    pool.wait(Duration::from_secs(1));
+    assert!(has_lost_rows(pool.store.shared()) && pool.store.array().is_whole());
+    pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
+    pool.media.iter().for_each(|medium| medium.clear_faults());
+    pool.read(0..2000);
+}
+
+#[test]
+fn a_block_that_cannot_be_decoded_is_lost_despite_its_checksum() {
+    let pool = Pool::new(4, 32, 400, uncached());
+    pool.write(VOLUME, 0..2000).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    let segment = tables(&pool)[0];
+    let (table, stripes) =
+        pool.store.shared().contents.borrow().tree().unwrap().tables().stripes_in(segment).unwrap();
+    let rest = [0xff; 4092];
+    let checksum = Crc32::of(&[&table.0.to_le_bytes()[..], &[0; 4], &rest].concat());
+    let nonsense = [&checksum.0.to_le_bytes()[..], &rest].concat();
+    assert!(is_intact(table, 0, &nonsense));
+    overwrite(&pool, stripes[0].layout.data_slot(0), pool.store.array().offset(segment, 0), &nonsense);
+    assert!(pool.block_on(pool.store.merge_map()).is_err());
+    assert_eq!(pool.store.volumes_with_damaged_map(), [VOLUME]);
 }
 
 #[test]
