@@ -173,6 +173,23 @@ fn a_rehearsal_leaves_replication_alone_and_gives_way_to_a_promotion() {
 }
 
 #[test]
+fn a_rehearsal_fails_for_a_disk_that_is_no_longer_replicated() {
+    let (campus, third) = paired(&[]);
+    create(&campus, "vm-1-a", 1);
+    create(&campus, "vm-2-a", 2);
+    protect(&campus);
+    wait_for_plan(&third, "ready, ready");
+    run(&campus, "policy detach far --label platform=pve");
+    run(&campus, "replication remove vm-2-a");
+    wait_until("the third site knows", || {
+        by_label(&third, "promote --dry-run")[0].to_string().contains("stopped")
+    });
+    let failed = third.gemel(&["replication", "rehearse", "--label", "platform=pve"]);
+    assert_eq!(failed.status.code(), Some(65));
+    assert!(String::from_utf8_lossy(&failed.stdout).contains("Missing: vm-2-a"));
+}
+
+#[test]
 fn a_source_that_relabels_and_deletes_all_raises_an_alert_and_is_recovered_or_pruned() {
     let (campus, third) = paired(&[]);
     create(&campus, "vm-1-a", 1);

@@ -204,7 +204,11 @@ fn show(plan: &RecoveryPlan) -> String {
             ]
         })
     });
-    let missing = plan.machines.iter().flat_map(|machine| &machine.disks).filter(|disk| disk.missing);
+    let missing = plan
+        .machines
+        .iter()
+        .flat_map(|machine| &machine.disks)
+        .filter(|disk| disk.missing || disk.state == "stopped");
     table(&["MACHINE", "DISK", "STATE", "POINT", "AGE", "NAME HERE", "DESCRIPTION"], rows)
         + &missing.map(|disk| format!("  {}: {}\n", disk.name, reason(disk))).collect::<String>()
 }
@@ -218,7 +222,9 @@ pub(super) fn reason(disk: &RecoveryDisk) -> &str {
         "not-sent" => "the remote does not send it; --partial makes it writable as it was",
         "not-cloned" => "it became ready after the rehearsal began, or its clone was deleted",
         "deleted" => "the source has deleted it",
-        "stopped" => "the source has stopped replicating it",
+        "stopped" => {
+            "the source has stopped replicating it, so only a promotion with --deleted-within takes it"
+        }
         "replaced" => "a newer disk has its name",
         other => other,
     }

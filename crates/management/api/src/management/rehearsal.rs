@@ -178,6 +178,9 @@ fn machine_report(
             objectives.extend(state.replication(clone.origin).map(|own| own.objective_seconds));
         } else if disk.state == DiskState::Ready {
             (shown.state, shown.missing) = ("not-cloned".to_owned(), true);
+        } else if disk.state == DiskState::Stopped {
+            // The source still has the disk, unless a newer one has its name.
+            shown.missing = clones.values().all(|clone| clone.record.name != disk.entry.name);
         }
     }
     report.point_ms = points.into_iter().min();
