@@ -153,6 +153,12 @@ fn a_group_is_restored_completely_or_not_at_all() {
     }
     assert_eq!(run(pair, "snapshot create idle label:app=many@patch").len(), 65);
 
+    // Neither has the snapshot, and neither is part of the machine.
+    run(pair, "volume create retired --size 1M --label vm=1 --label csi.gemel.io/deleted=true");
+    run(pair, "volume create gone --size 1M --label vm=1");
+    run(pair, "volume delete gone");
+    assert_eq!(run(pair, "clone create --label vm=1 @one --suffix -y").len(), 2);
+
     roll_back_in_the_console(pair);
     assert_eq!(counters.each_mut().map(Counter::get), [1, 1]);
     assert!(

@@ -20,6 +20,7 @@ mod drill;
 pub mod error;
 mod event;
 mod expand;
+mod group_members;
 mod health;
 mod host;
 mod image;

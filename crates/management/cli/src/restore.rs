@@ -8,17 +8,16 @@ use tonic::transport::Channel;
 use super::client::require_format;
 use super::commands::Output;
 use super::error::CliError;
+use super::group_members::{Target, members};
+use super::show;
 use super::snapshot::{point_in_time, since_epoch_ms};
-use super::{selection, show};
-use gemel_cluster::state::format::{INTEGRITY_FORMAT, SITE_FORMAT};
-use gemel_cluster::state::policy::is_scratch;
+use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
-    CloneGroupRequest, CloneVolumeRequest, ListVolumesRequest, RollBackGroupRequest, RollBackGroupResponse,
+    CloneGroupRequest, CloneVolumeRequest, RollBackGroupRequest, RollBackGroupResponse,
     RollBackSnapshotRequest, Snapshot, Volume,
 };
 use gemel_rpc::time::show_seconds;
-use gemel_service::terminal;
 
 type Client = ManagementClient<Channel>;
 
@@ -130,10 +129,13 @@ pub(super) async fn clone_group(
     if !typed.is_empty() {
         set_label.append(&mut label);
     }
+    let at_ms = at.map(since_epoch_ms);
+    let volumes =
+        members(client, &typed, &label, Target { snapshot: &snapshot, at_ms, is_clone: true }).await?;
     let request = CloneGroupRequest {
-        volumes: members(client, &typed, &label).await?,
+        volumes,
         snapshot,
-        at_ms: at.map(since_epoch_ms),
+        at_ms,
         names,
         prefix: prefix.unwrap_or_default(),
         suffix: suffix.unwrap_or_default(),
@@ -171,7 +173,8 @@ pub(super) async fn roll_back(
         let request = RollBackSnapshotRequest { volume: confirm, name: snapshot, force, at_ms, discard };
         return roll_back_one(client, output, request).await;
     }
-    let volumes = members(client, &typed, &label).await?;
+    let volumes =
+        members(client, &typed, &label, Target { snapshot: &snapshot, at_ms, is_clone: false }).await?;
     let selection =
         Vec::from_iter(typed.into_iter().chain(label.iter().map(|(key, value)| format!("{key}={value}"))));
     let (selection, count, names) =
@@ -214,39 +217,6 @@ async fn roll_back_one(
             format!("rolled back volume {volume} to {shown}; its previous contents are in {volume}@{name}\n")
         }
     })
-}
-
-/// The volumes that were typed, or that have all `labels`. A label leaves out scratch disks, as policies do, unless it
-/// selects nothing else.
-async fn members(
-    client: &mut Client,
-    typed: &[String],
-    labels: &[(String, String)],
-) -> Result<Vec<String>, CliError> {
-    if typed.is_empty() == labels.is_empty() {
-        return Err(usage("select the volumes either by name or with --label"));
-    }
-    require_format(client, Some(INTEGRITY_FORMAT)).await?;
-    let mut selectors = labels.iter().map(|(key, value)| vec![format!("label:{key}={value}")]);
-    let mut names =
-        selection::names(client, &selectors.next().unwrap_or_else(|| typed.to_vec()), false).await?;
-    for selector in selectors {
-        let also = selection::names(client, &selector, false).await?;
-        names.retain(|name| also.contains(name));
-    }
-    if names.is_empty() {
-        return Err(CliError::Refused("no volume has all these labels".to_owned()));
-    }
-    let is_named = |name: &str| typed.iter().flat_map(|word| word.split(',')).any(|own| own == name);
-    let mut scratch = client.list_volumes(ListVolumesRequest::default()).await?.into_inner().volumes;
-    scratch.retain(|own| is_scratch(&own.labels) && names.contains(&own.name) && !is_named(&own.name));
-    if scratch.len() < names.len() {
-        for volume in scratch {
-            terminal::notice(&format!("{} is a scratch disk, and is left out", volume.name));
-            names.retain(|name| *name != volume.name);
-        }
-    }
-    Ok(names)
 }
 
 /// The words without their snapshot, and the snapshot's name, which may be empty.

@@ -85,7 +85,9 @@ impl Model {
                     {
                         group[origin].clone()
                     }
-                    Some((origin, name)) => self.contents(after.find(volume.cluster, origin), name),
+                    Some((origin, name)) => {
+                        self.contents(after.of(volume.cluster).find(|own| own.name() == origin), name)
+                    }
                     None => Contents::blank(),
                 };
                 let history = History { current, cluster: volume.cluster, ..History::default() };

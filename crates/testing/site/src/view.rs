@@ -57,6 +57,7 @@ impl View {
     pub fn group_of(&self, act: &Act) -> Vec<&Volume> {
         let mut group =
             Vec::from_iter(self.live().filter(|own| act.restores_group() && own.is_named_by(act)));
+        group.retain(|own| act.selector().is_none() || own.facts["snapshot_export"] != true);
         if act.selector().is_some() && group.iter().any(|own| !own.has_label("scratch=yes")) {
             group.retain(|own| !own.has_label("scratch=yes"));
         }

@@ -1,0 +1,159 @@
+//! The volumes of a group that is rolled back or cloned. A label stands for a machine's disks, some of which may have been
+//! deleted or created again since the state that is restored.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tonic::Code;
+
+use super::client::require_format;
+use super::error::CliError;
+use super::replication::Client;
+use super::selection;
+use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::policy::is_scratch;
+use gemel_rpc::claims;
+use gemel_rpc::management::{ListSnapshotsRequest, ListVolumesRequest, Volume};
+use gemel_service::terminal;
+
+/// The state to restore, and how.
+#[derive(Clone, Copy)]
+pub(super) struct Target<'a> {
+    /// May be empty.
+    pub(super) snapshot: &'a str,
+    pub(super) at_ms: Option<u64>,
+    pub(super) is_clone: bool,
+}
+
+/// The volumes that were typed, or that have all `labels`.
+pub(super) async fn members(
+    client: &mut Client,
+    typed: &[String],
+    labels: &[(String, String)],
+    target: Target<'_>,
+) -> Result<Vec<String>, CliError> {
+    if typed.is_empty() == labels.is_empty() {
+        return Err(CliError::Usage("select the volumes either by name or with --label".to_owned()));
+    }
+    require_format(client, Some(INTEGRITY_FORMAT)).await?;
+    if typed.is_empty() {
+        return labelled(client, labels, target).await;
+    }
+    let (mut names, mut seen) = (Vec::<String>::new(), BTreeSet::new());
+    for word in typed {
+        names.extend(match word.strip_prefix("label:").and_then(|label| label.split_once('=')) {
+            Some((key, value)) => labelled(client, &[(key.to_owned(), value.to_owned())], target).await?,
+            None => selection::names(client, std::slice::from_ref(word), false).await?,
+        });
+    }
+    names.retain(|name| seen.insert(name.clone()));
+    Ok(names)
+}
+
+async fn labelled(
+    client: &mut Client,
+    labels: &[(String, String)],
+    target: Target<'_>,
+) -> Result<Vec<String>, CliError> {
+    if labels.iter().any(|(_, value)| value.trim().is_empty()) {
+        return Err(CliError::Usage("write a label as KEY=VALUE".to_owned()));
+    }
+    let mut volumes: Vec<Volume> = Vec::new();
+    for deleted in [false, true] {
+        let request = ListVolumesRequest { deleted, ..Default::default() };
+        volumes.extend(client.list_volumes(request).await?.into_inner().volumes);
+    }
+    volumes.retain(|own| {
+        labels.iter().all(|(key, value)| own.labels.get(key.trim()).map(String::as_str) == Some(value.trim()))
+    });
+    volumes.retain(|own| !(own.snapshot_export || is_former(own) && is_scratch(&own.labels)));
+    let mut taken = BTreeMap::new();
+    if !target.snapshot.is_empty() && volumes.iter().any(is_former) {
+        for volume in &volumes {
+            let request = ListSnapshotsRequest { volume: volume.name.clone(), ..Default::default() };
+            let snapshots = match client.list_snapshots(request).await {
+                // Only a deleted volume that is kept for its snapshots lists them.
+                Err(status) if status.code() == Code::NotFound => continue,
+                listed => listed?.into_inner().snapshots,
+            };
+            let found = snapshots.iter().find(|own| own.name == target.snapshot);
+            taken.extend(found.map(|own| (volume.name.clone(), own.taken_ms)));
+        }
+    }
+    let (names, notices) = choose(&volumes, &taken, target);
+    for notice in notices {
+        terminal::notice(&notice);
+    }
+    if names.is_empty() {
+        let all = Vec::from_iter(labels.iter().map(|(key, value)| format!("{key}={value}")));
+        return Err(CliError::Refused(format!("no volume has the label {}", all.join(" and "))));
+    }
+    Ok(names)
+}
+
+/// The members, and a notice for each disk that is left out. `taken` has the time of the snapshot on the volumes that have it.
+fn choose(
+    volumes: &[Volume],
+    taken: &BTreeMap<String, u64>,
+    target: Target<'_>,
+) -> (Vec<String>, Vec<String>) {
+    let (mut restored, mut notices) = (Vec::<String>::new(), Vec::new());
+    let unknown_ms = if target.snapshot.is_empty() { u64::MAX } else { 0 };
+    let moment_ms = target.at_ms.or(taken.values().copied().max()).unwrap_or(unknown_ms);
+    for Volume { name, deleted_ms, .. } in volumes.iter().filter(|own| is_former(own)) {
+        match deleted_ms {
+            Some(ms) if *ms < moment_ms => {}
+            _ if target.is_clone && taken.contains_key(name) => restored.push(name.clone()),
+            Some(_) => notices.push(format!(
+                "warning: {name} is deleted, and is left out; `gemel volume undelete` restores it"
+            )),
+            None => notices.push(format!("warning: the claim of {name} is deleted, so it is left out")),
+        }
+    }
+    let live = || volumes.iter().filter(|own| !is_former(own));
+    let has_data = !restored.is_empty() || live().any(|own| !is_scratch(&own.labels));
+    let mut names = Vec::new();
+    for Volume { name, labels, .. } in live() {
+        let prefix = format!("{name}.deleted-");
+        if has_data && is_scratch(labels) {
+            notices.push(format!("{name} is a scratch disk, and is left out"));
+        } else if taken.contains_key(name) || !restored.iter().any(|own| own.starts_with(&prefix)) {
+            names.push(name.clone());
+        }
+    }
+    names.extend(restored);
+    (names, notices)
+}
+
+fn is_former(volume: &Volume) -> bool {
+    volume.deleted_ms.is_some() || volume.labels.contains_key(claims::DELETED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deleted_disk_is_cloned_from_its_snapshot_or_reported() {
+        let all = [
+            ("a", None),
+            ("b", None),
+            ("claim", None),
+            ("a.deleted-7", Some(20)),
+            ("c", Some(20)),
+            ("old", Some(5)),
+        ];
+        let mut volumes =
+            all.map(|(name, deleted_ms)| Volume { name: name.to_owned(), deleted_ms, ..Volume::default() });
+        volumes[2].labels.insert(claims::DELETED.to_owned(), "true".to_owned());
+        let taken = BTreeMap::from(
+            [("b", 10), ("a.deleted-7", 10), ("old", 1)].map(|(name, ms)| (name.to_owned(), ms)),
+        );
+        let chosen = |is_clone| {
+            let (names, notices) =
+                choose(&volumes, &taken, Target { snapshot: "night", at_ms: None, is_clone });
+            (names.join(" "), notices.len())
+        };
+        assert_eq!(chosen(true), ("b a.deleted-7".to_owned(), 2));
+        assert_eq!(chosen(false), ("a b".to_owned(), 3));
+    }
+}
