@@ -98,8 +98,17 @@ is($plugin->clone_image(@reversed, 'vm-100-disk-0', 103, 'later'), 'vm-103-disk-
 # Another host has crashed with the disk and a snapshot active.
 $array->call(PUT => 'named-hosts/pve2.test', { initiators => ['iqn.2026-11.io.gemel.host:pve2.test:0'] });
 $array->call(PUT => "volumes/san-1.vm-100-disk-0$_/access/host:pve2.test?lun=auto") for q{}, '@pve.vzdump';
+# So has one that an administrator has put into a group.
+$array->call(PUT => 'named-hosts/pve3.test', { initiators => ['iqn.2026-11.io.gemel.host:pve3.test:0'] });
+$array->call(PUT => 'volumes/san-1.vm-100-disk-0@pve.vzdump/access/host:pve3.test?lun=auto');
+{
+    local $array->{token_file} = "$folder/unscoped";
+    PVE::Storage::Custom::Gemel::Array::_write($array->{token_file}, $unscoped);
+    $array->call(PUT => 'host-groups/room', { initiators => ['host:pve3.test'] });
+}
 is_deeply(names(100), ['vm-100-disk-0']);
 $plugin->volume_snapshot_delete(@reversed, 'vm-100-disk-0', $_) for qw(Up_1 up_1 later vzdump vzdump);
+is_deeply($array->get('named-hosts/pve3.test/luns')->{luns}, []);
 is_deeply($plugin->volume_snapshot_info(@reversed, 'vm-100-disk-0'), {});
 
 is($plugin->create_base(@storage, 'vm-100-disk-0'), 'base-100-disk-0') for 1 .. 2;

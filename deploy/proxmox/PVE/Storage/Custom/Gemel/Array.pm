@@ -125,8 +125,9 @@ sub end_exports ($self, @exports) {
     return if !@exports;
     my %wwids = map { $_->{name} => $_->{wwid} } @exports;
     for my $host ($self->get('named-hosts')->{hosts}->@*) {
-        next if !grep { $_ =~ $OWN_INITIATOR } $host->{initiators}->@*;
-        for my $wwid (grep { defined } @wwids{ $host->{volumes}->@* }) {
+        my @mapped = grep { defined } @wwids{ $host->{volumes}->@* };
+        next if !@mapped || !$self->_is_own_host($host);
+        for my $wwid (@mapped) {
             $self->remove("volumes/$wwid/access/host:$host->{name}" =~ m{\A ([\w/:.-]+) \z}xa);
         }
     }
@@ -165,6 +166,14 @@ sub start_repair ($self) {
     return;
 }
 
+# The array hides the initiators of a host to which an administrator has given a group or another volume. It shows the LUNs of
+# any host that the scope has registered.
+sub _is_own_host ($self, $host) {
+    return scalar grep { $_ =~ $OWN_INITIATOR } $host->{initiators}->@* if $host->{initiators}->@*;
+    my ($path) = "named-hosts/$host->{name}/luns" =~ m{\A ([\w/.-]+) \z}xa or return;
+    return defined $self->_run({ is_optional => 1, may_be_foreign => 1 }, api => GET => $path);
+}
+
 sub _with_short_timeout ($self) {
     return bless { $self->%*, timeout => 2 * $STATUS_TIMEOUT_SECONDS }, ref $self;
 }
@@ -197,6 +206,7 @@ sub _run ($self, $how, @arguments) {
     my $answer = length $output ? decode_json($output) : {};
     return if $code && $how->{is_optional} && ($answer->{status} // 0) == $NOT_FOUND;
     return if $code && $how->{may_be_taken} && ($answer->{code} // q{}) eq 'volume-exists';
+    return if $code && $how->{may_be_foreign} && ($answer->{code} // q{}) eq 'token-out-of-scope';
     die join("\n", @errors ? @errors : "$PROGRAM failed") . "\n" if $code;
     warn "$_\n" for @errors;
     return $answer;
