@@ -207,6 +207,8 @@ async fn use_the_node_service(is_nvme: bool) {
             assert!(stats.into_inner().volume_condition.unwrap().abnormal);
             node.node_unpublish_volume(at(&id, "/tmp/ext4".to_owned())).await.unwrap();
             node.node_publish_volume(use_as(&id, kind, Some(kind))).await.unwrap();
+            // The write after the fencing below must find the file and its block bitmap in the cache.
+            host.run("grep ext4 /tmp/ext4/file; echo ext4 >/tmp/ext4/file; sync");
         }
         assert!(grow(controller, node, &id, kind, 640).await > 500);
 
