@@ -81,6 +81,8 @@ fn labels_need_permission_for_their_effect_and_overridden_commands_say_so() {
         "policy attach away --label app=epr --label platform=pve --label policy=away",
         "policy add local --keep 2 --window 1h",
         "policy attach local --label site=north",
+        "policy add together --keep 2 --consistent",
+        "policy attach together --label app=lab --label policy=together",
         "user add olga --role operator --link",
         "user add plugins --role administrator --link",
     ] {
@@ -108,13 +110,17 @@ fn labels_need_permission_for_their_effect_and_overridden_commands_say_so() {
 }
 
 fn check_permissions(pair: &Pair) {
-    let mut callers =
-        ["olga script", "plugins pve --scope platform=pve", "plugins k8s --scope platform=k8s --quota 1G"]
-            .map(|words| {
-                pair.console("a")
-                    .script(run(pair, &format!("user token create {words}"))[0]["token"].as_str().unwrap())
-            });
-    let (operator, pve, k8s) = (0, 1, 2);
+    let mut callers = [
+        "olga script",
+        "plugins pve --scope platform=pve",
+        "plugins k8s --scope platform=k8s --quota 1G",
+        "olga node --scope platform=k8s",
+    ]
+    .map(|words| {
+        pair.console("a")
+            .script(run(pair, &format!("user token create {words}"))[0]["token"].as_str().unwrap())
+    });
+    let (operator, pve, k8s, node) = (0, 1, 2, 3);
     let set = |key: &str, value: &str| json!({"labels": {key: value}});
     let new = |name: &str, key: &str, value: &str| json!({"name": name, "size_bytes": 1 << 20, "if_not_exists": true, "labels": {key: value}});
     for (caller, status, request, body) in [
@@ -137,7 +143,17 @@ fn check_permissions(pair: &Pair) {
         (k8s, 200, "PATCH volumes/claim", set("policy", "")),
         (k8s, 403, "PATCH volumes/claim", set("app", "epr")),
         (k8s, 403, "PATCH volumes/claim", set("site", "north")),
+        (k8s, 403, "PATCH volumes/claim", json!({"labels": {"app": "lab", "policy": "together"}})),
+        (k8s, 200, "PATCH volumes/claim", set("policy", "together")),
+        (k8s, 403, "PATCH volumes/claim", set("app", "lab")),
         (k8s, 200, "PATCH volumes/claim", set("policy", "away")),
+        (k8s, 200, "PATCH volumes/claim", set("app", "epr")),
+        (k8s, 403, "PATCH volumes/claim", set("app", "")),
+        (node, 403, "POST volumes/claim/clone", new("copy", "policy", "away")),
+        (k8s, 200, "POST volumes", new("vm-2-cloudinit", "scratch", "yes")),
+        (k8s, 403, "PATCH volumes/vm-2-cloudinit", json!({"labels": {"app": "epr", "scratch": "no"}})),
+        (pve, 200, "POST volumes", new("swap", "scratch", "yes")),
+        (pve, 200, "PATCH volumes/swap", set("scratch", "no")),
     ] {
         call(&mut callers[caller], status, request, body);
     }

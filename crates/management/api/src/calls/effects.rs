@@ -62,7 +62,8 @@ impl Authority<'_> {
             }
             Labelling::Empty(..) if self.scope.is_none() => Ok(()),
             Labelling::New(volume, labels) | Labelling::Empty(volume, labels, _) => {
-                policies.try_for_each(|policy| self.check_new(policy, volume, labels))
+                let is_empty = matches!(labelling, Labelling::Empty(..));
+                policies.try_for_each(|policy| self.check_new(policy, volume, labels, is_empty))
             }
             Labelling::Set(volume, changed) => {
                 let Some(before) = volume.parse().ok().and_then(|name| state.volume(&name)) else {
@@ -78,7 +79,7 @@ impl Authority<'_> {
                 match volume.parse().ok().and_then(|name| state.deleted_volume(&name)) {
                     Some(record) if state.replication(record.id).is_none() => policies
                         .filter(|(_, policy)| policy.rules.replication.is_some())
-                        .try_for_each(|policy| self.check_new(policy, volume, &record.labels)),
+                        .try_for_each(|policy| self.check_new(policy, volume, &record.labels, false)),
                     _ => Ok(()),
                 }
             }
@@ -90,14 +91,26 @@ impl Authority<'_> {
         (name, policy): (&PolicyName, &Policy),
         volume: &str,
         labels: &Labels,
+        is_empty: bool,
     ) -> Result<(), Message> {
-        let is_offered = |(key, _): &(String, String)| {
-            self.scope.is_some_and(|scope| scope.key == *key || is_driver_key(key))
-        };
-        match policy.labels_among(labels).next().is_none() || policy.labels_among(labels).any(is_offered) {
+        // No operator chooses to send existing data away.
+        let may_choose = is_empty || self.role >= Role::Administrator || policy.rules.replication.is_none();
+        match policy.labels_among(labels).next().is_none() || self.is_offered(policy, labels, may_choose) {
             true => Ok(()),
             false => self.check_gain(name, &policy.rules, volume),
         }
+    }
+
+    /// Whether a policy applies by the scope's label or, with `may_choose`, by a driver's. If its labels form the groups, only
+    /// the first counts: the volume joins that group.
+    fn is_offered(self, policy: &Policy, labels: &Labels, may_choose: bool) -> bool {
+        let Some(scope) = self.scope else { return false };
+        let count =
+            if policy.rules.is_consistent && policy.rules.group_by.is_none() { 1 } else { usize::MAX };
+        policy
+            .labels_among(labels)
+            .take(count)
+            .any(|(key, _)| scope.key == *key || may_choose && is_driver_key(key))
     }
 
     fn check_change(
@@ -107,27 +120,33 @@ impl Authority<'_> {
         after: &VolumeRecord,
     ) -> Result<(), Message> {
         let (volume, is_driver) = (before.name.as_str(), self.role >= Role::Administrator);
-        let is_offered =
-            |covered: &VolumeRecord| match is_scratch(&before.labels) == is_scratch(&after.labels) {
-                true => policy.labels_among(&covered.labels).all(|(key, _)| is_driver_key(key)),
-                // Unlike its name, a volume's target name stays for life.
-                false => is_scratch_name(before.target_suffix().as_str()),
-            };
+        let is_imposed = |record: &VolumeRecord| {
+            policy.volumes.contains(&record.id)
+                || policy.labels_among(&record.labels).any(|(key, _)| !is_driver_key(key))
+        };
+        // Unlike its name, a volume's target name stays for life.
+        let may_leave = match is_scratch(&after.labels) {
+            true => is_scratch_name(before.target_suffix().as_str()),
+            false => !is_imposed(before),
+        };
+        let may_join = is_driver && self.is_offered(policy, &after.labels, true);
         let is_regrouped = match &policy.rules.group_by {
             Some(key) => before.labels.get(key) != after.labels.get(key) && !is_driver,
             None => {
                 let groups = [policy.label_of(before), policy.label_of(after)];
-                let is_by_driver = is_driver && groups.iter().flatten().any(|(key, _)| is_driver_key(key));
+                let is_by_driver = may_join && groups.iter().flatten().any(|(key, _)| is_driver_key(key));
                 policy.rules.is_consistent && groups[0] != groups[1] && !is_by_driver
             }
         };
         match (policy.covers(before), policy.covers(after)) {
-            (true, false) if !(is_driver && is_offered(before)) => {
+            (true, false) if !(is_driver && may_leave) => {
                 Err(message!("label-needs-administrator", volume, policy = name))
             }
-            (false, true) if !(is_driver && is_offered(after)) => {
-                self.check_gain(name, &policy.rules, volume)
+            // A second call could then remove the driver's label.
+            (true, true) if is_driver && is_imposed(before) && !is_imposed(after) => {
+                Err(message!("label-needs-administrator", volume, policy = name))
             }
+            (false, true) if !may_join => self.check_gain(name, &policy.rules, volume),
             (true, true) if is_regrouped && (policy.rules.replication.is_some() || self.scope.is_some()) => {
                 Err(message!("label-changes-group", volume, policy = name))
             }
