@@ -97,6 +97,8 @@ fn labels_need_permission_for_their_effect_and_overridden_commands_say_so() {
         ("replication pause db", "policy away does not replicate", false),
         ("replication set db --every 2h", "policy away will restore", false),
         ("policy set local --at 12:00", "00:00,12:00", false),
+        ("policy set local --at 13:00,14:00", "from 12:00 to 13:00,14:00", false),
+        ("policy set local --at 12:00,13:00", "instead of 13:00,14:00", false),
     ] {
         let output = pair.gemel("a", &Vec::from_iter(line.split(' ')));
         assert!(output.status.success() && errors(&output).contains(expected), "{line}: {}", errors(&output));
@@ -167,6 +169,7 @@ fn check_console(pair: &Pair) {
         &["user", "add", "anne", "--role", "administrator", "--password-file", file.to_str().unwrap()],
     );
     web.sign_in("anne", "a-long-password");
+    run(pair, "policy set local --at 13:00 --off");
     run(pair, "policy set local --protect-for 1min");
     web.act(
         "/policies",

@@ -113,6 +113,38 @@ pub(super) fn parse_change(
     Ok(changed)
 }
 
+/// What remains of a schedule without the times of `removed`. One with a single time is identified without that time.
+pub(super) fn without_times(
+    known: PolicySchedule,
+    removed: &PolicySchedule,
+) -> Result<Option<PolicySchedule>, Refusal> {
+    if known.later_minutes.is_empty() {
+        return Ok(None);
+    }
+    let mut later_minutes = BTreeSet::from_iter(known.minutes());
+    if !removed.minutes().all(|minute| later_minutes.remove(&minute)) {
+        let times = show(&known).at;
+        return Err(Refusal::NotFound(message!("policy-time-not-found", times).into()));
+    }
+    let Some(at_minute) = later_minutes.pop_first() else { return Ok(None) };
+    Ok(Some(PolicySchedule { at_minute, later_minutes, ..known }))
+}
+
+/// Joins the daily schedules that differ only in their times.
+pub(super) fn merged(mut schedules: Vec<PolicySchedule>) -> Vec<PolicySchedule> {
+    schedules.sort_by_key(|own| (own.frequency(), own.at_minute));
+    schedules.dedup_by(|later, first| {
+        let is_alike = (later.frequency(), later.interval) == (first.frequency(), first.interval)
+            && first.interval.every_seconds == DAY_SECONDS
+            && later.at_minute > first.at_minute;
+        if is_alike {
+            first.later_minutes.extend(later.minutes());
+        }
+        is_alike
+    });
+    schedules
+}
+
 /// The protocol message for a schedule.
 pub(super) fn show(schedule: &PolicySchedule) -> messages::PolicySchedule {
     let SnapshotSchedule { every_seconds, keep, protect_seconds } = schedule.interval;
@@ -243,6 +275,17 @@ mod tests {
             assert_eq!(format!("{} {} {} {}", own.at, own.days, own.keep, own.protect_seconds()), expected);
         }
         assert!(parse_change(&read(r#"{"days":"mon"}"#), &known).is_err());
+    }
+
+    #[test]
+    fn times_are_joined_and_removed_one_by_one() {
+        let daily = |at: &str| schedule(0, at, "").unwrap();
+        let weekly = schedule(0, "9", "sun").unwrap();
+        assert_eq!(merged(vec![daily("14"), weekly.clone(), daily("2")]), [daily("2,14"), weekly]);
+        assert_eq!(without_times(daily("2,14"), &daily("2")).unwrap(), Some(daily("14")));
+        assert_eq!(without_times(daily("2,14"), &daily("14,2")).unwrap(), None);
+        assert_eq!(without_times(daily("2"), &daily("3")).unwrap(), None);
+        assert!(without_times(daily("2,14"), &daily("3")).is_err());
     }
 
     #[test]

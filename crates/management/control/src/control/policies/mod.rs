@@ -72,11 +72,15 @@ impl Policies {
         mut rules: PolicyRules,
         request: &messages::SetPolicyRequest,
     ) -> Result<PolicyRules, Refusal> {
-        if let Some(removed) = request.remove_schedule.as_ref().map(calendar::parse).transpose()? {
+        if let Some(given) = &request.remove_schedule {
+            let removed = calendar::parse(given)?;
             let index = rules.schedules.iter().position(|known| known.frequency() == removed.frequency());
-            rules.schedules.remove(index.ok_or_else(|| {
+            let known = rules.schedules.remove(index.ok_or_else(|| {
                 Refusal::NotFound(message!("policy-schedule-not-found", policy = name).into())
             })?);
+            if !given.at.trim().is_empty() {
+                rules.schedules.extend(calendar::without_times(known, &removed)?);
+            }
         }
         let added = request
             .schedules
@@ -85,7 +89,7 @@ impl Policies {
             .map(|given| calendar::parse_change(given, &rules.schedules))
             .collect::<Result<Vec<_>, _>>()?;
         rules.schedules.retain(|known| added.iter().all(|new| new.frequency() != known.frequency()));
-        rules.schedules.extend(added);
+        rules.schedules.extend(calendar::merged(added));
         rules.schedules.sort_by_key(|schedule| (schedule.spacing().every_seconds, schedule.frequency()));
         if let Some(given) = &request.time_zone {
             rules.time_zone = calendar::zone(given.trim())?.iana_name().unwrap_or("UTC").to_owned();

@@ -106,8 +106,11 @@ pub fn changed_policy(state: &ControlState, request: &SetPolicyRequest) -> Vec<M
     let known = request.name.parse::<PolicyName>().ok().and_then(|name| state.policies().get(&name));
     let Some(Policy { rules, .. }) = known.filter(|_| request.existing) else { return Vec::new() };
     let mut warnings = Vec::new();
-    for given in request.schedules.iter().chain(&request.schedule) {
-        let Ok(new) = calendar::parse_change(given, &rules.schedules) else { continue };
+    let all = || request.schedules.iter().chain(&request.schedule);
+    let parsed = all().filter_map(|given| calendar::parse_change(given, &rules.schedules).ok());
+    let is_unnamed =
+        all().all(|given| given.every_seconds == 0 && given.at.is_empty() && given.days.is_empty());
+    for new in calendar::merged(parsed.collect()) {
         match rules.schedules.iter().find(|old| old.frequency() == new.frequency()) {
             Some(old) if old.minutes().all(|minute| new.minutes().all(|other| other != minute)) => {
                 warnings.push(message!(
@@ -116,11 +119,14 @@ pub fn changed_policy(state: &ControlState, request: &SetPolicyRequest) -> Vec<M
                     new = calendar::show(&new).at
                 ));
             }
-            None if !rules.schedules.is_empty()
-                && given.every_seconds == 0
-                && given.at.is_empty()
-                && given.days.is_empty() =>
-            {
+            Some(old) if old.minutes().any(|minute| new.minutes().all(|other| other != minute)) => {
+                warnings.push(message!(
+                    "policy-times-replaced",
+                    old = calendar::show(old).at,
+                    new = calendar::show(&new).at
+                ));
+            }
+            None if !rules.schedules.is_empty() && is_unnamed => {
                 warnings.push(message!("policy-daily-schedule-added"));
             }
             _ => {}
