@@ -13,11 +13,13 @@
 
 pub(crate) mod audit;
 pub(crate) mod effects;
+mod pending;
 pub mod routes;
 pub(crate) mod scope;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -31,6 +33,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use self::audit::audited;
 use self::effects::{Authority, Labelling};
+use self::pending::{PendingVolumes, Reservation};
 use self::routes::Route;
 use self::scope::{Allowed, Tenant};
 use super::management::{ManagementService, explain_connection_error};
@@ -98,13 +101,14 @@ pub struct Calls {
     events: EventReporter,
     // A lock because calls are tasks that may move between threads. Held only to count.
     refusals: Mutex<Refusals>,
+    pending: PendingVolumes,
 }
 
 impl Calls {
     /// Wraps `service`.
     #[must_use]
     pub fn new(service: Arc<ManagementService>, events: EventReporter) -> Self {
-        Self { service, events, refusals: Mutex::default() }
+        Self { service, events, refusals: Mutex::default(), pending: PendingVolumes::default() }
     }
 
     /// The underlying service, for read-only queries that any authenticated user may make.
@@ -203,14 +207,33 @@ impl Calls {
             .filter(|(user, token)| state.user(user).is_some_and(|user| user.tokens.contains_key(token)));
         let (user, token) =
             names.ok_or_else(|| error::status(Code::Unauthenticated, message!("caller-unauthenticated")))?;
-        Ok(state.scope_of(&user, &token).cloned().map(|scope| Tenant { state, scope, role: actor.role }))
+        Ok(state.scope_of(&user, &token).cloned().map(|scope| Tenant {
+            state,
+            scope,
+            role: actor.role,
+            added: AtomicUsize::new(0),
+        }))
+    }
+
+    /// Reserves the volumes that a call adds, under the default limit. The control state enforces any other.
+    #[allow(clippy::result_large_err)] // the type that tonic requires
+    fn reserve_volumes(&self, tenant: &Tenant) -> Result<Option<Reservation>, Status> {
+        let (label, count) = (tenant.scope.label(), tenant.added.load(Ordering::Relaxed));
+        if count == 0 || tenant.state.volume_limit_of(&label).is_some() {
+            return Ok(None);
+        }
+        let check =
+            |total: usize| self.service.control.core.state().check_scope_volumes(&tenant.scope, total);
+        self.pending.reserve(label, count, check).map(Some).map_err(|full| status(full.into()))
     }
 
     /// Runs a call within the scope of the caller's token.
     async fn run<C: Call>(&self, actor: &Actor, mut request: Request<C>) -> Answer<C::Response> {
         let Some(tenant) = self.tenant(actor)? else { return self.run_checked(actor, None, request).await };
         let control = &self.service.control;
-        let claim = match request.get_mut().restrict(&tenant)? {
+        let need = request.get_mut().restrict(&tenant)?;
+        let _reservation = self.reserve_volumes(&tenant)?;
+        let claim = match need {
             Some(need) => {
                 let peer = self.service.peer_usage(&tenant.scope);
                 control.scopes.provide(&tenant.scope, need, peer).boxed().await.map_err(status)?

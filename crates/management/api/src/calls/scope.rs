@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tonic::{Code, Status};
 
@@ -32,6 +33,8 @@ pub(crate) struct Tenant {
     pub(super) state: Arc<ControlState>,
     pub(super) scope: Scope,
     pub(super) role: Role,
+    /// How many volumes the call adds: the most that [`Self::check_count`] was asked for.
+    pub(super) added: AtomicUsize,
 }
 
 impl Tenant {
@@ -123,6 +126,7 @@ impl Tenant {
 
     /// Refuses `added` more volumes beyond the scope's limit.
     pub(crate) fn check_count(&self, added: usize) -> Result<(), Status> {
+        self.added.fetch_max(added, Ordering::Relaxed);
         self.state.check_scope_volumes(&self.scope, added).map_err(|full| status(full.into()))
     }
 
