@@ -257,3 +257,31 @@ fn a_disk_that_is_deleted_during_the_pre_snapshot_command_gets_no_snapshot() {
     run("volume undelete gone");
     assert!(run("snapshot list gone").is_empty());
 }
+
+#[test]
+fn the_alert_for_an_unquiesced_snapshot_outlasts_a_rename_and_a_restart() {
+    let mut node = Service::new(4);
+    let up = node.folder.path().join("up");
+    let script = format!("test -e {up:?}");
+    node.extra = format!("[snapshots]\nbefore = [\"sh\", \"-c\", {script:?}]\nafter = [\"true\"]\n");
+    node.configure();
+    node.format();
+    node.start();
+    for line in
+        ["volume create old --size 1M", "policy add monthly --on 1 --keep 1", "policy attach monthly old"]
+    {
+        node.succeed(&Vec::from_iter(line.split(' ')));
+    }
+    wait_until("the failure is saved", || node.state_dir().join("unquiesced.json").exists());
+    node.succeed(&["volume", "rename", "old", "db"]);
+    node.end("-KILL");
+    node.start();
+    let is_raised = || {
+        String::from_utf8_lossy(&node.gemel(&["--json", "status"]).stdout)
+            .contains("volume db is not quiesced")
+    };
+    wait_until("the alert is back", is_raised);
+    std::fs::write(up, "").unwrap();
+    node.succeed(&["snapshot", "create", "db@quiet"]);
+    wait_until("the alert ends", || !is_raised());
+}

@@ -39,6 +39,7 @@ pub struct Snapshots {
     /// Decides when protection expires.
     clock: Arc<SteadyClock>,
     snapshot_commands: Opaque<SnapshotCommands>,
+    unquiesced: Arc<quiescing::Unquiesced>,
     cloning: Mutex<for_clones::Cloning>,
     /// Held for the whole exchange of messages in which a group snapshot is taken together with the other node.
     grouping: tokio::sync::Mutex<()>,
@@ -56,6 +57,7 @@ impl Snapshots {
             data_plane: data_plane.clone(),
             clock: Arc::new(clock),
             snapshot_commands: snapshot_commands.into(),
+            unquiesced: Arc::new(quiescing::Unquiesced::load(core.records.path())),
             cloning: Mutex::default(),
             grouping: tokio::sync::Mutex::default(),
         }

@@ -1,16 +1,59 @@
 //! Snapshots between the site's commands that quiesce and resume the hosts, and the alert for those that went without.
 
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Snapshots;
-use crate::control::Refusal;
 use crate::control::attention::{self, SNAPSHOT_FAILED};
+use crate::control::{Refusal, now_ms};
+use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_node::snapshot_commands::SnapshotContext;
 use gemel_rpc::management::{Attention, Severity};
+
+/// When each volume's snapshot went without quiescing, in milliseconds since 1970, and why.
+type Failures = BTreeMap<VolumeId, (u64, Message)>;
+
+/// The volumes whose last scheduled snapshot is only crash-consistent. A file keeps them through a restart.
+pub(super) struct Unquiesced {
+    failures: Mutex<Failures>,
+    /// Whether a save is waiting to start.
+    is_changed: AtomicBool,
+    /// Locked while it is written.
+    file: Mutex<PathBuf>,
+}
+
+impl Unquiesced {
+    pub(super) fn load(state_dir: &Path) -> Self {
+        let file = state_dir.join("unquiesced.json");
+        let saved: Option<Failures> =
+            std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        Self {
+            failures: Mutex::new(saved.unwrap_or_default()),
+            is_changed: AtomicBool::new(false),
+            file: Mutex::new(file),
+        }
+    }
+
+    fn save(&self) -> std::io::Result<()> {
+        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_changed.store(false, Ordering::SeqCst);
+        let bytes = serde_json::to_vec(&*self.failures())?;
+        let temporary = file.with_extension("new");
+        std::fs::write(&temporary, bytes)?;
+        std::fs::rename(temporary, &*file)
+    }
+
+    fn failures(&self) -> MutexGuard<'_, Failures> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 impl Snapshots {
     /// Runs `taking` between the pre-snapshot and post-snapshot commands.
@@ -27,14 +70,39 @@ impl Snapshots {
             Some((policies.join(" "), MAX_STALL.min(shortest_interval(state, record)? / 2)))
         });
         let volumes = volumes.iter().map(|volume| volume.as_str()).collect::<Vec<_>>().join(" ");
-        let context = SnapshotContext { volumes, snapshot: name.to_owned(), is_scheduled };
-        match self
-            .snapshot_commands
-            .hold_in_class(context, place.unwrap_or((String::new(), MAX_STALL)), taking)
-            .await
-        {
+        let context = SnapshotContext { volumes: volumes.clone(), snapshot: name.to_owned(), is_scheduled };
+        let place = place.unwrap_or((String::new(), MAX_STALL));
+        let held = self.snapshot_commands.hold_in_class(context, place, taking).await;
+        if self.quiesces_hosts() && matches!(held, Ok(Ok(_))) {
+            self.note_quiescing(&volumes);
+        }
+        match held {
             Ok(taken) => taken,
             Err(reason) => Err(Refusal::Impossible(message!("snapshot-not-quiesced", reason).into())),
+        }
+    }
+
+    /// Records how the pre-snapshot command went for these volumes, whose names are separated by spaces.
+    fn note_quiescing(&self, volumes: &str) {
+        let state = self.core.state();
+        let id_of = |name: &str| {
+            name.parse::<VolumeName>().ok().and_then(|name| state.volume(&name).map(|own| own.id))
+        };
+        let mut reasons = self.snapshot_commands.unquiesced_volumes(|name| id_of(name).is_some());
+        let (mut failures, mut is_changed) = (self.unquiesced.failures(), false);
+        for name in volumes.split(' ') {
+            let Some(id) = id_of(name) else { continue };
+            let reason = reasons.remove(name);
+            is_changed |= failures.remove(&id).is_some() || reason.is_some();
+            failures.extend(reason.map(|reason| (id, (now_ms(), reason))));
+        }
+        if is_changed && !self.unquiesced.is_changed.swap(true, Ordering::SeqCst) {
+            let unquiesced = self.unquiesced.clone();
+            tokio::task::spawn_blocking(move || {
+                if let Err(error) = unquiesced.save() {
+                    tracing::warn!(%error, "cannot save which snapshots are not quiesced");
+                }
+            });
         }
     }
 
@@ -45,11 +113,22 @@ impl Snapshots {
 
     /// The alert for volumes whose last scheduled snapshot is only crash-consistent.
     pub(crate) fn unquiesced_alert(&self, state: &ControlState) -> Option<Attention> {
-        let volumes = self.snapshot_commands.unquiesced_volumes(|name| {
-            let record = name.parse().ok().and_then(|name| state.volume(&name));
-            record.is_some_and(|own| own.primary == self.core.node && shortest_interval(state, own).is_some())
+        let mut volumes = self.unquiesced.failures();
+        volumes.retain(|id, (taken_ms, _)| {
+            // After a restart, the state may not have caught up yet.
+            let Some(record) = state.volume_by_id(*id) else {
+                return now_ms().abs_diff(*taken_ms) < UNKNOWN_MS;
+            };
+            // The other node reports on the next snapshot of a volume that has moved.
+            let age = Duration::from_millis(now_ms().abs_diff(*taken_ms));
+            record.primary == self.core.node
+                || shortest_interval(state, record).is_none_or(|every| age < every)
         });
-        let (volume, reason) = volumes.first_key_value()?;
+        let volumes = Vec::from_iter(volumes.iter().filter_map(|(id, (_, reason))| {
+            let record = state.volume_by_id(*id).filter(|own| !own.is_deleted() && !own.is_retired())?;
+            shortest_interval(state, record).map(|_| (&record.name, reason))
+        }));
+        let (volume, reason) = volumes.first().copied().filter(|_| self.quiesces_hosts())?;
         let message = message!("status-snapshots-not-quiesced", volume, reason, count = volumes.len());
         let action = message!("action-check-snapshot-command");
         let item = attention::item(SNAPSHOT_FAILED, Severity::Warning, "snapshots.before", message, action);
@@ -64,5 +143,7 @@ fn shortest_interval(state: &ControlState, record: &VolumeRecord) -> Option<Dura
     all.map(|schedule| Duration::from_secs(schedule.every_seconds)).min()
 }
 
+/// How long the failure of a volume that the state does not have is remembered.
+const UNKNOWN_MS: u64 = 86_400_000;
 /// How long a scheduled snapshot waits for other snapshots' commands that hang.
 const MAX_STALL: Duration = Duration::from_secs(300);
