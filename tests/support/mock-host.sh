@@ -26,7 +26,7 @@ for program in iscsiadm multipathd systemctl udevadm; do ln -s multipath /usr/lo
 for verb in detach grow; do
     "$gemel" initiator $verb disk
     if "$gemel" initiator --name foreign $verb disk 2>/run/error; then false; fi
-    grep scope /run/error
+    grep 'may not do this with host:foreign.test' /run/error
 done
 
 settings() { sed 's/#.*//' /etc/multipath.conf | xargs; }

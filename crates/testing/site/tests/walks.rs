@@ -12,7 +12,7 @@ use gemel_site::{Act, Counts, Finding, Report, Settings, draw, run, shrink};
 use gemel_test_support::sources::{files, root};
 
 /// Each with its number of acts.
-const FIXED_SEEDS: &[(u64, usize)] = &[(386, 33), (373, 70), (164, 38), (110, 27)];
+const FIXED_SEEDS: &[(u64, usize)] = &[(427, 36), (48, 32), (715, 30), (1489, 34), (85, 25)];
 const ACTS: usize = 70;
 
 #[test]
@@ -38,6 +38,9 @@ fn fixed_seeds_have_every_subject() {
         "cut",
         "pass",
         "--protocol nvme, write",
+        "replication rehearse, --end",
+        "replication promote --label, replication accept --label",
+        "--group-by, --force --label",
     ];
     for sequence in sequences {
         let has_it = |(seed, count): &(u64, usize)| {

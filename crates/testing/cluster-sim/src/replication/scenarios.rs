@@ -159,10 +159,11 @@ fn data_that_did_not_fit_stops_counting_once_it_is_discarded() {
                 sites.on_volume(false, index, write).await.unwrap();
             };
             let is_full = || {
-                let activity = |node, id| sites.replicator(node).unwrap().activities().of(id);
-                (0..2).any(|node| {
-                    activity(node, VOLUMES[node]).problem.is_some_and(|own| own.kind == FailureKind::Full)
-                })
+                // The burst may cause a failover.
+                let nodes = (0..2).filter_map(|node| sites.replicator(node));
+                let mut problems =
+                    nodes.flat_map(|node| VOLUMES.map(|id| node.activities().of(id).problem)).flatten();
+                problems.any(|own| own.kind == FailureKind::Full)
             };
             sites.third.recount().await;
             sites.quota_bytes.set(Some(sites.third.used_bytes() + 120 * 4096));
