@@ -366,8 +366,10 @@ fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
             .contains(state)
     };
     fill(&site, "data", 1);
+    fill(&site, "later", 4);
     let file = site.folder.path().join("backup").display().to_string();
     succeed(site.administer("a", &["cluster", "backup", &file]));
+    succeed(site.gemel("a", &["volume", "delete", "later"]));
     fill(&site, "later", 2);
     wait_until("both are in sync", || is_in(&site, "data", "in-sync") && is_in(&site, "later", "in-sync"));
     // The node that is restored first is the one that is behind.
@@ -390,8 +392,12 @@ fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
         site.start(machine);
     }
     site.wait_until_all_vote();
+    wait_until("the status warns of the older volume", || {
+        String::from_utf8_lossy(&site.gemel("a", &["status"]).stdout).contains("do not use volume later")
+    });
+    wait_until("it is renamed", || site.gemel("a", &["volume", "rename", "later", "older"]).status.success());
     wait_until("it is found", || site.gemel("a", &["volume", "adopt"]).status.success());
-    for (volume, byte) in [("data", 3), ("later", 2)] {
+    for (volume, byte) in [("data", 3), ("later", 2), ("older", 4)] {
         wait_until("both are in sync again", || is_in(&site, volume, "in-sync"));
         assert!(
             site.gemel("b", &["volume", "export", volume, "-"]).stdout == vec![byte; 2 << 20],

@@ -174,11 +174,21 @@ impl PoolInventory {
 
     /// The alert for volumes in the pool that have no record.
     pub(super) fn found_volumes_alert(&self, state: &ControlState) -> Option<Attention> {
-        let names: Vec<String> =
-            self.unadopted(state).iter().map(|(id, stored)| name_of(*id, stored)).collect();
+        let found = self.unadopted(state);
+        let names: Vec<String> = found.iter().map(|(id, stored)| name_of(*id, stored)).collect();
+        let labels = found.iter().filter_map(|(_, stored)| stored.label.as_ref());
+        let replaced: Vec<String> = labels
+            .filter(|label| {
+                state.volume(&label.name).is_some_and(|own| own.created_unix_ms < label.created_unix_ms)
+            })
+            .map(|label| label.name.to_string())
+            .collect();
         let node = &self.core.node;
         let message = message!("status-volumes-found", node, volumes = list(&names));
-        let action = message!("action-adopt-volumes", node);
+        let action = match replaced.is_empty() {
+            true => message!("action-adopt-volumes", node),
+            false => message!("action-adopt-replacements", node, volumes = list(&replaced)),
+        };
         let item = Kind::VolumesFound.item(Severity::Warning, "", message, action);
         (!names.is_empty()).then(|| Attention { node: node.to_string(), ..item })
     }
