@@ -165,6 +165,7 @@ fn a_group_is_restored_completely_or_not_at_all() {
         run(pair, "snapshot list").iter().all(|own| !own["name"].to_string().contains("before-rollback"))
     );
 
+    pair.list("b", &["volume", "create", "local", "--size", "1M", "--local"]);
     // The node that has taken the call dies as soon as a host can tell that the rollback has begun.
     counters.iter_mut().for_each(|counter| counter.set(3));
     let mut call = pair
@@ -177,6 +178,10 @@ fn a_group_is_restored_completely_or_not_at_all() {
     call.wait().unwrap();
     wait_until("the log has failed over", || run(pair, "volume show log")[0]["primary"] == "a");
     assert_eq!(counters.each_mut().map(Counter::get), [1, 1]);
+
+    let asked = std::time::Instant::now();
+    let said = pair.refusal("a", &["clone", "create", "data,local@one", "--suffix", "-z"]);
+    assert!(said.contains("no node is serving volume local") && asked.elapsed().as_secs() < 30, "{said}");
 }
 
 fn roll_back_in_the_console(pair: &Pair) {

@@ -11,7 +11,7 @@ use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::group::GroupCommand;
-use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, message};
 use gemel_node::peer_clients::PeerClients;
@@ -79,6 +79,15 @@ impl Groups {
             let origin = state
                 .snapshot_source(&clone.volume)
                 .ok_or_else(|| Rejection::NoSuchVolume(clone.volume.clone()))?;
+            // No failover will bring it back, so there is nothing to wait for.
+            if origin.redundancy == Redundancy::Local
+                && origin.primary != self.core.node
+                && !self.core.is_reachable(&origin.primary)
+            {
+                return Err(Refusal::Impossible(
+                    message!("group-member-not-served", volume = origin.name).into(),
+                ));
+            }
             members.push((origin.clone(), clone));
         }
         let origins = members.iter().map(|(origin, _)| origin.id).collect();
