@@ -80,10 +80,7 @@ impl Groups {
                 .snapshot_source(&clone.volume)
                 .ok_or_else(|| Rejection::NoSuchVolume(clone.volume.clone()))?;
             // No failover will bring it back, so there is nothing to wait for.
-            if origin.redundancy == Redundancy::Local
-                && origin.primary != self.core.node
-                && !self.core.is_reachable(&origin.primary)
-            {
+            if origin.redundancy == Redundancy::Local && !self.core.is_reachable(&origin.primary) {
                 return Err(Refusal::Impossible(
                     message!("group-member-not-served", volume = origin.name).into(),
                 ));
