@@ -153,7 +153,9 @@ fn a_group_is_restored_completely_or_not_at_all() {
     }
     assert_eq!(run(pair, "snapshot create idle label:app=many@patch").len(), 65);
 
-    // Neither has the snapshot, and neither is part of the machine.
+    // None of these has the snapshot, or was part of the machine then.
+    run(pair, "volume create added --size 1M --label vm=1");
+    refused(pair, "snapshot rollback --label vm=1 @one --confirm vm=1 --force", "added");
     run(pair, "volume create retired --size 1M --label vm=1 --label csi.gemel.io/deleted=true");
     run(pair, "volume create gone --size 1M --label vm=1");
     run(pair, "volume delete gone");

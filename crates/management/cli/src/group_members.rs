@@ -67,7 +67,7 @@ async fn labelled(
     });
     volumes.retain(|own| !(own.snapshot_export || is_former(own) && is_scratch(&own.labels)));
     let mut taken = BTreeMap::new();
-    if !target.snapshot.is_empty() && volumes.iter().any(is_former) {
+    if !target.snapshot.is_empty() && (target.is_clone || volumes.iter().any(is_former)) {
         for volume in &volumes {
             let request = ListSnapshotsRequest { volume: volume.name.clone(), ..Default::default() };
             let snapshots = match client.list_snapshots(request).await {
@@ -112,10 +112,17 @@ fn choose(
     let live = || volumes.iter().filter(|own| !is_former(own));
     let has_data = !restored.is_empty() || live().any(|own| !is_scratch(&own.labels));
     let mut names = Vec::new();
-    for Volume { name, labels, .. } in live() {
+    for Volume { name, labels, created_ms, .. } in live() {
         let prefix = format!("{name}.deleted-");
+        let is_added = target.is_clone
+            && !taken.is_empty()
+            && !taken.contains_key(name)
+            && *created_ms > moment_ms
+            && !volumes.iter().any(|own| own.name.starts_with(&prefix) && own.created_ms <= moment_ms);
         if has_data && is_scratch(labels) {
             notices.push(format!("{name} is a scratch disk, and is left out"));
+        } else if is_added {
+            notices.push(format!("warning: {name} was created after the snapshot, and is left out"));
         } else if taken.contains_key(name) || !restored.iter().any(|own| own.starts_with(&prefix)) {
             names.push(name.clone());
         }

@@ -61,6 +61,13 @@ impl View {
         if act.selector().is_some() && group.iter().any(|own| !own.has_label("scratch=yes")) {
             group.retain(|own| !own.has_label("scratch=yes"));
         }
+        // A clone also leaves out the disks that are newer than its snapshot.
+        let name = act.source().1;
+        let taken_ms = group.iter().filter_map(|own| Some(own.snapshot(name)?.number("taken_ms"))).max();
+        if let Some(taken_ms) = taken_ms.filter(|_| act.selector().is_some() && act.verb() == "clone create")
+        {
+            group.retain(|own| own.snapshot(name).is_some() || own.facts.number("created_ms") <= taken_ms);
+        }
         group
     }
 
