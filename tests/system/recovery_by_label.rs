@@ -117,6 +117,27 @@ fn a_platform_fails_over_and_back_to_its_old_cluster_and_to_a_new_one() {
 }
 
 #[test]
+fn a_failback_misses_a_promoted_disk_whose_original_is_deleted() {
+    let (campus, third) = paired(&[]);
+    create(&campus, "vm-1-a", 1);
+    create(&campus, "vm-2-a", 2);
+    protect(&campus);
+    wait_for_plan(&third, "ready, ready");
+    run(&campus, "volume delete vm-2-a");
+    wait_for_plan(&third, "ready, deleted");
+    by_label(&third, "promote --deleted-within 1h");
+    third.fill("vm-2-a", &noise(3, 1 << 20));
+    by_label(&campus, "accept --from dr");
+    assert!(third.refuse(&["replication", "reverse", "--label", "platform=pve"]).1.contains("undelete"));
+    wait_for_plan(&campus, "ready, no-point");
+
+    run(&campus, "volume undelete vm-2-a");
+    by_label(&campus, "accept --from dr");
+    fail_back(&third, &campus);
+    assert!(campus.contents("vm-2-a") == noise(3, 1 << 20));
+}
+
+#[test]
 fn a_rehearsal_leaves_replication_alone_and_gives_way_to_a_promotion() {
     const REHEARSE: &str = "replication rehearse --label platform=pve";
     let (campus, third) = paired(&[]);

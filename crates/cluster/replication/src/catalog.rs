@@ -14,7 +14,7 @@ use super::records::by_identity;
 use super::{Failure, PolicyGroup, frame};
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::catalog::{Departure, Entry};
-use gemel_cluster::state::replication::Replication;
+use gemel_cluster::state::replication::{Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ClusterUuid, ControlState};
 use gemel_message::message;
@@ -80,6 +80,9 @@ impl Announcement {
                 all.departures.remove(&id);
             }
         }
+        if !all.volumes.is_empty() {
+            all.volumes.extend(left_behind(state, remote));
+        }
         all
     }
 
@@ -131,6 +134,19 @@ impl Announcement {
         let changed = entries.into_iter().filter(|(id, entry)| known.get(id) != Some(entry));
         Ok(changed.map(|(id, entry)| (id, Some(entry))).chain(removed).collect())
     }
+}
+
+/// The promoted volumes whose originals the remote has deleted. It refuses their reversal, and would not miss them in a failback.
+fn left_behind(state: &ControlState, remote: &RemoteName) -> Vec<(ClusterUuid, Entry)> {
+    let mut found = Vec::new();
+    for (record, own) in state.replications().filter(|(_, own)| own.remote == *remote) {
+        let is_in_use = own.role == ReplicationRole::Promoted && !record.is_retired();
+        if is_in_use && state.catalog_entry(own).is_some_and(|entry| entry.is_deleted()) {
+            let machine = former_machine(state, record).unwrap_or_else(|| record.name.to_string());
+            found.extend(own.id.map(|id| (id, Entry { machine, ..entry_of(record) })));
+        }
+    }
+    found
 }
 
 /// The key of the label by which a volume's former source has grouped it.

@@ -208,7 +208,7 @@ fn disks_of(state: &ControlState, remote: &RemoteName, selection: &Selection) ->
         .filter_map(|(record, own)| disk_of(state, record, own, selection));
     // A disk that was deleted after its promotion is not missing.
     let is_absent = |id: &ClusterUuid| match local.get(id) {
-        Some((record, own)) => record.is_deleted() && own.is_read_only(),
+        Some((record, own)) => record.is_deleted() && own.role != ReplicationRole::Promoted,
         None => catalog.departures.iter().all(|(departed, _)| departed != id),
     };
     let absent = catalog.entries.iter().filter(|(id, entry)| entry.departure.is_none() && is_absent(id));
