@@ -57,3 +57,4 @@ recovery-nothing-to-accept = no volume with the label { $label } is replicated w
 recovery-nothing-promoted = no promoted volume has the label { $label }: run `gemel replication promote --label { $label }` first
 recovery-several-remotes = the volumes with the label { $label } are replicated with several remotes: choose a narrower label, or one destination with `--to`
 recovery-reversed-in-part = some volumes were left out ({ $count }); any others are being sent. Repeat the command after fixing this: { $reason }
+action-check-replaced = run `gemel replication list` at { $remote }. If { $volume } has no source there, { $other } has replaced it: delete { $volume } once you no longer need its data. Otherwise check the link with `gemel remote list`

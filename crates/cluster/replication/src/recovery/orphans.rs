@@ -2,6 +2,7 @@
 //!
 //! That is the word of an untrusted party. So only an administrator deletes an orphan, and many at once raise an alert.
 
+use crate::names::spare;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::replication::Replication;
@@ -19,6 +20,19 @@ pub fn orphaned_ms(state: &ControlState, own: &Replication) -> Option<u64> {
 pub fn orphans<'a>(state: &'a ControlState, remote: &RemoteName) -> Vec<(&'a VolumeRecord, u64)> {
     let of_remote = state.replications().filter(|(_, own)| own.remote == *remote);
     of_remote.filter_map(|(record, own)| Some((record, orphaned_ms(state, own)?))).collect()
+}
+
+/// The volume of the same remote that has the name of this replica, if the replica has a spare name.
+///
+/// After a failback, such a disk can be a replica at both sites. Neither has deleted it, so it is not an orphan.
+#[must_use]
+pub fn namesake<'a>(state: &'a ControlState, record: &VolumeRecord) -> Option<&'a VolumeRecord> {
+    let own = state.replication(record.id).filter(|own| own.replica().is_some())?;
+    let id = own.id?;
+    let others = state.replications().filter(|(_, theirs)| theirs.remote == own.remote);
+    others
+        .map(|(other, _)| other)
+        .find(|other| other.id != record.id && spare(&other.name, id) == record.name)
 }
 
 /// Whether a remote has deleted a quarter of its volumes within a week, or has left none whose age would show its silence.

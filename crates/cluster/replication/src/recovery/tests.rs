@@ -189,6 +189,15 @@ fn only_the_remotes_own_replicas_give_way() {
 }
 
 #[test]
+fn only_a_volume_of_the_same_remote_replaces_a_replica() {
+    let mut third = Third::with(&[(1, "a0.01010101", 5), (2, "a0", 6), (3, "b0.03030303", 7)]);
+    third.create("b0");
+    let found =
+        third.0.volumes().map(|record| orphans::namesake(&third.0, record).map(|other| other.name.as_str()));
+    assert_eq!(Vec::from_iter(found), [Some("a0"), None, None, None]);
+}
+
+#[test]
 fn a_source_that_is_cut_off_is_still_recovered_by_label() {
     let mut third = Third::with(&[(1, "old", 5)]);
     third.learn(&[(1, "a0")], &[]);
