@@ -7,6 +7,7 @@ use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::replication::Replication;
 use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::{Message, message};
 
 /// When this cluster learnt that a replica's source was deleted, in milliseconds since the Unix epoch.
 #[must_use]
@@ -22,11 +23,17 @@ pub fn orphans<'a>(state: &'a ControlState, remote: &RemoteName) -> Vec<(&'a Vol
     of_remote.filter_map(|(record, own)| Some((record, orphaned_ms(state, own)?))).collect()
 }
 
+/// What to do about a replica that receives nothing, if another disk may have replaced it.
+#[must_use]
+pub fn advice_if_replaced(state: &ControlState, record: &VolumeRecord) -> Option<Message> {
+    let (other, remote) = (&namesake(state, record)?.name, &state.replication(record.id)?.remote);
+    Some(message!("action-check-replaced", remote, volume = record.name, other))
+}
+
 /// The volume of the same remote that has the name of this replica, if the replica has a spare name.
 ///
 /// After a failback, such a disk can be a replica at both sites. Neither has deleted it, so it is not an orphan.
-#[must_use]
-pub fn namesake<'a>(state: &'a ControlState, record: &VolumeRecord) -> Option<&'a VolumeRecord> {
+pub(super) fn namesake<'a>(state: &'a ControlState, record: &VolumeRecord) -> Option<&'a VolumeRecord> {
     let own = state.replication(record.id).filter(|own| own.replica().is_some())?;
     let id = own.id?;
     let others = state.replications().filter(|(_, theirs)| theirs.remote == own.remote);

@@ -11,7 +11,7 @@ use gemel_cluster::state::replication::{Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 use gemel_replication::frame::SMALL_GROUP_VOLUMES;
-use gemel_replication::recovery::orphans::{is_mass_deletion, namesake, orphans};
+use gemel_replication::recovery::orphans::{advice_if_replaced, is_mass_deletion, orphans};
 use gemel_replication::recovery::rehearsal::members;
 use gemel_replication::{Activities, Activity, FailureKind, Transfer, age_ms, is_taking_copy};
 use gemel_rpc::management::{self as messages, Attention, Severity};
@@ -32,12 +32,8 @@ impl Remotes {
             volumes.sort_by_key(|(_, own, _)| last_point_ms(own));
             let (record, own, activity) = &volumes[0];
             let (severity, message, action) = describe(kind, record, own, activity);
-            let action = match namesake(state, record) {
-                Some(other) if kind == Kind::ReplicationBehind && activity.transfer.is_none() => {
-                    message!("action-check-replaced", remote, volume = record.name, other = other.name)
-                }
-                _ => action,
-            };
+            let is_idle = kind == Kind::ReplicationBehind && activity.transfer.is_none();
+            let action = advice_if_replaced(state, record).filter(|_| is_idle).unwrap_or(action);
             let message = match volumes.len() - 1 {
                 0 => message,
                 count => message!("status-replication-and-others", message, count),
