@@ -360,13 +360,16 @@ fn check_limits(pair: &Pair, web: &mut Web) {
 
     call(web, 403, "PATCH scopes/tenant=one", json!({"max_volumes": 4096}));
     assert_eq!(
-        pair.ask("a", &["user", "scope", "set", "tenant=one", "--max-volumes", "5"])["volume_count"],
-        4
+        pair.ask("a", &["user", "scope", "set", "tenant=one", "--max-volumes", "3"])["volume_count"],
+        2
     );
     call(web, 200, "POST volumes/disk/snapshots?name=t", Value::Null);
     call(web, 200, "PUT volumes/disk@t/access/host:k1?lun=auto", Value::Null);
     let refusal = call(web, 409, "POST volumes", json!({"name": "more", "size_bytes": MIB}));
     assert_eq!(refusal["code"], "scope-volume-limit-reached");
+    call(web, 200, "DELETE volumes/restored?force=true", Value::Null);
+    call(web, 200, "POST volumes", json!({"name": "more", "size_bytes": MIB}));
+    assert_eq!(call(web, 409, "POST volumes/restored/undelete", Value::Null)["code"], refusal["code"]);
 }
 
 #[test]

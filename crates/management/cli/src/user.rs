@@ -78,7 +78,7 @@ pub enum ScopeVerb {
     Set {
         /// The scope, as KEY=VALUE.
         label: String,
-        /// Limit, including deleted volumes and exported snapshots; 0 for the default.
+        /// Limit, including exported snapshots but not deleted volumes; 0 for the default.
         #[arg(long, value_name = "COUNT")]
         max_volumes: u32,
     },

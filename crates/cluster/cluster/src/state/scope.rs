@@ -193,13 +193,21 @@ impl ControlState {
         self.scopes.volume_limits.get(label).copied()
     }
 
-    /// The number of a scope's volumes, with deleted ones and exports, and its limit. The default is seven eighths of what
-    /// the others leave, so some always remain for them.
+    /// The number of volumes that count towards a scope's limit, and that limit. One that an administrator has set does not
+    /// count deleted volumes, so that a disk can be replaced.
     #[must_use]
     pub fn scope_volumes(&self, scope: &Scope) -> (usize, usize) {
+        let Some(limit) = self.volume_limit_of(&scope.label()) else { return self.scope_kept_volumes(scope) };
+        (self.live_volumes().filter(|record| self.is_in_scope(scope, record)).count(), limit as usize)
+    }
+
+    /// The number of a scope's volumes, with deleted ones and exports, and its bound. Unless the scope's limit is higher, that
+    /// is seven eighths of what the others leave, so some always remain for them.
+    #[must_use]
+    pub fn scope_kept_volumes(&self, scope: &Scope) -> (usize, usize) {
         let count = self.volumes().filter(|record| self.is_in_scope(scope, record)).count();
         let default = MAX_VOLUMES.saturating_sub(self.volumes.len() - count) * 7 / 8;
-        (count, self.volume_limit_of(&scope.label()).map_or(default, |limit| limit as usize))
+        (count, self.volume_limit_of(&scope.label()).map_or(default, |limit| default.max(limit as usize)))
     }
 
     /// Refuses if a scope would exceed its limit with `added` more volumes.
@@ -207,10 +215,11 @@ impl ControlState {
     /// # Errors
     /// [`Rejection`].
     pub fn check_scope_volumes(&self, scope: &Scope, added: usize) -> Result<(), Rejection> {
-        let (count, limit) = self.scope_volumes(scope);
-        if self.format < INTEGRITY_FORMAT || count + added <= limit {
+        let ((count, limit), (kept, bound)) = (self.scope_volumes(scope), self.scope_kept_volumes(scope));
+        if self.format < INTEGRITY_FORMAT || (count + added <= limit && kept + added <= bound) {
             return Ok(());
         }
+        let limit = if count + added > limit { limit } else { bound };
         Err(Category::Conflict.because(message!("scope-volume-limit-reached", scope = scope.label(), limit)))
     }
 

@@ -130,6 +130,13 @@ impl Tenant {
         self.state.check_scope_volumes(&self.scope, added).map_err(|full| status(full.into()))
     }
 
+    /// The same for an undeletion. The default limit has counted the volume already.
+    pub(crate) fn check_undeletion(&self) -> Result<(), Status> {
+        let (count, limit) = self.state.scope_volumes(&self.scope);
+        let is_full = count >= limit && self.state.volume_limit_of(&self.scope.label()).is_some();
+        if is_full { self.check_count(1) } else { Ok(()) }
+    }
+
     /// The same for access to `VOLUME@SNAPSHOT`, which takes a volume unless the snapshot is exported already.
     pub(crate) fn check_export(&self, name: &str) -> Result<(), Status> {
         let Some((_, snapshot)) = name.split_once('@') else { return Ok(()) };

@@ -106,6 +106,7 @@ impl Call for messages::UndeleteVolumeRequest {
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         let record = tenant.deleted_volume(&self.name)?;
+        tenant.check_undeletion()?;
         Ok(Some(Need::Inherited(record.name.clone(), record.size_bytes, record.id)))
     }
 

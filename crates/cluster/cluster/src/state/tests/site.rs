@@ -258,13 +258,16 @@ fn a_scope_has_a_limited_number_of_volumes() {
     machine.must(export("x.s"));
     machine.must(trash("z"));
     assert_eq!(machine.state.scope_volumes(&scope), (4, 3583));
-    machine.must(command(json!({"scopes": {"limit_volumes": {"label": "app=k8s", "limit": 4}}})));
+    machine.must(command(json!({"scopes": {"limit_volumes": {"label": "app=k8s", "limit": 3}}})));
+    assert_eq!(machine.state.scope_volumes(&scope), (3, 3));
     for refused in [new("z", "k8s"), export("x.t"), Command::Batch(vec![clone_of(1, "c"), label("c", "k8s")])]
     {
         assert_eq!(machine.apply(refused).unwrap_err().to_message().id(), "scope-volume-limit-reached");
     }
     machine.must(new("another", "lab"));
-    machine.must(purge(3));
+    machine.must(command(json!({"scopes": {"limit_volumes": {"label": "app=k8s", "limit": 4}}})));
+    machine.must(new("z", "k8s"));
+    machine.must(trash("z"));
     machine.must(new("z", "k8s"));
     // A member of the previous release would accept it.
     machine.state.format = 21;
@@ -280,4 +283,9 @@ fn the_default_limit_of_a_scope_does_not_bind_an_administrator() {
     let commands = names.flat_map(|name| [create(&name, 4096, Redundancy::Local, "a"), label(&name, "k8s")]);
     machine.must(Command::Batch(commands.collect()));
     assert_eq!(machine.state.scope_volumes(&scope), (3585, 3584));
+    // Deleted volumes stay bounded under a limit that does not count them.
+    machine.must(Command::Batch(vec![trash("v0"), trash("v1"), trash("v2")]));
+    machine.must(command(json!({"scopes": {"limit_volumes": {"label": "app=k8s", "limit": 3583}}})));
+    assert_eq!(machine.state.scope_volumes(&scope), (3582, 3583));
+    assert!(machine.state.check_scope_volumes(&scope, 1).is_err());
 }

@@ -141,7 +141,7 @@ pub(super) fn crowded_volumes(state: &ControlState) -> BTreeSet<VolumeId> {
     }
     let is_crowded = |(count, limit): (usize, usize)| count > limit * 3 / 4;
     let are_all = is_crowded((state.volumes().count(), MAX_VOLUMES));
-    let scopes = Vec::from_iter(state.scopes().filter(|scope| is_crowded(state.scope_volumes(scope))));
+    let scopes = Vec::from_iter(state.scopes().filter(|scope| is_crowded(state.scope_kept_volumes(scope))));
     let crowded = state
         .retained_volumes()
         .filter(|record| are_all || scopes.iter().any(|scope| scope.contains(record)));
