@@ -512,6 +512,7 @@ volume-records-recovered =
 status-volumes-found = the pool on node { $node } holds { $volumes }, missing from the cluster's records: the state directory was lost, or restored from an older backup
 action-adopt-volumes = run `gemel volume adopt --node { $node }`, then grant the hosts access again and delete any unneeded volumes
 action-adopt-replacements = do not use { $volumes } yet: an older volume is served under the same name. Rename the older one with `gemel volume rename` and deny its hosts. Then run `gemel volume adopt --node { $node }` and grant the hosts access again
+volume-replaced = volume { $volume } was renamed to { $new_name }, because the pool holds a newer volume of that name: deny the hosts of the older one, and run `gemel volume adopt`
 volume-adopted = volume { $volume } was adopted. No host has access yet: run `gemel access allow { $volume } IQN`
 adopt-setting-dropped = a stored setting of volume { $volume } does not apply to this cluster: { $reason }
 adopt-nothing-found = the pool on node { $node } has no volumes to adopt: `gemel status` lists the volumes that have no record

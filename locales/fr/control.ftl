@@ -511,6 +511,7 @@ volume-records-recovered =
 status-volumes-found = le pool du nœud { $node } contient { $volumes }, sans enregistrement dans le cluster : le répertoire d’état a été perdu, ou restauré depuis une sauvegarde ancienne
 action-adopt-volumes = lancer `gemel volume adopt --node { $node }`, puis redonner l’accès aux hôtes et supprimer les volumes inutiles
 action-adopt-replacements = ne pas encore utiliser { $volumes } : un volume plus ancien est servi sous le même nom. Renommer l’ancien avec `gemel volume rename` et en retirer l’accès aux hôtes. Exécuter ensuite `gemel volume adopt --node { $node }` et redonner l’accès aux hôtes
+volume-replaced = le volume { $volume } a été renommé en { $new_name }, car le pool contient un volume plus récent de ce nom : retirer aux hôtes l’accès à l’ancien, puis lancer `gemel volume adopt`
 volume-adopted = le volume { $volume } a été adopté. Aucun hôte n’y a encore accès : lancer `gemel access allow { $volume } IQN`
 adopt-setting-dropped = un réglage enregistré du volume { $volume } ne s’applique pas à ce cluster : { $reason }
 adopt-nothing-found = le pool du nœud { $node } n’a aucun volume à adopter : `gemel status` liste les volumes sans enregistrement

@@ -392,12 +392,10 @@ fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
         site.start(machine);
     }
     site.wait_until_all_vote();
-    wait_until("the status warns of the older volume", || {
-        String::from_utf8_lossy(&site.gemel("a", &["status"]).stdout).contains("do not use volume later")
-    });
-    wait_until("it is renamed", || site.gemel("a", &["volume", "rename", "later", "older"]).status.success());
+    wait_until("the older volume is renamed", || is_in(&site, "later.replaced-2", "in-sync"));
+    assert!(!site.gemel("a", &["volume", "show", "later"]).status.success());
     wait_until("it is found", || site.gemel("a", &["volume", "adopt"]).status.success());
-    for (volume, byte) in [("data", 3), ("later", 2), ("older", 4)] {
+    for (volume, byte) in [("data", 3), ("later", 2), ("later.replaced-2", 4)] {
         wait_until("both are in sync again", || is_in(&site, volume, "in-sync"));
         assert!(
             site.gemel("b", &["volume", "export", volume, "-"]).stdout == vec![byte; 2 << 20],

@@ -11,7 +11,9 @@ use super::data_plane::DataPlane;
 use super::monitor::redundancy::{Advice, LastResort};
 use super::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::VolumeKind;
+use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_cluster::state::recovery::{IDENTITY_FORMAT, Inventory, StoredVolume, VolumeLabel};
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
@@ -86,6 +88,9 @@ impl PoolInventory {
     pub(super) async fn report_pool(&self, mut inventory: Inventory) -> Result<(), Refusal> {
         let is_first = self.found_volumes().is_none();
         inventory.is_rolled_back &= is_first;
+        if is_first {
+            self.rename_replaced(&inventory).await?;
+        }
         // This node's copy of the state may be stale. After one round through the log it is current.
         for _ in 0..2 {
             let report = self.core.look(|state| state.pool_report(&self.core.node, &inventory));
@@ -116,6 +121,34 @@ impl PoolInventory {
                     &[],
                 );
             }
+        }
+        Ok(())
+    }
+
+    /// Renames the volumes in recovery whose name a newer volume in the pool has taken. Platforms find disks by name, and would
+    /// start a guest from outdated data. This precedes the report, which can bring them online.
+    async fn rename_replaced(&self, inventory: &Inventory) -> Result<(), Refusal> {
+        let knows_all = self.core.look(|state| inventory.volumes.keys().all(|id| state.knows_volume(*id)));
+        if knows_all || self.core.check_format(SITE_FORMAT).is_err() {
+            return Ok(());
+        }
+        self.core.refresh().await?;
+        for (id, stored) in &inventory.volumes {
+            let names = self.core.look(|state| {
+                let label = stored.label.as_ref().filter(|_| !state.knows_volume(*id))?;
+                let own = replaced_by(state, label).filter(|own| own.recovery.is_some())?;
+                Some((own.name.clone(), replaced_name(own)?))
+            });
+            let Some((name, new_name)) = names else { continue };
+            let rename = Command::RenameVolume { name: name.clone(), new_name: new_name.clone() };
+            // The other node may have been first. Otherwise the alert asks for it.
+            if let Err(error) = self.core.apply(vec![rename]).await {
+                tracing::warn!(volume = %name, %error, "cannot rename the replaced volume");
+                continue;
+            }
+            let evidence = [("volume", new_name.to_string())];
+            let message = message!("volume-replaced", volume = name, new_name);
+            self.core.events.log_warning("volume-renamed", message, &evidence);
         }
         Ok(())
     }
@@ -178,9 +211,7 @@ impl PoolInventory {
         let names: Vec<String> = found.iter().map(|(id, stored)| name_of(*id, stored)).collect();
         let labels = found.iter().filter_map(|(_, stored)| stored.label.as_ref());
         let replaced: Vec<String> = labels
-            .filter(|label| {
-                state.volume(&label.name).is_some_and(|own| own.created_unix_ms < label.created_unix_ms)
-            })
+            .filter(|label| replaced_by(state, label).is_some())
             .map(|label| label.name.to_string())
             .collect();
         let node = &self.core.node;
@@ -217,6 +248,17 @@ pub(super) fn why_in_recovery(state: &ControlState, record: &VolumeRecord) -> Ad
             last_resort: Some(LastResort::UseIncompleteCopy),
         },
     }
+}
+
+/// The older volume that has the name in this label.
+fn replaced_by<'a>(state: &'a ControlState, label: &VolumeLabel) -> Option<&'a VolumeRecord> {
+    state.volume(&label.name).filter(|own| own.created_unix_ms < label.created_unix_ms)
+}
+
+/// `NAME.replaced-NUMBER`, with a long name shortened to fit.
+fn replaced_name(record: &VolumeRecord) -> Option<VolumeName> {
+    let (name, number) = (record.name.as_str(), record.id.0);
+    (1..=name.len()).rev().find_map(|end| format!("{}.replaced-{number}", &name[..end]).parse().ok())
 }
 
 fn name_of(id: VolumeId, stored: &StoredVolume) -> String {
