@@ -648,6 +648,7 @@ policy-lost-by-label = with these labels, policy { $policy } no longer protects 
 policy-covers-scratch = policy { $policy } still applies to volume { $volume }, because it is attached by name
 policy-replication-displaced = policy { $policy } cannot replicate volume { $volume } to { $remote } while this replication exists
 policy-resets-replication = policy { $policy } will restore its own interval, objective and group for volume { $volume }: change them with `gemel policy set { $policy }`
+policy-schedule-adjusted = the policy will replicate every { $every } with an objective of { $objective }: the interval must be from 1 minute to 31 days, and the objective longer, up to 62 days
 policy-replication-suspended = policy { $policy } does not replicate volume { $volume } until you resume the replication
 policy-restores-replication = policy { $policy } will replicate volume { $volume } again: take the volume out of the policy first, or pause the replication
 policy-loses-remote = policy { $policy } replicates to { $remote }, and will fail: change it with `gemel policy set { $policy } --replicate-to`

@@ -647,6 +647,7 @@ policy-lost-by-label = avec ces étiquettes, la politique { $policy } ne protèg
 policy-covers-scratch = la politique { $policy } s’applique toujours au volume { $volume }, car elle lui est rattachée par son nom
 policy-replication-displaced = la politique { $policy } ne peut pas répliquer le volume { $volume } vers { $remote } tant que cette réplication existe
 policy-resets-replication = la politique { $policy } rétablira son intervalle, son objectif et son groupe pour le volume { $volume } : modifiez-les avec `gemel policy set { $policy }`
+policy-schedule-adjusted = la politique répliquera avec un intervalle de { $every } et un objectif de { $objective } : l’intervalle doit aller de 1 minute à 31 jours, et l’objectif être plus long, jusqu’à 62 jours
 policy-replication-suspended = la politique { $policy } ne réplique plus le volume { $volume } jusqu’à la reprise de la réplication
 policy-restores-replication = la politique { $policy } répliquera de nouveau le volume { $volume } : retirez d’abord le volume de la politique, ou mettez la réplication en pause
 policy-loses-remote = la politique { $policy } réplique vers { $remote }, et va échouer : modifiez-la avec `gemel policy set { $policy } --replicate-to`

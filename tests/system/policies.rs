@@ -77,7 +77,7 @@ fn labels_need_permission_for_their_effect_and_overridden_commands_say_so() {
         "volume create old --size 1M --label app=epr",
         "volume delete old",
         "volume create db --size 1M --label app=epr --label site=north --primary a",
-        "policy add away --replicate-to dr --replicate-every 1h",
+        "policy add away --replicate-to dr --replicate-every 1h --objective 1h",
         "policy attach away --label app=epr --label platform=pve --label policy=away",
         "policy add local --keep 2 --window 1h",
         "policy attach local --label site=north",
@@ -90,7 +90,9 @@ fn labels_need_permission_for_their_effect_and_overridden_commands_say_so() {
     }
     check_permissions(&pair);
     wait_until("it is replicated", || !run(&pair, "volume show db")[0]["replication"].is_null());
+    assert_eq!(run(&pair, "volume show db")[0]["replication"]["objective_seconds"], 7200);
     for (line, expected, is_protected) in [
+        ("policy set away --objective 30m", "with an objective of", true),
         ("snapshot window db off", "policy local still gives", true),
         ("snapshot schedule db --off", "policy local goes on", true),
         ("volume set db --label site=North", "policy local no longer protects", true),

@@ -166,10 +166,9 @@ impl<S: Site> Replicator<S> {
             names.push(record.name);
         }
         let known = records.iter().min_by_key(|(_, expected, own)| (expected.is_none(), own.every_seconds));
-        let (first, _, mut schedule) = known.cloned().ok_or_else(superseded)?;
+        let (first, _, schedule) = known.cloned().ok_or_else(superseded)?;
         self.check_large_group(members.len(), first, &schedule).await?;
-        settings.apply(&mut schedule)?;
-        let Replication { every_seconds, objective_seconds, .. } = schedule;
+        let (every_seconds, objective_seconds) = settings.usable_schedule(Some(&schedule));
         let group = self.group_number(members, is_automatic);
         let swap = records.into_iter().map(|(id, expected, own)| {
             let source =
@@ -248,8 +247,9 @@ pub(super) fn is_formed(state: &ControlState, members: &BTreeSet<VolumeId>, sett
                 .is_some_and(|own| last(own) == last(source) || own.is_requested && source.is_requested)
     };
     let has_schedule = |own: &Replication| {
-        settings.every_seconds.is_none_or(|every| every == own.every_seconds)
-            && settings.objective_seconds.is_none_or(|objective| objective == own.objective_seconds)
+        let (every, objective) = settings.usable_schedule(Some(own));
+        (settings.every_seconds.is_none() || every == own.every_seconds)
+            && (settings.objective_seconds.is_none() || objective == own.objective_seconds)
     };
     let is_larger = || state.replication_group(first).count() > members.len();
     records().all(|own| own.is_some_and(is_in_step))

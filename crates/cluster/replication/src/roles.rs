@@ -375,12 +375,20 @@ impl<S: Site> Replicator<S> {
 }
 
 impl Settings {
+    /// The interval and the objective that a policy with these settings gives to `own`, or to a new replication. Values out of
+    /// range are replaced, because they must not leave a volume without a replica.
+    #[must_use]
+    pub fn usable_schedule(self, own: Option<&Replication>) -> (u64, u64) {
+        let present = own.map_or(DEFAULT_EVERY_SECONDS, |own| own.every_seconds);
+        let every = self.every_seconds.unwrap_or(present).clamp(MIN_EVERY_SECONDS, MAX_SECONDS);
+        let objective =
+            self.objective_seconds.or(own.and_then(chosen_objective)).filter(|seconds| *seconds > every);
+        (every, objective.unwrap_or(2 * every).min(2 * MAX_SECONDS))
+    }
+
     pub(super) fn apply(self, own: &mut Replication) -> Result<(), Failure> {
         let every = self.every_seconds.unwrap_or(own.every_seconds);
-        // An objective that was left at its default follows the schedule.
-        let is_default = own.objective_seconds == own.every_seconds.saturating_mul(2);
-        let objective = if is_default { every.saturating_mul(2) } else { own.objective_seconds };
-        let objective = self.objective_seconds.unwrap_or(objective);
+        let objective = self.objective_seconds.or(chosen_objective(own)).unwrap_or(every.saturating_mul(2));
         if !(MIN_EVERY_SECONDS..=MAX_SECONDS).contains(&every) {
             return Err(FailureKind::Invalid.because(message!("replication-interval-invalid")));
         }
@@ -394,6 +402,11 @@ impl Settings {
         }
         Ok(())
     }
+}
+
+/// `None` for an objective that was left at its default, which follows the interval.
+fn chosen_objective(own: &Replication) -> Option<u64> {
+    (own.objective_seconds != own.every_seconds.saturating_mul(2)).then_some(own.objective_seconds)
 }
 
 /// The commands that give a volume its source's labels and description, if its promotion is about to begin. A platform must not

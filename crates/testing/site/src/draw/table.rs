@@ -154,7 +154,7 @@ const BACKUPS: Subject = Subject {
 const THIRD_SITE: Subject = Subject {
     percent: 40,
     opening: "far: gemel remote token --name campus --address FAR-ADDRESS; gemel remote add dr TOKEN; \
-              (gemel replication add db --to dr|gemel policy add away --replicate-to dr; \
+              (gemel replication add db --to dr|gemel policy add away --replicate-to dr --objective 15m; \
               gemel policy attach away --label (app=epr|platform=pve))",
     generators: &[
         (

@@ -10,6 +10,7 @@ use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::policy::{Policy, PolicyReplication};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
+use gemel_replication::Settings;
 use gemel_rpc::management::{AddReplicationRequest, SetPolicyRequest, SetReplicationRequest};
 use gemel_rpc::time::show_duration;
 
@@ -104,8 +105,9 @@ pub fn removed_remote(state: &ControlState, remote: &str) -> Vec<Message> {
 /// For a change of a policy that may do something else than the caller expects.
 pub fn changed_policy(state: &ControlState, request: &SetPolicyRequest) -> Vec<Message> {
     let known = request.name.parse::<PolicyName>().ok().and_then(|name| state.policies().get(&name));
-    let Some(Policy { rules, .. }) = known.filter(|_| request.existing) else { return Vec::new() };
-    let mut warnings = Vec::new();
+    let known = known.filter(|_| request.existing);
+    let mut warnings = Vec::from_iter(unusable_schedule(known, request));
+    let Some(Policy { rules, .. }) = known else { return warnings };
     let all = || request.schedules.iter().chain(&request.schedule);
     let parsed = all().filter_map(|given| calendar::parse_change(given, &rules.schedules).ok());
     let is_unnamed =
@@ -147,6 +149,26 @@ pub fn changed_policy(state: &ControlState, request: &SetPolicyRequest) -> Vec<M
         warnings.push(message!("policy-replications-stay", remote = old.remote));
     }
     warnings
+}
+
+/// For an interval or an objective that replication replaces with a usable one.
+fn unusable_schedule(known: Option<&Policy>, request: &SetPolicyRequest) -> Option<Message> {
+    request.replication_every_seconds.or(request.replication_objective_seconds)?;
+    let old = known.and_then(|policy| policy.rules.replication.as_ref());
+    let every_seconds = request.replication_every_seconds.or(old.and_then(|old| old.every_seconds));
+    let objective_seconds =
+        request.replication_objective_seconds.or(old.and_then(|old| old.objective_seconds));
+    let (every, objective) =
+        Settings { every_seconds, objective_seconds, is_paused: None }.usable_schedule(None);
+    let is_replaced = every_seconds.is_some_and(|given| given != every)
+        || objective_seconds.is_some_and(|given| given != objective);
+    is_replaced.then(|| {
+        message!(
+            "policy-schedule-adjusted",
+            every = show_duration(every),
+            objective = show_duration(objective)
+        )
+    })
 }
 
 fn differs(wanted: &PolicyReplication, every_seconds: Option<u64>, objective_seconds: Option<u64>) -> bool {
