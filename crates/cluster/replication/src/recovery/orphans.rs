@@ -9,11 +9,12 @@ use gemel_cluster::state::replication::Replication;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 
-/// When this cluster learnt that a replica's source was deleted, in milliseconds since the Unix epoch.
+/// When this cluster learnt that a replica's source was deleted, in milliseconds since the Unix epoch. If the volume
+/// became a replica later, as in a failback, that time counts: hosts may have written to it until then.
 #[must_use]
 pub fn orphaned_ms(state: &ControlState, own: &Replication) -> Option<u64> {
     let entry = state.catalog_entry(own).filter(|entry| entry.is_deleted() && own.replica().is_some())?;
-    entry.departure.map(|(_, unix_ms)| unix_ms)
+    entry.departure.map(|(_, unix_ms)| unix_ms.max(own.since_unix_ms))
 }
 
 /// The orphans of a remote, by number, each with its [`orphaned_ms`].

@@ -342,3 +342,13 @@ fn many_deletions_raise_an_alert_for_a_week_and_the_last_one_for_good() {
         );
     }
 }
+
+#[test]
+fn an_orphan_ages_from_its_failback() {
+    let mut third = Third::with(&[(1, "a0", 5)]);
+    third.learn(&[], &[1]);
+    let own = third.0.replication(VolumeId(1)).unwrap();
+    assert_eq!(orphans::orphaned_ms(&third.0, own), Some(100));
+    let accepted = Replication { since_unix_ms: 900, ..own.clone() };
+    assert_eq!(orphans::orphaned_ms(&third.0, &accepted), Some(900));
+}
