@@ -367,6 +367,8 @@ fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
     };
     fill(&site, "data", 1);
     fill(&site, "later", 4);
+    let shown = succeed(site.gemel("a", &["volume", "show", "later", "--json"]));
+    let older = format!("later.replaced-{}", serde_json::from_str::<Value>(&shown).unwrap()["id"]);
     let file = site.folder.path().join("backup").display().to_string();
     succeed(site.administer("a", &["cluster", "backup", &file]));
     succeed(site.gemel("a", &["volume", "delete", "later"]));
@@ -392,10 +394,10 @@ fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
         site.start(machine);
     }
     site.wait_until_all_vote();
-    wait_until("the older volume is renamed", || is_in(&site, "later.replaced-2", "in-sync"));
+    wait_until("the older volume is renamed", || is_in(&site, &older, "in-sync"));
     assert!(!site.gemel("a", &["volume", "show", "later"]).status.success());
     wait_until("it is found", || site.gemel("a", &["volume", "adopt"]).status.success());
-    for (volume, byte) in [("data", 3), ("later", 2), ("later.replaced-2", 4)] {
+    for (volume, byte) in [("data", 3), ("later", 2), (older.as_str(), 4)] {
         wait_until("both are in sync again", || is_in(&site, volume, "in-sync"));
         assert!(
             site.gemel("b", &["volume", "export", volume, "-"]).stdout == vec![byte; 2 << 20],
