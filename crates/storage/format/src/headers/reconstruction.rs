@@ -39,10 +39,12 @@ impl HeaderSearch {
                 .unwrap_or(full);
         }
         reconstruct(&blocks, stripe, place, &is_good).or_else(|| {
-            // The stripe's header may be corrupt, which double parity covers too.
-            let found =
-                self.narrow_stripe_at(&blocks, (full, place), others).filter(|found| *found != stripe);
-            reconstruct(&blocks, found.filter(|_| full.q_slot().is_some())?, place, &is_good)
+            // Double parity also covers a corrupt header, and an old one that a dropped write has left in a full stripe.
+            full.q_slot()?;
+            let possible = self.narrow_stripe_at(&blocks, (full, place), others).into_iter().chain([full]);
+            possible
+                .filter(|other| *other != stripe)
+                .find_map(|other| reconstruct(&blocks, other, place, &is_good))
         })
     }
 

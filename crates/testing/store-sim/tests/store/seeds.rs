@@ -63,6 +63,22 @@ fn writes_resume_after_a_flush_that_frees_no_segment() {
 }
 
 #[test]
+fn an_old_header_in_a_full_stripe_does_not_prevent_a_reconstruction() {
+    use Feature::*;
+    let features = [
+        Large,
+        Encryption,
+        Compression,
+        DoubleParity,
+        Rollbacks,
+        Retirement,
+        Defragmentation,
+        NoSpaceUnderDisks,
+    ];
+    run_features(17406, Theme::OneFault, &features).unwrap();
+}
+
+#[test]
 fn a_seed_run_twice_gives_the_same_trace() {
     for (seed, theme) in (1..).zip(Theme::ALL.repeat(2)) {
         assert_eq!(run_theme(seed, theme).unwrap(), run_theme(seed, theme).unwrap(), "{theme:?}");
