@@ -298,8 +298,13 @@ impl Client {
         let (data, checksum) = (Bytes::new(), Crc32(0));
         let blank = |n| BlockWrite::Data { address: address(n), data: data.clone(), checksum };
         let blanks: Vec<BlockWrite> = (0..extent.count).map(blank).collect();
+        // A write that races with the deletion of a snapshot may count as the earlier of the two.
+        let newest_snapshot = || self.site.oracle.borrow_mut().past(extent.volume).newest();
+        let snapshot_before = newest_snapshot();
         let _prepared = self.store.prepare(VolumeId(extent.volume), &blanks).await;
-        let takes_no_space = self.site.oracle.borrow_mut().is_mapped(extent) && !self.site.compresses;
+        let has_raced = newest_snapshot() < snapshot_before;
+        let takes_no_space =
+            !has_raced && self.site.oracle.borrow_mut().is_mapped(extent) && !self.site.compresses;
         let sequence = self.site.oracle.borrow_mut().submit(extent, false);
         let block = |n: u64| {
             let data = self.page(extent.volume, extent.address + n, sequence);

@@ -32,6 +32,8 @@ pub(super) struct SpareDisks {
     stale: RefCell<BTreeSet<String>>,
     /// One disk has corrupt blocks that no scrub has repaired yet, so no disk may be removed.
     is_corrupt: Cell<bool>,
+    /// The names of the disks that were pulled in this incarnation. The pool may not have noticed yet.
+    pulled: RefCell<BTreeSet<String>>,
     made: Cell<u64>,
     identities: Cell<u128>,
 }
@@ -94,6 +96,7 @@ impl PoolUnderTest {
         if self.plan.theme != Theme::Healing {
             return Ok(());
         }
+        self.spare_disks.pulled.take();
         let priorities = [RebuildPriority::Low, RebuildPriority::Normal, RebuildPriority::High];
         store.set_rebuild_priority(priorities[random.index(3)]);
         if random.below(4) == 0 {
@@ -158,7 +161,7 @@ impl PoolUnderTest {
             }
             None if random.coin() => {
                 // A cable is pulled. The flush makes the pool notice.
-                medium.disappear(random.coin());
+                self.pull(&medium, random);
                 let _ = array.flush().await;
                 Ok(())
             }
@@ -175,7 +178,7 @@ impl PoolUnderTest {
             }
             Some(rebuild) if victim != rebuild.slot && random.below(3) == 0 => {
                 self.note(|report| report.losses_while_rebuilding += 1);
-                medium.disappear(random.coin());
+                self.pull(&medium, random);
                 Ok(())
             }
             Some(_) => Ok(()),
@@ -186,8 +189,11 @@ impl PoolUnderTest {
     fn has_spare_parity(&self, store: &Store) -> bool {
         let (array, media) = (store.array(), self.media());
         let whole = array.live().difference(array.rebuilding());
+        let is_sound = |medium: &SimulatedMedium| {
+            !medium.has_faults() && !self.spare_disks.pulled.borrow().contains(medium.name())
+        };
         is_all_double(array)
-            && whole.iter().filter(|slot| !media[slot.index()].has_faults()).count() + 1 == media.len()
+            && whole.iter().filter(|slot| is_sound(&media[slot.index()])).count() + 1 == media.len()
     }
 
     async fn second_fault(&self, random: &Random, store: &Store) -> Result<(), String> {
@@ -197,13 +203,18 @@ impl PoolUnderTest {
         match random.below(4) {
             0 => drop(store.array().fail(victim, "failed by the test").await),
             1 => medium.inject(Fault::always(Operation::Write, EIO)),
-            2 => medium.disappear(random.coin()),
+            2 => self.pull(&medium, random),
             _ => {
                 self.spare_disks.is_corrupt.set(true);
                 self.rot(&medium, random);
             }
         }
         Ok(())
+    }
+
+    fn pull(&self, medium: &SimulatedMedium, random: &Random) {
+        self.spare_disks.pulled.borrow_mut().insert(medium.name().to_owned());
+        medium.disappear(random.coin());
     }
 
     fn rot(&self, medium: &SimulatedMedium, random: &Random) {
@@ -235,6 +246,7 @@ impl PoolUnderTest {
     ) -> Result<(), String> {
         let old = self.media()[place.index()].clone();
         old.reappear();
+        self.spare_disks.pulled.borrow_mut().remove(old.name());
         let may_return = !self.spare_disks.stale.borrow().contains(old.name()) && !old.has_faults();
         if may_return && store.array().awaited_slot().is_some() && random.below(4) > 0 {
             store.array().let_go(place);
