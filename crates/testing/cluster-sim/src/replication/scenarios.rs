@@ -156,10 +156,12 @@ fn data_that_did_not_fit_stops_counting_once_it_is_discarded() {
             let fill = async |index, blocks: std::ops::Range<u64>, value| {
                 let data = vec![stamp(value, blocks.end - blocks.start)];
                 let write = async move |volume: SimVolume| volume.write(blocks.start * 8, data).await.ok();
-                sites.on_volume(false, index, write).await.unwrap();
+                // With the simulator's short timeouts, the burst may cause a failover. A host then writes again.
+                while sites.on_volume(false, index, write.clone()).await.is_none() {
+                    sites.cluster.clock.sleep(SECOND).await;
+                }
             };
             let is_full = || {
-                // The burst may cause a failover.
                 let nodes = (0..2).filter_map(|node| sites.replicator(node));
                 let mut problems =
                     nodes.flat_map(|node| VOLUMES.map(|id| node.activities().of(id).problem)).flatten();
