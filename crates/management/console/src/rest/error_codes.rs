@@ -23,7 +23,9 @@ macro_rules! catalogs {
 }
 
 /// Any of these messages can be the cause of an error, although many occur only in events.
-const CATALOGS: [&str; 17] = catalogs![
+const CATALOGS: [&str; 19] = catalogs![
+    "alerts",
+    "api",
     "array",
     "base",
     "cluster",
@@ -54,4 +56,14 @@ pub fn all() -> BTreeMap<&'static str, &'static str> {
         .map(|(code, text)| (code, text.trim()))
         .chain(CATEGORIES)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_codes_of_calls_and_of_alert_deliveries_are_listed() {
+        for code in ["volume-exists", "volume-not-replicated", "delivery-timed-out"] {
+            assert!(super::all().contains_key(code), "{code}");
+        }
+    }
 }

@@ -237,7 +237,8 @@ fn schema_of(field: &Field, named: &mut BTreeSet<&'static str>) -> Value {
     let one = value_schema(field.kind, named);
     let mut schema = match (field.is_list, field.is_optional, field.kind) {
         (true, ..) => json!({ "type": "array", "items": one }),
-        (false, true, Kind::Message(_)) => json!({ "oneOf": [one, { "type": "null" }] }),
+        // A message can be absent without being declared optional.
+        (false, _, Kind::Message(_)) => json!({ "oneOf": [one, { "type": "null" }] }),
         (false, true, _) => {
             let mut one = one;
             one["type"] = json!([one["type"], "null"]);
@@ -293,6 +294,8 @@ mod tests {
         let volume = &document["components"]["schemas"]["Volume"]["properties"];
         assert_eq!(volume["warnings"]["items"]["type"], "string");
         assert_eq!(volume["state"]["enum"][0], "in-sync");
+        let pool = &document["components"]["schemas"]["Pool"]["properties"];
+        assert_eq!(pool["compression"]["oneOf"][1]["type"], "null");
         assert_eq!(
             document["components"]["schemas"]["MailAlert"]["properties"]["password"]["writeOnly"],
             true
