@@ -4,6 +4,7 @@
 //! `gemel_test_support::search` selects the seeds. `HISTORY=1` prints the trace of a failing one.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -18,7 +19,7 @@ use super::{
     Cluster, Feature, VOLUMES, WITNESS, features, identity, map_repair, micros, name, network, planned,
     snapshots, upgrade, verification,
 };
-use gemel_base::runtime::Runtime;
+use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_store_api::BlockStore;
@@ -28,6 +29,8 @@ use gemel_test_support::search::Search;
 const RUN_TIMEOUT: Duration = Duration::from_secs(30);
 
 const RECOVERY: &str = "the cluster recovers";
+/// Half of the time that a recovery may take.
+const MAX_STANDSTILL: Duration = Duration::from_millis(1500);
 
 /// How often a run reached each named situation.
 pub(super) type CoverageCounts = BTreeMap<&'static str, u64>;
@@ -99,16 +102,15 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
 /// Lets the cluster recover, stops the hosts, and checks everything.
 async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
     cluster.trace(|| "heal".to_owned());
-    let healed = heal(&cluster).await;
-    // The timeouts are a hundred times shorter here, and the disks are not faster. Wide hosts can overload them, so that a replica
-    // times out again while the other volume resyncs. Each resync must still end under that load.
-    let is_overloaded =
-        cluster.has(Feature::WideHosts) && healed.as_ref().is_err_and(|problem| problem.contains(RECOVERY));
+    let progress = VOLUMES.map(Progress::new);
+    let healed = heal_watching(&cluster, || progress.iter().for_each(|own| own.update(&cluster))).await;
+    // The timeouts are a hundred times shorter here, and the disks are not faster, so wide hosts and their rollbacks can overload
+    // them. Resyncs must still advance, and end once the load does.
+    let is_overloaded = cluster.has(Feature::WideHosts)
+        && healed.as_ref().is_err_and(|problem| problem.contains(RECOVERY))
+        && progress.iter().all(|own| cluster.clock.now().since(own.advanced_at.get()) < MAX_STANDSTILL);
     if is_overloaded {
         cluster.count_event("overloaded recoveries");
-        for volume in VOLUMES {
-            cluster.until("a resync ends under load", 3000, || cluster.in_sync(volume) == 2).await?;
-        }
     } else {
         healed?;
     }
@@ -142,6 +144,11 @@ async fn finish(cluster: Rc<Cluster>, hosts: Hosts) -> Result<(), String> {
 
 /// Removes all faults, and waits until every volume is served and in sync again without intervention.
 pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
+    heal_watching(cluster, || ()).await
+}
+
+/// The same, and calls `watch` while it waits.
+async fn heal_watching(cluster: &Rc<Cluster>, watch: impl Fn()) -> Result<(), String> {
     cluster.restore_network();
     for member in 0..3 {
         cluster.set_paused(member, false);
@@ -162,7 +169,10 @@ pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
         }
     }
     let is_well = |volume: &VolumeId| cluster.in_sync(*volume) == 2 && cluster.server(*volume).is_some();
-    let has_recovered = || VOLUMES.iter().all(is_well) && network::are_mirrors_connected(cluster);
+    let has_recovered = || {
+        watch();
+        VOLUMES.iter().all(is_well) && network::are_mirrors_connected(cluster)
+    };
     let recovery = || cluster.until(RECOVERY, 3000, has_recovered);
     let mut outcome = recovery().await;
     // A node refuses a stale pool until it has learned from the others that the pool holds no only copy.
@@ -176,6 +186,32 @@ pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
     }
     outcome?;
     upgrade::until_upgraded(cluster).await
+}
+
+/// How far a volume's resyncs have come since it was last in sync.
+struct Progress {
+    volume: VolumeId,
+    furthest: Cell<u64>,
+    advanced_at: Cell<Instant>,
+}
+
+impl Progress {
+    fn new(volume: VolumeId) -> Self {
+        Self { volume, furthest: Cell::new(0), advanced_at: Cell::default() }
+    }
+
+    fn update(&self, cluster: &Cluster) {
+        let resync =
+            || cluster.incarnation(cluster.server(self.volume)?)?.data()?.node.report(self.volume)?.resync;
+        let reached = match cluster.in_sync(self.volume) {
+            2 => Some(0),
+            _ => resync().map(|own| own.cursor.0).filter(|cursor| *cursor > self.furthest.get()),
+        };
+        if let Some(reached) = reached {
+            self.furthest.set(reached);
+            self.advanced_at.set(cluster.clock.now());
+        }
+    }
 }
 
 /// Whether a node has refused its pool. The daemon then exits, and the service manager starts it again.
