@@ -150,7 +150,10 @@ pub(super) async fn merge_promising(shared: &Rc<Shared>) -> Result<(), StoreErro
     shared
         .ranges
         .request(shared, if shared.space.is_nearly_full() { Effort::Thorough } else { Effort::Cheap });
-    until(shared, || shared.ranges.wanted.get().is_none()).await
+    // An idle pool may never get space for the merges, and rollbacks and resyncs wait for the caller's compression.
+    let lacks_space =
+        || !shared.space.has_room_to_merge_range() && shared.contents.borrow().retired_tables() == 0;
+    until(shared, || shared.ranges.wanted.get().is_none() || lacks_space()).await
 }
 
 async fn until(shared: &Shared, is_done: impl Fn() -> bool) -> Result<(), StoreError> {

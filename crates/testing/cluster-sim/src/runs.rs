@@ -397,6 +397,15 @@ fn a_resynced_node_completes_a_rollback_for_blocks_that_only_the_other_node_has(
 }
 
 #[test]
+#[ignore = "a long run; make test-full has it"]
+fn compression_does_not_hold_up_a_rollback_while_merges_lack_space() {
+    use Feature::*;
+    let faults = [Partitions, Crashes, PlannedStops, LogFaults, PoolLoss, DiskFaults];
+    let work = [WideHosts, Rollbacks, Clones, GroupRollbacks, RecoveryLines];
+    run_features(3800, &[&[Tree, Large, Compression][..], &faults, &work].concat()).unwrap();
+}
+
+#[test]
 fn a_cluster_run_is_deterministic() {
     for seed in 1..=4 {
         assert_eq!(run(seed).unwrap().1, run(seed).unwrap().1);
