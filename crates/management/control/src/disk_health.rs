@@ -1,5 +1,5 @@
 //! Detects failing pool disks, from their own health data ([`smart`]) and from their behaviour in the pool
-//! ([`behaviour`]). Findings appear as events and in the status.
+//! ([`DiskBehaviour`]). Findings appear as events and in the status.
 //!
 //! A failing disk is retired before it fails, if that is safe: a spare is available, and all other disks are healthy
 //! and fully rebuilt. Otherwise it stays in use and the administrator decides.

@@ -127,7 +127,7 @@ pub enum Content {
     },
     /// The cleaner found this version of the block unrecoverable.
     Lost,
-    /// A new version of a block that is unreadable, as in [`gemel_store_api::BlockWrite::Unreadable`].
+    /// A new version of a block that is unreadable, as in `BlockWrite::Unreadable`.
     Unreadable,
     /// The volume's record: `length` bytes in a block of its own.
     Volume {

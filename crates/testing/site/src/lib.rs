@@ -1,6 +1,6 @@
 //! The site test: seeded random walks over a pair, its witness and a third site, as real processes.
 //!
-//! [`draw`] makes a list of acts from a seed, [`run`] carries it out under the oracles, and [`shrink`] shortens a list that
+//! [`draw()`] makes a list of acts from a seed, [`run`] carries it out under the oracles, and [`shrink()`] shortens a list that
 //! fails. The crate knows the product only by its manual. `docs/internals/site-test.md` says how to use it.
 
 #![allow(clippy::unwrap_used)] // what fails here fails the test
