@@ -104,9 +104,19 @@ impl Walk {
                 None => match self.replicate().await? {
                     Some(refusal) => advice(&refusal.message).ok_or(format!("no advice: {refusal:?}"))?,
                     None if self.is_followed().await => return Ok(()),
-                    None => self
-                        .divergence()
-                        .ok_or("the third site lacks the recovery point, and no alert says so")?,
+                    None => {
+                        // An earlier refusal stays the alert until the third site's next attempt.
+                        let is_earlier = || {
+                            self.divergence().is_none()
+                                && self.volumes[1].into_iter().any(|id| self.problem(true, id).is_some())
+                        };
+                        self.sites
+                            .cluster
+                            .until("the third site tries again", 1000, || !is_earlier())
+                            .await?;
+                        self.divergence()
+                            .ok_or("the third site lacks the recovery point, and no alert says so")?
+                    }
                 },
             };
             let mut outcome = self.sites.step(step.clone()).await;
