@@ -371,7 +371,7 @@ fn random_runs_of_the_cluster_lose_nothing() {
 #[test]
 fn a_resync_ends_although_the_snapshots_change_faster_than_it_copies_a_chunk() {
     use Feature::*;
-    run_features(
+    let (counts, _) = run_features(
         249,
         &[
             Compression,
@@ -387,6 +387,7 @@ fn a_resync_ends_although_the_snapshots_change_faster_than_it_copies_a_chunk() {
         ],
     )
     .unwrap();
+    assert!(!counts.contains_key("overloaded recoveries"), "it must end under load");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::stripe::{Blocks, reconstruct};
 impl HeaderSearch {
     /// Reconstructs the payload block at `place` in a segment across `members`, if `is_good` accepts it. It uses only the
     /// disks of the block's own stripe. More would add blocks from the segment's earlier use, which a host may have chosen to
-    /// leave the checksum intact.
+    /// leave the checksum intact. The exception is double parity, where the full stripe is tried if a narrow one fails.
     pub fn payload_at(
         &self,
         blocks: Blocks<'_>,
