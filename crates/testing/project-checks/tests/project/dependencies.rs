@@ -7,6 +7,13 @@ use std::path::Path;
 use gemel_test_support::sources::{files, packages, root};
 use toml::{Table, Value};
 
+/// The folders of `crates/`. A crate may depend only on its own folder and earlier ones.
+const FOLDERS: &[&str] =
+    &["common", "storage", "protocols", "cluster", "node", "platforms", "management", "testing", "compat"];
+
+/// Crates that still depend on a later folder.
+const MISPLACED: &[&str] = &["e2e-bench", "image", "rescue"];
+
 /// The crates in layers. A crate may depend only on crates of earlier layers.
 const LAYERS: &[&[&str]] = &[
     &["message"],
@@ -55,9 +62,24 @@ fn no_crate_depends_on_its_own_layer_or_a_higher_one() {
 }
 
 #[test]
+fn no_folder_depends_on_a_later_one() {
+    let packages = BTreeMap::from_iter(packages());
+    let rank = |name: &str| {
+        let holds = |folder: &&str| packages[name].starts_with(root().join("crates").join(folder));
+        FOLDERS.iter().position(holds).unwrap_or_else(|| panic!("the folder of {name} has no layer"))
+    };
+    for (name, dependencies) in graph(is_required) {
+        if name != "gemel" && !MISPLACED.contains(&name.as_str()) {
+            for dependency in dependencies {
+                assert!(rank(&dependency) <= rank(&name), "{name} depends on {dependency}");
+            }
+        }
+    }
+}
+
+#[test]
 fn programs_depend_only_on_what_they_need() {
-    // An optional dependency is in no released program, because no crate has default features.
-    let graph = graph(|dependency| dependency.get("optional").and_then(Value::as_bool) != Some(true));
+    let graph = graph(is_required);
     assert!(reachable(&graph, "daemon").contains("disk"));
     for (crates, forbidden) in FORBIDDEN {
         for name in *crates {
@@ -144,6 +166,11 @@ fn graph(counts: fn(&Value) -> bool) -> Graph {
         names.filter_map(|name| name.strip_prefix("gemel-")).map(str::to_owned).collect()
     };
     packages().into_iter().map(|(name, folder)| (name, dependencies(&folder))).collect()
+}
+
+/// An optional dependency is in no released program, because no crate has default features.
+fn is_required(dependency: &Value) -> bool {
+    dependency.get("optional").and_then(Value::as_bool) != Some(true)
 }
 
 fn reachable(graph: &Graph, from: &str) -> BTreeSet<String> {

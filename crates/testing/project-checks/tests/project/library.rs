@@ -15,7 +15,7 @@ fn the_library_exports_exactly_the_released_paths() {
     let read = |file: &str| fs::read_to_string(root().join(file)).unwrap();
     let mut paths = BTreeSet::new();
     for module in exports(&read("src/lib.rs")) {
-        let list = exports(&read(&format!("crates/management/library/src/{module}.rs")));
+        let list = exports(&read(&format!("crates/compat/library/src/{module}.rs")));
         paths.extend(list.iter().map(|path| format!("{module}::{path}")));
         paths.insert(format!("{module}::"));
     }
