@@ -55,6 +55,11 @@ impl LogRecord {
         self.place().filter(|_| self.counts).map_or(0, crate::savings::of) as i64
     }
 
+    /// Whether it can count as a used block. Of the moves, only a loss can.
+    pub(super) fn may_count(&self) -> bool {
+        if self.is_move { self.value == MapValue::Lost } else { self.is_mapped() }
+    }
+
     pub(super) fn is_mapped(&self) -> bool {
         self.value.is_mapped()
     }
@@ -173,12 +178,12 @@ fn resolve_several(records: &mut [LogRecord], history: &History, is_all: bool, f
         rest = &rest[same..];
     }
     release_unshown(history, found);
-    let mapped = found.kept.iter().filter(|kept| !kept.is_move && kept.is_mapped()).count();
+    let mapped = found.kept.iter().filter(|kept| kept.may_count()).count();
     let after = if is_all { mapped } else { before.min(mapped) };
     found.counted = after as i64 - before as i64;
     let mut left = after;
     for kept in &mut found.kept {
-        kept.counts = left > 0 && !kept.is_move && kept.is_mapped();
+        kept.counts = left > 0 && kept.may_count();
         left -= usize::from(kept.counts);
     }
 }

@@ -306,6 +306,10 @@ impl State {
             } else if !record.is_move {
                 state.space.clear(address, address + 1, limit);
                 self.unmapped_alone += 1;
+            } else if record.may_count() {
+                // A loss ends the savings of a compressed block, which a table may still subtract.
+                record.counts = !(state.history.snapshots.is_empty() && state.space.has(address, None));
+                state.in_memory += u64::from(record.counts);
             }
             record.place().into_iter().for_each(|place| references.gained(place));
             let row = Row { volume, start: address, end: address + 1, order: 0, record };

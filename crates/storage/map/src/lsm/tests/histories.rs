@@ -608,6 +608,11 @@ fn the_tree_matches_the_in_memory_map() {
     run_many(0..200);
 }
 
+#[test]
+fn the_loss_of_a_compressed_block_ends_its_savings_at_once() {
+    run(1183);
+}
+
 /// `cargo test -p gemel-map many_histories -- --ignored --nocapture`
 #[test]
 #[ignore = "takes minutes"]
