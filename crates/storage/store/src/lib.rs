@@ -7,78 +7,40 @@
 //! - Host data is never taken for the store's own structures, also not through parity or in a reused segment.
 //! - A segment is reused only when a durable checkpoint references nothing in it.
 //!
-//! Versions and locks belong to `volume`, and redundancy and disks to `array`. `shared.rs` lists the parts of an open
-//! store and the state that each one owns.
+//! Versions and locks belong to `volume`, and redundancy and disks to `array`.
+//!
+//! The folders are layers: `base`, `format`, `state`, `io`, `services`, `policies` and `pool`. None names a later one, and the
+//! modules of a layer form no circle. All parts belong to one thread, and no borrow is held across an await.
 
-#[doc(hidden)]
-pub mod damage;
-pub mod fuzzing;
-pub mod map;
-#[doc(hidden)]
-pub mod mutant;
-pub mod segments;
-
-mod activity;
-mod append;
-mod audit;
-mod background;
-mod changes;
-mod checkpoint;
-mod checkpoint_codec;
-mod checkpoint_stream;
-mod checkpointer;
-mod cleaner;
-mod compaction;
-mod compression;
-mod contents;
-mod defragment;
-mod degraded;
-mod detach;
-mod elevator;
-mod expansion;
-mod image;
-mod keying;
-mod liveness;
-mod log;
-pub mod map_repair;
-mod options;
-mod planned_read;
+mod base;
+mod format;
+mod io;
+mod policies;
 mod pool;
-mod queue;
-mod range_merges;
-mod read;
-mod read_ahead;
-mod rebuild;
-mod recovery;
-mod restore;
-mod restripe;
-mod runs;
-mod saved_table;
-mod scrub;
-mod shared;
-mod sharing;
-mod space;
-mod statistics;
-mod tables;
-mod tiering;
-mod unkeyed;
-mod views;
+mod services;
+mod state;
 
-use gemel_format::{headers, mac, narrow, shape, stripe};
-
-pub use activity::Activity;
-pub use defragment::IdleThreshold;
-pub use expansion::Expansion;
+pub use base::mutant;
+pub use base::options::IdleThreshold;
+pub use base::options::StoreOptions;
+pub use base::statistics::Statistics;
 pub use gemel_format::{batch, root};
-pub use options::StoreOptions;
-pub use pool::{PoolError, Store};
-pub use rebuild::RebuildProgress;
-pub use recovery::{RecoveryError, RecoveryReport, Salvage};
-pub use restripe::RestripeProgress;
-pub use scrub::ScrubReport;
-pub use space::PoolUsage;
-pub use statistics::Statistics;
-pub use tiering::FastTierUsage;
+pub use gemel_map as map;
+pub use policies::restripe::RestripeProgress;
+pub use policies::tiering::FastTierUsage;
+pub use pool::PoolError;
+pub use pool::Store;
+pub use pool::activity::Activity;
+pub use pool::damage::{abandon_lost_rows, merges_blocked_for};
+pub use pool::expansion::Expansion;
+pub use pool::fuzzing;
+pub use pool::space::PoolUsage;
+pub use services::rebuild::RebuildProgress;
+pub use services::recovery::RecoveryError;
+pub use services::recovery::RecoveryReport;
+pub use services::recovery::Salvage;
+pub use services::scrub::ScrubReport;
+pub use state::{damage, segments};
 
 gemel_message::catalog!("store");
 

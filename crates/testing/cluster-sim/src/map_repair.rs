@@ -9,7 +9,7 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_mirror::Coverage;
 use gemel_store::Store;
-use gemel_store::map_repair::abandon_lost_rows;
+use gemel_store::abandon_lost_rows;
 use gemel_store::segments::SegmentState;
 use gemel_store_api::SnapshotStore;
 

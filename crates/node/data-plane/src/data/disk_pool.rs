@@ -48,7 +48,6 @@ use gemel_node::engine::{ExpandRequest, ExpansionPlan, PerformanceReport, PoolRe
 use gemel_node::event_log::EventReporter;
 use gemel_node::internal_requests::PoolOutlook;
 use gemel_peer::authority::Authority;
-use gemel_store::map_repair;
 use gemel_store::{IdleThreshold, Store, StoreOptions};
 use gemel_store_api::outlook::Compression;
 use gemel_store_api::pool::TierPolicy;
@@ -445,10 +444,10 @@ impl Pool for DiskPool {
     async fn unblock_merges(&self, volume: VolumeId) -> Result<(), PoolError> {
         /// The errors may be transient. After twice as long, the pool may have to go offline.
         const DELAY: std::time::Duration = std::time::Duration::from_secs(15);
-        if map_repair::merges_blocked_for(&self.store) < DELAY {
+        if gemel_store::merges_blocked_for(&self.store) < DELAY {
             return Ok(());
         }
-        map_repair::abandon_lost_rows(&self.store, volume).await.map_err(|error| error.to_message().into())
+        gemel_store::abandon_lost_rows(&self.store, volume).await.map_err(|error| error.to_message().into())
     }
 
     fn is_linked(&self, volume: VolumeId) -> bool {

@@ -1,9 +1,10 @@
 //! The read cache in an open store.
 
-use super::pool::{OTHER, Pool, VOLUME, options_with_tree};
-use crate::StoreOptions;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_store_api::{BlockStore, BlockWrite, StoreError};
+
+use super::pool::{OTHER, Pool, VOLUME, options_with_tree};
+use crate::base::options::StoreOptions;
 
 fn pool(options: StoreOptions) -> Pool {
     let pool = Pool::new(4, 32, 80, options);

@@ -4,15 +4,17 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::pool::{Pool, options_with_tree};
-use crate::log::CLEANING;
-use crate::map::Lineage;
-use crate::shared::Shared;
-use crate::{background, checkpoint, checkpointer, compaction};
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_disk::{DiskErrorKind, Operation};
+use gemel_map::Lineage;
+use gemel_map::lsm::Effort;
+use gemel_space::CLEANING;
 use gemel_store_api::space::SpaceRule;
 use gemel_testkit::fault::{Effect, Fault};
+
+use super::pool::{Pool, options_with_tree};
+use crate::pool::Parts;
+use crate::services::relocation::{self, LookupTime};
 
 const VOLUME: VolumeId = VolumeId(1);
 
@@ -22,19 +24,22 @@ fn back_to_back_checkpoints_do_not_starve_compaction() {
     const MAX_CHECKPOINTS: u64 = 2000;
     let pool = Pool::new(4, 32, 400, options_with_tree());
     pool.write(VOLUME, 0..1000).unwrap();
-    let (shared, is_done) = (pool.store.shared(), Rc::new(Cell::new(false)));
-    let checkpoints = async |shared: Rc<Shared>, is_done: Rc<Cell<bool>>| {
-        while !is_done.get() && shared.statistics.checkpoints.get() < MAX_CHECKPOINTS {
-            checkpointer::write_if(&shared, |_| true).await;
+    let (parts, is_done) = (pool.store.parts(), Rc::new(Cell::new(false)));
+    let checkpoints = async |parts: Rc<Parts>, is_done: Rc<Cell<bool>>| {
+        while !is_done.get() && parts.env.statistics.checkpoints.get() < MAX_CHECKPOINTS {
+            parts.checkpointer.write_if(|| true).await;
         }
     };
-    shared.runtime.spawn(Box::pin(checkpoints(shared.clone(), is_done.clone())));
+    parts.env.runtime.spawn(Box::pin(checkpoints(parts.clone(), is_done.clone())));
     pool.write(VOLUME, 0..1).unwrap();
-    assert!(compaction::request_merge(shared, compaction::Effort::Thorough));
+    assert!(parts.compaction.request_merge(Effort::Thorough));
     // Each checkpoint adds an SSTable, so these writes stall unless compaction runs.
     (0..300).for_each(|address| pool.write(VOLUME, address..address + 1).unwrap());
     is_done.set(true);
-    assert!(shared.statistics.checkpoints.get() < MAX_CHECKPOINTS, "writes waited until checkpoints ended");
+    assert!(
+        parts.env.statistics.checkpoints.get() < MAX_CHECKPOINTS,
+        "writes waited until checkpoints ended"
+    );
     pool.read(0..1000);
 }
 
@@ -56,10 +61,9 @@ fn overwrites_after_a_restart_leave_the_rest_of_a_quota_to_new_writes() {
 
 #[test]
 pub(super) fn writes_resume_after_compaction_could_not_read() {
-    let pool =
-        pool_with_unreadable_map(200, async |shared| _ = checkpointer::write_if(shared, |_| true).await);
-    let shared = pool.store.shared();
-    assert!(shared.segments.table().table_count() < shared.space.shape().table_budget());
+    let pool = pool_with_unreadable_map(200, async |parts| _ = parts.checkpointer.write_if(|| true).await);
+    let parts = pool.store.parts();
+    assert!(parts.segments.table().table_count() < parts.space.shape().table_budget());
     pool.write(VOLUME, 0..1000).unwrap();
     pool.read(0..1000);
 }
@@ -67,9 +71,9 @@ pub(super) fn writes_resume_after_compaction_could_not_read() {
 /// Some checkpoints cannot wait, for example the one after a disk has failed.
 #[test]
 pub(super) fn a_map_that_is_over_its_budget_is_compacted() {
-    let mut pool = pool_with_unreadable_map(60, async |shared| checkpoint::write(shared).await.unwrap());
-    let shared = pool.store.shared();
-    assert!(shared.segments.table().table_count() > shared.space.shape().table_budget());
+    let mut pool = pool_with_unreadable_map(60, async |parts| parts.checkpoints.write().await.unwrap());
+    let parts = pool.store.parts();
+    assert!(parts.segments.table().table_count() > parts.space.shape().table_budget());
     pool.restart();
     pool.write(VOLUME, 0..1000).unwrap();
     pool.read(0..1000);
@@ -77,24 +81,23 @@ pub(super) fn a_map_that_is_over_its_budget_is_compacted() {
 
 /// A pool whose disks were unreadable for some seconds, during which `moves` blocks were moved, each followed by
 /// `checkpoint`. The disks work again.
-fn pool_with_unreadable_map(moves: u64, checkpoint: impl AsyncFn(&Rc<Shared>)) -> Pool {
+fn pool_with_unreadable_map(moves: u64, checkpoint: impl AsyncFn(&Rc<Parts>)) -> Pool {
     let mut options = options_with_tree();
     options.tree.cache_bytes = 0;
     let pool = Pool::new(4, 32, 200, options);
     pool.write(VOLUME, 0..1000).unwrap();
-    let shared = pool.store.shared();
+    let parts = pool.store.parts();
     let blocks =
-        pool.block_on(background::find(&shared.contents, Lineage::newest(VOLUME), BlockAddress(0), moves));
-    let items =
-        pool.block_on(background::read(shared, &blocks.unwrap(), background::LookupTime::now(shared)));
+        pool.block_on(relocation::find(&parts.contents, Lineage::newest(VOLUME), BlockAddress(0), moves));
+    let items = pool.block_on(parts.relocator.read(&blocks.unwrap(), LookupTime::now(&parts.relocator)));
     let unreadable = Fault::always(Operation::Read, Effect::Fail(DiskErrorKind::Io(5)));
     pool.media.iter().for_each(|medium| medium.inject(unreadable.clone()));
     for item in items {
-        let moved = shared.log.append_moves(CLEANING, vec![item]);
+        let moved = parts.log.append_moves(CLEANING, vec![item]);
         assert_eq!(pool.within(Duration::from_secs(1), moved), Some(Ok(Ok(()))));
-        pool.block_on(checkpoint(shared));
+        pool.block_on(checkpoint(parts));
     }
-    assert!(shared.contents.borrow().is_map_behind());
+    assert!(parts.contents.borrow().is_map_behind());
     pool.media.iter().for_each(|medium| medium.clear_faults());
     pool
 }

@@ -6,21 +6,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 
-use super::dense::{headers, scrub};
-use super::hostile::{invisible_difference, open_read_only, overwrite, peek};
-use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
-use crate::background::LookupTime;
-use crate::compression::{pack, read};
-use crate::map::Lineage;
-use crate::{StoreOptions, background, cleaner};
 use gemel_array::Slot;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_map::Lineage;
 use gemel_store_api::outlook::Compression;
 use gemel_store_api::space::SpaceRule;
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
 use gemel_testkit::random::Random;
+
+use super::dense::{headers, scrub};
+use super::hostile::{invisible_difference, open_read_only, overwrite, peek};
+use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::format::pack::{self, SECTORS};
+use crate::services::relocation::{self, LookupTime};
 
 #[test]
 fn the_saving_is_free_space() {
@@ -201,7 +202,7 @@ pub(super) fn the_cleaner_moves_the_blocks_of_a_lost_directory() {
     let offset = pool.store.array().offset(place.segment(), place.row());
     pool.media[place.slot().index()].rot(offset..offset + 512);
     pool.media[header.layout().parity_slot().unwrap().index()].rot(offset + 512..offset + 1024);
-    assert!(pool.block_on(cleaner::clean(pool.store.shared(), vec![place.segment()])));
+    assert!(pool.block_on(pool.store.parts().relocator.clean(vec![place.segment()])));
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
     pool.restart();
     check(&pool, 0..1000, MIXED);
@@ -214,14 +215,14 @@ fn a_late_move_of_the_plain_block_does_not_undo_compression() {
     for options in both_maps() {
         let pool = compressing(4, options);
         write(&pool, VOLUME, 0..100, 1..2).unwrap();
-        let shared = pool.store.shared();
+        let parts = pool.store.parts();
         let blocks = pool
-            .block_on(background::find(&shared.contents, Lineage::newest(VOLUME), BlockAddress(0), 100))
+            .block_on(relocation::find(&parts.contents, Lineage::newest(VOLUME), BlockAddress(0), 100))
             .unwrap();
-        let moves = pool.block_on(background::read(shared, &blocks, LookupTime::now(shared)));
+        let moves = pool.block_on(parts.relocator.read(&blocks, LookupTime::now(&parts.relocator)));
         compress(&pool);
         let used = pool.used_blocks();
-        pool.block_on(background::move_down(shared, moves, LookupTime::now(shared))).unwrap();
+        pool.block_on(parts.relocator.move_down(moves, LookupTime::now(&parts.relocator))).unwrap();
         pool.block_on(pool.store.merge_map()).unwrap();
         assert!(pool.used_blocks() == used && used < 20);
         check(&pool, 0..100, 1..2);
@@ -233,16 +234,16 @@ fn a_block_with_the_same_checksum_in_a_reused_segment_is_not_moved() {
     for options in both_maps() {
         let pool = Pool::with_format((4, 32, 150), options, true);
         write(&pool, VOLUME, 0..1000, MIXED).unwrap();
-        let shared = pool.store.shared();
-        let found_at = LookupTime::now(shared);
-        let found = background::find(&shared.contents, Lineage::newest(VOLUME), BlockAddress(0), 1);
+        let parts = pool.store.parts();
+        let found_at = LookupTime::now(&parts.relocator);
+        let found = relocation::find(&parts.contents, Lineage::newest(VOLUME), BlockAddress(0), 1);
         let blocks = pool.block_on(found).unwrap();
-        assert_eq!(pool.block_on(background::read(shared, &blocks, found_at)).len(), 1);
+        assert_eq!(pool.block_on(parts.relocator.read(&blocks, found_at)).len(), 1);
 
         let (place, mut other) = (blocks[0].place, peek(&pool, blocks[0].place));
-        let generation = || shared.segments.get(place.segment()).generation;
+        let generation = || parts.segments.get(place.segment()).generation;
         let before = generation();
-        assert!(pool.block_on(cleaner::clean(shared, vec![place.segment()])));
+        assert!(pool.block_on(parts.relocator.clean(vec![place.segment()])));
         pool.block_on(pool.store.renew_checkpoint()).unwrap();
         while generation() == before || !pool.full_segments().contains(&place.segment()) {
             pool.write(OTHER, 0..500).unwrap();
@@ -250,7 +251,7 @@ fn a_block_with_the_same_checksum_in_a_reused_segment_is_not_moved() {
         other.iter_mut().zip(invisible_difference(1)).for_each(|(byte, difference)| *byte ^= difference);
         assert_eq!(Crc32::of(&other), blocks[0].plain_checksum());
         overwrite(&pool, place.slot(), pool.store.array().offset(place.segment(), place.row()), &other);
-        assert!(pool.block_on(background::read(shared, &blocks, found_at)).is_empty());
+        assert!(pool.block_on(parts.relocator.read(&blocks, found_at)).is_empty());
     }
 }
 
@@ -259,15 +260,15 @@ fn repairs_of_one_row_do_not_undo_each_other() {
     let pool = compressing(4, StoreOptions::default());
     write(&pool, VOLUME, 0..500, 1..2).unwrap();
     compress(&pool);
-    let shared = pool.store.shared();
-    let found = background::find(&shared.contents, Lineage::newest(VOLUME), BlockAddress(0), 500);
+    let parts = pool.store.parts();
+    let found = relocation::find(&parts.contents, Lineage::newest(VOLUME), BlockAddress(0), 500);
     let blocks = pool.block_on(found).unwrap();
     let mut rows = blocks.chunk_by(|one, other| one.place.first_row() == other.place.first_row());
-    let blocks = rows.find(|row| row.len() == pack::SECTORS).unwrap();
+    let blocks = rows.find(|row| row.len() == SECTORS).unwrap();
     let row = blocks[0].place.first_row();
     let good = peek(&pool, row);
     overwrite(&pool, row.slot(), pool.store.array().offset(row.segment(), row.row()), &[7; BLOCK_SIZE]);
-    let repairs = blocks.iter().map(|block| read::repair(shared, block.place, block.plain_checksum()));
+    let repairs = blocks.iter().map(|block| parts.reader.repair_frame(block.place, block.plain_checksum()));
     assert!(pool.block_on(join_all(repairs)).iter().all(Option::is_some));
     assert!(peek(&pool, row) == good);
 }
@@ -280,7 +281,7 @@ fn a_compressed_block_beyond_parity_is_restored_from_a_copy() {
         let snapshot = pool.append(VOLUME, vec![BlockWrite::Snapshot { record: "snapshot".into() }]).unwrap();
         compress(&pool);
         let found =
-            background::find(&pool.store.shared().contents, Lineage::newest(VOLUME), BlockAddress(50), 1);
+            relocation::find(&pool.store.parts().contents, Lineage::newest(VOLUME), BlockAddress(50), 1);
         let place = pool.block_on(found).unwrap()[0].place;
         let offset = pool.store.array().offset(place.segment(), place.row());
         (0..4).for_each(|slot| overwrite(&pool, Slot(slot), offset, &[slot + 1; BLOCK_SIZE]));

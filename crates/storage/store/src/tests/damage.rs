@@ -2,13 +2,15 @@
 
 use bytes::Bytes;
 
-use super::pool::{Pool, VOLUME, options_with_tree};
-use crate::background::{self, Block, LookupTime};
-use crate::map::Lineage;
-use crate::{StoreOptions, cleaner};
 use gemel_array::Location;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_map::Lineage;
 use gemel_store_api::{BlockStore, BlockWrite};
+
+use super::pool::{Pool, VOLUME, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::format::block::Block;
+use crate::services::relocation::{self, LookupTime};
 
 const LOST: u64 = 20;
 const CLONE: VolumeId = VolumeId(3);
@@ -33,7 +35,7 @@ fn a_block_is_known_through_restarts_and_cleaning_until_no_view_shows_it() {
         let failed_reads = pool.store.statistics().lost_blocks.get();
         assert_eq!((affected(&pool).len(), pool.store.statistics().lost_blocks.get()), (2, failed_reads));
 
-        assert!(pool.block_on(cleaner::clean(pool.store.shared(), vec![place.segment()])));
+        assert!(pool.block_on(pool.store.parts().relocator.clean(vec![place.segment()])));
         pool.write(VOLUME, 0..300).unwrap();
         pool.block_on(pool.store.renew_checkpoint()).unwrap();
         let record = pool.store.damage_record();
@@ -53,9 +55,9 @@ fn a_block_is_known_through_restarts_and_cleaning_until_no_view_shows_it() {
 fn a_background_move_reports_what_it_cannot_read() {
     let pool = Pool::new(4, 32, 200, StoreOptions::default());
     pool.write(VOLUME, 0..300).unwrap();
-    let (shared, block) = (pool.store.shared(), block_of(&pool, LOST));
+    let (parts, block) = (pool.store.parts(), block_of(&pool, LOST));
     destroy_row(&pool, block.place);
-    assert!(pool.block_on(background::read(shared, &[block], LookupTime::now(shared))).is_empty());
+    assert!(pool.block_on(parts.relocator.read(&[block], LookupTime::now(&parts.relocator))).is_empty());
     assert_eq!(affected(&pool), [(VOLUME, true)]);
 }
 
@@ -76,8 +78,8 @@ fn affected(pool: &Pool) -> Vec<(VolumeId, bool)> {
 }
 
 pub(super) fn block_of(pool: &Pool, address: u64) -> Block {
-    let contents = &pool.store.shared().contents;
-    pool.block_on(background::find(contents, Lineage::newest(VOLUME), BlockAddress(address), 1)).unwrap()[0]
+    let contents = &pool.store.parts().contents;
+    pool.block_on(relocation::find(contents, Lineage::newest(VOLUME), BlockAddress(address), 1)).unwrap()[0]
 }
 
 /// Corrupts the row of `place` on all disks.

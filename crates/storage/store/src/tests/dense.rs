@@ -5,32 +5,36 @@ use std::time::Duration;
 
 use futures::future::join;
 
-use super::hostile::{change, invisible_difference, overwrite};
-use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
-use super::{compression, discarded, double_parity, keying, large_pool};
-use crate::batch::{BatchHeader, BatchKind, Content, Entry};
-use crate::image::SegmentImage;
-use crate::mutant::{Mutant, with};
-use crate::shape::Shape;
-use crate::{ScrubReport, StoreOptions, cleaner, mac, narrow};
 use gemel_array::geometry::StripeLayout;
 use gemel_array::superblock::{DENSE_FORMAT, EXPANSION_FORMAT, Uuid};
 use gemel_array::{SegmentIndex, Slot};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress};
 use gemel_disk::Operation;
+use gemel_format::batch::{BatchHeader, BatchKind, Content, Entry};
+use gemel_format::shape::Shape;
+use gemel_format::{mac, narrow};
 use gemel_store_api::BlockStore;
-use gemel_test_support::mutant_search::{self as search, Found};
+use gemel_test_support::mutant_search as search;
+use gemel_test_support::mutant_search::Found;
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::fault::{Effect, Fault, Frequency};
 use gemel_testkit::medium::SimulatedMedium;
+
+use super::hostile::{change, invisible_difference, overwrite};
+use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
+use super::{compression, discarded, double_parity, keying, large_pool};
+use crate::base::mutant::{Mutant, with};
+use crate::base::options::StoreOptions;
+use crate::io::image::SegmentImage;
+use crate::services::scrub::ScrubReport;
 
 #[test]
 fn lone_writes_share_the_rows_of_a_wide_pool() {
     let rows_for_80_writes = |is_dense| {
         let mut pool = Pool::with_format((24, 128, 30), StoreOptions::default(), is_dense);
         write_alone(&pool, 0..80);
-        let rows = pool.store.shared().log.position().heads[0].free_row();
+        let rows = pool.store.parts().log.position().heads[0].free_row();
         pool.restart();
         pool.read(0..80);
         (rows, pool.store.array().format_version())
@@ -77,7 +81,7 @@ fn the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row() {
     let segment = pool.full_segments()[0];
     let lost = headers(&pool, segment).into_iter().find(|header| Shape::of(header).is_beside).unwrap();
     destroy(&pool, &lost, [lost.layout().data_slot(0), lost.layout().parity_slot().unwrap()]);
-    assert!(pool.block_on(cleaner::clean(pool.store.shared(), vec![segment])));
+    assert!(pool.block_on(pool.store.parts().relocator.clean(vec![segment])));
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
     pool.restart();
     pool.read(0..60);
@@ -87,7 +91,7 @@ fn the_cleaner_moves_the_blocks_behind_a_lost_header_in_a_row() {
 fn a_torn_stripe_in_a_shared_row_is_no_damage_after_recovery() {
     let mut pool = Pool::new(12, 16, 40, StoreOptions::default());
     write_alone(&pool, 0..2);
-    let segment = pool.store.shared().log.position().heads[0].current.unwrap().segment;
+    let segment = pool.store.parts().log.position().heads[0].current.unwrap().segment;
     let torn = headers(&pool, segment).pop().unwrap();
     assert!(Shape::of(&torn).is_beside);
     destroy(&pool, &torn, [torn.layout().data_slot(1), torn.layout().parity_slot().unwrap()]);
@@ -108,7 +112,7 @@ fn an_old_block_beside_a_stripe_is_not_taken_for_the_next_header() {
             write_alone(&pool, 0..2);
             // After the seal, nothing follows that would take the place.
             pool.wait(Duration::from_secs(1));
-            let head = pool.store.shared().log.position().heads[0];
+            let head = pool.store.parts().log.position().heads[0];
             let last = headers(&pool, head.current.unwrap().segment).pop().unwrap();
             let full = StripeLayout::new(pool.store.array().live(), 0);
             if let Some(stripe) = narrow::stripe_beside(full, last.first_row, narrow::taken_after(&last), 1) {
@@ -116,7 +120,7 @@ fn an_old_block_beside_a_stripe_is_not_taken_for_the_next_header() {
             }
         };
         let (array, position, taken) =
-            (pool.store.array(), pool.store.shared().log.position(), narrow::taken_after(&last));
+            (pool.store.array(), pool.store.parts().log.position(), narrow::taken_after(&last));
         let shape = Shape { is_shared: true, is_beside: true, taken, ..Shape::default() };
         let drop = Entry { volume: VOLUME, content: Content::VolumeDropped, ..mac::blank_entry() };
         let (number, previous) = (last.number + 1, position.last_checksum);
@@ -139,10 +143,10 @@ fn an_old_block_in_a_staged_batch_is_repaired_by_recovery() {
     let mut pool = Pool::with_format((4, 128, 40), StoreOptions::default(), true);
     pool.write(VOLUME, 0..400).unwrap();
     let before = pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 400)).unwrap().concat();
-    let segment = pool.store.shared().log.position().heads[1].current.unwrap().segment;
+    let segment = pool.store.parts().log.position().heads[1].current.unwrap().segment;
     let version = pool.next_version();
     let host = pool.store.append(OTHER, version, vec![block(0, version)]);
-    assert!(pool.block_on(join(host, cleaner::clean(pool.store.shared(), vec![pool.full_segments()[0]]))).1);
+    assert!(pool.block_on(join(host, pool.store.parts().relocator.clean(vec![pool.full_segments()[0]]))).1);
     let staged =
         headers(&pool, segment).into_iter().find(|header| Shape::of(header).rotation.is_some()).unwrap();
     change(&pool, staged.block_place(staged.header_blocks() + 3), &invisible_difference(1));
@@ -179,7 +183,7 @@ fn longest_write_beside_slow_moves(is_dense: bool) -> Duration {
     pool.write(VOLUME, 0..400).unwrap();
     let victim = pool.full_segments()[0];
     // The cleaner's segment is slow below the rows of its first header.
-    let segment = pool.store.shared().log.position().heads[1].current.unwrap().segment;
+    let segment = pool.store.parts().log.position().heads[1].current.unwrap().segment;
     let range = Some(pool.store.array().offset(segment, 20)..pool.store.array().offset(segment, 21));
     let fault = Fault {
         operation: Operation::Write,
@@ -198,7 +202,7 @@ fn longest_write_beside_slow_moves(is_dense: bool) -> Duration {
         }
     };
     pool.block_on(join(host, async {
-        is_cleaned.set(cleaner::clean(pool.store.shared(), vec![victim]).await)
+        is_cleaned.set(pool.store.parts().relocator.clean(vec![victim]).await)
     }));
     pool.restart();
     pool.read(0..400);

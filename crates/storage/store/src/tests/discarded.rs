@@ -1,13 +1,13 @@
 //! A stripe that recovery has discarded stays in its shared row, and the next batch gets its number.
 
+use gemel_base::runtime::yield_now;
+use gemel_format::batch::BatchHeader;
+use gemel_format::shape::Shape;
+use gemel_space::CLEANING;
+use gemel_store_api::BlockStore;
+
 use super::dense::{destroy, headers, scrub, write_alone};
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
-use crate::batch::BatchHeader;
-use crate::log::CLEANING;
-use crate::shape::Shape;
-use crate::{background, cleaner};
-use gemel_base::runtime::yield_now;
-use gemel_store_api::BlockStore;
 
 #[test]
 pub(super) fn the_cleaner_does_not_take_a_discarded_stripe_for_the_last_batch() {
@@ -22,7 +22,7 @@ pub(super) fn the_cleaner_does_not_take_a_discarded_stripe_for_the_last_batch() 
         pool.block_on(pool.store.renew_checkpoint()).unwrap();
         let copies = [last.layout().data_slot(0), last.layout().parity_slot().unwrap()];
         destroy(&pool, &last, copies.into_iter().take(lost_copies));
-        assert!(pool.block_on(cleaner::clean(pool.store.shared(), vec![torn.place.segment])));
+        assert!(pool.block_on(pool.store.parts().relocator.clean(vec![torn.place.segment])));
         pool.block_on(pool.store.renew_checkpoint()).unwrap();
         pool.read(0..256);
     }
@@ -40,14 +40,14 @@ pub(super) fn a_discarded_stripe_that_a_checkpoint_lists_is_no_damage_after_a_se
     };
     pool.block_on(futures::future::try_join(pool.store.renew_checkpoint(), write)).unwrap();
     tear_last_stripe(&mut pool);
-    pool.block_on(background::advance_head(pool.store.shared(), CLEANING));
+    pool.block_on(pool.store.parts().relocator.advance_head(CLEANING));
     pool.restart();
     assert_eq!(scrub(&pool).found, 0);
 }
 
 /// Cuts the power so that only the header of the last batch is whole.
 fn tear_last_stripe(pool: &mut Pool) -> BatchHeader {
-    let segment = pool.store.shared().log.position().heads[0].current.unwrap().segment;
+    let segment = pool.store.parts().log.position().heads[0].current.unwrap().segment;
     let torn = headers(pool, segment).pop().unwrap();
     assert!(Shape::of(&torn).is_beside);
     destroy(pool, &torn, [torn.layout().data_slot(1), torn.layout().parity_slot().unwrap()]);

@@ -3,10 +3,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::dense::{headers, scrub, write_alone};
-use super::pool::{Features, OTHER, Pool, VOLUME, options_with_tree};
-use crate::segments::SegmentState;
-use crate::{PoolError, StoreOptions, cleaner};
 use gemel_array::mutant::own::{Mutant, with};
 use gemel_array::superblock::{KEYED_FORMAT, Uuid};
 use gemel_array::{ExpandError, Geometry, NewDisks, OpenError, Slot, Tier};
@@ -16,9 +12,16 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress};
 use gemel_disk::Disk;
 use gemel_store_api::pool::RebuildPriority;
 use gemel_store_api::{BlockStore, BlockWrite};
-use gemel_test_support::mutant_search::{self as search, Found};
+use gemel_test_support::mutant_search as search;
+use gemel_test_support::mutant_search::Found;
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::medium::SimulatedMedium;
+
+use super::dense::{headers, scrub, write_alone};
+use super::pool::{Features, OTHER, Pool, VOLUME, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::pool::PoolError;
+use crate::state::segments::SegmentState;
 
 #[test]
 fn any_two_disks_are_lost_and_rebuilt_in_one_pass() {
@@ -49,7 +52,7 @@ fn a_pool_opens_and_is_cleaned_without_any_two_disks() {
         pool.restart();
         pool.read(0..BLOCKS);
         for segment in pool.full_segments() {
-            assert!(pool.block_on(cleaner::clean(pool.store.shared(), vec![segment])));
+            assert!(pool.block_on(pool.store.parts().relocator.clean(vec![segment])));
         }
         pool.restart();
         pool.read(0..BLOCKS);
@@ -186,7 +189,7 @@ pub(super) fn a_narrow_stripe_without_its_header_is_not_read_as_a_full_one() {
     // A keyed checksum would catch it by itself.
     let features = Features { is_dense: true, is_double: true, is_keyed: false };
     let pool = Pool::formatted((6, 16, 40), StoreOptions::default(), features);
-    let segment = pool.store.shared().log.position().heads[0].current.unwrap().segment;
+    let segment = pool.store.parts().log.position().heads[0].current.unwrap().segment;
     let (array, payload) = (pool.store.array(), AlignedBuf::copy_of(&[7; BLOCK_SIZE]).freeze());
     let full = array.parity().stripe(segment, array.live(), 0);
     let (address, header) = (0..12)

@@ -3,17 +3,21 @@
 
 use std::time::Duration;
 
+use gemel_array::geometry::data_columns;
+use gemel_array::{Location, MemberSet, parity};
+use gemel_base::checksum::Crc32;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress};
+use gemel_format::batch::{BatchHeader, Content, ENTRY_BYTES, Entry, FIXED_BYTES, height};
+use gemel_format::{mac, narrow};
+
 use super::hostile::{
     ATTACKER, Era, VICTIM, VICTIM_BLOCKS, change, data, end_era, invisible_difference, last_header, noise,
     overwrite, peek, read, with_victim,
 };
 use super::pool::Pool;
-use crate::batch::{BatchHeader, Content, ENTRY_BYTES, Entry, FIXED_BYTES, height};
-use crate::{PoolError, RecoveryError, StoreOptions, mac, narrow};
-use gemel_array::geometry::data_columns;
-use gemel_array::{Location, MemberSet, parity};
-use gemel_base::checksum::Crc32;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress};
+use crate::base::options::StoreOptions;
+use crate::pool::PoolError;
+use crate::services::recovery::RecoveryError;
 
 #[test]
 fn no_forgery_in_a_row_with_macs_has_any_effect() {

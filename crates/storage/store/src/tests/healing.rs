@@ -7,21 +7,24 @@ use std::time::Duration;
 
 use futures::future::join;
 
-use super::pool::{Pool, SCATTERED, options_with_tree};
-use crate::log::FOREGROUND;
-use crate::segments::{Segment, SegmentState};
-use crate::{PoolError, RecoveryError, StoreOptions, cleaner};
 use gemel_array::mutant::{Mutant, with};
 use gemel_array::superblock::{Uuid, copy_offset};
 use gemel_array::{DiskState, SegmentIndex, Slot};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_disk::{Disk, DiskErrorKind, Operation};
+use gemel_space::FOREGROUND;
 use gemel_store_api::pool::MapDamage;
 use gemel_store_api::{BlockStore, StoreError};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
+
+use super::pool::{Pool, SCATTERED, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::pool::PoolError;
+use crate::services::recovery::RecoveryError;
+use crate::state::segments::{Segment, SegmentState};
 
 const VOLUME: VolumeId = VolumeId(1);
 pub(super) const ROWS: u64 = 32;
@@ -51,9 +54,9 @@ pub(crate) fn what_the_log_is_writing_to_is_rebuilt_too() {
 #[test]
 pub(crate) fn a_rebuild_does_not_overwrite_a_later_batch() {
     let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
-    let shared = pool.store.shared();
-    let head = || shared.log.position().heads[FOREGROUND];
-    shared.space.set_move_reserve(60);
+    let parts = pool.store.parts();
+    let head = || parts.log.position().heads[FOREGROUND];
+    parts.space.set_move_reserve(60);
     while head().next.is_some() {
         pool.write(VOLUME, 0..1).unwrap();
     }
@@ -64,8 +67,8 @@ pub(crate) fn a_rebuild_does_not_overwrite_a_later_batch() {
     let (later, store) = (pool.world.sleep(Duration::from_secs(2)), pool.store.clone());
     pool.world.spawn(Box::pin(async move {
         later.await;
-        store.shared().space.set_move_reserve(0);
-        store.shared().log.work().notify();
+        store.parts().space.set_move_reserve(0);
+        store.parts().env.work.notify();
     }));
     pool.wait(Duration::from_secs(1));
     pool.write(VOLUME, 0..20).unwrap();
@@ -274,7 +277,7 @@ fn a_disk_may_leave_while_what_another_one_lacked_is_cleaned() {
         }
         array.fail(Slot(1), "somebody wanted it").await.unwrap();
     };
-    pool.block_on(join(cleaner::clean(pool.store.shared(), vec![full]), leaving));
+    pool.block_on(join(pool.store.parts().relocator.clean(vec![full]), leaving));
     pool.read(0..200);
 }
 
@@ -286,7 +289,7 @@ pub(crate) fn the_cleaner_repairs_the_corrupt_blocks_that_it_moves() {
         let full = full_segment(&pool);
         let start = first_row(full).start;
         pool.media[rotten].rot(start..start + ROWS * BLOCK_SIZE as u64);
-        assert!(pool.block_on(cleaner::clean(pool.store.shared(), vec![full])));
+        assert!(pool.block_on(pool.store.parts().relocator.clean(vec![full])));
         assert_eq!(pool.store.segments()[full.index()].1.live_blocks, 0);
         pool.read(0..200);
     }
@@ -324,7 +327,7 @@ fn lost_blocks_are_reported_after_a_crash_until_restored() {
         let segment = full_segment(&pool);
         let row = first_row(segment).start + 10 * BLOCK_SIZE as u64;
         pool.media.iter().for_each(|medium| medium.rot(row..row + BLOCK_SIZE as u64));
-        assert!(pool.block_on(crate::cleaner::clean(pool.store.shared(), vec![segment])));
+        assert!(pool.block_on(pool.store.parts().relocator.clean(vec![segment])));
         let lost = pool.store.take_damaged();
         assert_eq!(lost.len(), 3);
         pool.restart();

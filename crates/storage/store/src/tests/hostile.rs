@@ -7,12 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join;
 
-use super::pool::{Pool, options_with_tree};
-use crate::batch::{BatchHeader, BatchKind, Content, Entry, SegmentUse};
-use crate::image::SegmentImage;
-use crate::root::Root;
-use crate::segments::SegmentState;
-use crate::{StoreOptions, cleaner, mac, narrow};
 use gemel_array::geometry::StripeLayout;
 use gemel_array::superblock::{COPY_OFFSETS, LogKey, SUPERBLOCK_BYTES, Superblock};
 use gemel_array::{Array, Location, MemberSet, SegmentIndex, Slot, parity};
@@ -21,9 +15,18 @@ use gemel_base::checksum::Crc32;
 use gemel_base::event;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_disk::{Disk, Operation};
+use gemel_format::batch::{BatchHeader, BatchKind, Content, Entry, SegmentUse};
+use gemel_format::root::Root;
+use gemel_format::{mac, narrow};
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::fault::{Effect, Fault};
+
+use super::pool::{Pool, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::io::image::SegmentImage;
+use crate::pool::Store;
+use crate::state::segments::SegmentState;
 
 pub(super) const VICTIM: VolumeId = VolumeId(1);
 pub(super) const ATTACKER: VolumeId = VolumeId(2);
@@ -180,7 +183,7 @@ pub(super) fn a_scrub_repairs_an_old_block_with_the_right_checksum() {
 fn a_rescue_prefers_parity_to_the_old_blocks_of_an_outdated_disk() {
     for outdated in (0..4).map(Slot) {
         let (pool, contents) = with_victim(4, StoreOptions::default());
-        let segment = pool.store.shared().log.position().heads[0].current.unwrap().segment;
+        let segment = pool.store.parts().log.position().heads[0].current.unwrap().segment;
         pool.block_on(pool.store.close());
         (0..16).for_each(|row| {
             change(&pool, Location::of_row(segment, outdated, row), &invisible_difference(1))
@@ -279,9 +282,9 @@ pub(super) fn a_table_is_not_read_from_old_blocks_made_for_it() {
         let (mut pool, contents) = with_victim(4, options_with_tree());
         pool.block_on(pool.store.renew_checkpoint()).unwrap();
         let [segment] = segments(&pool, SegmentState::Table)[..] else { panic!("not one table") };
-        let shared = pool.store.shared().clone();
-        let (_, stripes) = shared.contents.borrow().tree().unwrap().tables().stripes_in(segment).unwrap();
-        let (stripe, predicted) = (&stripes[0], shared.log.position().incarnation << 32);
+        let parts = pool.store.parts().clone();
+        let (_, stripes) = parts.contents.borrow().tree().unwrap().tables().stripes_in(segment).unwrap();
+        let (stripe, predicted) = (&stripes[0], parts.log.position().incarnation << 32);
         for (column, row) in (0..3).flat_map(|column| (0..stripe.height).map(move |row| (column, row))) {
             let Some(number) = stripe.block_at(column, row) else { continue };
             let rest = [0; BLOCK_SIZE - 4];
@@ -362,7 +365,7 @@ fn forge_through_parity(pool: &Pool, forgery: Forgery, address: u64) {
 
 /// What a host can predict of the header of its next write of one block. Fields that it does not change may be wrong.
 fn next_header(pool: &Pool, address: u64) -> BatchHeader {
-    let position = pool.store.shared().log.position();
+    let position = pool.store.parts().log.position();
     let head = position.heads[0];
     let is_full = head.row == pool.store.array().geometry().rows;
     let (place, first_row) =
@@ -393,7 +396,7 @@ fn next_header(pool: &Pool, address: u64) -> BatchHeader {
 
 /// The header of the newest batch, which must be the foreground head's.
 pub(super) fn last_header(pool: &Pool) -> BatchHeader {
-    let position = pool.store.shared().log.position();
+    let position = pool.store.parts().log.position();
     let SegmentUse { segment, .. } = position.heads[0].current.unwrap();
     let image = pool.block_on(SegmentImage::read(pool.store.array(), segment)).unwrap();
     let is_last = |header: &BatchHeader| header.number == position.last_number;
@@ -420,7 +423,7 @@ fn assert_written_together(pool: &Pool, stale: Slot) {
     assert_eq!(pool.store.snapshots(ATTACKER).unwrap()[0].record, RECORD, "{stale:?}");
 }
 
-pub(super) fn open_read_only(pool: &Pool, outdated: Option<Slot>) -> crate::Store {
+pub(super) fn open_read_only(pool: &Pool, outdated: Option<Slot>) -> Store {
     let world = pool.executor.world("rescue");
     let copies = COPY_OFFSETS
         .map(|at| Superblock::decode(&pool.media[0].peek(at..at + SUPERBLOCK_BYTES as u64)).unwrap());
@@ -429,7 +432,7 @@ pub(super) fn open_read_only(pool: &Pool, outdated: Option<Slot>) -> crate::Stor
     outdated.iter().for_each(|slot| record.disks[slot.index()].member = false);
     let disk = |slot: Slot| Some(SimulatedDisk::open(&pool.media[slot.index()], world.clone()) as _);
     let array = Array::open_read_only(record, disk, world.clone(), BufferPool::new(1 << 20));
-    pool.block_on(crate::Store::open(array, world, StoreOptions::default(), event::discard())).unwrap().0
+    pool.block_on(Store::open(array, world, StoreOptions::default(), event::discard())).unwrap().0
 }
 
 /// Returns the number of errors found.
@@ -441,8 +444,8 @@ fn scrub(pool: &Pool) -> u64 {
 /// Moves the live blocks out of all full segments, and frees these.
 fn clean(pool: &Pool) {
     for segment in pool.full_segments() {
-        if pool.store.shared().segments.get(segment).state == SegmentState::Sealed {
-            pool.block_on(cleaner::clean(pool.store.shared(), vec![segment]));
+        if pool.store.parts().segments.get(segment).state == SegmentState::Sealed {
+            pool.block_on(pool.store.parts().relocator.clean(vec![segment]));
             pool.block_on(pool.store.renew_checkpoint()).unwrap();
         }
     }

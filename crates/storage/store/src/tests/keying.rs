@@ -5,15 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join;
 
-use super::hostile::overwrite;
-use super::pool::{OTHER, Pool, SECRET, VOLUME, options_with_tree};
-use crate::StoreOptions;
-use crate::background::{self, Block};
-use crate::cleaner::{self, Round};
-use crate::compression::frame;
-use crate::compression::read::bytes_of;
-use crate::map::Lineage;
-use crate::root::Root;
 use gemel_array::superblock::{KEYED_FORMAT, Uuid};
 use gemel_array::{NewDisks, Slot, Tier};
 use gemel_base::buffer::AlignedBuf;
@@ -21,11 +12,21 @@ use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_disk::Operation;
+use gemel_format::root::Root;
+use gemel_map::Lineage;
 use gemel_store_api::outlook::Compression;
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
+
+use super::hostile::overwrite;
+use super::pool::{OTHER, Pool, SECRET, VOLUME, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::format::block::Block;
+use crate::format::frame;
+use crate::format::frames::bytes_of;
+use crate::services::relocation::{self, Round};
 
 #[test]
 fn no_reader_or_mover_takes_an_old_page_for_the_right_one() {
@@ -49,7 +50,7 @@ fn the_conversion_replaces_every_table_of_the_map() {
     let [_, pool] = pools();
     write_all(&pool, 0);
     pool.block_on(pool.store.merge_map()).unwrap();
-    let tables = || pool.store.shared().contents.borrow().tree().unwrap().tree().tables();
+    let tables = || pool.store.parts().contents.borrow().tree().unwrap().tree().tables();
     let old = tables();
     convert(&pool);
     assert!(!old.is_empty() && tables().iter().all(|table| !old.contains(table)));
@@ -105,8 +106,8 @@ fn a_replica_shares_blocks_only_if_they_are_the_same() {
         write_all(&primary, 0);
         write_all(&replica, first);
         let (blocks, _) = primary.block_on(primary.store.share(VOLUME, BlockAddress(0), 8)).unwrap().unwrap();
-        let shared = replica.append(OTHER, vec![BlockWrite::Shared { address: BlockAddress(0), blocks }]);
-        assert_eq!(shared.err(), (first == 1).then_some(StoreError::NotShared(VOLUME)));
+        let copied = replica.append(OTHER, vec![BlockWrite::Shared { address: BlockAddress(0), blocks }]);
+        assert_eq!(copied.err(), (first == 1).then_some(StoreError::NotShared(VOLUME)));
     }
 }
 
@@ -281,7 +282,8 @@ fn a_conversion_does_not_bring_back_earlier_data_of_a_version() {
         // The task that converts pauses.
         pool.block_on(pool.store.array().fail(Slot(0), "test")).unwrap();
         pool.block_on(pool.store.use_keyed_checksums(SECRET));
-        let round = pool.block_on(Round::collect(pool.store.shared(), pool.full_segments(), None)).unwrap();
+        let round =
+            pool.block_on(Round::collect(&pool.store.parts().relocator, pool.full_segments(), None)).unwrap();
         pool.block_on(pool.store.append(VOLUME, version, writes(0)[100..].to_vec())).unwrap();
         assert!(pool.block_on(round.finish()));
         assert!((0..BLOCKS).all(|address| read(&pool, VOLUME, address) == Ok(page(address))));
@@ -293,8 +295,9 @@ fn moves_from_before_the_key_leave_no_block_unconverted() {
     for is_queued in [false, true] {
         for pool in pools() {
             write_all(&pool, 0);
-            let round =
-                pool.block_on(Round::collect(pool.store.shared(), pool.full_segments(), None)).unwrap();
+            let round = pool
+                .block_on(Round::collect(&pool.store.parts().relocator, pool.full_segments(), None))
+                .unwrap();
             if !is_queued {
                 pool.block_on(pool.store.use_keyed_checksums(SECRET));
             }
@@ -321,7 +324,7 @@ fn confirming_pools() -> [Pool; 2] {
 }
 
 fn clean(pool: &Pool) {
-    assert!(pool.block_on(cleaner::clean(pool.store.shared(), pool.full_segments())));
+    assert!(pool.block_on(pool.store.parts().relocator.clean(pool.full_segments())));
 }
 
 fn compress(pool: &Pool) {
@@ -368,8 +371,8 @@ fn write_all(pool: &Pool, first: u64) -> Version {
 }
 
 fn blocks(pool: &Pool, volume: VolumeId) -> Vec<Block> {
-    let contents = &pool.store.shared().contents;
-    pool.block_on(background::find(contents, Lineage::newest(volume), BlockAddress(0), BLOCKS)).unwrap()
+    let contents = &pool.store.parts().contents;
+    pool.block_on(relocation::find(contents, Lineage::newest(volume), BlockAddress(0), BLOCKS)).unwrap()
 }
 
 /// The blocks that are in one row with this one.

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::pool::{Pool, SCATTERED, options_with_tree};
-use crate::segments::SegmentState;
-use crate::{StoreOptions, cleaner};
 use gemel_array::{Geometry, MemberSet, Tier};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_disk::Operation;
 use gemel_store_api::BlockStore;
 use gemel_testkit::fault::{Effect, Fault};
+
+use super::pool::{Pool, SCATTERED, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::state::segments::SegmentState;
 
 const VOLUME: VolumeId = VolumeId(1);
 const BLOCK: u64 = BLOCK_SIZE as u64;
@@ -25,10 +26,10 @@ fn a_recovery_reads_no_more_than_the_tops_of_free_segments() {
     let mut pool = Pool::new(4, rows, segments, StoreOptions::default());
     (0..24).for_each(|_| pool.write(VOLUME, 0..1024).unwrap());
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
-    let shared = pool.store.shared().clone();
-    let take = || shared.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
+    let parts = pool.store.parts().clone();
+    let take = || parts.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
     assert!(std::iter::from_fn(take).count() > 150);
-    while shared.log.position().heads[0].next.is_some() {
+    while parts.log.position().heads[0].next.is_some() {
         pool.write(VOLUME, 0..8).unwrap();
     }
     let read = bytes_read_by(&mut pool, Pool::restart);
@@ -50,13 +51,13 @@ fn a_scrub_that_finds_nothing_does_not_ask_a_map_on_the_disks() {
 #[test]
 fn a_scrub_of_the_segment_that_is_being_filled_does_not_go_through_the_map() {
     let pool = with_cold_map();
-    let shared = pool.store.shared();
-    assert!(pool.block_on(cleaner::clean(shared, vec![pool.full_segments()[0]])));
+    let parts = pool.store.parts();
+    assert!(pool.block_on(parts.relocator.clean(vec![pool.full_segments()[0]])));
     let slow = Fault::always(Operation::Flush, Effect::Stall(Duration::from_secs(1)));
     pool.media.iter().for_each(|medium| medium.inject(slow.clone()));
     let on_its_way = pool.store.put_volume(VOLUME, Version::default(), b"volume");
     assert_eq!(pool.within(Duration::from_millis(1), on_its_way), None);
-    let open = shared.log.position().heads[0].current.unwrap().segment;
+    let open = parts.log.position().heads[0].current.unwrap().segment;
     let reads = pool.store.map_usage().unwrap().block_reads;
     pool.block_on(pool.store.scrub_segment(open)).unwrap();
     assert_eq!(pool.store.map_usage().unwrap().block_reads, reads);
@@ -66,7 +67,7 @@ fn a_scrub_of_the_segment_that_is_being_filled_does_not_go_through_the_map() {
 fn checkpoints_continue_during_a_map_scan_for_a_lost_header() {
     for is_cleaned in [false, true] {
         let pool = with_cold_map();
-        let (shared, segment) = (pool.store.shared(), pool.full_segments()[0]);
+        let (parts, segment) = (pool.store.parts(), pool.full_segments()[0]);
         let top = pool.store.array().geometry().offset(segment, 0);
         for medium in &pool.media {
             medium.rot(top..top + BLOCK);
@@ -74,9 +75,9 @@ fn checkpoints_continue_during_a_map_scan_for_a_lost_header() {
         }
         if is_cleaned {
             // So that the cleaner's own task takes it.
-            shared.segments.references().get_mut(segment).live_blocks = 1;
-            shared.space.set_defragment_target(200);
-            shared.progress.notify();
+            parts.segments.references().get_mut(segment).live_blocks = 1;
+            parts.space.set_defragment_target(200);
+            parts.env.progress.notify();
         } else {
             let store = pool.store.clone();
             pool.world.spawn(Box::pin(async move { drop(store.scrub_segment(segment).await) }));
@@ -142,7 +143,7 @@ fn tall_segments_are_scrubbed_cleaned_and_replayed_around_what_can_not_be_read()
     pool.restart();
     let scrubbed = pool.block_on(pool.store.scrub_segment(full[0])).unwrap();
     assert_eq!((scrubbed.found, scrubbed.repaired), (20, 20));
-    assert!(pool.block_on(cleaner::clean(pool.store.shared(), full[1..4].to_vec())));
+    assert!(pool.block_on(pool.store.parts().relocator.clean(full[1..4].to_vec())));
     assert!(full[1..4].iter().all(|segment| pool.store.segments()[segment.index()].1.is_empty()));
     pool.read(0..blocks);
 }
@@ -151,7 +152,7 @@ fn tall_segments_are_scrubbed_cleaned_and_replayed_around_what_can_not_be_read()
 fn writes_go_on_in_a_pool_of_so_many_segments_that_its_cleaner_rests() {
     let pool = Pool::new(3, 16, 2100, StoreOptions::default());
     // As when defragmentation wants space, but no segment is worth cleaning for it.
-    pool.store.shared().space.set_defragment_target(2000);
+    pool.store.parts().space.set_defragment_target(2000);
     pool.write(VOLUME, 0..SCATTERED).unwrap();
     pool.overwrite(VOLUME, SCATTERED);
     pool.wait(Duration::from_secs(1));

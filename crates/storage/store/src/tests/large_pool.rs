@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::dense::headers;
-use super::pool::{OTHER, Pool, SCATTERED, VOLUME, options_with_tree};
-use crate::cleaner;
-use crate::segments::SegmentState;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::BlockAddress;
 use gemel_store_api::{BlockWrite, SnapshotStore};
+
+use super::dense::headers;
+use super::pool::{OTHER, Pool, SCATTERED, VOLUME, options_with_tree};
+use crate::state::segments::SegmentState;
 
 #[test]
 pub(super) fn a_checkpoint_writes_only_what_has_changed() {
@@ -23,16 +23,15 @@ pub(super) fn a_checkpoint_writes_only_what_has_changed() {
     let whole = blocks(&pool, &|pool| pool.block_on(pool.store.renew_checkpoint()).unwrap());
     for _ in 0..6 {
         pool.overwrite(VOLUME, 256);
-        let changes = blocks(&pool, &|pool| {
-            pool.block_on(crate::checkpoint::write_changes(pool.store.shared())).unwrap()
-        });
+        let changes =
+            blocks(&pool, &|pool| pool.block_on(pool.store.parts().checkpoints.write_changes()).unwrap());
         assert!(changes * 4 < whole, "{changes} of {whole} blocks");
         pool.wait(Duration::from_secs(1));
     }
     let kept =
         pool.store.segments().into_iter().filter(|(_, segment)| segment.state == SegmentState::Checkpoint);
     assert!(kept.count() as u64 * 8 * 3 > whole, "the base is kept");
-    pool.block_on(crate::range_merges::merge_volume(pool.store.shared(), VOLUME)).unwrap();
+    pool.block_on(pool.store.parts().compaction.merge_volume(VOLUME)).unwrap();
     pool.restart();
     pool.block_on(pool.store.merge_map()).unwrap();
     pool.block_on(pool.store.audit_exactly()).unwrap();
@@ -104,8 +103,8 @@ fn the_cleaner_does_not_wait_for_the_scan_behind_a_lost_header() {
     pool.media[lost.layout().data_slot(0).index()].rot(offset..offset + 512);
     pool.media[lost.layout().parity_slot().unwrap().index()].rot(offset + 512..offset + 1024);
     let clean = |pool: &Pool| {
-        pool.block_on(cleaner::clean(pool.store.shared(), vec![segment]));
-        pool.store.shared().segments.get(segment).is_emptied
+        pool.block_on(pool.store.parts().relocator.clean(vec![segment]));
+        pool.store.parts().segments.get(segment).is_emptied
     };
     assert!(!clean(&pool));
     pool.wait(Duration::from_secs(10));

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::pool::{Pool, options_with_tree};
-use crate::cleaner;
 use gemel_array::SegmentIndex;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
+
+use super::pool::{Pool, options_with_tree};
 
 const VOLUME: VolumeId = VolumeId(1);
 const BLOCKS: u64 = 8000;
@@ -28,7 +28,7 @@ fn half_overwritten() -> Pool {
 fn clean(pool: &Pool, segment: SegmentIndex) -> u64 {
     let reads = || pool.store.map_usage().unwrap().block_reads;
     let before = reads();
-    assert!(pool.block_on(cleaner::clean(pool.store.shared(), vec![segment])));
+    assert!(pool.block_on(pool.store.parts().relocator.clean(vec![segment])));
     let lookups = reads() - before;
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
     lookups
@@ -84,7 +84,7 @@ pub(super) fn cleaning_does_not_replace_a_lost_block_with_earlier_data() {
     pool.write(VOLUME, 0..1000).unwrap();
     let data = AlignedBuf::copy_of(&[7; BLOCK_SIZE]).freeze();
     let version = pool.append(VOLUME, vec![BlockWrite::Data { address, checksum: Crc32::of(&data), data }]);
-    let segment = pool.store.shared().log.position().heads[0].current.unwrap().segment;
+    let segment = pool.store.parts().log.position().heads[0].current.unwrap().segment;
     pool.write(VOLUME, 1000..2000).unwrap();
     pool.block_on(pool.store.merge_map()).unwrap();
     let lost = vec![BlockWrite::Unreadable { address, checksum: None }];

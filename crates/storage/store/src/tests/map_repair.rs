@@ -3,19 +3,20 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::hostile::overwrite;
-use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
-use crate::StoreOptions;
-use crate::cleaner::Round;
-use crate::map::lsm::{TableStorage, is_intact};
-use crate::map_repair::{abandon_lost_rows, has_lost_rows, merges_blocked_for};
-use crate::segments::SegmentState;
 use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version};
 use gemel_disk::{DiskErrorKind, Operation};
+use gemel_map::lsm::{TableStorage, is_intact};
 use gemel_store_api::{BlockStore, ChangeLog, SnapshotStore, StoreError};
 use gemel_testkit::fault::{Effect, Fault};
+
+use super::hostile::overwrite;
+use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::pool::damage::{abandon_lost_rows, merges_blocked_for};
+use crate::services::relocation::Round;
+use crate::state::segments::SegmentState;
 
 #[test]
 fn lost_rows_are_replaced_by_range() {
@@ -71,7 +72,7 @@ fn rows_are_not_abandoned_while_a_disk_is_missing() {
     let (pool, _) = with_lost_rows();
     pool.block_on(pool.store.array().fail(gemel_array::Slot(0), "test")).unwrap();
     pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
-    assert!(has_lost_rows(pool.store.shared()));
+    assert!(pool.store.parts().map_repair.has_lost_rows());
 }
 
 #[test]
@@ -85,7 +86,7 @@ fn rows_are_not_abandoned_for_read_errors_that_may_pass() {
     pool.media.iter().for_each(|medium| medium.inject(fault.clone()));
     assert!(pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 1)).is_err());
     pool.wait(Duration::from_secs(1));
-    assert!(has_lost_rows(pool.store.shared()) && pool.store.array().is_whole());
+    assert!(pool.store.parts().map_repair.has_lost_rows() && pool.store.array().is_whole());
     pool.block_on(abandon_lost_rows(&pool.store, VOLUME)).unwrap();
     pool.media.iter().for_each(|medium| medium.clear_faults());
     pool.read(0..2000);
@@ -98,7 +99,7 @@ fn a_block_that_cannot_be_decoded_is_lost_despite_its_checksum() {
     pool.block_on(pool.store.merge_map()).unwrap();
     let segment = tables(&pool)[0];
     let (table, stripes) =
-        pool.store.shared().contents.borrow().tree().unwrap().tables().stripes_in(segment).unwrap();
+        pool.store.parts().contents.borrow().tree().unwrap().tables().stripes_in(segment).unwrap();
     let rest = [0xff; 4092];
     let checksum = Crc32::of(&[&table.0.to_le_bytes()[..], &[0; 4], &rest].concat());
     let nonsense = [&checksum.0.to_le_bytes()[..], &rest].concat();
@@ -154,7 +155,7 @@ fn no_entry_points_into_a_segment_that_is_cleaned_during_the_repair() {
     let (victims, older) = (pool.full_segments(), tables(&pool));
     pool.write(VOLUME, (0..300).step_by(2)).unwrap();
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
-    let round = pool.block_on(Round::collect(pool.store.shared(), victims, None)).unwrap();
+    let round = pool.block_on(Round::collect(&pool.store.parts().relocator, victims, None)).unwrap();
     tables(&pool)
         .into_iter()
         .filter(|table| !older.contains(table))
@@ -192,7 +193,7 @@ pub(super) fn a_pool_stops_if_lost_rows_leave_it_no_space() {
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
     destroy_rows(&pool, tables(&pool)[0], 1);
     pool.restart();
-    let segments = &pool.store.shared().segments;
+    let segments = &pool.store.parts().segments;
     while segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4)).is_some() {}
     let version = pool.next_version();
     let writing =
@@ -208,7 +209,7 @@ fn the_sum_of_three_blocks_of_a_table_is_not_taken_for_the_fourth() {
     pool.write(VOLUME, 0..3000).unwrap();
     pool.block_on(pool.store.merge_map()).unwrap();
     let (table, reading) = {
-        let contents = pool.store.shared().contents.borrow();
+        let contents = pool.store.parts().contents.borrow();
         let tree = contents.tree().unwrap().tree();
         (tree.tables()[0], tree.storage().read(tree.tables()[0], 0, 3))
     };

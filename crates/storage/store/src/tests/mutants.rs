@@ -1,11 +1,14 @@
 //! The seeded bugs that are found by a scenario, or by random histories of the store's state (`versions`).
 
+use gemel_array::mutant::{FOUND_BY_UNIT_TESTS, Mutant, with};
+use gemel_test_support::mutant_search as search;
+use gemel_test_support::mutant_search::Found;
+
+use super::versions::{self, Coverage};
 use super::{
     compaction, forged_rows, healing, hostile, liveness, recovery, restore, space, stale_headers,
-    superblocks, versions, views,
+    superblocks, views,
 };
-use gemel_array::mutant::{FOUND_BY_UNIT_TESTS, Mutant, with};
-use gemel_test_support::mutant_search::{self as search, Found};
 
 #[test]
 fn every_mutant_is_found() {
@@ -21,7 +24,7 @@ fn find(mutant: Mutant) -> Option<Found> {
         Mutant::OrderTakesAllRoom => {
             space::hosts_that_resume_during_defragmentation_leave_it_the_room_that_it_needs
         }
-        Mutant::WriteOvertakesBarrier => crate::queue::tests::nothing_crosses_a_barrier,
+        Mutant::WriteOvertakesBarrier => crate::io::log::tests::nothing_crosses_a_barrier,
         Mutant::BitmapUsedBeforeIndexed => liveness::blocks_survive_cleaning_while_bitmaps_are_rebuilt,
         Mutant::BlindMoveOverLostBlock => liveness::cleaning_does_not_replace_a_lost_block_with_earlier_data,
         Mutant::AllPinned => space::copies_in_flight_leave_the_cleaner_enough_victims,
@@ -63,7 +66,7 @@ fn find(mutant: Mutant) -> Option<Found> {
 
 fn find_by_seed(mutant: Mutant) -> Option<Found> {
     let run = |seed| {
-        versions::run(seed, &mut versions::Coverage::default());
+        versions::run(seed, &mut Coverage::default());
         Ok::<(), ()>(())
     };
     let (first, count) = (search::first(), search::seeds().unwrap_or(200));

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures::future::join;
 
-use super::pool::{Pool, block};
-use crate::StoreOptions;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_store_api::outlook::SpaceOutlook;
 use gemel_store_api::space::{Headroom, SpaceRule};
 use gemel_store_api::{BlockStore, StoreError};
+
+use super::pool::{Pool, block};
+use crate::base::options::StoreOptions;
 
 const BOTH: VolumeId = VolumeId(1);
 const LOCAL: VolumeId = VolumeId(2);

@@ -8,9 +8,6 @@ use std::time::Duration;
 
 use futures::future::{Either, join_all, select};
 
-use crate::map::lsm::TreeOptions;
-use crate::segments::{Segment, SegmentState};
-use crate::{PoolError, Store, StoreOptions};
 use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{Array, FormatOptions, SegmentIndex};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
@@ -19,10 +16,15 @@ use gemel_base::event::Event;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_disk::Disk;
+use gemel_map::lsm::TreeOptions;
 use gemel_store_api::{BlockStore, BlockWrite, Prepared, SharedBlocks, StoreError};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::medium::SimulatedMedium;
+
+use crate::base::options::StoreOptions;
+use crate::pool::{PoolError, Store};
+use crate::state::segments::{Segment, SegmentState};
 
 pub(super) const VOLUME: VolumeId = VolumeId(1);
 pub(super) const OTHER: VolumeId = VolumeId(2);

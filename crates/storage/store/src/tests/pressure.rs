@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use futures::future::join;
 
-use super::compression::{check, compress, fill, with_map, write};
-use super::pool::{OTHER, Pool, VOLUME, block};
-use crate::StoreOptions;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{Version, VolumeId};
 use gemel_store_api::outlook::{Compression, CopyTarget};
 use gemel_store_api::space::Headroom;
 use gemel_store_api::{BlockStore, BlockWrite, StoreError};
+
+use super::compression::{check, compress, fill, with_map, write};
+use super::pool::{OTHER, Pool, VOLUME, block};
+use crate::base::options::StoreOptions;
 
 #[test]
 pub(super) fn writes_wait_for_the_space_that_compression_frees() {
@@ -143,9 +144,9 @@ pub(super) fn the_cleaner_comes_to_rest_on_poorly_compressible_data() {
     write(&pool, VOLUME, 0..pool.capacity_blocks() / 3, 7..8).unwrap();
     compress(&pool);
     // As in a full pool, the cleaner cannot reach its target.
-    let shared = pool.store.shared();
-    shared.space.set_demotion_blocks(pool.capacity_blocks() as usize * 2);
-    shared.progress.notify();
+    let parts = pool.store.parts();
+    parts.space.set_demotion_blocks(pool.capacity_blocks() as usize * 2);
+    parts.env.progress.notify();
     let moved = [(); 2].map(|()| {
         pool.wait(Duration::from_millis(500));
         pool.store.statistics().moved_blocks.get()

@@ -1,12 +1,13 @@
 //! Read errors are counted only against a disk that was read.
 
-use super::pool::{Pool, options_with_tree};
 use gemel_array::superblock::Uuid;
 use gemel_array::{Array, Slot};
 use gemel_base::units::VolumeId;
 use gemel_store_api::pool::RebuildPriority;
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::medium::SimulatedMedium;
+
+use super::pool::{Pool, options_with_tree};
 
 #[test]
 fn a_failed_disk_and_its_replacement_count_no_read_errors() {

@@ -4,15 +4,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::pool::Pool;
-use crate::segments::SegmentState;
-use crate::{PoolError, RecoveryError, StoreOptions};
 use gemel_array::SegmentIndex;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_disk::Disk;
 use gemel_store_api::{BlockStore, BlockWrite};
 use gemel_testkit::disk::SimulatedDisk;
+
+use super::pool::Pool;
+use crate::base::options::StoreOptions;
+use crate::pool::PoolError;
+use crate::services::recovery::RecoveryError;
+use crate::state::segments::SegmentState;
 
 const VOLUME: VolumeId = VolumeId(1);
 

@@ -5,13 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join, join_all};
 
-use super::healing::{ROWS, fail, first_row, full_segments};
-use super::pool::{Pool, VOLUME, options_with_tree};
-use crate::{StoreOptions, cleaner};
 use gemel_array::SegmentIndex;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_store_api::{BlockWrite, SnapshotStore, StoreError};
+
+use super::healing::{ROWS, fail, first_row, full_segments};
+use super::pool::{Pool, VOLUME, options_with_tree};
+use crate::base::options::StoreOptions;
 
 /// A pool with a snapshot of 200 blocks that have all been overwritten since. Two disks have lost part of the
 /// snapshot's data. Also returns that data.
@@ -97,7 +98,7 @@ pub(crate) fn a_block_restored_during_cleaning_survives() {
             });
             join_all(restored).await
         };
-        let cleaning = cleaner::clean(pool.store.shared(), full_segments(&pool));
+        let cleaning = pool.store.parts().relocator.clean(full_segments(&pool));
         let (_, restored) = pool.block_on(join(cleaning, restoring));
         assert!(restored.iter().all(|outcome| *outcome == Ok(true)), "{restored:?}");
         assert_eq!(lost_at(&pool, at, &was), [0; 0], "delay {delay}");

@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use futures::future::join;
 
-use super::damage::{block_of, destroy_row};
-use super::healing::fail;
-use super::pool::{Pool, VOLUME, block, options_with_tree};
-use crate::log::CLEANING;
-use crate::{ScrubReport, StoreOptions, background};
 use gemel_array::{Location, SegmentIndex, Slot};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::BlockAddress;
 use gemel_disk::Operation;
+use gemel_space::CLEANING;
 use gemel_store_api::BlockStore;
 use gemel_testkit::fault::{Effect, Fault};
+
+use super::damage::{block_of, destroy_row};
+use super::healing::fail;
+use super::pool::{Pool, VOLUME, block, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::services::scrub::ScrubReport;
 
 #[test]
 fn a_degraded_scrub_does_not_count_the_missing_disk() {
@@ -66,7 +68,7 @@ fn a_scrub_does_not_write_a_discarded_batch_over_its_replacement() {
         pool.restart();
         assert_eq!(pool.used_blocks(), 0, "the batch is discarded");
         // Another head takes its number, which thus counts as durable.
-        pool.block_on(background::advance_head(pool.store.shared(), CLEANING));
+        pool.block_on(pool.store.parts().relocator.advance_head(CLEANING));
         for (_, medium) in pool.media.iter().enumerate().filter(|(disk, _)| *disk != fast) {
             medium.inject(Fault::once(Operation::Write, Effect::Stall(Duration::from_millis(300))));
         }
@@ -93,7 +95,7 @@ pub(super) fn the_blocks_beside_a_lost_one_get_parity_again() {
         let start = pool.store.array().offset(place.segment(), place.row());
         [1, 2].iter().for_each(|next| pool.media[(place.slot().index() + next) % 4].rot(start..start + 4096));
         // As in a full pool, no segment can be spared.
-        pool.store.shared().space.set_move_reserve(100);
+        pool.store.parts().space.set_move_reserve(100);
         assert!(!scrub(&pool, place.segment()).unrecoverable.is_empty());
         pool.media[place.slot().index()].rot(start..start + 4096);
         pool.read(20..21);

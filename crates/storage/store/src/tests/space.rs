@@ -7,18 +7,19 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{Either, join, join_all, select};
 
-use super::pool::{OTHER, Pool, SCATTERED, VOLUME, block, options_with_tree};
-use crate::batch::BatchHeader;
-use crate::segments::SegmentState;
-use crate::sharing;
-use crate::{IdleThreshold, StoreOptions, cleaner, compaction};
 use gemel_array::{MemberSet, Tier};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_disk::Operation;
+use gemel_format::batch::BatchHeader;
+use gemel_map::lsm::Effort;
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
 use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
+
+use super::pool::{OTHER, Pool, SCATTERED, VOLUME, block, options_with_tree};
+use crate::base::options::{IdleThreshold, StoreOptions};
+use crate::state::segments::SegmentState;
 
 #[test]
 fn the_cleaner_comes_to_rest_in_a_small_pool_that_is_full() {
@@ -113,12 +114,12 @@ fn unmapped_space_is_reclaimed_after_a_failed_checkpoint() {
     let capacity = pool.capacity_blocks();
     pool.fill(VOLUME, 0);
     pool.append(VOLUME, vec![BlockWrite::Hole { address: BlockAddress(0), count: capacity / 2 }]).unwrap();
-    let shared = pool.store.shared();
-    let take = || shared.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
+    let parts = pool.store.parts();
+    let take = || parts.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
     let taken: Vec<_> = std::iter::from_fn(take).collect();
-    assert!(compaction::request_merge(shared, compaction::Effort::Thorough));
-    pool.block_on(compaction::begin_full_merge(shared));
-    taken.iter().for_each(|taken| shared.segments.abandon(taken.segment));
+    assert!(parts.compaction.request_merge(Effort::Thorough));
+    pool.block_on(parts.compaction.begin_full_merge());
+    taken.iter().for_each(|taken| parts.segments.abandon(taken.segment));
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
     pool.wait(Duration::from_secs(60));
     let _ = pool.write(VOLUME, capacity * 3..capacity * 3 + 64);
@@ -193,10 +194,10 @@ fn a_full_pool_waits_for_reads_that_are_in_all_that_was_cleaned() {
 fn the_end_of_the_last_read_in_an_emptied_segment_is_noticed() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     pool.write(VOLUME, 0..1024).unwrap();
-    let (shared, full) = (pool.store.shared(), pool.full_segments());
-    let read = shared.segments.pin(full[0]);
-    assert!(pool.block_on(cleaner::clean(shared, full)));
-    let noticed = shared.progress.wait();
+    let (parts, full) = (pool.store.parts(), pool.full_segments());
+    let read = parts.segments.pin(full[0]);
+    assert!(pool.block_on(parts.relocator.clean(full)));
+    let noticed = parts.env.progress.wait();
     drop(read);
     assert!(noticed.now_or_never().is_some());
 }
@@ -207,18 +208,18 @@ fn a_pool_in_which_moves_lack_room_too_says_that_it_is_stuck() {
     // Half of each segment is live, with blocks from all over the volume. None is empty until all moves are done.
     pool.write(VOLUME, (0..4096).map(|n| n * 43 % 4096)).unwrap();
     pool.write(VOLUME, (0..4096).step_by(2)).unwrap();
-    let shared = pool.store.shared();
-    let take = || shared.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
+    let parts = pool.store.parts();
+    let take = || parts.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
     let taken: Vec<_> = std::iter::from_fn(take).collect();
     let some = pool.full_segments().into_iter().take(6).collect();
-    assert_eq!(pool.within(Duration::from_secs(1), cleaner::clean(shared, some)), None);
+    assert_eq!(pool.within(Duration::from_secs(1), parts.relocator.clean(some)), None);
     pool.assert_no_alarm();
     let version = pool.next_version();
     let writes = (4096..4352).map(|address| block(address, version)).collect();
     let waiting = pool.store.append(VOLUME, version, writes);
     assert_eq!(pool.within(Duration::from_secs(1), waiting), None);
     assert!(pool.was_reported("pool-stuck"));
-    taken.iter().for_each(|taken| shared.segments.abandon(taken.segment));
+    taken.iter().for_each(|taken| parts.segments.abandon(taken.segment));
     assert_eq!(pool.write(VOLUME, 0..4096), Ok(()));
 }
 
@@ -337,7 +338,7 @@ pub(crate) fn what_is_copied_while_its_segment_is_cleaned_stays() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     pool.write(VOLUME, 0..1024).unwrap();
     // The copy looks up its source after cleaning has begun, and is written after cleaning has ended.
-    let cleaning = cleaner::clean(pool.store.shared(), pool.full_segments());
+    let cleaning = pool.store.parts().relocator.clean(pool.full_segments());
     let (is_clean, found) = pool.block_on(join(cleaning, pool.store.share(VOLUME, BlockAddress(0), 64)));
     assert!(is_clean);
     pool.finish_copy(found.unwrap().unwrap());
@@ -412,7 +413,7 @@ fn what_a_crash_leaves_to_be_replayed_counts_for_the_next_checkpoint() {
 fn a_copy_whose_record_is_lost_keeps_nothing_else_from_being_read() {
     let mut pool = Pool::new(4, 64, 100, StoreOptions::default());
     pool.write(VOLUME, 0..64).unwrap();
-    let found = pool.block_on(sharing::find(pool.store.shared(), VOLUME, BlockAddress(0), 64));
+    let found = pool.block_on(pool.store.parts().sharing.find(VOLUME, BlockAddress(0), 64, |_| false));
     let found = found.unwrap().unwrap();
     let version = pool.next_version();
     let (_, record) = found.log_entries(OTHER, BlockAddress(0), version).remove(0);

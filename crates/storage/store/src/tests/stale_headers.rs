@@ -6,15 +6,16 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::pool::{Pool, options_with_tree};
-use crate::segments::SegmentState;
-use crate::{StoreOptions, cleaner};
 use gemel_array::superblock::Uuid;
 use gemel_array::{SegmentIndex, Slot};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_disk::Disk;
 use gemel_testkit::disk::SimulatedDisk;
+
+use super::pool::{Pool, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::state::segments::SegmentState;
 
 const VOLUME: VolumeId = VolumeId(1);
 const DISKS: u8 = 4;
@@ -45,7 +46,7 @@ pub(super) fn the_cleaner_does_not_go_by_a_discarded_batch() {
         pool.block_on(pool.store.renew_checkpoint()).unwrap();
         for (index, segment) in pool.store.segments() {
             if segment.state == SegmentState::Sealed && !segment.members.contains(Slot(slot)) {
-                pool.block_on(cleaner::clean(pool.store.shared(), vec![index]));
+                pool.block_on(pool.store.parts().relocator.clean(vec![index]));
             }
         }
         pool.block_on(pool.store.renew_checkpoint()).unwrap();

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use super::pool::{Pool, block, options_with_tree};
-use crate::StoreOptions;
-use crate::segments::SegmentState;
 use gemel_array::{MemberSet, Tier};
 use gemel_base::units::VolumeId;
 use gemel_store_api::BlockStore;
+
+use super::pool::{Pool, block, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::state::contents::has_tree;
+use crate::state::segments::SegmentState;
 
 const VOLUME: VolumeId = VolumeId(1);
 
@@ -19,8 +21,8 @@ fn a_pool_without_a_free_segment_says_that_it_is_stuck() {
         for passes in [1, 2] {
             let pool = Pool::new(4, 32, 200, options.clone());
             (0..passes).for_each(|_| pool.write(VOLUME, 0..768).unwrap());
-            let shared = pool.store.shared();
-            let take = || shared.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
+            let parts = pool.store.parts();
+            let take = || parts.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
             let taken: Vec<_> = std::iter::from_fn(take).collect();
             assert_eq!(pool.store.usage().free_segments, 0);
             pool.wait(Duration::from_secs(5));
@@ -30,10 +32,10 @@ fn a_pool_without_a_free_segment_says_that_it_is_stuck() {
             let writes = (768..1024).map(|address| block(address, version)).collect();
             let mut waiting = Box::pin(pool.store.append(VOLUME, version, writes));
             assert_eq!(pool.within(Duration::from_secs(5), &mut waiting), None);
-            assert!(pool.was_reported("pool-stuck"), "{passes} passes, tree: {}", shared.has_tree());
+            assert!(pool.was_reported("pool-stuck"), "{passes} passes, tree: {}", has_tree(&parts.contents));
             pool.read(0..768);
 
-            taken.iter().for_each(|taken| shared.segments.abandon(taken.segment));
+            taken.iter().for_each(|taken| parts.segments.abandon(taken.segment));
             assert_eq!(pool.write(VOLUME, 0..768), Ok(()));
             assert_eq!(pool.block_on(waiting), Ok(()));
             pool.read(0..1024);

@@ -2,13 +2,14 @@
 
 use std::rc::Rc;
 
-use super::pool::{Pool, options_with_tree};
 use gemel_array::Array;
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::{Disk, DiskErrorKind, Operation};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::fault::{Effect, Fault};
+
+use super::pool::{Pool, options_with_tree};
 
 /// The cache may hold the newest copy. A power failure during the next update would then destroy both copies.
 #[test]

@@ -9,17 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures::FutureExt;
 
-use crate::batch::{Content, Entry, SegmentUse};
-use crate::checkpoint_codec::{Decoder, encode_end, encode_volumes};
-use crate::contents::Contents;
-use crate::map::{Lineage, Map, MapEntry, MapValue, SavePosition, View};
-use crate::saved_table::CapturedTable;
-use crate::segments::{SegmentState, SegmentTable};
 use gemel_array::{Geometry, Location, MemberSet, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_format::batch::{Content, Entry, SegmentUse};
+use gemel_map::{Lineage, Map, MapEntry, MapValue, SavePosition, View};
 use gemel_store_api::is_shown;
 use gemel_testkit::random::Random;
+
+use crate::state::codec::{CapturedTable, Decoder, encode_end, encode_volumes};
+use crate::state::contents::Contents;
+use crate::state::segments::{SegmentState, SegmentTable};
 
 const VOLUME: VolumeId = VolumeId(3);
 const GEOMETRY: Geometry = Geometry { disk_count: 4, rows: 256, segment_count: 64 };

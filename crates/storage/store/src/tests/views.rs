@@ -4,10 +4,12 @@ use std::pin::pin;
 
 use futures::FutureExt;
 
-use super::pool::{Pool, options_with_tree};
-use crate::Store;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockWrite, SnapshotStore, StoreError, overlay_record, rollback_record};
+
+use super::pool::{Pool, options_with_tree};
+use crate::base::options::StoreOptions;
+use crate::pool::Store;
 
 const VOLUME: VolumeId = VolumeId(1);
 const FIRST: BlockAddress = BlockAddress(0);
@@ -24,7 +26,7 @@ pub(super) fn a_query_fails_if_its_snapshot_is_deleted_meanwhile() {
 
 #[test]
 fn a_hole_that_a_resync_copies_into_a_renewed_marker_stays_a_change() {
-    for options in [crate::StoreOptions::default(), options_with_tree()] {
+    for options in [StoreOptions::default(), options_with_tree()] {
         let mut pool = Pool::new(3, 16, 200, options);
         let take = |record: Vec<u8>| {
             pool.append(VOLUME, vec![BlockWrite::Snapshot { record: record.into() }]).unwrap()

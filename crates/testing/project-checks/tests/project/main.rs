@@ -8,3 +8,4 @@ mod layering;
 mod library;
 mod messages;
 mod setup_scripts;
+mod store_layers;

@@ -1,0 +1,107 @@
+//! What every part of an open store runs on: the disks, the runtime, the settings, and the signals between tasks.
+//!
+//! It refers to no part. A lower part notifies a signal here, and does not know which tasks wait for it.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use gemel_array::{Array, MemberSet, Tier};
+use gemel_base::event::{Event, EventSink, Severity};
+use gemel_base::runtime::RuntimeHandle;
+use gemel_base::signal::Signal;
+use gemel_message::Message;
+
+use crate::base::budget::Budget;
+use crate::base::options::StoreOptions;
+use crate::base::statistics::Statistics;
+
+/// The environment of a store's parts.
+pub(crate) struct Env {
+    pub(crate) array: Array,
+    pub(crate) runtime: RuntimeHandle,
+    pub(crate) options: StoreOptions,
+    pub(crate) statistics: Statistics,
+    pub(crate) budget: Budget,
+    /// Notified when batches settle, segments are freed, or the store stops.
+    pub(crate) progress: Signal,
+    /// Wakes the log's writer. Notify it when what kept a batch from starting has changed.
+    pub(crate) work: Signal,
+    events: EventSink,
+    allows_dense_format: Cell<bool>,
+    is_stopped: Cell<bool>,
+    on_stop: RefCell<Vec<Signal>>,
+}
+
+impl Env {
+    pub(crate) fn new(
+        array: Array,
+        runtime: RuntimeHandle,
+        options: StoreOptions,
+        events: EventSink,
+    ) -> Rc<Self> {
+        let (statistics, budget, progress, work, allows_dense_format, is_stopped, on_stop) =
+            Default::default();
+        Rc::new(Self {
+            array,
+            runtime,
+            options,
+            statistics,
+            budget,
+            progress,
+            work,
+            events,
+            allows_dense_format,
+            is_stopped,
+            on_stop,
+        })
+    }
+
+    /// Whether the tasks are to end. Nothing that is appended afterwards is ever written.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped.get()
+    }
+
+    /// Whether the pool has stopped serving.
+    pub(crate) fn is_offline(&self) -> bool {
+        self.array.is_offline() || self.is_stopped()
+    }
+
+    /// Stops the store, and wakes its tasks.
+    pub(crate) fn stop(&self) {
+        self.is_stopped.set(true);
+        self.work.notify();
+        self.on_stop.borrow().iter().for_each(Signal::notify);
+        self.progress.notify();
+    }
+
+    /// Has `signal` notified when the store stops.
+    pub(crate) fn wake_on_stop(&self, signal: &Signal) {
+        self.on_stop.borrow_mut().push(signal.clone());
+    }
+
+    /// Stops the store as if the array had gone offline. The log then fails all appends and calls [`Self::stop`].
+    pub(crate) fn abort(&self) {
+        self.is_stopped.set(true);
+        self.array.changed().notify();
+    }
+
+    /// Emits an event.
+    pub(crate) fn report(&self, severity: Severity, kind: &'static str, message: Message) {
+        (self.events)(Event { severity, kind, message: message.into() });
+    }
+
+    /// The working disks of a tier.
+    pub(crate) fn live(&self, tier: Tier) -> MemberSet {
+        self.array.live().intersection(self.array.slots(tier))
+    }
+
+    /// Sets whether the pool may use shared rows, staged batches and tables with runs.
+    pub(crate) fn allow_dense_format(&self, is_allowed: bool) {
+        self.allows_dense_format.set(is_allowed);
+    }
+
+    /// Whether it may.
+    pub(crate) fn allows_dense_format(&self) -> bool {
+        self.allows_dense_format.get()
+    }
+}

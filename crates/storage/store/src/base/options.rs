@@ -1,0 +1,90 @@
+//! The settings with which a store is opened.
+
+use std::time::Duration;
+
+use gemel_array::Geometry;
+use gemel_base::units::Version;
+use gemel_map::lsm::TreeOptions;
+use gemel_store_api::pool::DEFAULT_MAP_MEMORY_BYTES;
+
+/// The tunable settings of a store.
+#[derive(Clone, Debug)]
+pub struct StoreOptions {
+    /// Maximum foreground batches in flight.
+    pub max_in_flight: usize,
+    /// After this long without writes, an empty batch is written to prove that the last one was acknowledged.
+    pub seal_delay: Duration,
+    /// Log bytes after which a checkpoint is written, to bound recovery.
+    pub checkpoint_log_bytes: u64,
+    /// Whether to discard freed segments.
+    pub discard: bool,
+    /// When hosts count as idle enough for defragmentation; `None` disables it.
+    pub defragment: Option<IdleThreshold>,
+    /// The version through which holes may be purged, for volumes without a call to [`super::Store::keep_holes_after`].
+    /// Use the greatest version if no peer resyncs from this store, and the least if one may.
+    pub forget_holes_through: Version,
+    /// Whether checkpoints may store the map in packed records, which earlier releases cannot read
+    /// ([`super::Store::allow_packing`]).
+    pub packs_map: bool,
+    /// The map is kept on disk if a full pool's map would need more memory than this.
+    pub map_memory_bytes: u64,
+    /// The settings of the on-disk map.
+    pub tree: TreeOptions,
+    /// Whether the capacity tier's disks have to seek. The store then reads ahead, writes tall stripes, and does its
+    /// background work in large pieces that yield to hosts.
+    pub has_hard_disks: bool,
+    /// Whether small batches may be written to only some of five or more disks. Earlier releases cannot open such a
+    /// pool ([`super::Store::allow_narrow_stripes`]).
+    pub has_narrow_stripes: bool,
+}
+
+impl StoreOptions {
+    /// Sets the memory for the map. It holds the whole map if that fits, and otherwise caches for the on-disk map.
+    #[must_use]
+    pub fn with_map_memory(self, bytes: u64) -> Self {
+        Self { map_memory_bytes: bytes, tree: TreeOptions::within(bytes), ..self }
+    }
+
+    /// The maximum memory for the map when volumes have `blocks` blocks, plus four segments: one being cleaned, the
+    /// live blocks of two rounds of cleaning, and one being scrubbed or rebuilt.
+    #[must_use]
+    pub fn most_bytes(&self, blocks: u64) -> u64 {
+        self.tree.max_bytes(blocks) + 4 * Geometry::MAX_SEGMENT_BYTES
+    }
+}
+
+impl Default for StoreOptions {
+    fn default() -> Self {
+        Self {
+            max_in_flight: 4,
+            seal_delay: Duration::from_millis(10),
+            checkpoint_log_bytes: 1 << 30,
+            discard: false,
+            defragment: None,
+            forget_holes_through: Version::GREATEST,
+            packs_map: true,
+            map_memory_bytes: DEFAULT_MAP_MEMORY_BYTES,
+            tree: TreeOptions::within(DEFAULT_MAP_MEMORY_BYTES),
+            has_hard_disks: false,
+            has_narrow_stripes: true,
+        }
+    }
+}
+
+/// The thresholds at which hosts count as idle.
+#[derive(Clone, Copy, Debug)]
+pub struct IdleThreshold {
+    /// The sampling interval.
+    pub look: Duration,
+    /// The number of consecutive idle samples required.
+    pub looks: u32,
+    /// Maximum blocks written in an interval that counts as idle.
+    pub most_blocks: u64,
+}
+
+impl Default for IdleThreshold {
+    /// Ten seconds with at most 4 MiB written in each.
+    fn default() -> Self {
+        Self { look: Duration::from_secs(1), looks: 10, most_blocks: 1024 }
+    }
+}

@@ -1,0 +1,71 @@
+//! A block version with its location, and a log record with its payload.
+
+use bytes::Bytes;
+
+use gemel_array::{Array, Location};
+use gemel_base::buffer::{AlignedBuf, is_block_aligned};
+use gemel_base::checksum::Crc32;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, VolumeId};
+use gemel_format::batch::{Content, Entry};
+use gemel_map::{MapEntry, MapValue};
+
+/// A record, padded to a block.
+pub(crate) fn record_block(record: &[u8]) -> Bytes {
+    let mut block = AlignedBuf::zeroed(BLOCK_SIZE);
+    block[..record.len()].copy_from_slice(record);
+    block.freeze()
+}
+
+/// The block, aligned for direct I/O. It is copied if it is not page-aligned.
+pub(crate) fn aligned(array: &Array, data: Bytes) -> Bytes {
+    assert_eq!(data.len(), BLOCK_SIZE, "blocks are written whole");
+    if is_block_aligned(&data) { data } else { array.buffers().copy_of(&data).freeze() }
+}
+
+/// A block version and the location of its data.
+#[derive(Clone, Copy)]
+pub(crate) struct Block {
+    pub(crate) identity: BlockIdentity,
+    pub(crate) place: Location,
+    /// Bound to the identity.
+    pub(crate) checksum: Crc32,
+}
+
+impl Block {
+    pub(crate) fn of_entry((volume, address, entry): (VolumeId, BlockAddress, MapEntry)) -> Option<Self> {
+        let MapValue::Data { place, checksum } = entry.value else { return None };
+        Some(Self { identity: BlockIdentity { volume, address, version: entry.version }, place, checksum })
+    }
+
+    /// The log record that moves it.
+    pub(crate) fn as_move(&self) -> Entry {
+        self.item(Content::Moved { checksum: self.checksum }, None).entry
+    }
+
+    /// The checksum of its plain data.
+    pub(crate) fn plain_checksum(&self) -> Crc32 {
+        self.checksum.bind(&self.identity)
+    }
+
+    pub(crate) fn item(&self, content: Content, payload: Option<Bytes>) -> Item {
+        let BlockIdentity { volume, address, version } = self.identity;
+        Item { entry: Entry { volume, address, version, content }, payload, new_blocks: 0 }
+    }
+}
+
+/// One queued log record.
+#[derive(Clone)]
+pub(crate) struct Item {
+    pub(crate) entry: Entry,
+    /// The payload block, if the entry has one: `BLOCK_SIZE` bytes, block-aligned. A move may have a shorter
+    /// [frame](crate::compression::frame) instead.
+    pub(crate) payload: Option<Bytes>,
+    /// The number of blocks for which new space was reserved.
+    pub(crate) new_blocks: u32,
+}
+
+impl Item {
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.payload.as_ref().is_some_and(|payload| payload.len() < BLOCK_SIZE)
+    }
+}

@@ -1,0 +1,324 @@
+//! The tasks that write the log: they write batches, flush them, and settle them in order.
+//!
+//! The writer starts a batch when there is data and space for it, and each batch is one task. The flusher makes all
+//! written batches durable with a single flush (group commit). Only then are they applied to the map and acknowledged,
+//! in order.
+
+use std::rc::Rc;
+
+use futures::FutureExt;
+use futures::future::{Either, select};
+
+use gemel_array::Tier;
+use gemel_array::mutant::{self, Mutant};
+use gemel_base::runtime::yield_now;
+use gemel_base::units::BLOCK_SIZE;
+use gemel_format::batch::{Content, Entry};
+use gemel_map::MapExtent;
+use gemel_space::{CLEANING, FOREGROUND};
+use gemel_store_api::StoreError;
+
+use super::assembly::{MIN_EXTENT_BLOCKS, Settling};
+use super::chain::{Batch, BatchResources};
+use super::staging::{StagedPayload, header_rows};
+use super::{Log, PROMOTION};
+use crate::base::statistics::add;
+use crate::state::contents::has_tree;
+use crate::state::space::Space;
+
+impl Log {
+    /// Starts the tasks.
+    pub(crate) fn start(self: &Rc<Self>) {
+        self.env.wake_on_stop(&self.written);
+        self.env.runtime.spawn(Box::pin(self.clone().run_writer()));
+        self.env.runtime.spawn(Box::pin(self.clone().run_flusher()));
+        self.env.runtime.spawn(Box::pin(self.clone().watch_array()));
+    }
+
+    async fn run_writer(self: Rc<Self>) {
+        // The timer outlasts batches, because setting one after each lone write costs two system calls.
+        let (mut quiet_since, mut seal_timer) = (None, None);
+        while !self.env.is_stopped() {
+            let work = self.env.work.wait();
+            if self.env.array.is_offline() {
+                return;
+            }
+            if self.is_paused.get() {
+                work.await;
+                continue;
+            }
+            if [FOREGROUND, CLEANING, PROMOTION].into_iter().any(|queue| self.start_batch(queue)) {
+                quiet_since = None;
+                continue;
+            }
+            // No batch was started: there is nothing to write, or no space until the cleaner is done.
+            if self.chain.borrow().needs_seal() {
+                let now = self.env.runtime.now();
+                let left =
+                    self.env.options.seal_delay.saturating_sub(now.since(*quiet_since.get_or_insert(now)));
+                let timer = seal_timer.get_or_insert_with(|| self.env.runtime.sleep(left));
+                if matches!(select(work, timer).await, Either::Right(_)) {
+                    seal_timer = None;
+                    let is_due =
+                        |since: &mut _| self.env.runtime.now().since(*since) >= self.env.options.seal_delay;
+                    if quiet_since.take_if(is_due).is_some() {
+                        self.seal();
+                    }
+                }
+            } else if let Some(hold) = self.pacing.hold(self.env.runtime.now()) {
+                select(work, self.env.runtime.sleep(hold)).await;
+            } else {
+                work.await;
+            }
+        }
+    }
+
+    /// Starts the next batch of `queue` if one is due and there is space for it.
+    fn start_batch(self: &Rc<Self>, queue: usize) -> bool {
+        // Host batches settle behind batches of moves, so those overlap only while hosts depend on the cleaner.
+        let is_urgent = self.is_cleaning_urgent();
+        // On hard disks, fewer batches are taller.
+        let limit = if self.env.options.has_hard_disks && !self.tiers.is_on() { 2 } else { usize::MAX };
+        let max_in_flight =
+            if queue == FOREGROUND || is_urgent { self.env.options.max_in_flight.min(limit) } else { 1 };
+        if !self.chain.borrow().should_start(queue, max_in_flight) {
+            return false;
+        }
+        if queue == FOREGROUND && self.contents.borrow().is_map_behind() {
+            self.env.progress.notify(); // compaction has to catch up
+            return false;
+        }
+        if queue == FOREGROUND && self.pacing.hold(self.env.runtime.now()).is_some() {
+            return false;
+        }
+        let started = self.build(queue);
+        if queue == PROMOTION {
+            return started;
+        }
+        self.stalled[queue].set(!started);
+        if !started {
+            add(&self.env.statistics.stalls, u64::from(queue == FOREGROUND));
+            self.env.progress.notify(); // the cleaner has to free space
+        }
+        started
+    }
+
+    /// Writes a seal if it is still needed; the batch is empty if nothing is queued. While writes wait for the cleaner, the
+    /// cleaner's head has space for it.
+    fn seal(self: &Rc<Self>) {
+        if self.chain.borrow().needs_seal() && !self.is_paused.get() && !mutant::is(Mutant::SealOmitted) {
+            // Throttled host writes must not bypass the throttle in this batch.
+            let heads = if self.pacing.hold(self.env.runtime.now()).is_some() {
+                [CLEANING, FOREGROUND]
+            } else {
+                [FOREGROUND, CLEANING]
+            };
+            let heads =
+                heads.into_iter().filter(|head| *head == FOREGROUND || !mutant::is(Mutant::SealNeedsRoom));
+            let _sealed = heads.into_iter().any(|head| self.build(head));
+        }
+    }
+
+    fn build(self: &Rc<Self>, queue: usize) -> bool {
+        if self.env.array.is_offline() {
+            return false;
+        }
+        let (members, reserves) = (self.space.members_for_writing(), self.space.head_reserves());
+        let (now, fast) = (self.env.runtime.now(), self.tiers.state());
+        let may_bypass =
+            fast.is_writable && reserves.may_allocate(FOREGROUND, self.segments.table().free_count());
+        let is_left = |head, segment, members| {
+            // A disk that has joined lacks the segment's contents.
+            self.env.array.is_unproven(segment)
+                || self.tiers.is_outgrown(members)
+                || self.segments.table().has_unconverted(&self.segments.get(segment))
+                || (head == FOREGROUND && fast.is_misplaced(self.env.array.tier_of(segment)))
+        };
+        // A slower cleaner needs more checkpoints, which are cheap only if the map is on disk.
+        let may_slow_down = queue == CLEANING && has_tree(&self.contents) && !self.is_cleaning_urgent();
+        let has_short_moves = may_slow_down
+            && self
+                .segments
+                .victims()
+                .iter()
+                .any(|victim| self.segments.is_mostly_live(&self.env.array, *victim));
+        let mut by_tier = [members; 2];
+        by_tier[Tier::Fast as usize] = self.tiers.members();
+        let resources = BatchResources {
+            segments: &self.segments,
+            rows: self.env.array.geometry().rows,
+            members: by_tier,
+            parity: self.env.array.parity(),
+            live: self.env.array.live(),
+            reserves,
+            now,
+            is_left: &is_left,
+            is_fast_writable: fast.is_writable,
+            has_fast_room: fast.has_room,
+            bypasses: &|volume| may_bypass && self.tiers.is_kept_off(volume),
+            has_hard_disks: self.env.options.has_hard_disks,
+            allows_narrow_stripes: self.allows_narrow_stripes.get(),
+            allows_dense_format: self.env.allows_dense_format(),
+            has_short_moves,
+        };
+        // On hard disks, going back to write the header would take as long as writing the payload.
+        let may_stage = resources.allows_dense_format && !resources.has_hard_disks && !self.tiers.is_on();
+        if queue == CLEANING && may_stage && self.chain.borrow().should_stage() {
+            let Some(payload) = self.chain.borrow_mut().stage(&resources) else { return false };
+            self.env.runtime.spawn(Box::pin(self.clone().write_staged(payload)));
+            return true;
+        }
+        let Some(batch) = self.chain.borrow_mut().build(queue, &resources) else { return false };
+        if queue == FOREGROUND {
+            self.pacing.spend(batch.blocks, now);
+        }
+        self.env.runtime.spawn(Box::pin(self.clone().write_batch(batch)));
+        true
+    }
+
+    async fn write_staged(self: Rc<Self>, payload: StagedPayload) {
+        let array = self.env.array.clone();
+        let writing = async move { payload.write(&array).await };
+        if crate::base::mutant::is(crate::base::mutant::Mutant::ChainedBeforeStaged) {
+            self.env.runtime.spawn(Box::pin(writing.map(drop)));
+        } else if writing.await.is_err() {
+            return;
+        }
+        let joined = self.chain.borrow_mut().join_staged(&self.segments, self.env.runtime.now());
+        if let Some(batch) = joined {
+            self.env.work.notify();
+            self.write_batch(batch).await;
+        }
+    }
+
+    async fn write_batch(self: Rc<Self>, batch: Batch) {
+        let blocks = batch.blocks;
+        add(&self.env.statistics.batches, 1);
+        add(&self.env.statistics.log_blocks, blocks);
+        self.add_log_bytes(blocks * BLOCK_SIZE as u64);
+        let (columns, tags) = batch.stripe.into_columns(&*self.env.runtime).await;
+        let rows = header_rows(batch.layout, batch.staged_header_blocks.unwrap_or(0));
+        let rows = |slot| if batch.staged_header_blocks.is_some() { rows(slot) } else { 0..u32::MAX };
+        let write = || {
+            self.env.array.write_stripe_part((batch.segment, batch.first_row), batch.layout, columns, rows)
+        };
+        let written = match self.env.array.require_format(batch.format).await {
+            Ok(()) => write().await,
+            Err(error) => Err(error),
+        };
+        if written.is_ok() {
+            self.chain.borrow_mut().mark_written(batch.number, tags);
+            self.written.notify();
+            self.env.work.notify();
+        }
+        // Otherwise the array is offline, and `watch_array` fails everything in flight.
+    }
+
+    async fn run_flusher(self: Rc<Self>) {
+        loop {
+            let written = self.written.wait();
+            if self.env.is_stopped() {
+                return;
+            }
+            let through = self.chain.borrow().written_through();
+            if through == self.durable() {
+                written.await;
+                continue;
+            }
+            let began = self.env.runtime.now();
+            if !mutant::is(Mutant::AcknowledgeBeforeFlush) && self.env.array.flush_written().await.is_err() {
+                return;
+            }
+            self.flush_latency.borrow_mut().record(self.env.runtime.now().since(began).as_nanos() as u64);
+            self.settle(through).await;
+        }
+    }
+
+    /// Applies and acknowledges the batches up to `through`, in order. A batch counts as durable only when all of it has
+    /// been applied, so no checkpoint starts in the middle of one.
+    async fn settle(&self, through: u64) {
+        loop {
+            let Some(mut items) = self.chain.borrow_mut().begin_settling(through) else { break };
+            let mut index = 0;
+            while index < items.len() {
+                if let Some((extent, records)) = take_extent(&mut items[index..]) {
+                    let items = &items[index..][..records];
+                    self.contents.borrow_mut().apply_extent(
+                        &items[0].entry,
+                        extent,
+                        &mut self.segments.references(),
+                    );
+                    release_reservation(&self.space, items);
+                    index += items.len();
+                    continue;
+                }
+                let item = &items[index];
+                index += 1;
+                let next = items.get(index).map(|next| &next.entry);
+                if self.contents.borrow_mut().drop_with_next(&item.entry, next) {
+                    continue;
+                }
+                let apply = |entry: &Entry, payload| {
+                    self.contents.borrow_mut().apply(
+                        entry,
+                        item.place,
+                        payload,
+                        &mut self.segments.references(),
+                    )
+                };
+                let mut rest = apply(&item.entry, item.payload.as_ref());
+                while let Some(entry) = rest {
+                    yield_now().await;
+                    rest = apply(&entry, None);
+                }
+                if let Content::Hole { count } = item.entry.content {
+                    self.contents.borrow_mut().hole_settled(item.entry.volume, item.entry.address, count);
+                }
+                release_reservation(&self.space, std::slice::from_ref(item));
+            }
+            let trackers = self.chain.borrow_mut().finish_settling(self.env.runtime.now());
+            trackers.iter().for_each(|tracker| tracker.part_settled());
+        }
+        self.env.progress.notify();
+        self.env.work.notify();
+    }
+
+    /// Fails all pending appends when the array goes offline or the store stops.
+    async fn watch_array(self: Rc<Self>) {
+        let changed = self.env.array.changed().clone();
+        changed.until(|| self.env.array.is_offline() || self.env.is_stopped()).await;
+
+        self.chain.borrow_mut().fail_everything(&StoreError::Offline);
+        self.env.stop();
+    }
+}
+
+/// The extent that the first records form, if it is long enough to be worth applying as one, and their number.
+fn take_extent(items: &mut [Settling]) -> Option<(MapExtent, usize)> {
+    let (checksums, place) = (std::mem::take(&mut items[0].checksums), items[0].place?);
+    let (first, items) = (&items[0].entry, &*items);
+    if !checksums.is_empty() {
+        return Some((MapExtent { version: first.version, place, checksums }, 1));
+    }
+    let checksum_at = |(offset, item): (u32, &Settling)| {
+        let Entry { volume, address, version, content: Content::Data { checksum } } = item.entry else {
+            return None;
+        };
+        let is_next =
+            (volume, address, version) == (first.volume, first.address.offset(offset.into()), first.version);
+        (is_next && item.checksums.is_empty() && item.place == Some(place.down(offset))).then_some(checksum)
+    };
+    let checksums = || (0..).zip(items).map_while(checksum_at);
+    checksums().nth(MIN_EXTENT_BLOCKS - 1)?;
+    let extent = MapExtent { version: first.version, place, checksums: checksums().collect() };
+    let records = extent.checksums.len();
+    Some((extent, records))
+}
+
+/// Releases the space that was reserved for records of one volume.
+fn release_reservation(space: &Space, items: &[Settling]) {
+    let blocks: u64 = items.iter().map(|item| u64::from(item.new_blocks)).sum();
+    if blocks > 0 && !mutant::is(Mutant::ReservationLeaks) {
+        space.release(items[0].entry.volume, blocks);
+    }
+}

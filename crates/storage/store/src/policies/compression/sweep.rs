@@ -1,0 +1,236 @@
+//! The task that compresses: it examines each volume's new blocks once they are cold, in address order, including those that only
+//! snapshots keep.
+//!
+//! It moves blocks as the cleaner does, so a block that is overwritten meanwhile stays overwritten. Incompressible blocks stay
+//! where they are. It takes a third of the time, unless it was asked for, follows a copy, or space is low (`pressure`).
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::select;
+
+use gemel_array::Tier;
+use gemel_base::runtime::{Instant, compute};
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_map::lsm::Effort;
+use gemel_store_api::StoreError;
+use gemel_store_api::outlook::Compression;
+
+use super::{Compressor, Urgency};
+use crate::format::backlog::{Backlog, Writes};
+use crate::format::block::{Block, Item};
+use crate::format::frame;
+use crate::services::relocation::LookupTime;
+use crate::state::contents::has_tree;
+
+/// When a volume's generation was closed, and how long the pass before it took.
+#[derive(Clone, Copy)]
+struct Timing {
+    closed_at: Instant,
+    last_pass: Duration,
+}
+
+impl Compressor {
+    pub(super) async fn run(self: Rc<Self>) {
+        let mut timings = BTreeMap::new();
+        let (counts, used_blocks) = (&self.pressure, || self.contents.borrow().used_blocks());
+        while !self.env.is_stopped() {
+            let (wanted, urgency) = (self.wanted.wait(), self.requested.take());
+            self.is_sweeping.set(true);
+            self.is_urgent.set(urgency.is_some());
+            let (volumes, used_before) =
+                (Vec::from_iter(self.volumes.borrow().keys().copied()), used_blocks());
+            timings.retain(|volume, _| volumes.binary_search(volume).is_ok());
+            counts.copied.borrow_mut().retain(|volume, _| volumes.binary_search(volume).is_ok());
+            let urgent = match urgency {
+                None => Vec::new(),
+                Some(Urgency::Now) => self.candidates(),
+                Some(Urgency::ForResync) => volumes.clone(),
+            };
+            for volume in volumes {
+                let timing = Timing { closed_at: self.env.runtime.now(), last_pass: Duration::ZERO };
+                let is_urgent = urgent.binary_search(&volume).is_ok() || self.has_long_copy(volume);
+                let copied = if is_urgent { counts.copied_blocks(volume) } else { 0 };
+                self.sweep(volume, timings.entry(volume).or_insert(timing), is_urgent).await;
+                counts.copied.borrow_mut().entry(volume).and_modify(|blocks| *blocks -= copied);
+            }
+            let is_needed = urgency.is_some() || self.space.is_nearly_full();
+            self.count_savings(if is_needed { 0 } else { used_blocks() / MERGE_PART }).await;
+            self.is_sweeping.set(false);
+            counts.note_sweep(self.is_urgent.take(), [used_before, used_blocks()], self.env.runtime.now());
+            self.review();
+            self.env.progress.notify();
+            select(wanted, self.env.runtime.sleep(self.cold_age() / LOOKS_PER_AGE)).await;
+            self.env.runtime.give_way().await;
+        }
+    }
+
+    /// Merges an on-disk map if that would correct the space of more than `min_blocks`.
+    async fn count_savings(self: &Rc<Self>, min_blocks: u64) {
+        let unmerged = &self.pressure.unmerged;
+        if unmerged.get() > min_blocks {
+            // After an error, the savings count when later merges reach them.
+            let _ = self.compaction.count_savings().await;
+            unmerged.take();
+        }
+    }
+
+    fn cold_age(&self) -> Duration {
+        let age = self.cold_age.get().unwrap_or(COLD_AGE);
+        if self.space.is_nearly_full() { age / 60 } else { age }
+    }
+
+    fn is_chosen(&self, volume: VolumeId, is_urgent: bool) -> bool {
+        let is_on = |own: &Compression| *own == Compression::On || is_urgent;
+        self.volumes.borrow().get(&volume).is_some_and(is_on)
+            && self.contents.borrow().volumes.get(&volume).is_some_and(|state| !state.is_dropping)
+            && self.env.allows_dense_format()
+            && !self.env.is_stopped()
+    }
+
+    /// Changes a volume's backlog, which begins with its first use.
+    fn with_backlog<T>(&self, volume: VolumeId, change: impl FnOnce(&mut Backlog) -> T) -> Option<T> {
+        let mut contents = self.contents.borrow_mut();
+        let (blocks, state) = (contents.plain_blocks(volume), contents.volumes.get_mut(&volume)?);
+        Some(change(state.backlog.get_or_insert_with(|| Backlog::of_all(state.newest, blocks))))
+    }
+
+    /// Examines the generations of a volume that are due.
+    async fn sweep(self: &Rc<Self>, volume: VolumeId, timing: &mut Timing, is_urgent: bool) {
+        for _ in (0..2).take_while(|_| self.is_chosen(volume, is_urgent)) {
+            let began = self.env.runtime.now();
+            if self.with_backlog(volume, Backlog::close) == Some(true) {
+                timing.closed_at = began;
+            }
+            // A pass reads the volume's map, however few blocks are new.
+            let age = self.cold_age().max(timing.last_pass * REST_FACTOR).min(MAX_AGE);
+            if !is_urgent && began.since(timing.closed_at) < age {
+                break;
+            }
+            while let Some(writes) = self.with_backlog(volume, |backlog| backlog.closed.clone()).flatten() {
+                if !self.is_chosen(volume, is_urgent) {
+                    return;
+                }
+                let step_began = self.env.runtime.now();
+                let Ok(count) = self.step(volume, &writes).await else { return };
+                let is_hurried = is_urgent || self.requested.get().is_some() || self.space.is_nearly_full();
+                let worked = self.env.runtime.now().since(step_began);
+                timing.last_pass = self.env.runtime.now().since(began);
+                if has_tree(&self.contents) {
+                    self.pressure.unmerged.update(|blocks| blocks + count);
+                }
+                if self.space.is_nearly_full() {
+                    // Writes cannot wait for the end of a long pass.
+                    self.count_savings(self.space.shape().usable_blocks() / MERGE_PART).await;
+                }
+                self.env.runtime.sleep(if is_hurried { Duration::ZERO } else { worked * 2 }).await;
+            }
+        }
+    }
+
+    /// Examines the first of the blocks that `writes` may have written. Returns how many it has compressed, or may have
+    /// replaced compressed ones.
+    async fn step(self: &Rc<Self>, volume: VolumeId, writes: &Writes) -> Result<u64, StoreError> {
+        let found_at = LookupTime::now(&self.relocator);
+        let lookup = self.contents.borrow().map.versions_from(volume, writes.blocks.start);
+        let (mut blocks, next) = lookup.await?;
+        blocks.retain(|block| {
+            let is_new = (writes.versions.0..=writes.versions.1).contains(&block.identity.version);
+            is_new && writes.blocks.contains(&block.identity.address.0) && !block.place.is_packed()
+        });
+        // A later pass examines these.
+        for Block { identity, .. } in
+            blocks.extract_if(.., |block| self.segments.table().is_unconverted(block.place))
+        {
+            self.pressure.note_examined(1, 0);
+            self.with_backlog(volume, |backlog| {
+                backlog.note_write(identity.address.0..identity.address.0 + 1, identity.version)
+            });
+        }
+        let (mut compressed, window) = (0, WINDOW_BLOCKS.min(self.space.segment_blocks() as usize));
+        // The fast tier keeps its blocks, if it has the space.
+        let (fast, others): (Vec<Block>, _) =
+            blocks.iter().partition(|block| self.env.array.tier_of(block.place.segment()) == Tier::Fast);
+        for (some, is_fast) in fast
+            .chunks(window)
+            .map(|some| (some, true))
+            .chain(others.chunks(window).map(|some| (some, false)))
+        {
+            let moves = self.compress_moves(self.read(some, found_at).await?).await;
+            compressed += moves.len() as u64;
+            if !(moves.is_empty() || is_fast && self.relocator.move_up(moves.clone(), found_at).await) {
+                self.move_down(moves, found_at).await?;
+            }
+        }
+        self.with_backlog(volume, |backlog| {
+            let count = writes.count.saturating_sub(blocks.len() as u64);
+            let rest = next.map(|next| next..writes.blocks.end).filter(|rest| !rest.is_empty());
+            backlog.closed = rest.map(|blocks| Writes { blocks, count, ..*writes });
+        });
+        self.pressure.note_examined(blocks.len() as u64, compressed);
+        let has_savings = self.contents.borrow().saved_blocks(Some(volume)) > 0;
+        Ok(if has_savings { blocks.len() as u64 } else { compressed })
+    }
+
+    /// The moves of `blocks`. One that has moved since the lookup, or is on a failed disk, is read as for a host. Otherwise it would
+    /// never be examined.
+    async fn read(self: &Rc<Self>, blocks: &[Block], found_at: LookupTime) -> Result<Vec<Item>, StoreError> {
+        let mut found = self.relocator.read(blocks, found_at).await.into_iter().peekable();
+        let mut all = Vec::with_capacity(blocks.len());
+        for block in blocks {
+            match found.next_if(|item| item.entry.identity() == block.identity) {
+                None => all.extend(self.relocator.read_again(block.identity).await?),
+                item => all.extend(item),
+            }
+        }
+        Ok(all)
+    }
+
+    /// The moves of those blocks that get smaller.
+    async fn compress_moves(&self, plain: Vec<Item>) -> Vec<Item> {
+        let mut moves = Vec::new();
+        for some in plain.chunks(BLOCKS_PER_JOB).map(<[Item]>::to_vec) {
+            let compressed =
+                |item: Item| Some(Item { payload: Some(frame::compress(item.payload.as_ref()?)?), ..item });
+            let bytes = some.len() * BLOCK_SIZE * COMPRESSION_COST;
+            moves.extend(
+                compute(&*self.env.runtime, bytes, move || {
+                    Vec::from_iter(some.into_iter().filter_map(compressed))
+                })
+                .await,
+            );
+            self.env.runtime.give_way().await;
+        }
+        moves
+    }
+
+    /// Waits for space while the cleaner can free any.
+    async fn move_down(&self, moves: Vec<Item>, found_at: LookupTime) -> Result<(), StoreError> {
+        for _ in (0..MAX_TRIES).take_while(|_| !found_at.is_outdated(&self.relocator)) {
+            match self.relocator.move_down(moves.clone(), found_at).await {
+                Err(StoreError::OutOfSpace) => self.compaction.request_merge(Effort::Thorough),
+                done => return done,
+            };
+            self.env.progress.notify();
+            self.env.runtime.sleep(RETRY).await;
+        }
+        Err(StoreError::OutOfSpace)
+    }
+}
+
+const COLD_AGE: Duration = Duration::from_secs(3600);
+const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
+const LOOKS_PER_AGE: u32 = 60;
+/// The next pass over a volume waits this many times as long as the last one took.
+const REST_FACTOR: u32 = 8;
+/// The map is merged for the savings once this part of the pool's blocks has been compressed.
+const MERGE_PART: u64 = 64;
+/// Blocks that are read and moved together: 4 MiB.
+const WINDOW_BLOCKS: usize = 1024;
+/// Host I/O waits behind one job, about half a millisecond.
+const BLOCKS_PER_JOB: usize = 16;
+/// Compressing a block takes as long as copying this many.
+const COMPRESSION_COST: usize = 64;
+const MAX_TRIES: u32 = 600;
+const RETRY: Duration = Duration::from_millis(100);

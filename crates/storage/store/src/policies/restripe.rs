@@ -1,0 +1,239 @@
+//! Restriping: after disks were added, rewrites the older, narrower segments across all disks, at the rebuild priority.
+//! That also converts them to double parity. The fast tier is restriped only for that.
+//!
+//! This task only names the segments; the cleaner moves their blocks whenever it has no other work. A segment's members
+//! tell whether it is due, so nothing has to be saved for a restart. It pauses while the pool is degraded.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::select;
+
+use gemel_array::{MemberSet, SegmentIndex, Tier};
+use gemel_base::event::Severity;
+use gemel_base::runtime::Instant;
+use gemel_base::units::BLOCK_SIZE;
+use gemel_format::batch::HEADS;
+use gemel_message::message;
+
+use crate::base::env::Env;
+use crate::base::mutant::{self, Mutant};
+use crate::base::part;
+use crate::io::log::Log;
+use crate::io::unkeyed::UnkeyedReads;
+use crate::policies::cleaner::Cleaner;
+use crate::services::checkpoint::Checkpoints;
+use crate::services::compaction::Compaction;
+use crate::services::relocation::Relocator;
+use crate::state::segments::{Segment, SegmentState, Segments};
+use crate::state::tiers::Tiers;
+
+/// The progress of restriping, since it began or the pool was opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestripeProgress {
+    /// The data to rewrite.
+    pub total_bytes: u64,
+    /// How much of it has been rewritten.
+    pub done_bytes: u64,
+    /// The rate so far.
+    pub bytes_per_second: u64,
+    /// Estimated time remaining at that rate; `None` until there is an estimate.
+    pub remaining: Option<Duration>,
+}
+
+part! {
+    /// The state of restriping.
+    pub(crate) struct Restripe {
+        /// While the task runs: when it began, and the live blocks that were due then.
+        run: Cell<Option<(Instant, u64)>>,
+    }
+    uses {
+        env: Env, segments: Segments, tiers: Tiers, log: Log, unkeyed: UnkeyedReads, checkpoints: Checkpoints,
+        compaction: Compaction, relocator: Relocator, cleaner: Cleaner,
+    }
+}
+
+impl Restripe {
+    pub(crate) fn is_running(&self) -> bool {
+        self.run.get().is_some()
+    }
+
+    pub(crate) fn restripe_progress(&self) -> Option<RestripeProgress> {
+        let run = self.run.get()?;
+        Some(RestripeProgress::of(run, self.due_blocks(), self.env.runtime.now()))
+    }
+
+    /// Starts the task if there is work for it, or makes it start over.
+    pub(crate) fn start(self: &Rc<Self>) {
+        let array = &self.env.array;
+        let is_converting = |tier| array.parity().is_converting(array.slots(tier));
+        let fast = array
+            .widths(Tier::Fast)
+            .find(|slots| is_converting(Tier::Fast) && !array.parity().is_double(*slots));
+        let former = array
+            .widths(Tier::Capacity)
+            .nth(1)
+            .into_iter()
+            .chain(fast)
+            .fold(MemberSet::EMPTY, MemberSet::union);
+        if self.tiers.former.replace(former) == former {
+            return;
+        }
+        let blocks = self.due_blocks();
+        let is_due = blocks > 0 || array.layout().is_unprotected || Tier::ALL.into_iter().any(is_converting);
+        if is_due && self.run.replace(Some((self.env.runtime.now(), blocks))).is_none() {
+            self.env.runtime.spawn(Box::pin(self.clone().run()));
+        }
+    }
+
+    fn is_due(&self, segment: &Segment) -> bool {
+        has_data(segment) && !segment.is_unknown && segment.members.is_within(self.tiers.former.get())
+    }
+
+    fn due_blocks(&self) -> u64 {
+        self.live_blocks(|segment| self.is_due(segment))
+    }
+
+    /// The space of the live blocks in the segments that `is_due` selects.
+    pub(crate) fn live_blocks(&self, is_due: impl Fn(&Segment) -> bool) -> u64 {
+        let segments = self.segments.table();
+        let due = segments.iter().filter(|(_, segment)| is_due(segment));
+        due.map(|(index, _)| u64::from(segments.live_space(index))).sum()
+    }
+
+    async fn run(self: Rc<Self>) {
+        loop {
+            self.env.array.changed().until(|| self.env.array.is_whole() || self.env.is_stopped()).await;
+            if self.env.is_stopped() {
+                return;
+            }
+            let former = self.tiers.former.get();
+            self.leave(|segment| self.tiers.is_outgrown(segment.members)).await;
+            if !self.pass(|segment| self.is_due(segment)).await
+                && self.protect().await
+                && former == self.tiers.former.get()
+            {
+                break;
+            }
+            self.env.runtime.sleep(RETRY).await;
+        }
+        self.run.set(None);
+        self.env.report(
+            Severity::Info,
+            "pool-restriped",
+            message!("store-restriped", disks = self.env.array.slots(Tier::Capacity).width()),
+        );
+    }
+
+    /// Makes the log's heads leave the segments that `is_due` selects.
+    pub(crate) async fn leave(&self, is_due: impl Fn(&Segment) -> bool) {
+        for head in 0..HEADS {
+            let current = self.log.position().heads[head].current;
+            if current.is_some_and(|open| is_due(&self.segments.get(open.segment))) {
+                self.relocator.advance_head(head).await;
+            }
+        }
+    }
+
+    /// Offers each segment that is due to the cleaner once. Returns whether there were any.
+    pub(crate) async fn pass(&self, is_due: impl Fn(&Segment) -> bool) -> bool {
+        let (mut is_any, count) = (false, self.segments.table().count() as u32);
+        let with_last_read =
+            |index| self.unkeyed.last_segment.take().into_iter().chain([SegmentIndex(index)]);
+        for index in (0..count).flat_map(with_last_read) {
+            if index.0 % SEGMENTS_PER_SLICE == SEGMENTS_PER_SLICE - 1 {
+                self.env.runtime.give_way().await;
+            }
+            if !is_due(&self.segments.get(index)) {
+                continue;
+            }
+            is_any = true;
+            if self.env.is_stopped() || !self.env.array.is_whole() {
+                break;
+            }
+            let began = self.env.runtime.now();
+            self.cleaner.victim.set(Some(index));
+            self.env.progress.notify();
+            let is_over = || self.cleaner.victim.get().is_none() && !self.segments.victims().contains(&index);
+            while !is_over() && !self.env.is_stopped() {
+                // The cleaner does not signal a segment that it has passed over.
+                select(self.env.progress.wait(), self.env.runtime.sleep(RETRY)).await;
+            }
+            self.env.budget.pause(&self.env.runtime, self.env.runtime.now().since(began)).await;
+        }
+        is_any
+    }
+
+    /// In a tier that had less parity: frees the last segments that have the former one, and records that the tier can lose
+    /// more disks. Returns whether this is done.
+    async fn protect(self: &Rc<Self>) -> bool {
+        let array = &self.env.array;
+        let is_unprotected = array.layout().is_unprotected;
+        if is_unprotected
+            && !(self.rewrite(|members| members.width() == 1).await && array.set_protected().await.is_ok())
+        {
+            return false;
+        }
+        for tier in Tier::ALL.into_iter().filter(|tier| array.parity().is_converting(array.slots(*tier))) {
+            let is_single = |members: MemberSet| {
+                members.is_within(array.slots(tier)) && !array.parity().is_double(members)
+            };
+            if !self.rewrite(is_single).await || array.set_converted(tier).await.is_err() {
+                return false;
+            }
+            let message = match tier {
+                Tier::Capacity => message!("store-double-parity", next = array.next_failure()),
+                Tier::Fast => message!("store-fast-double-parity", next = array.next_failure()),
+            };
+            self.env.report(Severity::Info, "pool-double-parity", message);
+        }
+        true
+    }
+
+    /// Rewrites the checkpoint, and the map if it has tables whose members `is_former` selects. Returns whether no segment with
+    /// such members is in use afterwards.
+    async fn rewrite(self: &Rc<Self>, is_former: impl Fn(MemberSet) -> bool) -> bool {
+        let is_any = |wanted: fn(SegmentState) -> bool| {
+            let (segments, heads) = (self.segments.table(), self.log.position().heads);
+            // A head's next segment gets its members when it is opened.
+            let is_next =
+                |index| heads.iter().any(|head| head.next.is_some_and(|next| next.segment == index));
+            let is_overlooked =
+                |state| state == SegmentState::Table && mutant::is(Mutant::TablesNotConverted);
+            let mut all =
+                segments.iter().filter(|(_, segment)| wanted(segment.state) && !is_overlooked(segment.state));
+            all.any(|(index, segment)| is_former(segment.members) && !is_next(index))
+        };
+        let is_written = match is_any(|state| state == SegmentState::Table) {
+            true => self.compaction.merge_all().await.is_ok(),
+            false => self.checkpoints.write().await.is_ok(),
+        };
+        is_written && !is_any(|state| state != SegmentState::Free)
+    }
+}
+
+impl RestripeProgress {
+    /// The progress of work that began at `since` with `total` blocks, and has `left` of them to do.
+    pub(crate) fn of((since, total): (Instant, u64), left: u64, now: Instant) -> Self {
+        let left = left.min(total);
+        let (done, elapsed) = (total - left, now.since(since).as_secs_f64().max(0.001));
+        Self {
+            total_bytes: total * BLOCK_SIZE as u64,
+            done_bytes: done * BLOCK_SIZE as u64,
+            bytes_per_second: ((done * BLOCK_SIZE as u64) as f64 / elapsed) as u64,
+            remaining: (done > 0).then(|| Duration::from_secs_f64(elapsed * left as f64 / done as f64)),
+        }
+    }
+}
+
+/// Whether a segment may have live blocks.
+pub(crate) fn has_data(segment: &Segment) -> bool {
+    segment.state == SegmentState::Sealed && !segment.is_empty()
+        || segment.state == SegmentState::Open && segment.last_batch > 0
+}
+
+pub(crate) const RETRY: Duration = Duration::from_millis(200);
+/// Segments examined before yielding to other tasks.
+const SEGMENTS_PER_SLICE: u32 = 4096;

@@ -1,0 +1,134 @@
+//! Moves hot regions and the map's tables to the fast tier, and volumes to the tier that their policy names.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::select;
+
+use gemel_array::Tier;
+use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_map::{Lineage, Map};
+use gemel_store_api::StoreError;
+use gemel_store_api::pool::TierPolicy;
+
+use super::Tiering;
+use crate::base::statistics::add;
+use crate::services::relocation::{self, LookupTime};
+use crate::state::tiers::{REGION_BLOCKS, Region};
+
+impl Tiering {
+    pub(super) async fn run_promotion(self: Rc<Self>) {
+        let tiers = &self.tiers;
+        while !self.env.is_stopped() {
+            let (wanted, changed) = (tiers.wanted.wait(), self.env.array.changed().wait());
+            let hot = tiers.hot.borrow().front().copied();
+            if let Some(region) = hot {
+                // If this fails, a later read queues the region again.
+                let _ = self.promote(region).await;
+                tiers.hot.borrow_mut().pop_front();
+            }
+            // A volume that is kept off the fast tier goes first, because it needs no space there.
+            let unplaced = self
+                .unplaced
+                .borrow()
+                .iter()
+                .map(|(volume, from)| (*volume, *from))
+                .min_by_key(|(volume, _)| !tiers.is_kept_off(*volume));
+            match unplaced {
+                Some((volume, from)) => self.place_next_window(volume, from).await,
+                None if hot.is_some() => self.env.runtime.give_way().await,
+                None => drop(select(wanted, changed).await),
+            }
+        }
+    }
+
+    async fn promote(&self, region: Region) -> Result<(), StoreError> {
+        let lineage = self.contents.borrow().lineage(region.volume, None)?;
+        if self.tiers.state().has_room {
+            self.move_to(Tier::Fast, lineage, (region.first, REGION_BLOCKS)).await?;
+        }
+        Ok(())
+    }
+
+    /// Moves those blocks of a range to `tier` that are not there yet and may go there.
+    async fn move_to(
+        &self,
+        tier: Tier,
+        lineage: Lineage,
+        (from, count): (BlockAddress, u64),
+    ) -> Result<(), StoreError> {
+        let (tiers, found_at) = (&self.tiers, LookupTime::now(&self.relocator));
+        let mut blocks = relocation::find(&self.contents, lineage, from, count).await?;
+        blocks.retain(|block| self.env.array.tier_of(block.place.segment()) != tier);
+        blocks.retain(|block| tier == Tier::Capacity || !tiers.is_kept_off(block.identity.volume));
+        let items = self.relocator.read(&blocks, found_at).await;
+        let count = items.len() as u64;
+        match tier {
+            _ if items.is_empty() => {}
+            Tier::Fast => {
+                self.relocator.move_up(items, found_at).await.then_some(()).ok_or(StoreError::OutOfSpace)?;
+                add(&self.promoted, count);
+            }
+            Tier::Capacity => {
+                self.relocator.move_down(items, found_at).await?;
+                add(&self.demoted, count);
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the next blocks of a volume to the tier of its policy, in half of the time.
+    async fn place_next_window(&self, volume: VolumeId, from: BlockAddress) {
+        let (tiers, began) = (&self.tiers, self.env.runtime.now());
+        let policy = tiers.policy(volume);
+        let placing = async {
+            let tier = if policy == TierPolicy::Fast { Tier::Fast } else { Tier::Capacity };
+            if tier == Tier::Fast && !self.tiers.state().is_ample {
+                return Err(StoreError::OutOfSpace);
+            }
+            let changes = self.contents.borrow().map.changed_since(
+                volume,
+                Version::default(),
+                Version::GREATEST,
+                from,
+                1,
+            );
+            let changes = changes.await?;
+            let Some(run) = changes.runs.first().filter(|run| run.is_mapped) else { return Ok(changes.next) };
+            self.move_to(tier, Lineage::newest(volume), (run.address, WINDOW_BLOCKS)).await?;
+            Ok(Some(run.address.offset(WINDOW_BLOCKS)))
+        };
+        let (next, pause) = match placing.await {
+            Ok(next) => (next, self.env.runtime.now().since(began)),
+            Err(StoreError::OutOfSpace) => (Some(from), RETRY),
+            Err(_) => (None, RETRY),
+        };
+        // A policy that was set meanwhile starts over.
+        if tiers.policy(volume) == policy {
+            let mut unplaced = self.unplaced.borrow_mut();
+            let _ =
+                if let Some(next) = next { unplaced.insert(volume, next) } else { unplaced.remove(&volume) };
+        }
+        self.env.runtime.sleep(pause).await;
+    }
+
+    /// Rewrites the map once if its tables are on the capacity tier and would fit on the fast one. The oldest would otherwise
+    /// stay there for a long time.
+    pub(super) async fn promote_map(self: Rc<Self>) {
+        let is_due = {
+            let (contents, array) = (self.contents.borrow(), &self.env.array);
+            let blocks = contents.tree().map_or(0, |map| map.tree().usage().table_blocks);
+            self.segments.table().tables_of(Tier::Capacity) > 0
+                && blocks * 4 <= crate::state::tiers::fast_blocks(array)
+                && array.is_whole()
+        };
+        if is_due {
+            // After an error the tables move with later merges.
+            let _ = self.compaction.merge_all().await;
+        }
+    }
+}
+
+/// Blocks that are placed together: 4 MiB.
+const WINDOW_BLOCKS: u64 = 1024;
+const RETRY: Duration = Duration::from_millis(200);

@@ -1,0 +1,36 @@
+//! Figures that show what limits a pool's throughput.
+
+use gemel_base::histogram::Histogram;
+
+use super::Store;
+
+/// The pool's current backlog, and counts since it was opened.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Activity {
+    /// Blocks of an on-disk map that lookups found in the cache. The cleaner's lookups do not count.
+    pub map_cache_hits: u64,
+    /// Blocks that they had to read.
+    pub map_cache_misses: u64,
+    /// The space that the cleaner has yet to reclaim to reach its target.
+    pub cleaner_debt_bytes: u64,
+    /// The duration of each flush of the log, in nanoseconds.
+    pub flush_latency: Histogram,
+}
+
+impl Store {
+    /// The figures that show what limits the pool.
+    #[must_use]
+    pub fn activity(&self) -> Activity {
+        let parts = self.parts();
+
+        let lookups = parts.contents.borrow().tree().map(|map| map.tree().cache_counts());
+        let (map_cache_hits, map_cache_misses) = lookups.unwrap_or_default();
+        Activity {
+            map_cache_hits,
+            map_cache_misses,
+            cleaner_debt_bytes: parts.space.cleaner_debt_bytes(parts.checkpointer.emptied_segments()),
+            flush_latency: parts.log.flush_latency(),
+        }
+    }
+}

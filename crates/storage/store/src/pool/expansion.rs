@@ -1,0 +1,172 @@
+//! Expands an open pool, and moves a map that has outgrown its memory to the disks.
+//!
+//! `array::expansion` commits the new geometry. The new space can be used at once (`space`), and `restripe` rewrites
+//! the existing data across all disks.
+
+use std::rc::Rc;
+
+use gemel_array::{ExpandError, NewDisks, Tier};
+use gemel_base::event::Severity;
+use gemel_base::units::BLOCK_SIZE;
+use gemel_disk::DiskProperties;
+use gemel_map::lsm::TreeOptions;
+use gemel_message::message;
+use gemel_space::PoolShape;
+
+use super::{Parts, Store};
+use crate::state::contents::has_tree;
+use crate::state::conversion::{Conversion, keeps_tree, tree_options};
+use crate::state::map::StoreMap;
+use crate::state::tables::first_table;
+
+/// What an expansion changes. Pairs are the values before and after.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Expansion {
+    /// The disks of the capacity tier.
+    pub disks: (usize, usize),
+    /// The disks of the fast tier.
+    pub fast_disks: (usize, usize),
+    /// The parity columns of the capacity tier.
+    #[doc(hidden)]
+    pub parity: (usize, usize),
+    /// Those of the fast tier.
+    #[doc(hidden)]
+    pub fast_parity: (usize, usize),
+    /// The space that volumes may use.
+    pub capacity_bytes: (u64, u64),
+    /// The space for data on the fast tier.
+    pub fast_bytes: (u64, u64),
+    /// The data that is rewritten in the background.
+    pub restripe_bytes: u64,
+    /// The space of all disks that stays unused, because another disk of their tier is smaller.
+    pub unused_bytes: u64,
+    /// Whether the map moves from memory to the disks.
+    pub moves_map: bool,
+    /// Whether earlier releases can open the pool before, but not after.
+    pub raises_format: bool,
+}
+
+impl Store {
+    /// What [`Store::expand`] would do with disks of these properties. Writes nothing.
+    ///
+    /// # Errors
+    /// As [`Array::plan_expansion`].
+    pub fn plan_expansion(
+        &self,
+        tier: Tier,
+        new: &[DiskProperties],
+        unused_bytes: u64,
+    ) -> Result<Expansion, ExpandError> {
+        self.plan_expansion_with_parity((tier, false), new, unused_bytes)
+    }
+
+    /// The same for [`Store::expand_with_parity`].
+    #[doc(hidden)]
+    pub fn plan_expansion_with_parity(
+        &self,
+        (tier, adds_parity): (Tier, bool),
+        new: &[DiskProperties],
+        unused_bytes: u64,
+    ) -> Result<Expansion, ExpandError> {
+        let (parts, array, usage) = (self.parts(), self.array(), self.usage());
+        let record = array.plan_expansion_with_parity((tier, adds_parity), new, unused_bytes)?;
+        let (geometry, slots) = (record.geometry, record.slots(Tier::Capacity));
+        let segments = record.segment_count(Tier::Capacity);
+        let mut planned =
+            PoolShape { geometry, slots, parity: record.parity, segments, ..parts.space.shape() };
+        planned.has_tree |= planned.outgrows_memory(parts.env.options.map_memory_bytes);
+        let fast_bytes =
+            |slots, segments| u64::from(segments) * planned.segment_blocks(slots) * BLOCK_SIZE as u64;
+        let parity =
+            |tier| (array.parity().columns(array.slots(tier)), record.parity.columns(record.slots(tier)));
+        let members = array.status().into_iter().map(|disk| (array.tier_of_slot(disk.slot), disk.size_bytes));
+        let sizes: Vec<_> = members.chain(new.iter().map(|disk| (tier, disk.size_bytes))).collect();
+        let smallest = |tier| sizes.iter().filter(|(own, _)| *own == tier).map(|(_, bytes)| *bytes).min();
+        let disks = (array.slots(Tier::Capacity).width(), slots.width());
+        Ok(Expansion {
+            disks,
+            parity: parity(Tier::Capacity),
+            fast_parity: parity(Tier::Fast),
+            fast_disks: (array.slots(Tier::Fast).width(), record.slots(Tier::Fast).width()),
+            capacity_bytes: (usage.capacity_bytes, planned.usable_blocks() * BLOCK_SIZE as u64),
+            fast_bytes: (
+                fast_bytes(array.slots(Tier::Fast), array.segment_count(Tier::Fast)),
+                fast_bytes(record.slots(Tier::Fast), record.segment_count(Tier::Fast)),
+            ),
+            restripe_bytes: if disks.1 > disks.0 { usage.used_bytes } else { 0 },
+            unused_bytes: sizes.iter().map(|(tier, bytes)| bytes - smallest(*tier).unwrap_or(*bytes)).sum(),
+            moves_map: planned.has_tree && !has_tree(&parts.contents),
+            raises_format: array.format_version() < record.format,
+        })
+    }
+
+    /// Adds disks to the pool, or takes the space of disks that have grown.
+    ///
+    /// # Errors
+    /// As [`Array::expand`].
+    pub async fn expand(&self, new: NewDisks) -> Result<(), ExpandError> {
+        self.expand_with_parity(new, false).await
+    }
+
+    /// The same, and with `adds_parity` the tier is converted to double parity in the background.
+    #[doc(hidden)]
+    pub async fn expand_with_parity(&self, new: NewDisks, adds_parity: bool) -> Result<(), ExpandError> {
+        let parts = self.parts();
+        let _one_at_a_time = self.lock_expansion().await;
+        parts.env.array.expand_with_parity(new, adds_parity, || parts.adopt_geometry()).await?;
+        if !has_tree(&parts.contents) && keeps_tree(&parts.env.array, &parts.env.options) {
+            parts.convert_map().await;
+        }
+        parts.env.report(
+            Severity::Info,
+            "pool-expanded",
+            message!("store-expanded", disks = parts.env.array.geometry().disk_count),
+        );
+        Ok(())
+    }
+}
+
+impl Parts {
+    /// Brings the store in line with the array's new geometry.
+    fn adopt_geometry(self: &Rc<Self>) {
+        let array = &self.env.array;
+        self.segments.grow(array);
+        if let Some(map) = self.contents.borrow().tree() {
+            let TreeOptions { table_blocks, tiers, .. } = tree_options(array, &self.env.options);
+            map.tree().set_table_blocks(table_blocks);
+            map.tree().set_tiers(tiers);
+        }
+        self.bitmaps.enable();
+        self.restripe.start();
+        self.tiering.start();
+        self.env.work.notify();
+        self.env.progress.notify();
+    }
+
+    /// Converts the map of an open pool. Reads continue, and writes wait.
+    async fn convert_map(self: &Rc<Self>) {
+        let _no_checkpoint = self.checkpoints.lock().await;
+        let _paused = self.log.pause();
+        self.env.progress.until(|| !self.log.has_batches_in_flight() || self.env.is_stopped()).await;
+        let mut conversion = Conversion::begin(
+            &self.contents.borrow(),
+            &mut self.segments.references(),
+            &self.env.array,
+            &self.env.options,
+        );
+        while conversion.step(&self.contents.borrow(), &mut self.segments.references()) {
+            self.env.runtime.give_way().await;
+        }
+        if self.env.is_stopped() {
+            return;
+        }
+        let tree = conversion.tree;
+        tree.tables().attach(&self.compaction);
+        tree.tree().number_tables_from(first_table(self.log.position().incarnation, &*self.env.runtime));
+        self.contents.borrow_mut().map = StoreMap::Tree(tree);
+
+        self.bitmaps.enable();
+        self.compaction.start();
+    }
+}

@@ -1,0 +1,216 @@
+//! The store's methods that control and report background work.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use gemel_array::{ArrayError, ReplaceError, SegmentIndex, Slot};
+use gemel_base::block_key::BlockSecret;
+use gemel_base::units::{BlockAddress, VolumeId};
+use gemel_disk::Disk;
+use gemel_format::root::Root;
+use gemel_store_api::StoreError;
+use gemel_store_api::outlook::{Compression, CompressionUsage};
+use gemel_store_api::pool::{MapDamage, RebuildPriority, TierPolicy};
+
+use super::Store;
+use crate::policies::restripe::RestripeProgress;
+use crate::policies::tiering::FastTierUsage;
+use crate::services::rebuild::RebuildProgress;
+use crate::services::scrub::ScrubReport;
+
+impl Store {
+    /// Known permanent damage to the map, if any.
+    #[must_use]
+    pub fn map_damage(&self) -> Option<MapDamage> {
+        self.parts.map_repair.map_damage()
+    }
+
+    /// Sets whether a volume's cold blocks are compressed. The setting is not stored on disk. Earlier releases cannot open a pool
+    /// in which it has taken effect, so it does only while [`Store::allow_dense_format`] allows that.
+    #[doc(hidden)]
+    pub fn set_compression(&self, volume: VolumeId, compression: Compression) {
+        self.parts.compressor.set_compression(volume, compression);
+    }
+
+    /// Sets how long a block must stay unchanged before it is compressed. The default is an hour.
+    #[doc(hidden)]
+    pub fn set_cold_age(&self, age: Duration) {
+        self.parts.compressor.set_cold_age(age);
+    }
+
+    /// Starts a sweep over all blocks that have not been examined, cold or not.
+    #[doc(hidden)]
+    pub fn begin_compressing(&self) {
+        self.parts.compressor.begin_compressing();
+    }
+
+    /// The same, and completes when the savings count.
+    ///
+    /// # Errors
+    /// If the pool is offline.
+    #[doc(hidden)]
+    pub async fn compress(&self) -> Result<(), StoreError> {
+        self.parts.compressor.compress().await
+    }
+
+    /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn shortage_bytes(&self, free_bytes: u64) -> u64 {
+        self.parts.compressor.shortage_bytes(free_bytes)
+    }
+
+    /// Whether the pool is compressing data to free space, or about to.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_freeing_space(&self) -> bool {
+        self.parts.compressor.is_freeing_space()
+    }
+
+    /// Whether this pool or the peer's is.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_either_freeing_space(&self) -> bool {
+        self.parts.compressor.is_either_freeing_space()
+    }
+
+    /// Sets whether the peer's pool is.
+    #[doc(hidden)]
+    pub fn set_peer_freeing_space(&self, is_freeing: bool) {
+        self.parts.compressor.set_peer_freeing_space(is_freeing);
+    }
+
+    /// What compression has achieved.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn compression(&self) -> CompressionUsage {
+        self.parts.compressor.compression()
+    }
+
+    /// [`Store::volume_saved_bytes`] of each volume that has any.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn saved_bytes_by_volume(&self) -> BTreeMap<VolumeId, u64> {
+        self.parts.compressor.saved_bytes_by_volume()
+    }
+
+    /// The space that compression has freed of what [`Store::volume_used_bytes`] and [`Store::volume_snapshot_bytes`] count.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn volume_saved_bytes(&self, volume: VolumeId) -> u64 {
+        self.parts.compressor.volume_saved_bytes(volume)
+    }
+
+    /// Tells the store the secret that both nodes of its pair have. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_pair_secret(&self, secret: BlockSecret) {
+        self.parts.sharing.set_pair_secret(secret);
+    }
+
+    /// Gives the pool keyed checksums, unless it has them or another call is doing so. Older blocks are then converted in the
+    /// background. Earlier releases cannot open the pool afterwards.
+    #[doc(hidden)]
+    pub async fn use_keyed_checksums(&self, secret: BlockSecret) {
+        self.parts.keying.use_keyed_checksums(secret).await;
+    }
+
+    /// The progress of converting older blocks to keyed checksums, if it is under way.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn conversion_progress(&self) -> Option<RestripeProgress> {
+        self.parts.keying.conversion_progress()
+    }
+
+    /// The volumes whose map a resync would repair.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn volumes_with_damaged_map(&self) -> Vec<VolumeId> {
+        self.parts.map_repair.volumes_with_damaged_map()
+    }
+
+    /// Takes a working disk out of service so that a spare replaces it. The disk is still read until the spare is
+    /// rebuilt.
+    ///
+    /// # Errors
+    /// If the pool cannot run without the disk, or there is no spare. Nothing has changed in either case.
+    pub async fn retire_disk(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
+        self.parts.rebuilder.retire_disk(slot, reason).await
+    }
+
+    /// Readmits a disk that was only disconnected or timed out, and rebuilds what it missed. Returns false for any
+    /// other disk.
+    ///
+    /// # Errors
+    /// If the disk cannot be read, or fails while it joins.
+    pub async fn readmit_disk(&self, disk: Rc<dyn Disk>) -> Result<bool, ReplaceError> {
+        // A root is committed only when the log before its replay position is on every member.
+        let replay = |root: &[u8]| Root::decode(root).and_then(|root| root.replay);
+        self.array().readmit(disk, |root| replay(root).map_or(0, |position| position.last_number)).await
+    }
+
+    /// The progress of the current rebuild, or of the first of two.
+    #[must_use]
+    pub fn rebuild_progress(&self) -> Option<RebuildProgress> {
+        self.rebuild_progress_of(self.array().rebuild()?.slot)
+    }
+
+    /// The progress of the rebuild of one slot, if it is under way.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rebuild_progress_of(&self, slot: Slot) -> Option<RebuildProgress> {
+        self.parts.rebuilder.rebuild_progress_of(slot)
+    }
+
+    /// Sets the share of the disks' time that a rebuild takes.
+    pub fn set_rebuild_priority(&self, priority: RebuildPriority) {
+        self.parts().env.budget.priority.set(priority);
+    }
+
+    /// Takes the blocks that were found unrecoverable from parity since the last call.
+    #[must_use]
+    pub fn take_damaged(&self) -> Vec<(VolumeId, BlockAddress)> {
+        self.parts.damage.take_damaged()
+    }
+
+    /// The progress of restriping, if it is under way.
+    #[must_use]
+    pub fn restripe_progress(&self) -> Option<RestripeProgress> {
+        self.parts.restripe.restripe_progress()
+    }
+
+    /// Scrubs one segment, or skips it if it is free.
+    ///
+    /// # Errors
+    /// If the pool is offline.
+    pub async fn scrub_segment(&self, segment: SegmentIndex) -> Result<ScrubReport, StoreError> {
+        self.parts().scrubber.scrub_segment(segment).await
+    }
+
+    /// Writes a checkpoint, so that recovery does not depend on the earlier log.
+    ///
+    /// # Errors
+    /// If the pool is offline or has too little space.
+    pub async fn renew_checkpoint(&self) -> Result<(), StoreError> {
+        self.parts().checkpoints.write().await
+    }
+
+    /// Sets where a volume's data is kept. Its existing data follows in the background. This is not stored on disk, so
+    /// the caller sets it after opening the store.
+    pub fn set_tier_policy(&self, volume: VolumeId, policy: TierPolicy) {
+        self.parts.tiering.set_tier_policy(volume, policy);
+    }
+
+    /// The use of the fast tier, if the pool has one.
+    #[must_use]
+    pub fn fast_tier(&self) -> Option<FastTierUsage> {
+        self.parts.tiering.fast_tier()
+    }
+
+    /// Sets whether reads check more than the CRC of a block without a keyed checksum, which takes a read on every disk. By
+    /// default they do, except in a writable pool that has no key: nothing would end that cost.
+    #[doc(hidden)]
+    pub fn confirm_unkeyed_reads(&self, is_on: bool) {
+        self.parts.unkeyed.confirm_unkeyed_reads(is_on);
+    }
+}
