@@ -21,8 +21,7 @@ use tonic::Status;
 
 use super::frame::{self, Inbound, Outbox, Outgoing, Pieces, Reader, unavailable};
 use super::liveness::{self, Meter};
-use super::socket::Socket;
-use super::tls;
+use super::socket::{Socket, Transport};
 use super::{CONNECTION_WINDOW_BYTES, Handshake, STREAM_WINDOW_BYTES, Service, TRANSPORT_FRAME_BYTES};
 use gemel_message::message;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, LinkFailure};
@@ -143,20 +142,20 @@ impl Call {
     ) -> Option<(Self, Result<Greeting, Status>)> {
         let Handshake { introduction, keys, peer, .. } = handshake;
         let meter = Meter::new(&handshake.congestion);
-        let accepting = tls::accept(keys.unbuffered_server().ok()?, Socket::new(stream, meter.clone()).ok()?);
-        let (mut transport, certificates) = timeout(HANDSHAKE_TIMEOUT, accepting).await.ok()?.ok()?;
-        let caller = keys.check_caller(Some(&certificates), &peer.name, peer.kind());
+        let socket = Socket::unbuffered(stream, meter.clone()).ok()?;
+        let mut encrypted = timeout(HANDSHAKE_TIMEOUT, keys.accept(socket)).await.ok()?.ok()?;
+        let caller = keys.check_caller(encrypted.get_ref().1.peer_certificates(), &peer.name, peer.kind());
         let mut builder = h2::server::Builder::new();
         builder.max_concurrent_streams(1).max_header_list_size(MAX_HEADER_BYTES);
         // Any other holder of a certificate gets only enough memory to be told why it is rejected.
         if caller.is_ok() {
-            transport.trust();
+            Socket::add_buffer(encrypted.get_mut().0);
             builder
                 .initial_window_size(STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
                 .max_frame_size(TRANSPORT_FRAME_BYTES);
         }
-        let opening = builder.handshake(transport);
+        let opening = builder.handshake(Transport::new(encrypted.into()));
         let mut server = timeout(HANDSHAKE_TIMEOUT, opening).await.ok()?.ok()?;
         let (request, respond) = timeout(HANDSHAKE_TIMEOUT, server.accept()).await.ok()??.ok()?;
         let pings = server.ping_pong()?;
@@ -226,17 +225,15 @@ impl Http {
     ) -> Result<(Self, h2::client::SendRequest<Pieces>), Status> {
         let (Handshake { keys, peer, .. }, meter) = (handshake, Meter::new(&handshake.congestion));
         let stream = TcpStream::connect(address).await.map_err(unavailable)?;
-        let socket = Socket::new(stream, meter.clone()).map_err(unavailable)?;
-        let client = keys.unbuffered_client(&peer.name).map_err(unavailable)?;
-        let (mut transport, certificates) = tls::connect(client, socket).await.map_err(unavailable)?;
-        keys.check_server(Some(&certificates), &peer.name, peer.kind()).map_err(unavailable)?;
-        transport.trust();
+        let mut socket = Socket::unbuffered(stream, meter.clone()).map_err(unavailable)?;
+        Socket::add_buffer(&mut socket);
+        let encrypted = keys.encrypt(&peer.name, peer.kind(), socket).await.map_err(unavailable)?;
         let opening = h2::client::Builder::new()
             .enable_push(false)
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(TRANSPORT_FRAME_BYTES)
-            .handshake(transport);
+            .handshake(Transport::new(encrypted.into()));
         let (client, mut connection) = opening.await.map_err(unavailable)?;
         let pings = connection.ping_pong().expect("taken only here");
         Ok((Self { driver: connection.map(drop).boxed().fuse(), pings, meter }, client))

@@ -42,6 +42,7 @@ pub(super) enum Outgoing {
 }
 
 /// Something received.
+#[derive(Debug, PartialEq)]
 pub(super) enum Inbound {
     Hello(Hello),
     /// An encoded message: `start` followed by `blocks`, which is empty unless [`Reader::align_blocks`] was called.
@@ -196,8 +197,8 @@ impl Buf for Pieces {
 }
 
 /// Decodes what a connection receives. A cancelled call leaves it unusable.
-pub(super) struct Reader {
-    stream: RecvStream,
+pub(super) struct Reader<B = RecvStream> {
+    stream: B,
     /// Received and not yet decoded.
     chunk: Bytes,
     /// The number of bytes decoded.
@@ -208,8 +209,8 @@ pub(super) struct Reader {
     buffers: Option<BufferPool>,
 }
 
-impl Reader {
-    pub(super) fn new(stream: RecvStream) -> Self {
+impl<B: Body> Reader<B> {
+    pub(super) fn new(stream: B) -> Self {
         Self {
             stream,
             chunk: Bytes::new(),
@@ -357,16 +358,29 @@ impl Reader {
     async fn receive(&mut self) -> Result<(), Status> {
         // Lets HTTP/2 reuse its buffer.
         self.chunk = Bytes::new();
-        let Some(chunk) = self.stream.data().await else {
-            let trailers = self.stream.trailers().await.map_err(unavailable)?;
+        self.chunk = self.stream.next_chunk().await?;
+        Ok(())
+    }
+}
+
+/// The body of a call, in pieces of any size.
+pub(super) trait Body {
+    /// The next piece, or the reason why there is none.
+    async fn next_chunk(&mut self) -> Result<Bytes, Status>;
+}
+
+impl Body for RecvStream {
+    async fn next_chunk(&mut self) -> Result<Bytes, Status> {
+        let Some(chunk) = self.data().await else {
+            let trailers = self.trailers().await.map_err(unavailable)?;
             let status = trailers.as_ref().and_then(Status::from_header_map);
             let failure = status.filter(|status| status.code() != Code::Ok);
             return Err(failure.unwrap_or_else(|| Status::ok(message!("mirror-link-closed-by-peer"))));
         };
-        self.chunk = chunk.map_err(unavailable)?;
+        let chunk = chunk.map_err(unavailable)?;
         // If the stream has ended, the next read reports why.
-        let _ = self.stream.flow_control().release_capacity(self.chunk.len());
-        Ok(())
+        let _ = self.flow_control().release_capacity(chunk.len());
+        Ok(chunk)
     }
 }
 

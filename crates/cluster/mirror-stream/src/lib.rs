@@ -32,13 +32,13 @@ mod connection;
 mod dispatch;
 mod forwards;
 mod frame;
+pub mod fuzzing;
 mod liveness;
 mod merge;
 mod queue;
 mod socket;
 #[cfg(test)]
 mod tests;
-mod tls;
 
 use std::any::Any;
 use std::cell::RefCell;

@@ -9,9 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::UnbufferedClientConnection;
 use rustls::crypto::CryptoProvider;
-use rustls::server::UnbufferedServerConnection;
 use rustls::server::{ClientCertVerifierBuilder, WebPkiClientVerifier};
 use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
@@ -180,38 +178,10 @@ impl Keys {
     ) -> io::Result<client::TlsStream<S>> {
         let name = ServerName::try_from(server_name(member, self.cluster)).map_err(io::Error::other)?;
         let connected = TlsConnector::from(self.calling.clone()).connect(name, stream).await?;
-        self.check_server(connected.get_ref().1.peer_certificates(), member, kind)?;
+        let leaf = connected.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let key = leaf.and_then(fingerprint).ok_or_else(|| io::Error::other(CallerError::NoCertificate))?;
+        self.check_key(member, kind, &key).map_err(io::Error::other)?;
         Ok(connected)
-    }
-
-    /// The client's side of a handshake with `member`, whose keys the caller takes over. Then call [`Keys::check_server`].
-    #[doc(hidden)]
-    pub fn unbuffered_client(&self, member: &NodeName) -> io::Result<UnbufferedClientConnection> {
-        let name = ServerName::try_from(server_name(member, self.cluster)).map_err(io::Error::other)?;
-        let mut config = ClientConfig::clone(&self.calling);
-        config.enable_secret_extraction = true;
-        UnbufferedClientConnection::new(config.into(), name).map_err(io::Error::other)
-    }
-
-    /// The same for the server. Then call [`Keys::check_caller`].
-    #[doc(hidden)]
-    pub fn unbuffered_server(&self) -> io::Result<UnbufferedServerConnection> {
-        let mut config = ServerConfig::clone(&self.accepting);
-        config.enable_secret_extraction = true;
-        UnbufferedServerConnection::new(config.into()).map_err(io::Error::other)
-    }
-
-    /// Checks that a server's key is the one that the control state records for `member`.
-    #[doc(hidden)]
-    pub fn check_server(
-        &self,
-        certificates: Option<&[CertificateDer<'static>]>,
-        member: &NodeName,
-        kind: SeatKind,
-    ) -> io::Result<()> {
-        let key = certificates.and_then(<[_]>::first).and_then(fingerprint);
-        let key = key.ok_or_else(|| io::Error::other(CallerError::NoCertificate))?;
-        self.check_key(member, kind, &key).map_err(io::Error::other)
     }
 
     /// Performs the server's TLS handshake. The client must have a certificate from the cluster CA; pass it to
