@@ -121,8 +121,9 @@ impl<S: Site> Replicator<S> {
         if json.len() > MAX_BYTES {
             return Err(too_large());
         }
+        let compressed = lz4::block::compress(&json, None, false).map_err(|_| too_large())?;
         let sending = async {
-            for part in lz4_flex::block::compress(&json).chunks(MAX_PART_BYTES) {
+            for part in compressed.chunks(MAX_PART_BYTES) {
                 link.outgoing.send(Frame::Part(Bytes::copy_from_slice(part)).encode()).await?;
             }
             link.outgoing.control(Control::Announce(digest)).await?;
@@ -216,8 +217,8 @@ async fn read(link: &mut Link) -> Result<(u64, Announcement), Failure> {
                 compressed.extend_from_slice(&part)
             }
             Frame::Control(Control::Announce(digest)) => {
-                let json =
-                    lz4_flex::block::decompress(&compressed, MAX_BYTES).map_err(|_| frame::invalid())?;
+                let json = lz4::block::decompress(&compressed, Some(MAX_BYTES as i32))
+                    .map_err(|_| frame::invalid())?;
                 return Ok((digest, Announcement::decode(&json)?));
             }
             _ => return Err(frame::invalid()),

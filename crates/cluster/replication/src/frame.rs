@@ -212,10 +212,10 @@ impl Frame {
                 let mut bytes = header(DATA, *through, runs.len());
                 runs.iter().for_each(|(blocks, data)| put_run(&mut bytes, blocks, data.is_some()));
                 let data = runs.iter().filter_map(|(_, data)| data.as_deref()).collect::<Vec<_>>().concat();
-                let compressed = lz4_flex::block::compress(&data);
-                let is_compressed = compressed.len() < data.len();
-                bytes.push(is_compressed.into());
-                bytes.put(if is_compressed { &compressed } else { &data });
+                let compressed =
+                    lz4::block::compress(&data, None, false).ok().filter(|own| own.len() < data.len());
+                bytes.push(compressed.is_some().into());
+                bytes.put(&compressed.unwrap_or(data));
                 bytes
             }
         })
@@ -298,7 +298,7 @@ fn decode_runs(tag: u8, bytes: Bytes) -> Option<Frame> {
     let (is_compressed, length) = (reader.u8().ok()? != 0, (data_blocks * BLOCK_BYTES) as usize);
     let mut data = bytes.slice(bytes.len() - reader.remaining()..);
     if is_compressed {
-        data = lz4_flex::block::decompress(&data, length).ok()?.into();
+        data = lz4::block::decompress(&data, Some(length.try_into().ok()?)).ok()?.into();
     }
     if data.len() != length {
         return None;
