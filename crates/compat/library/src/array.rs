@@ -1,16 +1,22 @@
 //! RAID 5: geometry, parity, superblocks and disk replacement.
 
+mod open_array;
+mod record;
+
+pub use self::open_array::{Array, FormatOptions};
+pub use self::record::{is_older_copy, read_superblock};
 pub use gemel_array::{
-    Array, ArrayError, DiskState, DiskStatus, ExpandError, FormatOptions, Geometry, Location, MemberSet,
-    NewDisks, OpenError, OpenReport, ReplaceError, SegmentIndex, Slot, Tier, find_lost, is_complete,
-    is_older_copy, pool_of, read_hints, read_superblock, refuse_unless_blank,
+    ArrayError, DiskState, DiskStatus, ExpandError, Geometry, Location, MemberSet, NewDisks, OpenError,
+    OpenReport, ReplaceError, SegmentIndex, Slot, Tier, find_lost, is_complete, pool_of, read_hints,
+    refuse_unless_blank,
 };
 
 #[deprecated(note = "renamed to `Location`")]
 pub use self::Location as Place;
 
 pub mod disks {
-    pub use gemel_array::disks::{Array, ArrayError, Counters, DiskState, DiskStatus, STALL_LIMIT};
+    pub use super::Array;
+    pub use gemel_array::disks::{ArrayError, Counters, DiskState, DiskStatus, STALL_LIMIT};
 }
 
 pub mod expansion {
@@ -18,7 +24,11 @@ pub mod expansion {
 }
 
 pub mod fuzzing {
-    pub use gemel_array::fuzzing::superblock;
+    use super::superblock::Superblock;
+
+    pub fn superblock(data: &[u8], repair: bool) -> Option<Superblock> {
+        gemel_array::fuzzing::superblock(data, repair).map(Superblock::of)
+    }
 }
 
 pub mod geometry {
@@ -46,7 +56,13 @@ pub mod owner {
 }
 
 pub mod parity {
-    pub use gemel_array::parity::{of_columns, xor_into};
+    use super::geometry::{MemberSet, Slot, StripeLayout};
+    pub use gemel_array::parity::xor_into;
+
+    /// Writes the XOR of `columns` into `parity`.
+    pub fn of_columns(parity: &mut [u8], columns: &[Vec<bytes::Bytes>]) {
+        gemel_array::parity::for_slot(StripeLayout::new(MemberSet::first(2), 0), Slot(0), parity, columns);
+    }
 }
 
 pub mod replacement {
@@ -54,10 +70,11 @@ pub mod replacement {
 }
 
 pub mod superblock {
+    pub use super::record::{PoolRecord, Superblock};
     pub use gemel_array::superblock::{
         COPY_OFFSETS, Cause, DiskRecord, EXPANSION_FORMAT, Exclusion, FORMAT_VERSION, LogKey,
-        MAX_REASON_BYTES, MAX_ROOT_BYTES, MIN_FORMAT, PoolRecord, RebuildRecord, SHARING_FORMAT,
-        SUPERBLOCK_BYTES, Superblock, SuperblockError, Uuid, copy_offset,
+        MAX_REASON_BYTES, MAX_ROOT_BYTES, MIN_FORMAT, RebuildRecord, SHARING_FORMAT, SUPERBLOCK_BYTES,
+        SuperblockError, Uuid, copy_offset,
     };
 
     #[deprecated(note = "renamed to `MIN_FORMAT`")]

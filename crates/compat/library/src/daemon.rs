@@ -161,7 +161,17 @@ pub mod data {
     }
 
     pub mod disk_pool {
-        pub use gemel_data_plane::data::disk_pool::{DiskPool, PoolOpenError, format};
+        pub use gemel_data_plane::data::disk_pool::{DiskPool, PoolOpenError};
+
+        /// Formats the oldest version, because the pool's cluster is unknown.
+        pub fn format(
+            engine: &gemel_disk::Engine,
+            config: &gemel_node::config::PoolConfig,
+            force: bool,
+        ) -> Result<(), String> {
+            let format = gemel_array::superblock::MIN_FORMAT;
+            gemel_data_plane::data::disk_pool::format(engine, config, format, force)
+        }
 
         #[deprecated(note = "renamed to `PoolOpenError`")]
         pub use self::PoolOpenError as Unopened;

@@ -24,9 +24,9 @@ use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot};
 use super::layout::{Layout, Tier};
 use super::membership::{Membership, OpenDisk};
 
-use super::extended::ExtendedRecord;
 use super::replacement::Replacement;
-use super::superblock::{Cause, EXPANSION_FORMAT, LogKey, Uuid};
+pub use super::status::{DiskState, DiskStatus};
+use super::superblock::{Cause, EXPANSION_FORMAT, FORMAT_VERSION, LogKey, PoolRecord, Uuid};
 
 /// An open array. Cheap to clone; all clones refer to the same array.
 #[derive(Clone)]
@@ -43,6 +43,7 @@ struct Shared {
     failed_reads: Cell<u64>,
     replacement: Replacement,
     stall_limit: Cell<Duration>,
+    allowed_format: Cell<u32>,
     is_read_only: bool,
 }
 
@@ -80,47 +81,9 @@ impl ToMessage for ArrayError {
     }
 }
 
-/// The state of one slot, as `status` shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DiskStatus {
-    /// Slot in the array.
-    pub slot: Slot,
-    /// Identity of the disk.
-    pub uuid: Uuid,
-    /// The disk's path; `None` if it was not found.
-    pub path: Option<String>,
-    /// The disk's state.
-    pub state: DiskState,
-    /// Why it was excluded, if it was.
-    pub reason: Option<String>,
-    /// Reads that failed or had the wrong checksum.
-    pub read_errors: u64,
-    /// Blocks that were reconstructed and written back.
-    pub repairs: u64,
-    /// The number of completed operations, and their total duration.
-    pub operations: (u64, Duration),
-    /// Size of the disk; 0 when it was not found.
-    pub size_bytes: u64,
-    /// Whether the disk is encrypted; false if it was not found.
-    pub is_encrypted: bool,
-}
-
-/// The state of a disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskState {
-    /// In use.
-    Ok,
-    /// Not in use: it failed a write or a flush, timed out, or was failed by an administrator.
-    Failed,
-    /// Belongs to the pool but was not found.
-    Missing,
-    /// In use, but still lacks data that was written before it joined.
-    Rebuilding,
-}
-
 impl Array {
     pub(super) fn new(
-        record: ExtendedRecord,
+        record: PoolRecord,
         disks: Vec<Option<OpenDisk>>,
         runtime: RuntimeHandle,
         buffers: BufferPool,
@@ -158,7 +121,6 @@ impl Array {
         is_read_only: bool,
     ) -> Self {
         let (block_key, counters, failed_reads, replacement) = Default::default();
-        let stall_limit = Cell::new(STALL_LIMIT);
         let shared = Shared {
             membership,
             runtime,
@@ -167,7 +129,8 @@ impl Array {
             counters,
             failed_reads,
             replacement,
-            stall_limit,
+            stall_limit: Cell::new(STALL_LIMIT),
+            allowed_format: Cell::new(FORMAT_VERSION),
             is_read_only,
         };
         Self { shared: Rc::new(shared) }
@@ -221,6 +184,27 @@ impl Array {
     #[must_use]
     pub fn format_version(&self) -> u32 {
         self.membership().with_record(|record| record.format)
+    }
+
+    /// Sets the newest format version that may be written: the one that all members of the cluster read. The default is
+    /// [`FORMAT_VERSION`].
+    pub fn allow_format(&self, format: u32) {
+        self.shared.allowed_format.set(format);
+    }
+
+    /// Whether the features of a format version may be written, after [`Array::require_format`].
+    #[must_use]
+    pub fn allows(&self, format: u32) -> bool {
+        format <= self.shared.allowed_format.get()
+    }
+
+    /// Returns once the superblocks lock out releases that do not support `format`. Await it before writing anything in
+    /// that format.
+    pub async fn require_format(&self, format: u32) -> Result<(), ArrayError> {
+        if self.format_version() >= format {
+            return Ok(());
+        }
+        self.membership().commit_change(|record| record.format = record.format.max(format)).await
     }
 
     /// The slots of a tier, including empty ones.
@@ -321,11 +305,10 @@ impl Array {
     /// The root that the store last committed.
     #[must_use]
     pub fn root(&self) -> Vec<u8> {
-        self.shared.membership.root()
+        self.membership().with_record(|record| record.root.clone())
     }
 
     /// The number of reads that a disk has failed or left unanswered.
-    #[doc(hidden)]
     #[must_use]
     pub fn failed_reads(&self) -> u64 {
         self.shared.failed_reads.get()
@@ -337,56 +320,15 @@ impl Array {
         &self.shared.counters
     }
 
-    /// Every slot's state.
-    #[must_use]
-    pub fn status(&self) -> Vec<DiskStatus> {
-        let membership = &self.shared.membership;
-        let record = membership.record();
-        let live = membership.live();
-        let describe = |slot: Slot| {
-            let disk = membership.any_disk(slot);
-            let watch = membership.watch(slot);
-            let is_rebuilding = membership.rebuilding().contains(slot);
-            let (cause, reason) = membership.reason(slot).unzip();
-            let has_failed = disk.is_some() || cause.is_some_and(|cause| cause != Cause::Absent);
-            let state = match (live.contains(slot), has_failed) {
-                (true, _) if is_rebuilding => DiskState::Rebuilding,
-                (true, _) => DiskState::Ok,
-                (false, true) => DiskState::Failed,
-                (false, false) => DiskState::Missing,
-            };
-            DiskStatus {
-                slot,
-                uuid: record.disks[slot.index()].uuid,
-                size_bytes: disk.as_ref().map_or(0, |disk| disk.properties().size_bytes),
-                is_encrypted: disk.as_ref().is_some_and(|disk| disk.properties().is_encrypted),
-                path: disk.map(|disk| disk.properties().path.clone()),
-                state,
-                reason: reason.map(String::from),
-                read_errors: watch.read_errors.get(),
-                repairs: watch.repairs.get(),
-                operations: (watch.operations.get(), watch.busy.get()),
-            }
-        };
-        self.geometry().all_slots().iter().map(describe).collect()
-    }
-
     /// Makes a new superblock generation with `root` durable on every live member.
     pub async fn commit(&self, root: Vec<u8>) -> Result<(), ArrayError> {
         self.shared.membership.commit_confirmed(|record| record.root.clone_from(&root)).await
     }
 
     /// The key of the blocks' checksums. The store sets it from its root.
-    #[doc(hidden)]
     #[must_use]
     pub fn block_key(&self) -> &BlockKey {
         &self.shared.block_key
-    }
-
-    /// Returns once the superblocks lock out releases that do not support `format`. Await it before writing anything in
-    /// that format.
-    pub async fn require_format(&self, format: u32) -> Result<(), ArrayError> {
-        self.shared.membership.require_format(format).await
     }
 
     /// Fails a disk, and returns once its exclusion is durable. If the array cannot run without the disk, returns
@@ -510,7 +452,6 @@ impl Array {
     }
 
     /// Like [`Array::read_rows`], and runs `inspect` on the thread that did the I/O.
-    #[doc(hidden)]
     pub async fn read_rows_inspected(
         &self,
         column: (SegmentIndex, Slot),
@@ -522,7 +463,6 @@ impl Array {
     }
 
     /// The same for several runs of rows, each as its first row and its count. They arrive in one buffer.
-    #[doc(hidden)]
     pub async fn read_rows_gathered(
         &self,
         column: (SegmentIndex, Slot),
@@ -602,7 +542,6 @@ impl Array {
     }
 
     /// Counts a corrupt block against its disk, unless that disk is out of service or has yet to receive the segment.
-    #[doc(hidden)]
     pub fn note_corrupt_block(&self, segment: SegmentIndex, slot: Slot) {
         if self.live().contains(slot) && !self.lacks(slot, segment) {
             self.note_read_error(slot);

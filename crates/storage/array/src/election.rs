@@ -11,7 +11,6 @@ use gemel_disk::{Disk, DiskError, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::Array;
-use super::extended::{ExtendedRecord, ExtendedSuperblock};
 use super::geometry::{Geometry, MAX_DISKS, MemberSet, Slot};
 use super::layout::Tier;
 use super::membership::OpenDisk;
@@ -134,7 +133,6 @@ impl Array {
     }
 
     /// Like [`Array::open`]. With `accepts_half`, it also opens instead of failing with [`OpenError::LoneHalf`].
-    #[doc(hidden)]
     pub async fn open_accepting(
         (disks, accepts_half): (Vec<Rc<dyn Disk>>, bool),
         runtime: RuntimeHandle,
@@ -167,10 +165,10 @@ pub async fn is_complete(disks: &[Rc<dyn Disk>]) -> bool {
 async fn elect(
     disks: Vec<Rc<dyn Disk>>,
     report: &mut OpenReport,
-) -> Result<(ExtendedRecord, Vec<Option<OpenDisk>>), OpenError> {
-    let mut found: Vec<(OpenDisk, ExtendedSuperblock)> = Vec::new();
+) -> Result<(PoolRecord, Vec<Option<OpenDisk>>), OpenError> {
+    let mut found: Vec<(OpenDisk, Superblock)> = Vec::new();
     for disk in disks {
-        let superblock = match read_extended_superblock(&disk).await {
+        let superblock = match read_superblock(&disk).await {
             Ok(superblock) => superblock,
             Err(error) => {
                 report.unused.push((disk.properties().path.clone(), error.to_message().into()));
@@ -193,7 +191,7 @@ async fn elect(
     drop_forgeries(&mut found, report);
     // Choose the pool that most of the disks belong to, and its newest generation.
     let in_pool = |pool: Uuid| found.iter().filter(|(_, other)| other.record.pool == pool).count();
-    let rank = |(_, superblock): &&(OpenDisk, ExtendedSuperblock)| {
+    let rank = |(_, superblock): &&(OpenDisk, Superblock)| {
         let generation = match superblock.record.generation {
             generation if mutant::is(Mutant::ElectLowestGeneration) => u64::MAX - generation,
             generation => generation,
@@ -216,9 +214,9 @@ async fn elect(
 
 /// Leaves out the disks whose superblock has another log key than most disks of its pool. A disk may have misdirected a
 /// host's write there, and the key is the one field that a host cannot know.
-fn drop_forgeries(found: &mut Vec<(OpenDisk, ExtendedSuperblock)>, report: &mut OpenReport) {
+fn drop_forgeries(found: &mut Vec<(OpenDisk, Superblock)>, report: &mut OpenReport) {
     let keys: Vec<_> = found.iter().map(|(_, found)| (found.record.pool, found.record.log_key)).collect();
-    found.retain(|(open, ExtendedSuperblock { record, .. })| {
+    found.retain(|(open, Superblock { record, .. })| {
         let others = keys.iter().filter(|(pool, _)| *pool == record.pool);
         let agreeing = others.clone().filter(|(_, key)| *key == record.log_key).count();
         let is_genuine = 2 * agreeing > others.count() || mutant::is(Mutant::SuperblockWithoutKey);
@@ -271,8 +269,8 @@ pub async fn find_lost(
 
 /// Assigns each disk to its slot according to the newest record.
 fn assign_slots(
-    found: Vec<(OpenDisk, ExtendedSuperblock)>,
-    record: &ExtendedRecord,
+    found: Vec<(OpenDisk, Superblock)>,
+    record: &PoolRecord,
     report: &mut OpenReport,
 ) -> Result<Vec<Option<OpenDisk>>, OpenError> {
     let mut by_slot: Vec<Option<OpenDisk>> = vec![None; record.disks.len()];
@@ -306,15 +304,9 @@ fn assign_slots(
     Ok(by_slot)
 }
 
-/// Whether a member's superblock is older than the generation that the newest record confirms for it.
-#[must_use]
-pub fn is_older_copy(found: &Superblock, ruling: &PoolRecord) -> bool {
-    ExtendedRecord::from(ruling.clone()).outdates(&found.clone().into())
-}
-
 /// Refuses to open an array that lacks more disks than parity covers.
 fn check_enough(
-    record: &ExtendedRecord,
+    record: &PoolRecord,
     by_slot: &[Option<OpenDisk>],
     report: &mut OpenReport,
 ) -> Result<(), OpenError> {
@@ -352,14 +344,7 @@ pub async fn pool_of(disk: &Rc<dyn Disk>) -> Option<Uuid> {
 pub async fn read_superblock(
     disk: &Rc<dyn Disk>,
 ) -> Result<Result<(Superblock, u64), SuperblockError>, DiskError> {
-    Ok(read_extended_superblock(disk).await?.map(|(found, copy)| (found.into(), copy)))
-}
-
-/// Like [`read_superblock`], with all fields.
-pub async fn read_extended_superblock(
-    disk: &Rc<dyn Disk>,
-) -> Result<Result<(ExtendedSuperblock, u64), SuperblockError>, DiskError> {
-    let mut best: Option<(ExtendedSuperblock, u64)> = None;
+    let mut best: Option<(Superblock, u64)> = None;
     let mut problem = SuperblockError::Blank;
     let mut unreadable = Vec::new();
     let end = disk.properties().size_bytes;
@@ -374,17 +359,16 @@ pub async fn read_extended_superblock(
                 continue;
             }
         };
-        match ExtendedSuperblock::decode(&bytes) {
+        match Superblock::decode(&bytes) {
             Ok(found) => {
                 // One of the two is a host's data (`drop_forgeries`).
-                let has_other_key = |(other, _): &(ExtendedSuperblock, u64)| {
+                let has_other_key = |(other, _): &(Superblock, u64)| {
                     other.record.pool == found.record.pool && other.record.log_key != found.record.log_key
                 };
                 if best.as_ref().is_some_and(has_other_key) && !mutant::is(Mutant::SuperblockWithoutKey) {
                     return Ok(Err(SuperblockError::Damaged));
                 }
-                let is_newer =
-                    |best: &(ExtendedSuperblock, u64)| best.0.record.generation < found.record.generation;
+                let is_newer = |best: &(Superblock, u64)| best.0.record.generation < found.record.generation;
                 if best.as_ref().is_none_or(is_newer) {
                     best = Some((found, copy));
                 }

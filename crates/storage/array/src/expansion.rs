@@ -12,7 +12,6 @@ use gemel_disk::{Disk, DiskError, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::{Array, ArrayError};
-use super::extended::ExtendedRecord;
 use super::geometry::{Geometry, MAX_DISKS, MAX_FAST_DISKS, MemberSet, Slot};
 use super::layout::{Layout, MAX_FAST_RANGES, Tier};
 use super::membership::OpenDisk;
@@ -92,35 +91,23 @@ impl From<ArrayError> for ExpandError {
 
 impl Array {
     /// The pool's record as it would be after adding disks with these properties to `tier`. Writes nothing.
-    /// `unused_bytes` is as in [`NewDisks`].
+    /// `unused_bytes` is as in [`NewDisks`]. With `adds_parity`, the tier also gets double parity. A new fast tier has
+    /// the parity of the capacity tier in any case.
     ///
     /// # Errors
     /// If the pool or the disks are unfit. This does not check that they are blank.
     pub fn plan_expansion(
         &self,
-        tier: Tier,
-        new: &[DiskProperties],
-        unused_bytes: u64,
-    ) -> Result<PoolRecord, ExpandError> {
-        self.plan_expansion_with_parity((tier, false), new, unused_bytes).map(PoolRecord::from)
-    }
-
-    /// Like [`Array::plan_expansion`]. With `adds_parity`, the tier also gets double parity. A new fast tier has the parity
-    /// of the capacity tier in any case.
-    #[doc(hidden)]
-    pub fn plan_expansion_with_parity(
-        &self,
         (tier, adds_parity): (Tier, bool),
         new: &[DiskProperties],
         unused_bytes: u64,
-    ) -> Result<ExtendedRecord, ExpandError> {
+    ) -> Result<PoolRecord, ExpandError> {
         if !self.is_whole() || self.is_offline() {
             return Err(ExpandError::Degraded);
         }
         self.remeasure();
         let before = self.membership().record();
-        let mut extended = before.clone();
-        let record: &mut PoolRecord = &mut extended;
+        let mut record = before.clone();
         record.format = before.format.max(EXPANSION_FORMAT);
         add_slots(&mut record.geometry, &mut record.layout, tier, new.len())?;
         let members = |tier| before.slots(tier).iter().filter_map(|slot| self.membership().disk(slot));
@@ -155,41 +142,34 @@ impl Array {
             if slots.width() < Parity::min_disks(tier) {
                 return Err(ExpandError::DiskCount(tier, slots.width()));
             }
-            extended.format = extended.format.max(LARGE_FORMAT);
-            extended.parity = before.parity.doubled(former, slots.difference(former));
+            record.format = record.format.max(LARGE_FORMAT);
+            record.parity = before.parity.doubled(former, slots.difference(former));
         }
-        Ok(extended)
+        Ok(record)
     }
 
-    /// Expands the pool. `expanded` is called at the instant when the geometry changes. Calls must not overlap.
+    /// Expands the pool as [`Array::plan_expansion`] says. `expanded` is called at the instant when the geometry changes.
+    /// Calls must not overlap.
     ///
     /// # Errors
     /// [`ExpandError`]. All disks are checked before the first is written.
-    pub async fn expand(&self, new: NewDisks, expanded: impl FnOnce()) -> Result<(), ExpandError> {
-        self.expand_with_parity(new, false, expanded).await
-    }
-
-    /// Like [`Array::expand`]. `adds_parity` is as in [`Array::plan_expansion_with_parity`].
-    #[doc(hidden)]
-    pub async fn expand_with_parity(
+    pub async fn expand(
         &self,
         new: NewDisks,
         adds_parity: bool,
         expanded: impl FnOnce(),
     ) -> Result<(), ExpandError> {
         let properties: Vec<_> = new.disks.iter().map(|(disk, _)| disk.properties().clone()).collect();
-        let planned =
-            self.plan_expansion_with_parity((new.tier, adds_parity), &properties, new.unused_bytes)?;
+        let planned = self.plan_expansion((new.tier, adds_parity), &properties, new.unused_bytes)?;
         for (disk, _) in &new.disks {
             self.refuse_unfit_for(new.tier, disk, new.overwrite_foreign).await?;
         }
-        let change = |record: &mut ExtendedRecord| {
+        let change = |record: &mut PoolRecord| {
             let former = record.slots(new.tier);
             // A conversion may have ended since the plan was made.
             if planned.parity.is_double(planned.slots(new.tier)) {
                 record.parity = record.parity.doubled(former, planned.slots(new.tier).difference(former));
             }
-            let record: &mut PoolRecord = record;
             record.disks.extend(new.disks.iter().map(|(_, uuid)| DiskRecord { uuid: *uuid, member: true }));
             let was_single = record.slots(Tier::Capacity).width() == 1;
             (record.format, record.geometry) = (record.format.max(planned.format), planned.geometry);
@@ -199,7 +179,7 @@ impl Array {
             layout.is_unprotected |= was_single && planned.slots(Tier::Capacity).width() > 1;
         };
         let first = (planned.geometry.disk_count - new.disks.len()) as u8;
-        let prepare = async |record: ExtendedRecord| {
+        let prepare = async |record: PoolRecord| {
             let writes = (first..).zip(&new.disks);
             let writes =
                 writes.map(|(slot, (disk, _))| write_first_superblock(disk, Slot(slot), record.clone()));
@@ -222,7 +202,7 @@ impl Array {
 
     /// Records that the fast tier holds nothing, or that it may be used again. It may be only if it has all its disks.
     pub async fn set_fast_unused(&self, is_unused: bool) -> Result<(), ArrayError> {
-        let change = |record: &mut ExtendedRecord| {
+        let change = |record: &mut PoolRecord| {
             let is_whole = record.layout.fast.is_within(record.members().difference(record.rebuilding()));
             if is_unused || is_whole {
                 record.layout.is_fast_unused = is_unused;

@@ -14,17 +14,16 @@ use super::election::{OpenError, refuse_unless_blank};
 use super::expansion::{
     ExpandError, MIN_FAST_SEGMENTS, add_segments, add_slots, min_fast_bytes, segments_on,
 };
-use super::extended::{ExtendedRecord, ExtendedSuperblock};
 use super::geometry::{Geometry, MAX_DISKS, MemberSet, Slot};
 use super::layout::{Layout, Tier};
 use super::redundancy::Parity;
 use super::superblock::{
-    DiskRecord, EXPANSION_FORMAT, LARGE_FORMAT, LogKey, MIN_FORMAT, PoolRecord, SUPERBLOCK_BYTES, Uuid,
-    copy_offset,
+    DiskRecord, EXPANSION_FORMAT, FORMAT_VERSION, LARGE_FORMAT, LogKey, MIN_FORMAT, PoolRecord,
+    SUPERBLOCK_BYTES, Superblock, Uuid, copy_offset,
 };
 
 /// How to format.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct FormatOptions {
     /// Segment size on each disk, a multiple of 4096. `None` chooses it from the size of the disks.
     pub segment_bytes: Option<u64>,
@@ -32,10 +31,31 @@ pub struct FormatOptions {
     pub overwrite_foreign: bool,
     /// Bytes left unused on each disk, so that a replacement disk may be that much smaller.
     pub unused_bytes: u64,
+    /// How many of the last disks form the fast tier.
+    pub fast_disks: usize,
+    /// By tier.
+    pub has_double_parity: [bool; 2],
+    /// The pool's format version, unless its tiers or its parity need a later one.
+    pub format: u32,
+}
+
+impl Default for FormatOptions {
+    fn default() -> Self {
+        let (segment_bytes, overwrite_foreign, unused_bytes, fast_disks, has_double_parity) =
+            Default::default();
+        Self {
+            segment_bytes,
+            overwrite_foreign,
+            unused_bytes,
+            fast_disks,
+            has_double_parity,
+            format: FORMAT_VERSION,
+        }
+    }
 }
 
 impl Array {
-    /// The geometry that [`Array::format`] would give `disks`.
+    /// The geometry that [`Array::format`] would give a capacity tier of `disks`.
     ///
     /// # Errors
     /// [`OpenError::DiskCount`], [`OpenError::TooSmall`].
@@ -58,7 +78,7 @@ impl Array {
         Ok(geometry)
     }
 
-    /// The geometry and layout that [`Array::format_tiers`] would give these disks.
+    /// The geometry and layout that [`Array::format`] would give these disks.
     ///
     /// # Errors
     /// As [`Array::plan`].
@@ -95,28 +115,8 @@ impl Array {
         pool: Uuid,
         log_key: LogKey,
     ) -> Result<(), OpenError> {
-        Self::format_tiers(disks, &[], options, pool, log_key).await
-    }
-
-    /// Like [`Array::format`], with `fast` as the fast tier unless it is empty.
-    pub async fn format_tiers(
-        capacity: &[Rc<dyn Disk>],
-        fast: &[Rc<dyn Disk>],
-        options: &FormatOptions,
-        pool: Uuid,
-        log_key: LogKey,
-    ) -> Result<(), OpenError> {
-        Self::format_with_parity([capacity, fast], options, (pool, log_key), [false; 2]).await
-    }
-
-    /// Like [`Array::format_tiers`], with double parity in the tiers for which `is_double` is set.
-    #[doc(hidden)]
-    pub async fn format_with_parity(
-        [capacity, fast]: [&[Rc<dyn Disk>]; 2],
-        options: &FormatOptions,
-        (pool, log_key): (Uuid, LogKey),
-        is_double: [bool; 2],
-    ) -> Result<(), OpenError> {
+        let (capacity, fast) = disks.split_at(disks.len().saturating_sub(options.fast_disks));
+        let is_double = options.has_double_parity;
         let (geometry, layout) = Self::plan_tiers(capacity, fast, options)?;
         if is_double[Tier::Capacity as usize] && capacity.len() < Parity::min_disks(Tier::Capacity) {
             return Err(OpenError::DiskCount(capacity.len()));
@@ -125,7 +125,6 @@ impl Array {
             let reason = ExpandError::DiskCount(Tier::Fast, fast.len()).to_message().into();
             return Err(OpenError::Refused { path: fast[0].properties().path.clone(), reason });
         }
-        let disks = &[capacity, fast].concat();
         if !options.overwrite_foreign {
             for disk in disks {
                 refuse_unless_blank(disk).await?;
@@ -136,29 +135,30 @@ impl Array {
             uuid[0] ^= slot + 1;
             DiskRecord { uuid: Uuid(uuid), member: true }
         };
-        let mut record = ExtendedRecord::from(PoolRecord {
+        let mut record = PoolRecord {
             pool,
             log_key,
-            format: if fast.is_empty() { MIN_FORMAT } else { EXPANSION_FORMAT },
+            format: options.format.max(if fast.is_empty() { MIN_FORMAT } else { EXPANSION_FORMAT }),
             generation: 1,
             geometry,
             layout,
             disks: (0..disks.len() as u8).map(record).collect(),
-            rebuild: None,
+            parity: Parity::default(),
+            rebuilds: [None; 2],
             root: Vec::new(),
             confirmed_generation: 1,
-            exclusion: None,
+            exclusions: [None, None],
             owner: None,
-        });
+        };
         for tier in Tier::ALL.into_iter().filter(|tier| is_double[*tier as usize]) {
             record.parity = record.parity.doubled(MemberSet::EMPTY, record.slots(tier));
         }
         if record.parity != Parity::default() {
-            record.format = LARGE_FORMAT;
+            record.format = record.format.max(LARGE_FORMAT);
         }
         for (slot, disk) in (0u8..).map(Slot).zip(disks) {
             let blank = AlignedBuf::zeroed(SUPERBLOCK_BYTES).freeze();
-            let superblock: Bytes = ExtendedSuperblock { slot, record: record.clone() }.encode().freeze();
+            let superblock: Bytes = Superblock { slot, record: record.clone() }.encode().freeze();
             disk.write(copy_offset(0), vec![blank]).await?;
             disk.write(copy_offset(1), vec![superblock]).await?;
         }

@@ -1,7 +1,6 @@
 //! Fuzzing entry point for the data that the array reads from disks. Decoding must not panic, and decoded values must
 //! survive a round trip. `store::fuzzing` continues with the root inside the superblock.
 
-use super::extended::ExtendedSuperblock;
 use super::geometry::MemberSet;
 use super::superblock::{SUPERBLOCK_BYTES, Superblock, sign};
 
@@ -13,11 +12,11 @@ pub fn superblock(data: &[u8], repair: bool) -> Option<Superblock> {
     if repair {
         sign(&mut bytes);
     }
-    let superblock = ExtendedSuperblock::decode(&bytes).ok()?;
-    assert_eq!(ExtendedSuperblock::decode(&superblock.encode()).as_ref(), Ok(&superblock));
+    let superblock = Superblock::decode(&bytes).ok()?;
+    assert_eq!(Superblock::decode(&superblock.encode()).as_ref(), Ok(&superblock));
     let record = &superblock.record;
     assert!(record.disks.get(superblock.slot.index()).is_some());
     assert_ne!(record.geometry.all_slots(), MemberSet::EMPTY);
     assert!(superblock.needed_bytes() > u64::from(record.geometry.segment_count));
-    Some(superblock.into())
+    Some(superblock)
 }

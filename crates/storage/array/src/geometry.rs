@@ -153,7 +153,6 @@ impl StripeLayout {
     }
 
     /// The same with double parity. Q follows P.
-    #[doc(hidden)]
     #[must_use]
     pub fn double(members: MemberSet, rotation: u64) -> Self {
         assert!(members.width() > 2, "a stripe needs a data column");
@@ -161,34 +160,29 @@ impl StripeLayout {
     }
 
     /// The position of P among the members.
-    #[doc(hidden)]
     #[must_use]
     pub fn rotation(&self) -> u8 {
         self.parity_position as u8
     }
 
     /// Number of parity columns.
-    #[doc(hidden)]
     #[must_use]
     pub fn parity_columns(&self) -> usize {
         self.members.width() - self.data_columns()
     }
 
     /// The slot that holds Q; `None` without double parity.
-    #[doc(hidden)]
     #[must_use]
     pub fn q_slot(&self) -> Option<Slot> {
         self.is_double.then(|| self.members.nth((self.parity_position + 1) % self.members.width()))
     }
 
     /// The slots that hold parity: P, then Q.
-    #[doc(hidden)]
     pub fn parity_slots(&self) -> impl Iterator<Item = Slot> + use<> {
         self.parity_slot().into_iter().chain(self.q_slot())
     }
 
     /// The slots of the data columns in order, and then those of the parity columns.
-    #[doc(hidden)]
     pub fn slots(&self) -> impl Iterator<Item = Slot> + use<> {
         let cycle = self.members.iter().chain(self.members.iter());
         cycle.skip(self.first_data_position()).take(self.members.width())
@@ -361,7 +355,6 @@ impl Location {
 
 /// A compressed block is *packed*: it takes one to seven consecutive sectors of a column, which may lie in two rows. Their
 /// number is in the bits above the slot.
-#[doc(hidden)]
 impl Location {
     /// The location of `count` sectors that begin `offset` sectors into this row.
     #[must_use]
@@ -370,6 +363,7 @@ impl Location {
         Self(self.first_row().0 | u64::from(count << COUNT_SHIFT | offset))
     }
 
+    /// Whether it holds a compressed block.
     #[must_use]
     pub fn is_packed(self) -> bool {
         self.0 as u32 >> COUNT_SHIFT != 0

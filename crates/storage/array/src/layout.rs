@@ -10,7 +10,6 @@ use gemel_base::units::BLOCK_SIZE;
 
 use super::geometry::{Geometry, MAX_DISKS, MAX_FAST_DISKS, MemberSet, SegmentIndex, Slot};
 use super::superblock::PoolRecord;
-use crate::redundancy::Parity;
 
 /// A group of disks of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,13 +147,6 @@ impl PoolRecord {
             added.iter().map(|slot| all.intersection(MemberSet::first(slot.index()))).collect();
         former.push(all);
         former.into_iter().rev().filter(|slots| *slots != MemberSet::EMPTY)
-    }
-
-    /// A tier that lacks data if only the disks in `whole` can be read, with the number of its disks that are missing
-    /// and the number that may be. This assumes single parity, because the record does not say more.
-    #[must_use]
-    pub fn shortfall(&self, whole: MemberSet) -> Option<(usize, usize)> {
-        Parity::default().shortfall(self, whole)
     }
 }
 

@@ -11,7 +11,6 @@
 
 pub mod disks;
 pub mod expansion;
-pub mod extended;
 pub mod fuzzing;
 pub mod geometry;
 pub mod layout;
@@ -32,14 +31,15 @@ mod next_failure;
 mod planned;
 mod read_only;
 mod rebuilds;
+mod record;
 mod slow;
+mod status;
 mod stripes;
 mod watch;
 
 pub use disks::{Array, ArrayError, DiskState, DiskStatus};
 pub use election::{
-    OpenError, OpenReport, find_lost, is_complete, is_older_copy, pool_of, read_extended_superblock,
-    read_superblock, refuse_unless_blank,
+    OpenError, OpenReport, find_lost, is_complete, pool_of, read_superblock, refuse_unless_blank,
 };
 pub use expansion::{ExpandError, NewDisks};
 pub use format::FormatOptions;

@@ -22,9 +22,10 @@ use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, Operation};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::ArrayError;
-use super::extended::{ExtendedRecord, ExtendedSuperblock};
 use super::geometry::{MAX_SLOTS, MemberSet, Slot};
-use super::superblock::{Cause, DiskRecord, Exclusion, PoolRecord, RebuildRecord, Uuid, copy_offset};
+use super::superblock::{
+    Cause, DiskRecord, Exclusion, PoolRecord, RebuildRecord, Superblock, Uuid, copy_offset,
+};
 use super::watch::IoTracker;
 
 /// The membership state, shared by the array's operations.
@@ -64,7 +65,7 @@ impl OpenDisk {
 }
 
 struct State {
-    record: ExtendedRecord,
+    record: PoolRecord,
     /// The highest generation attempted. The number of a failed attempt is never reused.
     attempted: u64,
     failing: MemberSet,
@@ -78,7 +79,7 @@ impl Membership {
     /// `disks` is indexed by slot. Members of `record` without a disk start out as failing, so the first commit
     /// excludes them.
     pub(super) fn new(
-        record: ExtendedRecord,
+        record: PoolRecord,
         disks: Vec<Option<OpenDisk>>,
         runtime: RuntimeHandle,
         events: EventSink,
@@ -108,7 +109,7 @@ impl Membership {
     /// Members that can be read and written now.
     pub(super) fn live(&self) -> MemberSet {
         let state = self.state.borrow();
-        state.members().difference(state.failing)
+        state.record.members().difference(state.failing)
     }
 
     /// Members that are usable and fully rebuilt.
@@ -134,17 +135,13 @@ impl Membership {
         &self.changed
     }
 
-    pub(super) fn root(&self) -> Vec<u8> {
-        self.state.borrow().record.root.clone()
-    }
-
-    pub(super) fn record(&self) -> ExtendedRecord {
+    pub(super) fn record(&self) -> PoolRecord {
         self.state.borrow().record.clone()
     }
 
     /// Reads the record without copying it.
     #[inline]
-    pub(super) fn with_record<T>(&self, read: impl FnOnce(&ExtendedRecord) -> T) -> T {
+    pub(super) fn with_record<T>(&self, read: impl FnOnce(&PoolRecord) -> T) -> T {
         read(&self.state.borrow().record)
     }
 
@@ -236,7 +233,7 @@ impl Membership {
 
     /// Closes an excluded disk, so that it can be opened again.
     pub(super) fn let_go(&self, slot: Slot) {
-        if !self.state.borrow().members().contains(slot) {
+        if !self.state.borrow().record.members().contains(slot) {
             self.disks.borrow_mut()[slot.index()] = None;
         }
     }
@@ -302,8 +299,8 @@ impl Membership {
     pub(super) async fn expand<E: From<ArrayError>>(
         &self,
         disks: Vec<OpenDisk>,
-        change: impl Fn(&mut ExtendedRecord),
-        prepare: impl AsyncFnOnce(ExtendedRecord) -> Result<(), E>,
+        change: impl Fn(&mut PoolRecord),
+        prepare: impl AsyncFnOnce(PoolRecord) -> Result<(), E>,
         expanded: impl FnOnce(),
     ) -> Result<(), E> {
         self.commit_change(|_| {}).await?;
@@ -372,12 +369,12 @@ impl Membership {
     pub(super) fn disk_failed(&self, slot: Slot, cause: Cause, reason: Message) {
         let tolerated = {
             let mut state = self.state.borrow_mut();
-            if !state.members().contains(slot) || state.failing.contains(slot) {
+            if !state.record.members().contains(slot) || state.failing.contains(slot) {
                 return;
             }
             state.failing = state.failing.with(slot);
             state.reasons[slot.index()] = Some((cause, reason.clone()));
-            let mut whole = state.members().difference(state.failing);
+            let mut whole = state.record.members().difference(state.failing);
             if !mutant::is(Mutant::RebuildingCountsAsWhole) {
                 whole = whole.difference(state.record.rebuilding());
             }
@@ -446,9 +443,7 @@ impl Membership {
     /// Returns when no member is failing: every exclusion is durable. A write that a failing disk missed may be
     /// acknowledged only after this.
     pub(super) async fn settled(&self) -> Result<(), ArrayError> {
-        while !mutant::is(Mutant::AcknowledgeBeforeExclusion)
-            && !self.failing().difference(MemberSet::EMPTY).eq(&MemberSet::EMPTY)
-        {
+        while !mutant::is(Mutant::AcknowledgeBeforeExclusion) && self.failing() != MemberSet::EMPTY {
             self.commit_change(|_| {}).await?;
         }
         if self.is_offline() { Err(ArrayError::Offline) } else { Ok(()) }
@@ -456,24 +451,14 @@ impl Membership {
 
     /// Commits a change, and then a generation which records that every member has it. From then on a copy of a member
     /// from before the change is recognized as stale.
-    pub(super) async fn commit_confirmed(
-        &self,
-        change: impl Fn(&mut ExtendedRecord),
-    ) -> Result<(), ArrayError> {
+    pub(super) async fn commit_confirmed(&self, change: impl Fn(&mut PoolRecord)) -> Result<(), ArrayError> {
         self.commit_change(change).await?;
         self.commit_change(|_| {}).await
     }
 
-    pub(super) async fn require_format(&self, format: u32) -> Result<(), ArrayError> {
-        if self.state.borrow().record.format >= format {
-            return Ok(());
-        }
-        self.commit_change(|record| record.format = record.format.max(format)).await
-    }
-
     /// Commits a new generation to every live member. It applies `change` and excludes the members that are failing by
     /// then.
-    async fn commit_change(&self, change: impl Fn(&mut ExtendedRecord)) -> Result<(), ArrayError> {
+    pub(super) async fn commit_change(&self, change: impl Fn(&mut PoolRecord)) -> Result<(), ArrayError> {
         let _one_at_a_time = self.committing.lock().await;
         loop {
             if self.is_offline() {
@@ -494,7 +479,7 @@ impl Membership {
     }
 
     /// The next record, with `change` applied, and the members that it newly excludes.
-    fn next_record(&self, change: Option<&dyn Fn(&mut ExtendedRecord)>) -> (ExtendedRecord, MemberSet) {
+    fn next_record(&self, change: Option<&dyn Fn(&mut PoolRecord)>) -> (PoolRecord, MemberSet) {
         let mut state = self.state.borrow_mut();
         state.attempted += 1;
         let excluded = state.failing;
@@ -515,7 +500,7 @@ impl Membership {
     }
 
     /// Makes `record` durable on `targets`, and fails any disk that returns an error. Returns whether all succeeded.
-    async fn write_superblocks(&self, targets: MemberSet, record: &ExtendedRecord) -> bool {
+    async fn write_superblocks(&self, targets: MemberSet, record: &PoolRecord) -> bool {
         let write = async |slot| {
             let written = self.write_superblock(slot, record).await;
             // Fail it immediately, without waiting for the other disks: a failed flush may have dropped log writes, and
@@ -530,7 +515,7 @@ impl Membership {
 
     /// Overwrites the older copy on the disk, whatever the generation, so the newest copy survives until this one is
     /// complete. Returns false if the disk was failed in the meantime.
-    async fn write_superblock(&self, slot: Slot, record: &ExtendedRecord) -> Result<bool, DiskError> {
+    async fn write_superblock(&self, slot: Slot, record: &PoolRecord) -> Result<bool, DiskError> {
         let Some(member) = self.open_disk(slot) else { return Ok(true) };
         if !member.is_flushed.get() && !mutant::is(Mutant::SuperblockOverUnflushed) {
             let Some(flushed) = self.watched(slot, Operation::Flush, member.disk.flush()).await else {
@@ -539,7 +524,7 @@ impl Membership {
             flushed?;
             member.is_flushed.set(true);
         }
-        let bytes: Bytes = ExtendedSuperblock { slot, record: record.clone() }.encode().freeze();
+        let bytes: Bytes = Superblock { slot, record: record.clone() }.encode().freeze();
         let copy = match member.newest_copy.get() {
             _ if mutant::is(Mutant::SuperblockByGeneration) => record.generation % 2,
             newest if mutant::is(Mutant::SuperblockOverNewest) => newest,
@@ -585,21 +570,6 @@ impl Drop for SpaceWait<'_> {
                 message: message!("array-writes-unblocked", slot = self.slot.0, path).into(),
             });
         }
-    }
-}
-
-impl State {
-    fn members(&self) -> MemberSet {
-        self.record.members()
-    }
-}
-
-impl PoolRecord {
-    /// The slots whose disks are members.
-    #[must_use]
-    pub fn members(&self) -> MemberSet {
-        let slots = self.geometry.all_slots().iter();
-        slots.filter(|slot| self.disks[slot.index()].member).fold(MemberSet::EMPTY, MemberSet::with)
     }
 }
 

@@ -9,21 +9,18 @@ use super::membership::Membership;
 
 impl Array {
     /// The disks whose failure would take the pool offline.
-    #[doc(hidden)]
     #[must_use]
     pub fn needed_disks(&self) -> MemberSet {
         self.membership().needed()
     }
 
     /// How many more disks may fail, whichever they are.
-    #[doc(hidden)]
     #[must_use]
     pub fn redundancy(&self) -> u32 {
         self.membership().redundancy()
     }
 
     /// The effect of the next disk failure, as a clause of a sentence.
-    #[doc(hidden)]
     #[must_use]
     pub fn next_failure(&self) -> Message {
         self.membership().next_failure()
@@ -143,9 +140,9 @@ mod tests {
             SimulatedDisk::open(&SimulatedMedium::new("disk", 8 << 20, 1), world.clone())
         };
         let disks: Vec<_> = (0..capacity + fast).map(|_| disk()).collect();
-        let options = FormatOptions { segment_bytes: Some(64 << 10), ..FormatOptions::default() };
-        let (capacity, fast) = disks.split_at(capacity);
-        Array::format_tiers(capacity, fast, &options, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
+        let options =
+            FormatOptions { segment_bytes: Some(64 << 10), fast_disks: fast, ..FormatOptions::default() };
+        Array::format(&disks, &options, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
         let (array, _) = Array::open(disks, world.clone(), BufferPool::new(0), discard()).await.unwrap();
         for step in steps {
             match *step {
@@ -156,7 +153,7 @@ mod tests {
                     let disks = vec![(disk(), Uuid([8; 16]))];
                     let new =
                         NewDisks { tier: Tier::Capacity, disks, overwrite_foreign: false, unused_bytes: 0 };
-                    array.expand(new, || {}).await.unwrap();
+                    array.expand(new, false, || {}).await.unwrap();
                 }
             }
         }

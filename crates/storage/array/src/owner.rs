@@ -139,10 +139,11 @@ mod tests {
             geometry: Geometry { disk_count: 1, rows: 256, segment_count: 63 },
             layout: Default::default(),
             disks: vec![DiskRecord { uuid: DISK, member: true }],
-            rebuild: None,
+            parity: crate::Parity::default(),
+            rebuilds: [None; 2],
             root: vec![1],
             confirmed_generation: 9,
-            exclusion: None,
+            exclusions: [None, None],
             owner,
         }
     }

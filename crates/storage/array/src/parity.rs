@@ -15,19 +15,10 @@ pub fn xor_into(target: &mut [u8], source: &[u8]) {
     galois::add(target, source);
 }
 
-/// Writes the parity P of `columns` into `parity`, row by row. A column is a list of pieces of whole blocks, and
-/// all columns have as many blocks as `parity`.
-pub fn of_columns(parity: &mut [u8], columns: &[Vec<Bytes>]) {
-    sum_rows(parity, columns, false);
-}
-
-/// Like [`of_columns`], for the parity that `slot` holds in a stripe: P or Q.
+/// Writes the parity that `slot` holds, P or Q, summing each row from the last column to the first. A column is a list of
+/// pieces of whole blocks, and all columns have as many blocks as `parity`.
 pub fn for_slot(layout: StripeLayout, slot: Slot, parity: &mut [u8], columns: &[Vec<Bytes>]) {
-    sum_rows(parity, columns, layout.q_slot() == Some(slot));
-}
-
-/// Sums the blocks of each row, from the last column to the first.
-fn sum_rows(parity: &mut [u8], columns: &[Vec<Bytes>], is_q: bool) {
+    let is_q = layout.q_slot() == Some(slot);
     let one = if is_q { galois::double_and_add } else { galois::add };
     let three = if is_q { galois::double_and_add_three } else { galois::add_three };
     let height = parity.len() / BLOCK_SIZE;

@@ -9,7 +9,6 @@ use gemel_base::read_plan::{PortableRead, TIMEOUT};
 impl Array {
     /// A read of the rows from `first` on, if their disk has them and keeps up. A transfer that times out is followed by
     /// an ordinary read, whose wait then stops further ones.
-    #[doc(hidden)]
     #[must_use]
     pub fn portable_read(&self, first: Location) -> Option<PortableRead> {
         let (segment, slot, watch) = (first.segment(), first.slot(), self.membership().watch(first.slot()));
@@ -25,7 +24,6 @@ impl Array {
     }
 
     /// Counts such a read that has succeeded.
-    #[doc(hidden)]
     pub fn note_portable_read(&self, slot: Slot, elapsed: Duration) {
         let watch = self.membership().watch(slot);
         self.counters().reads.update(|reads| reads + 1);

@@ -11,7 +11,6 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_disk::Disk;
 
 use super::disks::Array;
-use super::extended::ExtendedRecord;
 use super::geometry::Slot;
 use super::membership::{Membership, OpenDisk};
 use super::superblock::PoolRecord;
@@ -21,19 +20,7 @@ impl Array {
     /// or committed to the result. A disk that `record` does not list as a member counts as outdated.
     #[must_use]
     pub fn open_read_only(
-        record: PoolRecord,
-        disk_in: impl Fn(Slot) -> Option<Rc<dyn Disk>>,
-        runtime: RuntimeHandle,
-        buffers: BufferPool,
-    ) -> Self {
-        Self::open_extended_read_only(record.into(), disk_in, runtime, buffers)
-    }
-
-    /// The same for a pool that may have double parity.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn open_extended_read_only(
-        mut record: ExtendedRecord,
+        mut record: PoolRecord,
         disk_in: impl Fn(Slot) -> Option<Rc<dyn Disk>>,
         runtime: RuntimeHandle,
         buffers: BufferPool,

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 
 use super::disks::{Array, ArrayError};
-use super::extended::ExtendedRecord;
 use super::geometry::{MemberSet, SegmentIndex, Slot};
-use super::superblock::{RebuildRecord, Uuid};
+use super::superblock::{PoolRecord, RebuildRecord, Uuid};
 
 impl Array {
     /// The disk that is being rebuilt, or the first of two, and its committed progress.
@@ -14,23 +13,15 @@ impl Array {
         self.rebuilds().next().map(|(rebuild, _)| rebuild)
     }
 
-    /// The identity of that disk. If it fails, another disk may take the same slot.
-    #[must_use]
-    pub fn rebuilding_disk(&self) -> Option<Uuid> {
-        self.rebuilds().next().map(|(_, disk)| disk)
-    }
-
     /// All disks that are being rebuilt: their committed progress and their identities.
-    #[doc(hidden)]
     pub fn rebuilds(&self) -> impl Iterator<Item = (RebuildRecord, Uuid)> + use<'_> {
         let identity = |slot: Slot| self.membership().with_record(|record| record.disks[slot.index()].uuid);
-        let all = self.membership().with_record(ExtendedRecord::rebuilds);
+        let all = self.membership().with_record(PoolRecord::rebuilds);
         all.filter(|rebuild| self.live().contains(rebuild.slot))
             .map(move |rebuild| (rebuild, identity(rebuild.slot)))
     }
 
     /// Their slots.
-    #[doc(hidden)]
     #[must_use]
     pub fn rebuilding(&self) -> MemberSet {
         self.membership().rebuilding()
@@ -43,7 +34,6 @@ impl Array {
     }
 
     /// The disks on which it is.
-    #[doc(hidden)]
     #[must_use]
     pub fn unproven_on(&self, segment: SegmentIndex) -> MemberSet {
         // The marks of a disk that has failed remain until another takes its slot.
@@ -51,14 +41,7 @@ impl Array {
         marked.map_or(MemberSet::EMPTY, |marked| marked.intersection(self.rebuilding()))
     }
 
-    /// The first unproven segment at or after `from`.
-    #[must_use]
-    pub fn next_unproven(&self, from: SegmentIndex) -> Option<SegmentIndex> {
-        self.next_unproven_on(self.rebuilding(), from)
-    }
-
-    /// The same on any of `slots`.
-    #[doc(hidden)]
+    /// The first segment at or after `from` that is unproven on any of `slots`.
     #[must_use]
     pub fn next_unproven_on(&self, slots: MemberSet, from: SegmentIndex) -> Option<SegmentIndex> {
         let unproven = self.replacement().unproven.borrow();
@@ -67,14 +50,7 @@ impl Array {
         Some(SegmentIndex(from.0 + offset as u32))
     }
 
-    /// Number of unproven segments.
-    #[must_use]
-    pub fn unproven_count(&self) -> usize {
-        self.unproven_count_on(self.rebuilding())
-    }
-
-    /// The same on any of `slots`.
-    #[doc(hidden)]
+    /// The number of segments that are unproven on any of `slots`.
     #[must_use]
     pub fn unproven_count_on(&self, slots: MemberSet) -> usize {
         self.replacement()
@@ -85,13 +61,7 @@ impl Array {
             .count()
     }
 
-    /// Replaces the set of unproven segments.
-    pub fn set_unproven(&self, is_unproven: impl Fn(SegmentIndex) -> bool) {
-        self.rebuilding().iter().for_each(|slot| self.set_unproven_on(slot, &is_unproven));
-    }
-
-    /// The same for one disk.
-    #[doc(hidden)]
+    /// Replaces the set of segments that are unproven on one disk.
     pub fn set_unproven_on(&self, slot: Slot, is_unproven: impl Fn(SegmentIndex) -> bool) {
         let mut unproven = self.replacement().unproven.take();
         unproven.resize(self.geometry().segment_count as usize, MemberSet::EMPTY);
@@ -107,7 +77,6 @@ impl Array {
     }
 
     /// The same on some disks.
-    #[doc(hidden)]
     pub fn proven_on(&self, slots: MemberSet, segment: SegmentIndex) {
         self.replacement().release_predecessor(slots, segment);
         if let Some(on) = self.replacement().unproven.borrow_mut().get_mut(segment.index()) {
@@ -135,7 +104,7 @@ impl Array {
     /// Commits that `disk` in `slot` is fully rebuilt. The array then tolerates another failure.
     pub async fn finish_rebuild(&self, slot: Slot, disk: Uuid) -> Result<(), ArrayError> {
         self.membership().commit_rebuild((slot, disk), None).await?;
-        let rebuilding = self.membership().with_record(ExtendedRecord::rebuilding);
+        let rebuilding = self.membership().with_record(PoolRecord::rebuilding);
         if !rebuilding.contains(slot) {
             self.replacement().forget_predecessor(slot);
         }

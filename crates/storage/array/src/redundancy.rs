@@ -9,7 +9,7 @@ use gemel_base::codec::{CutShort, Reader, Writer};
 use super::disks::{Array, ArrayError};
 use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot, StripeLayout, data_columns};
 use super::layout::Tier;
-use super::superblock::PoolRecord;
+use super::superblock::{LARGE_FORMAT, PoolRecord};
 use crate::mutant::{self, Mutant, own};
 
 /// The parity of a pool's segments. The default is single parity everywhere.
@@ -77,37 +77,21 @@ impl Parity {
         Self { double: self.double.union(added), unconverted: self.unconverted.union(unconverted) }
     }
 
-    /// As [`PoolRecord::shortfall`].
-    pub(crate) fn shortfall(self, record: &PoolRecord, whole: MemberSet) -> Option<(usize, usize)> {
-        let is_unprotected = record.layout.is_unprotected && !mutant::is(Mutant::ParityClaimedTooEarly);
-        Tier::ALL.into_iter().find_map(|tier| {
-            let (all, lost) = (record.slots(tier), record.slots(tier).difference(whole));
-            let tolerated = match tier {
-                Tier::Fast if record.layout.is_fast_unused => all.width(),
-                Tier::Capacity if is_unprotected && lost.contains(Slot(0)) => 0,
-                _ if lost.intersection(self.unconverted).width() > 1
-                    && !own::is(own::Mutant::SecondParityClaimedTooEarly) =>
-                {
-                    1
-                }
-                _ => self.columns(all),
-            };
-            (lost.width() > tolerated).then_some((lost.width(), tolerated))
-        })
-    }
-
     pub(crate) fn encode(self, bytes: &mut Vec<u8>) {
         bytes.put_u32(self.double.0);
         bytes.put_u32(self.unconverted.0);
     }
 
-    /// Reads what [`Self::encode`] wrote; `None` if it does not fit `record`.
-    pub(crate) fn decode(reader: &mut Reader<'_>, record: &PoolRecord) -> Result<Option<Self>, CutShort> {
-        let parity = Self { double: MemberSet(reader.u32()?), unconverted: MemberSet(reader.u32()?) };
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, CutShort> {
+        Ok(Self { double: MemberSet(reader.u32()?), unconverted: MemberSet(reader.u32()?) })
+    }
+
+    /// Whether a pool with this record can have it.
+    pub(crate) fn fits(self, record: &PoolRecord) -> bool {
         let fits = |tier| {
             let slots = record.slots(tier);
             let (double, unconverted) =
-                (parity.double.intersection(slots), parity.unconverted.intersection(slots));
+                (self.double.intersection(slots), self.unconverted.intersection(slots));
             match double == MemberSet::EMPTY {
                 true => unconverted == MemberSet::EMPTY,
                 false => {
@@ -115,35 +99,56 @@ impl Parity {
                 }
             }
         };
-        let is_within = parity.double.union(parity.unconverted).is_within(record.geometry.all_slots());
-        Ok((is_within && Tier::ALL.into_iter().all(fits)).then_some(parity))
+        let is_within = self.double.union(self.unconverted).is_within(record.geometry.all_slots());
+        is_within
+            && Tier::ALL.into_iter().all(fits)
+            && (record.format >= LARGE_FORMAT || self == Self::default())
+    }
+}
+
+impl PoolRecord {
+    /// A tier that lacks data if only the disks in `whole` can be read, with the number of its disks that are missing
+    /// and the number that may be.
+    #[must_use]
+    pub fn shortfall(&self, whole: MemberSet) -> Option<(usize, usize)> {
+        let is_unprotected = self.layout.is_unprotected && !mutant::is(Mutant::ParityClaimedTooEarly);
+        Tier::ALL.into_iter().find_map(|tier| {
+            let (all, lost) = (self.slots(tier), self.slots(tier).difference(whole));
+            let tolerated = match tier {
+                Tier::Fast if self.layout.is_fast_unused => all.width(),
+                Tier::Capacity if is_unprotected && lost.contains(Slot(0)) => 0,
+                _ if lost.intersection(self.parity.unconverted).width() > 1
+                    && !own::is(own::Mutant::SecondParityClaimedTooEarly) =>
+                {
+                    1
+                }
+                _ => self.parity.columns(all),
+            };
+            (lost.width() > tolerated).then_some((lost.width(), tolerated))
+        })
     }
 }
 
 impl Array {
     /// The parity of the pool's segments.
-    #[doc(hidden)]
     #[must_use]
     pub fn parity(&self) -> Parity {
         self.membership().with_record(|record| record.parity)
     }
 
     /// Whether new segments of a tier have double parity.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_double_parity(&self, tier: Tier) -> bool {
         self.parity().is_double(self.slots(tier))
     }
 
     /// The data blocks of a segment across `members`, headers included.
-    #[doc(hidden)]
     #[must_use]
     pub fn data_blocks(&self, members: MemberSet) -> u64 {
         self.membership().with_record(|record| record.parity.data_blocks(&record.geometry, members))
     }
 
     /// The disks of a tier that a new segment can use: the working ones, or all with double parity.
-    #[doc(hidden)]
     #[must_use]
     pub fn usable_slots(&self, tier: Tier) -> MemberSet {
         if self.has_double_parity(tier) {
@@ -154,7 +159,6 @@ impl Array {
     }
 
     /// Records that every segment of a tier has double parity. The tier can then lose any two disks.
-    #[doc(hidden)]
     pub async fn set_converted(&self, tier: Tier) -> Result<(), ArrayError> {
         let slots = self.slots(tier);
         self.membership()

@@ -22,12 +22,11 @@ use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::{Array, ArrayError};
-use super::election::{OpenError, read_extended_superblock, read_superblock, refuse_unless_blank};
-use super::extended::{ExtendedRecord, ExtendedSuperblock};
+use super::election::{OpenError, read_superblock, refuse_unless_blank};
 use super::geometry::{MemberSet, SegmentIndex, Slot};
 use super::layout::Tier;
 use super::membership::{Membership, OpenDisk};
-use super::superblock::{Cause, RebuildRecord, SUPERBLOCK_BYTES, Uuid, copy_offset};
+use super::superblock::{Cause, PoolRecord, RebuildRecord, SUPERBLOCK_BYTES, Superblock, Uuid, copy_offset};
 
 /// The unproven segments of the disks that are being rebuilt, and the spares.
 #[derive(Default)]
@@ -146,14 +145,7 @@ impl Array {
         Ok(())
     }
 
-    /// An empty slot whose disk was only disconnected or timed out, and which of the two happened.
-    #[must_use]
-    pub fn awaited_slot(&self) -> Option<(Slot, Cause)> {
-        self.awaited_slots().first().copied()
-    }
-
-    /// All such slots.
-    #[doc(hidden)]
+    /// The empty slots whose disks were only disconnected or timed out, and which of the two happened.
     #[must_use]
     pub fn awaited_slots(&self) -> Vec<(Slot, Cause)> {
         let record = self.membership().record();
@@ -161,7 +153,7 @@ impl Array {
         awaited.map(|exclusion| (exclusion.slot, exclusion.cause)).collect()
     }
 
-    /// Readmits the disk of [`Array::awaited_slot`] with its contents, so that the store rebuilds only what it missed.
+    /// Readmits the disk of one of [`Array::awaited_slots`] with its contents, so that the store rebuilds only what it missed.
     /// `has_through_batch` takes the root on that disk and returns the batch through which the disk has the log.
     /// Returns false and writes nothing for any other disk, including outdated copies of that one.
     pub async fn readmit(
@@ -169,7 +161,7 @@ impl Array {
         disk: Rc<dyn Disk>,
         has_through_batch: impl FnOnce(&[u8]) -> u64,
     ) -> Result<bool, ReplaceError> {
-        let Ok((found, copy)) = read_extended_superblock(&disk).await? else { return Ok(false) };
+        let Ok((found, copy)) = read_superblock(&disk).await? else { return Ok(false) };
         let (record, slot) = (self.membership().record(), found.slot);
         let Some(exclusion) = record.exclusions().find(|exclusion| exclusion.slot == slot) else {
             return Ok(false);
@@ -200,16 +192,7 @@ impl Array {
         self.membership().join(slot, disk, contents, joined).await.map_err(|_| ReplaceError::Array)
     }
 
-    /// Rejects a disk that is too small or holds data that must not be destroyed.
-    pub async fn refuse_unfit(
-        &self,
-        disk: &Rc<dyn Disk>,
-        overwrite_foreign: bool,
-    ) -> Result<(), ReplaceError> {
-        self.refuse_unfit_for(Tier::Capacity, disk, overwrite_foreign).await
-    }
-
-    /// Like [`Array::refuse_unfit`], for a disk of `tier`.
+    /// Rejects a disk that is too small for `tier`, or holds data that must not be destroyed.
     pub async fn refuse_unfit_for(
         &self,
         tier: Tier,
@@ -292,18 +275,8 @@ impl Array {
         }
     }
 
-    /// Adds a hot spare, which must be blank unless `overwrite_foreign` is set. Nothing is written to it until it is
+    /// Adds a hot spare for `tier`, which must be blank unless `overwrite_foreign` is set. Nothing is written to it until it is
     /// used. The spare added last is used first.
-    pub async fn add_spare(
-        &self,
-        disk: Rc<dyn Disk>,
-        uuid: Uuid,
-        overwrite_foreign: bool,
-    ) -> Result<(), ReplaceError> {
-        self.add_spare_for(Tier::Capacity, disk, uuid, overwrite_foreign).await
-    }
-
-    /// Like [`Array::add_spare`], for the disks of `tier`.
     pub async fn add_spare_for(
         &self,
         tier: Tier,
@@ -413,7 +386,7 @@ async fn prepare(
     disk: &Rc<dyn Disk>,
     slot: Slot,
     uuid: Uuid,
-    mut record: ExtendedRecord,
+    mut record: PoolRecord,
 ) -> Result<(), DiskError> {
     record.generation = 0;
     record.disks[slot.index()].uuid = uuid;
@@ -430,10 +403,10 @@ async fn prepare(
 pub(super) async fn write_first_superblock(
     disk: &Rc<dyn Disk>,
     slot: Slot,
-    record: ExtendedRecord,
+    record: PoolRecord,
 ) -> Result<(), DiskError> {
     let blank = AlignedBuf::zeroed(SUPERBLOCK_BYTES).freeze();
     disk.write(copy_offset(1), vec![blank]).await?;
-    disk.write(copy_offset(0), vec![ExtendedSuperblock { slot, record }.encode().freeze()]).await?;
+    disk.write(copy_offset(0), vec![Superblock { slot, record }.encode().freeze()]).await?;
     disk.flush().await
 }

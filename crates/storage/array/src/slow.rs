@@ -19,21 +19,7 @@ use gemel_message::message;
 
 impl Array {
     /// A hedged read of `count` rows of one column: from the disk, or from parity while the disk lags. `members`
-    /// returns the segment's members, and `is_good` verifies reconstructed data. The caller verifies data read from the
-    /// disk.
-    pub async fn read_rows_hedged(
-        &self,
-        (segment, slot): (SegmentIndex, Slot),
-        (row, count): (u32, u32),
-        members: impl FnOnce() -> MemberSet,
-        is_good: impl FnOnce(&[u8]) -> bool,
-    ) -> Option<AlignedBuf> {
-        let array = self.clone();
-        let direct = async move { array.read_rows(segment, slot, row, count).await.ok() };
-        self.hedge((segment, slot), (row, count), direct, (members, is_good), async || None).await
-    }
-
-    /// Like [`Array::read_rows_hedged`], but returns only data that `is_good` accepts. Data from the disk is verified
+    /// returns the segment's members. Only data that `is_good` accepts is returned. Data from the disk is verified
     /// on the thread that read it. `or_else` is another way around the disk, for rows that are not full stripes.
     pub async fn read_rows_verified(
         &self,
@@ -53,7 +39,6 @@ impl Array {
     }
 
     /// The result of a read of one disk, unless that disk lags or begins to.
-    #[doc(hidden)]
     pub async fn unless_lagging<T>(&self, slot: Slot, read: impl Future<Output = T> + 'static) -> Option<T> {
         let (watch, mut read) = (self.membership().watch(slot), Box::pin(read));
         if watch.is_lagging.get() {

@@ -30,7 +30,6 @@ impl Array {
     }
 
     /// Like [`Array::write_stripe`], but each member gets only those rows of the stripe that `rows_of` selects.
-    #[doc(hidden)]
     pub async fn write_stripe_part(
         &self,
         (segment, first_row): (SegmentIndex, u32),
@@ -96,7 +95,6 @@ impl Array {
 
     /// Reconstructs `count` rows from `first` on, as in [`parity::reconstruct`]; `None` if `is_good` accepts no result. The
     /// disks in `padding` have zeros there, and are not read.
-    #[doc(hidden)]
     pub async fn reconstruct_verified(
         &self,
         (layout, mut padding): (StripeLayout, MemberSet),
@@ -123,7 +121,6 @@ impl Array {
     }
 
     /// Reads the same rows as `count` from `first` on each of `slots`. The result lacks the disks that cannot read them.
-    #[doc(hidden)]
     pub async fn read_columns(
         &self,
         slots: MemberSet,

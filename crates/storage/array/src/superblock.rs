@@ -3,16 +3,20 @@
 //! Each disk has two copies, at byte 0 and at 512 KiB. A new generation overwrites the disk's older copy, so a torn
 //! write leaves the previous generation intact. The highest valid generation on any disk wins, so the membership and
 //! the store's root change atomically. docs/internals/on-disk-format.md has the layout.
+//!
+//! Each version has only appended fields, and zeros mean "none" in all of them. So one decoder reads every version.
 
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_message::{Message, ToMessage, message};
 
-use super::extended::{EXTENSION_BYTES, ExtendedRecord, ExtendedSuperblock};
 use super::geometry::{Geometry, MAX_ROWS, MAX_SLOTS, Slot};
 use super::layout::{LAYOUT_BYTES, Layout};
 use super::owner::Owner;
+pub use super::record::{Cause, DiskRecord, Exclusion, MAX_REASON_BYTES, PoolRecord, RebuildRecord};
+use super::redundancy::Parity;
+use crate::mutant::own;
 
 /// Bytes of one copy.
 pub const SUPERBLOCK_BYTES: usize = 8192;
@@ -38,7 +42,7 @@ pub const LARGE_FORMAT: u32 = 7;
 /// The first format version with keyed checksums.
 pub const KEYED_FORMAT: u32 = 8;
 
-/// Format version of a new pool. It moves to a later one only when it first uses a feature of that version.
+/// The oldest version that is written.
 pub const MIN_FORMAT: u32 = 3;
 
 /// Maximum size of the store's root.
@@ -81,89 +85,6 @@ impl std::fmt::Debug for LogKey {
     }
 }
 
-/// The pool's state at one generation, which is the same on all its disks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PoolRecord {
-    /// Identity of the pool.
-    pub pool: Uuid,
-    /// The secret in the pool's batch headers.
-    pub log_key: LogKey,
-    /// The format version that a release must support to read this pool, from [`MIN_FORMAT`] to [`FORMAT_VERSION`].
-    pub format: u32,
-    /// Increases with every change. The highest generation wins.
-    pub generation: u64,
-    /// Sizes.
-    pub geometry: Geometry,
-    /// What expansions have added.
-    pub layout: Layout,
-    /// Per slot: the identity of the disk and whether it is a member.
-    pub disks: Vec<DiskRecord>,
-    /// The member that is being rebuilt, or the first of two.
-    pub rebuild: Option<RebuildRecord>,
-    /// The store's root, opaque to the array.
-    pub root: Vec<u8>,
-    /// A generation that was durable on every member before this one was written. A member with an older one is stale.
-    /// Zero if the writer did not record it.
-    pub confirmed_generation: u64,
-    /// Why the disk of the empty slot was excluded, if there is such a slot.
-    pub exclusion: Option<Exclusion>,
-    /// The node that uses the pool. None until a node has opened it.
-    pub owner: Option<Owner>,
-}
-
-/// The disk that was excluded last.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Exclusion {
-    /// Its slot.
-    pub slot: Slot,
-    /// The kind of failure.
-    pub cause: Cause,
-    /// A generation that was durable on the disk when it was excluded.
-    pub generation: u64,
-    /// A message for the administrator. At most [`MAX_REASON_BYTES`] are stored.
-    pub reason: String,
-}
-
-/// Why a disk was excluded. This determines how much must be rebuilt if it returns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
-    /// Its contents are unreliable, so it needs a full rebuild.
-    Failed = 1,
-    /// It timed out. When an administrator adds it again, it needs only the writes that it missed.
-    Stalled = 2,
-    /// It was disconnected. It rejoins automatically, and needs only the writes that it missed.
-    Absent = 3,
-}
-
-/// Bytes of an [`Exclusion::reason`] that are stored.
-pub const MAX_REASON_BYTES: usize = 255;
-
-/// A replacement disk and the progress of its rebuild. It counts as missing until that is complete.
-///
-/// A segment's column on it is *proven* if the segment was opened after the disk joined (its generation is at least
-/// `before_generation`), or has been rebuilt (its number is less than `cursor`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RebuildRecord {
-    /// Its slot.
-    pub slot: Slot,
-    /// Segments of an older generation may lack their column on this disk. Until the generation is known, that applies
-    /// to all segments.
-    pub before_generation: u64,
-    /// Segments with a lower number have been rebuilt.
-    pub cursor: u32,
-    /// The disk was a member before and has every log segment whose last batch is at most this one. Zero for a new disk.
-    pub has_through_batch: u64,
-}
-
-/// One slot of a [`PoolRecord`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiskRecord {
-    /// Identity of the disk.
-    pub uuid: Uuid,
-    /// False once a generation has excluded the disk: it lacks data and must not be read.
-    pub member: bool,
-}
-
 /// A valid superblock as found on a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Superblock {
@@ -202,25 +123,12 @@ impl ToMessage for SuperblockError {
 }
 
 impl Superblock {
-    /// Encodes one copy, for a pool with single parity.
-    #[must_use]
-    pub fn encode(&self) -> AlignedBuf {
-        ExtendedSuperblock::from(self.clone()).encode()
-    }
-
-    /// Reads one copy of [`SUPERBLOCK_BYTES`] bytes.
-    pub fn decode(bytes: &[u8]) -> Result<Self, SuperblockError> {
-        ExtendedSuperblock::decode(bytes).map(Self::from)
-    }
-
     /// The minimum size of the disk in this slot.
     #[must_use]
     pub fn needed_bytes(&self) -> u64 {
         self.record.needed_bytes(self.record.layout.tier_of_slot(self.slot))
     }
-}
 
-impl ExtendedSuperblock {
     /// Encodes one copy.
     #[must_use]
     pub fn encode(&self) -> AlignedBuf {
@@ -244,12 +152,14 @@ impl ExtendedSuperblock {
         bytes.put_u32(record.root.len() as u32);
         bytes.put(&record.root);
         bytes.put(&record.log_key.0);
-        put_rebuild(&mut bytes, record.rebuild);
+        put_rebuild(&mut bytes, record.rebuilds[0]);
         bytes.put_u64(record.confirmed_generation);
-        put_exclusion(&mut bytes, record.exclusion.as_ref());
+        put_exclusion(&mut bytes, record.exclusions[0].as_ref());
         put_owner(&mut bytes, record.owner.as_ref());
         record.layout.encode(&mut bytes);
-        record.encode_extension(&mut bytes);
+        put_exclusion(&mut bytes, record.exclusions[1].as_ref());
+        put_rebuild(&mut bytes, record.rebuilds[1].filter(|_| !own::is(own::Mutant::SecondRebuildForgotten)));
+        record.parity.encode(&mut bytes);
         bytes.resize(SUPERBLOCK_BYTES, 0);
         sign(&mut bytes);
         AlignedBuf::copy_of(&bytes)
@@ -302,36 +212,43 @@ impl ExtendedSuperblock {
             return Ok(None);
         }
         let root = reader.bytes(root_length)?.to_vec();
-        let log_key = LogKey(if version == 1 { [0; 16] } else { reader.array()? });
-        let rebuild = if version < 3 { None } else { read_rebuild(reader)? };
-        if rebuild.is_some_and(|rebuild| disks.get(rebuild.slot.index()).is_none_or(|disk| !disk.member)) {
-            return Ok(None);
-        }
+        let (log_key, rebuild) = (LogKey(reader.array()?), read_rebuild(reader)?);
         let geometry = Geometry { disk_count, rows, segment_count };
-        let format = version.max(MIN_FORMAT);
-        // Writers that do not know these fields leave zeros, which mean "none".
         let (confirmed_generation, exclusion, owner) =
             (reader.u64()?, read_exclusion(reader)?, read_owner(reader)?);
         let Some(layout) = Layout::decode(reader, &geometry)? else { return Ok(None) };
-        let record = PoolRecord {
+        let (earlier_exclusion, second_rebuild) = (read_exclusion(reader)?, read_rebuild(reader)?);
+        let mut record = PoolRecord {
             pool,
             log_key,
-            format,
+            format: version.max(MIN_FORMAT),
             generation,
             geometry,
             layout,
             disks,
-            rebuild,
+            parity: Parity::decode(reader)?,
+            rebuilds: [rebuild, None],
             root,
             confirmed_generation,
-            exclusion,
+            exclusions: [exclusion, earlier_exclusion],
             owner,
         };
-        Ok(ExtendedRecord::decode_extension(reader, record)?.map(|record| Self { slot, record }))
+        let is_member =
+            |own: RebuildRecord| record.disks.get(own.slot.index()).is_some_and(|disk| disk.member);
+        let may_join = |second: RebuildRecord| {
+            is_member(second)
+                && rebuild.is_some_and(|first| first.slot != second.slot)
+                && record.may_rebuild(second.slot)
+        };
+        let is_sound = record.parity.fits(&record)
+            && rebuild.is_none_or(is_member)
+            && second_rebuild.is_none_or(may_join);
+        record.rebuilds[1] = second_rebuild;
+        Ok(is_sound.then_some(Self { slot, record }))
     }
 }
 
-pub(super) fn put_rebuild(bytes: &mut Vec<u8>, rebuild: Option<RebuildRecord>) {
+fn put_rebuild(bytes: &mut Vec<u8>, rebuild: Option<RebuildRecord>) {
     bytes.put_u8(u8::from(rebuild.is_some()));
     let RebuildRecord { slot, before_generation, cursor, has_through_batch } = rebuild
         .unwrap_or(RebuildRecord { slot: Slot(0), before_generation: 0, cursor: 0, has_through_batch: 0 });
@@ -341,7 +258,7 @@ pub(super) fn put_rebuild(bytes: &mut Vec<u8>, rebuild: Option<RebuildRecord>) {
     bytes.put_u64(has_through_batch);
 }
 
-pub(super) fn read_rebuild(reader: &mut Reader<'_>) -> Result<Option<RebuildRecord>, CutShort> {
+fn read_rebuild(reader: &mut Reader<'_>) -> Result<Option<RebuildRecord>, CutShort> {
     let is_rebuilding = reader.u8()? == 1;
     let rebuild = RebuildRecord {
         slot: Slot(reader.u8()?),
@@ -352,7 +269,7 @@ pub(super) fn read_rebuild(reader: &mut Reader<'_>) -> Result<Option<RebuildReco
     Ok(is_rebuilding.then_some(rebuild))
 }
 
-pub(super) fn put_exclusion(bytes: &mut Vec<u8>, exclusion: Option<&Exclusion>) {
+fn put_exclusion(bytes: &mut Vec<u8>, exclusion: Option<&Exclusion>) {
     let Some(exclusion) = exclusion else { return bytes.put_u8(0) };
     bytes.put_u8(exclusion.cause as u8);
     bytes.put_u8(exclusion.slot.0);
@@ -360,7 +277,7 @@ pub(super) fn put_exclusion(bytes: &mut Vec<u8>, exclusion: Option<&Exclusion>) 
     put_text(bytes, &exclusion.reason);
 }
 
-pub(super) fn read_exclusion(reader: &mut Reader<'_>) -> Result<Option<Exclusion>, CutShort> {
+fn read_exclusion(reader: &mut Reader<'_>) -> Result<Option<Exclusion>, CutShort> {
     let cause = match reader.u8()? {
         0 => return Ok(None),
         2 => Cause::Stalled,
@@ -422,27 +339,11 @@ fn damaged(_: CutShort) -> SuperblockError {
 
 const MAGIC: &[u8; 8] = b"gemelSB\n";
 const CHECKSUM_OFFSET: usize = 12;
-const _: () = assert!(
-    MAGIC.len()
-        + 4
-        + 4
-        + 16
-        + 8
-        + 4
-        + 4
-        + 2
-        + MAX_SLOTS * 17
-        + 4
-        + MAX_ROOT_BYTES
-        + 16
-        + 22
-        + 8
-        + (10 + 256)
-        + (21 + 2 * 256)
-        + LAYOUT_BYTES
-        + EXTENSION_BYTES
-        <= SUPERBLOCK_BYTES
-);
+const _: () = {
+    let (fixed, disk, rebuild, exclusion, owner) = (86, 17, 22, 10 + 256, 21 + 2 * 256);
+    let members = MAX_SLOTS * disk + 2 * (rebuild + exclusion);
+    assert!(fixed + members + owner + LAYOUT_BYTES + MAX_ROOT_BYTES <= SUPERBLOCK_BYTES);
+};
 const _: () = assert!(COPY_OFFSETS[1] + SUPERBLOCK_BYTES as u64 <= Geometry::RESERVED_BYTES);
 
 #[cfg(test)]
@@ -471,10 +372,11 @@ mod tests {
             geometry,
             layout: Layout::default(),
             disks,
-            rebuild: Some(rebuild),
+            parity: Parity::default(),
+            rebuilds: [Some(rebuild), None],
             root: vec![1, 2, 3],
             confirmed_generation: 16,
-            exclusion: Some(exclusion),
+            exclusions: [Some(exclusion), None],
             owner: Some(owner),
         };
         Superblock { slot: Slot(3), record }
@@ -517,8 +419,8 @@ mod tests {
             older[8] = version;
             sign(&mut older);
             let mut expected = sample();
-            (expected.record.rebuild, expected.record.format) = (None, MIN_FORMAT);
-            (expected.record.confirmed_generation, expected.record.exclusion, expected.record.owner) =
+            (expected.record.rebuilds[0], expected.record.format) = (None, MIN_FORMAT);
+            (expected.record.confirmed_generation, expected.record.exclusions[0], expected.record.owner) =
                 (0, None, None);
             if version == 1 {
                 expected.record.log_key = LogKey([0; 16]);
@@ -533,7 +435,7 @@ mod tests {
             let mut superblock = sample();
             let rebuild =
                 RebuildRecord { slot: Slot(slot), before_generation: 0, cursor: 0, has_through_batch: 0 };
-            superblock.record.rebuild = Some(rebuild);
+            superblock.record.rebuilds[0] = Some(rebuild);
             assert_eq!(Superblock::decode(&superblock.encode()), Err(SuperblockError::Damaged));
         }
     }
@@ -542,9 +444,9 @@ mod tests {
     fn a_long_reason_is_cut_between_characters() {
         let mut superblock = sample();
         superblock.record.root = vec![1; MAX_ROOT_BYTES];
-        superblock.record.exclusion.as_mut().unwrap().reason = "é".repeat(1000);
+        superblock.record.exclusions[0].as_mut().unwrap().reason = "é".repeat(1000);
         let decoded = Superblock::decode(&superblock.encode()).unwrap().record;
-        assert_eq!(decoded.exclusion.unwrap().reason, "é".repeat(127));
+        assert_eq!(decoded.exclusions[0].as_ref().unwrap().reason, "é".repeat(127));
         assert_eq!(decoded.owner, superblock.record.owner);
     }
 

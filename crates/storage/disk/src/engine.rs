@@ -72,7 +72,6 @@ impl Engine {
     }
 
     /// Whether [`Self::reap`] is known to have work. Makes no system call.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_completions(&self) -> bool {
         matches!(self, Self::Uring(engine) if engine.has_completions())

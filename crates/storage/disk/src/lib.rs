@@ -69,7 +69,6 @@ pub trait Disk {
     }
 
     /// Like [`Disk::read_inspected`] for several ranges, each as its offset and its length. They arrive in one buffer.
-    #[doc(hidden)]
     fn read_gathered(
         &self,
         ranges: Vec<(u64, usize)>,
@@ -93,7 +92,6 @@ pub trait Disk {
     }
 
     /// A read at `offset` that any thread of the data path can start, if the disk allows that now.
-    #[doc(hidden)]
     fn portable_read(&self, _offset: u64) -> Option<PortableRead> {
         None
     }

@@ -6,7 +6,7 @@ use crate::catalog::{self, Volume};
 use crate::findings::Warning;
 use crate::runtime::{InlineRuntime, complete};
 use crate::slots::{self, DiskState, FoundDisk, SlotDisk};
-use gemel_array::extended::ExtendedRecord;
+use gemel_array::superblock::PoolRecord;
 use gemel_array::{Array, MemberSet, Slot};
 use gemel_base::buffer::BufferPool;
 use gemel_base::event;
@@ -14,7 +14,7 @@ use gemel_store::{PoolError, RecoveryError, RecoveryReport, Store, StoreOptions}
 
 /// A pool of which at least one disk was found.
 pub(crate) struct Pool {
-    pub(crate) record: ExtendedRecord,
+    pub(crate) record: PoolRecord,
     pub(crate) disks: Vec<SlotDisk>,
     /// The store, or why it cannot be opened.
     pub(crate) store: Result<Store, String>,
@@ -34,7 +34,7 @@ impl Pool {
         for disk in disks.iter().filter(|disk| disk.used && disk.state == DiskState::Stale) {
             current.disks[usize::from(disk.slot)].member = false;
         }
-        let array = Array::open_extended_read_only(current, disk_in, runtime.clone(), buffers.clone());
+        let array = Array::open_read_only(current, disk_in, runtime.clone(), buffers.clone());
         let options = StoreOptions::default().with_map_memory(MAP_CACHE_BYTES);
         let opened = complete(Store::open(array.clone(), runtime, options, event::discard()));
         let gaps = gaps(&record, &disks, &array);
@@ -74,7 +74,7 @@ impl Pool {
 
 /// Describes the slots that may lack part of the log, if parity does not cover them. The end of the log then looks the
 /// same as a gap in it.
-fn gaps(record: &ExtendedRecord, disks: &[SlotDisk], array: &Array) -> Option<String> {
+fn gaps(record: &PoolRecord, disks: &[SlotDisk], array: &Array) -> Option<String> {
     let (mut complete, mut reasons) = (MemberSet::EMPTY, Vec::new());
     for status in array.status() {
         let mut states = disks.iter().filter(|disk| disk.slot == status.slot.0).map(|disk| disk.state);
@@ -95,7 +95,7 @@ fn gaps(record: &ExtendedRecord, disks: &[SlotDisk], array: &Array) -> Option<St
     record.shortfall(complete).map(|_| format!("{}, which is more than parity covers", reasons.join(", ")))
 }
 
-fn disk_warnings(record: &ExtendedRecord, disks: &[SlotDisk]) -> Vec<Warning> {
+fn disk_warnings(record: &PoolRecord, disks: &[SlotDisk]) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for disk in disks {
         if let (DiskState::Duplicate, Some(path)) = (disk.state, &disk.path) {

@@ -8,14 +8,14 @@ use std::rc::Rc;
 
 use serde::Serialize;
 
-use gemel_array::extended::{ExtendedRecord, ExtendedSuperblock};
+use gemel_array::superblock::{PoolRecord, Superblock};
 use gemel_array::{Slot, Tier};
 use gemel_disk::Disk;
 
 /// A disk with a valid superblock.
 pub(crate) struct FoundDisk {
     pub(crate) disk: Rc<dyn Disk>,
-    pub(crate) superblock: ExtendedSuperblock,
+    pub(crate) superblock: Superblock,
 }
 
 /// A disk of a pool, or a slot without one.
@@ -49,13 +49,13 @@ pub(crate) enum DiskState {
 }
 
 /// The pool's newest record. A disk that was being added has the current generation, and must not win with it.
-pub(crate) fn newest_record(disks: &[FoundDisk]) -> Option<ExtendedRecord> {
+pub(crate) fn newest_record(disks: &[FoundDisk]) -> Option<PoolRecord> {
     let records = disks.iter().map(|found| &found.superblock.record);
     records.max_by_key(|record| (record.generation, Reverse(record.disks.len()))).cloned()
 }
 
 /// All disks and empty slots, by slot. The used disk of a slot comes first.
-pub(crate) fn assign(record: &ExtendedRecord, mut disks: Vec<FoundDisk>) -> Vec<SlotDisk> {
+pub(crate) fn assign(record: &PoolRecord, mut disks: Vec<FoundDisk>) -> Vec<SlotDisk> {
     disks.sort_by_key(|found| (state_of(found, record), Reverse(found.superblock.record.generation)));
     let is_fast = |slot| record.layout.tier_of_slot(slot) == Tier::Fast;
     let mut all: Vec<SlotDisk> = Vec::new();
@@ -91,7 +91,7 @@ pub(crate) fn assign(record: &ExtendedRecord, mut disks: Vec<FoundDisk>) -> Vec<
     all
 }
 
-fn state_of(FoundDisk { disk, superblock }: &FoundDisk, record: &ExtendedRecord) -> DiskState {
+fn state_of(FoundDisk { disk, superblock }: &FoundDisk, record: &PoolRecord) -> DiskState {
     let slot = superblock.slot;
     let own = superblock.record.disks[slot.index()].uuid;
     let is_member = record.disks.get(slot.index()).is_some_and(|known| known.uuid == own && known.member);

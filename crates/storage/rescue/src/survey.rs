@@ -10,9 +10,9 @@ use crate::catalog;
 use crate::pool::Pool;
 use crate::runtime::complete;
 use crate::slots::FoundDisk;
-use gemel_array::extended::ExtendedSuperblock;
+use gemel_array::superblock::Superblock;
 use gemel_array::superblock::SuperblockError;
-use gemel_array::{Geometry, read_extended_superblock};
+use gemel_array::{Geometry, read_superblock};
 use gemel_base::buffer::BufferPool;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_data_plane::pool_keys::PoolKeys;
@@ -118,7 +118,7 @@ fn unlock(disk: Rc<dyn Disk>, keys: &[PoolKeys], buffers: &BufferPool) -> Result
 }
 
 fn identify(disk: Rc<dyn Disk>, total_bytes: u64) -> Result<FoundDisk, Refusal> {
-    let error = match complete(read_extended_superblock(&disk)) {
+    let error = match complete(read_superblock(&disk)) {
         Ok(Ok((superblock, _))) if is_plausible(&superblock, total_bytes) => {
             return Ok(FoundDisk { disk, superblock });
         }
@@ -137,7 +137,7 @@ fn identify(disk: Rc<dyn Disk>, total_bytes: u64) -> Result<FoundDisk, Refusal> 
 
 /// Whether a release could have written the superblock. The store's memory grows with the size and number of segments,
 /// and the disks' own sizes do not limit these, because an image may be truncated.
-fn is_plausible(superblock: &ExtendedSuperblock, total_bytes: u64) -> bool {
+fn is_plausible(superblock: &Superblock, total_bytes: u64) -> bool {
     let Geometry { rows, segment_count, .. } = superblock.record.geometry;
     u64::from(rows) * BLOCK_SIZE as u64 <= MAX_COLUMN_BYTES
         && u64::from(segment_count) <= (total_bytes / MIN_COLUMN_BYTES).max(ALWAYS_PLAUSIBLE_SEGMENTS)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::room::{Incarnation, Room};
 use super::{Feature, NAMES};
-use gemel_array::superblock::{LogKey, Uuid};
+use gemel_array::superblock::{FORMAT_VERSION, LogKey, MIN_FORMAT, Uuid};
 use gemel_array::{Array, FormatOptions, pool_of};
 use gemel_base::buffer::BufferPool;
 use gemel_base::event::Event;
@@ -29,12 +29,12 @@ impl Room {
                 // Map tables need segments of their own.
                 segment_bytes: Some(if self.options.map_memory_bytes == 0 { 1 << 17 } else { 1 << 20 }),
                 overwrite_foreign: true,
+                has_double_parity: [cluster.has(Feature::DoubleParity); 2],
+                format: if cluster.has(Feature::Upgrade) { MIN_FORMAT } else { FORMAT_VERSION },
                 ..FormatOptions::default()
             };
             let uuid = Uuid([index as u8 + 1; 16]);
-            let is_double = [cluster.has(Feature::DoubleParity); 2];
-            let formatted =
-                Array::format_with_parity([&found, &[]], &options, (uuid, LogKey([7; 16])), is_double).await;
+            let formatted = Array::format(&found, &options, uuid, LogKey([7; 16])).await;
             formatted.map_err(|error| format!("format: {error}"))?;
         }
         let tracer = Rc::downgrade(cluster);

@@ -120,10 +120,11 @@ fn superblock(array: &Array, random: &Random) -> Vec<u8> {
         geometry: array.geometry(),
         layout: array.layout(),
         disks: array.status().iter().map(|disk| DiskRecord { uuid: disk.uuid, member: true }).collect(),
-        rebuild: None,
+        parity: gemel_array::Parity::default(),
+        rebuilds: [None; 2],
         root: Vec::new(),
         confirmed_generation: 0,
-        exclusion: None,
+        exclusions: [None, None],
         owner: None,
     };
     Superblock { slot: Slot(random.index(record.disks.len()) as u8), record }.encode().to_vec()

@@ -102,7 +102,10 @@ impl PoolUnderTest {
         if random.below(4) == 0 {
             let spare = self.open_on(&self.new_medium(Slot(0), random), world).await;
             // This may fail: the disk's name may be that of a member, or the pool may go offline.
-            let _ = store.array().add_spare(spare, self.spare_disks.identity(), false).await;
+            let _ = store
+                .array()
+                .add_spare_for(gemel_array::Tier::Capacity, spare, self.spare_disks.identity(), false)
+                .await;
         }
         for _ in 0..random.below(5) {
             let delay = Duration::from_micros(random.below(lifetime.as_micros() as u64 / 3 + 1));
@@ -248,7 +251,7 @@ impl PoolUnderTest {
         old.reappear();
         self.spare_disks.pulled.borrow_mut().remove(old.name());
         let may_return = !self.spare_disks.stale.borrow().contains(old.name()) && !old.has_faults();
-        if may_return && store.array().awaited_slot().is_some() && random.below(4) > 0 {
+        if may_return && !store.array().awaited_slots().is_empty() && random.below(4) > 0 {
             store.array().let_go(place);
             if store.readmit_disk(self.open_on(&old, world).await).await.is_ok_and(|is_back| is_back) {
                 self.note(|report| report.readmissions += 1);

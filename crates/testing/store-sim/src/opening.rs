@@ -10,7 +10,7 @@ use super::{
     LOG_KEY, PoolUnderTest, SEGMENT_BYTES, SEGMENT_ROWS, Theme, VOLUMES, executor_sleep, faults, forger,
     keying, plan, trace,
 };
-use gemel_array::superblock::Uuid;
+use gemel_array::superblock::{FORMAT_VERSION, MIN_FORMAT, Uuid};
 use gemel_array::{Array, FormatOptions, MemberSet, OpenError};
 use gemel_base::buffer::BufferPool;
 use gemel_base::event::Event;
@@ -41,15 +41,12 @@ impl PoolUnderTest {
             let again = FormatOptions {
                 segment_bytes: Some(SEGMENT_BYTES),
                 overwrite_foreign: attempt > 1,
+                fast_disks: self.plan.fast_disks,
+                has_double_parity: [self.plan.is_double; 2],
+                format: if self.plan.keyed_from == 0 { FORMAT_VERSION } else { MIN_FORMAT },
                 ..FormatOptions::default()
             };
-            let (capacity, fast) = disks.split_at(self.plan.disks - self.plan.fast_disks);
-            let format = Box::pin(Array::format_with_parity(
-                [capacity, fast],
-                &again,
-                (Uuid([attempt; 16]), LOG_KEY),
-                [self.plan.is_double; 2],
-            ));
+            let format = Box::pin(Array::format(&disks, &again, Uuid([attempt; 16]), LOG_KEY));
             let interrupts = self.plan.interrupts && attempt < 4;
             let timeout = if interrupts { random.below(20_000) } else { 1 << 40 };
             let power_cut = executor_sleep(executor, Duration::from_micros(timeout));

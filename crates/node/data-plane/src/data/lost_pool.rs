@@ -31,7 +31,7 @@ use super::encryption::Encryption;
 use super::mirrored::PairSetup;
 use super::new_pool::{PoolShape, make_pool};
 use super::recreated_tiers::{self, Candidate, FormerTier};
-use gemel_array::{Tier, find_lost, pool_of, read_extended_superblock, refuse_unless_blank};
+use gemel_array::{Tier, find_lost, pool_of, read_superblock, refuse_unless_blank};
 use gemel_base::buffer::BufferPool;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::lease::StoreHealth;
@@ -228,7 +228,8 @@ impl<'a> PoolRecreator<'a> {
         let (fast, capacity): (Vec<_>, Vec<_>) = disks.into_iter().partition(is_fast);
         // A single fast disk cannot be a tier, and stays unused.
         let tiers = (&capacity[..], if fast.len() > 1 { &fast[..] } else { &[] });
-        make_pool(tiers, (pool, shape), &self.encryption, true).await?;
+        let format = super::pool_format::of_cluster(&self.pair.quorum.state());
+        make_pool(tiers, (pool, shape, format), &self.encryption, true).await?;
         self.registry.change(|old| *old = pages).await?;
         lease.set_store_health(StoreHealth::Well);
         Ok(())
@@ -242,8 +243,7 @@ impl<'a> PoolRecreator<'a> {
     ) -> Result<PoolShape, Message> {
         let (mut candidates, mut records) = (Vec::new(), Vec::new());
         for disk in self.unlocked(disks).await? {
-            let found =
-                read_extended_superblock(&disk).await.ok().and_then(Result::ok).map(|(found, _)| found);
+            let found = read_superblock(&disk).await.ok().and_then(Result::ok).map(|(found, _)| found);
             let is_in = |paths: &[PathBuf]| paths.contains(&PathBuf::from(&disk.properties().path));
             let listed = is_in(&self.config.pool.fast_disks).then_some(Tier::Fast);
             candidates.push(Candidate {

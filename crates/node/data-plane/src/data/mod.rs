@@ -30,6 +30,7 @@ mod ownership;
 mod peer_space;
 pub mod pool;
 pub mod pool_check;
+mod pool_format;
 mod promises;
 mod recreated_tiers;
 mod replica_records;
@@ -644,7 +645,8 @@ pub fn erase(config: &Config, disks: &[PathBuf]) -> Result<(usize, Vec<String>),
 /// Creates a new pool on the configured disks.
 pub fn format(config: &Config, force: bool) -> Result<(), StartError> {
     let engine = start_engine(config)?;
-    disk_pool::format(&engine, &config.pool, force).map_err(StartError)?;
+    disk_pool::format(&engine, &config.pool, pool_format::of_stopped_node(config), force)
+        .map_err(StartError)?;
     // Disks that were added to the old pool do not belong to the new one.
     disk_registry::DiskRegistry::begin_anew(&config.state_dir).map_err(StartError)
 }

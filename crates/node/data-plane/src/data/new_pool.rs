@@ -20,8 +20,8 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::PoolConfig;
 use gemel_node::parity;
 
-/// Creates a new, empty pool on the configured disks, which must be blank unless `force` is set.
-pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), String> {
+/// Creates an empty pool of version `format` on the configured disks, which must be blank unless `force` is set.
+pub fn format(engine: &Engine, config: &PoolConfig, format: u32, force: bool) -> Result<(), String> {
     let refusal = parity::double_refusal(config.disks.len(), config.fast_disks.len());
     if let Some(refusal) = refusal.filter(|_| config.has_double_parity()) {
         return Err(format!("nothing was formatted: pool.parity is 2, but {refusal}"));
@@ -50,7 +50,12 @@ pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), S
     }
     let pool = new_uuid().map_err(|error| error.to_message())?;
     let shape = PoolShape::configured(config);
-    engine.block_on(make_pool(disks.split_at(config.disks.len()), (pool, shape), &encryption, force))?;
+    engine.block_on(make_pool(
+        disks.split_at(config.disks.len()),
+        (pool, shape, format),
+        &encryption,
+        force,
+    ))?;
     used.iter().for_each(|contents| tracing::warn!("overwritten: {contents}"));
     Ok(())
 }
@@ -117,14 +122,21 @@ pub(super) fn check_size(geometry: &gemel_array::Geometry, data_disks: usize) ->
 /// Creates a new, empty pool on disks from `Encryption::open_new`: those of the capacity tier, and those of the fast one.
 pub(super) async fn make_pool(
     (capacity, fast): (&Disks, &Disks),
-    (pool, shape): (Uuid, PoolShape),
+    (pool, shape, format): (Uuid, PoolShape, u32),
     encryption: &Encryption,
     force: bool,
 ) -> Result<(), Message> {
     let Uuid(log_key) = new_uuid().map_err(|error| error.to_message())?;
     // Leave space for the encryption header, so that disks of the same size fit if the pool is encrypted later.
     let unused_bytes = if encryption.is_wanted() { 0 } else { DATA_START };
-    let mut options = FormatOptions { overwrite_foreign: force, unused_bytes, segment_bytes: None };
+    let mut options = FormatOptions {
+        overwrite_foreign: force,
+        unused_bytes,
+        segment_bytes: None,
+        fast_disks: fast.len(),
+        has_double_parity: shape.has_double_parity,
+        format,
+    };
     let rows = Array::plan(capacity, &options).map_err(|error| error.to_message())?.rows;
     options.segment_bytes =
         shape.max_segment_bytes.filter(|bytes| *bytes < u64::from(rows) * BLOCK_SIZE as u64);
@@ -141,13 +153,7 @@ pub(super) async fn make_pool(
     if force {
         disks.iter().try_for_each(|disk| wipe_signatures(&disk.properties().path))?;
     }
-    let formatted = Array::format_with_parity(
-        [capacity, fast],
-        &options,
-        (pool, LogKey(log_key)),
-        shape.has_double_parity,
-    )
-    .await;
+    let formatted = Array::format(disks, &options, pool, LogKey(log_key)).await;
     formatted.map_err(|error| error.to_message())?;
     if encryption.is_wanted() {
         discard_old_contents(disks).await;

@@ -70,7 +70,7 @@ impl Store {
         unused_bytes: u64,
     ) -> Result<Expansion, ExpandError> {
         let (parts, array, usage) = (self.parts(), self.array(), self.usage());
-        let record = array.plan_expansion_with_parity((tier, adds_parity), new, unused_bytes)?;
+        let record = array.plan_expansion((tier, adds_parity), new, unused_bytes)?;
         let (geometry, slots) = (record.geometry, record.slots(Tier::Capacity));
         let segments = record.segment_count(Tier::Capacity);
         let mut planned =
@@ -114,7 +114,7 @@ impl Store {
     pub async fn expand_with_parity(&self, new: NewDisks, adds_parity: bool) -> Result<(), ExpandError> {
         let parts = self.parts();
         let _one_at_a_time = self.lock_expansion().await;
-        parts.env.array.expand_with_parity(new, adds_parity, || parts.adopt_geometry()).await?;
+        parts.env.array.expand(new, adds_parity, || parts.adopt_geometry()).await?;
         if !has_tree(&parts.contents) && keeps_tree(&parts.env.array, &parts.env.options) {
             parts.convert_map().await;
         }

@@ -160,7 +160,13 @@ fn corruption_is_repaired_before_a_retired_disk_is_released() {
         }
         let spare = SimulatedMedium::new("spare", pool.media[0].size_bytes(), 99);
         let disk: Rc<dyn Disk> = SimulatedDisk::open(&spare, pool.world.clone());
-        pool.block_on(pool.store.array().add_spare(disk, Uuid([9; 16]), false)).unwrap();
+        pool.block_on(pool.store.array().add_spare_for(
+            gemel_array::Tier::Capacity,
+            disk,
+            Uuid([9; 16]),
+            false,
+        ))
+        .unwrap();
         pool.block_on(pool.store.retire_disk(Slot(0), "it is not trusted")).unwrap();
         wait_until_rebuilt(&pool);
         pool.media[0] = spare;

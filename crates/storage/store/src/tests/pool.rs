@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::{Either, join_all, select};
 
-use gemel_array::superblock::{LogKey, Uuid};
+use gemel_array::superblock::{KEYED_FORMAT, LogKey, MIN_FORMAT, Uuid};
 use gemel_array::{Array, FormatOptions, SegmentIndex};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::checksum::Crc32;
@@ -85,17 +85,15 @@ impl Pool {
             |n: u64| SimulatedMedium::new(&format!("disk{n}"), (1 << 20) + segments * segment_bytes, n);
         let media: Vec<_> = (0..disks).map(medium).collect();
         let events = Rc::default();
-        let format = FormatOptions { segment_bytes: Some(segment_bytes), ..FormatOptions::default() };
+        let format = FormatOptions {
+            segment_bytes: Some(segment_bytes),
+            has_double_parity: [is_double; 2],
+            format: if is_keyed { KEYED_FORMAT } else { MIN_FORMAT },
+            ..FormatOptions::default()
+        };
         let opening = async {
             let disks = disks_of(&media, &world);
-            Array::format_with_parity(
-                [&disks, &[]],
-                &format,
-                (Uuid([1; 16]), LogKey([2; 16])),
-                [is_double; 2],
-            )
-            .await
-            .unwrap();
+            Array::format(&disks, &format, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
             let store = open(&media, &world, &options, &events).await.unwrap();
             store.allow_dense_format(is_dense);
             if is_keyed {

@@ -54,8 +54,8 @@ fn a_second_replacement_during_a_rebuild_gets_all_data() {
         rig.media[1] = second;
         rig.media[0].clear_faults();
         // The power fails while the second new disk is partly rebuilt.
-        let begun = store.array().unproven_count();
-        while store.array().unproven_count() + rebuilt > begun {
+        let begun = store.array().unproven_count_on(store.array().rebuilding());
+        while store.array().unproven_count_on(store.array().rebuilding()) + rebuilt > begun {
             rig.wait(Duration::from_micros(100));
         }
         let store = rig.restart(store);
@@ -108,7 +108,7 @@ fn a_rebuild_resumes_after_a_power_cut() {
     }
     let (total, done) = progress();
     let store = rig.restart(store);
-    let left = store.array().unproven_count() as u64;
+    let left = store.array().unproven_count_on(store.array().rebuilding()) as u64;
     assert!(left <= total - done + 8, "{done} of {total} segments were done, and {left} are left");
     rig.wait_until_rebuilt(&store);
     rig.block_on(store.array().fail(Slot(0), "another one")).unwrap();
@@ -141,7 +141,8 @@ fn a_retired_disk_is_read_until_its_replacement_is_rebuilt() {
         let spare = SimulatedMedium::new("spare", DISK_BYTES, seed * 100 + 99);
         let disk: Rc<dyn Disk> = SimulatedDisk::open(&spare, rig.world.borrow().clone());
         assert!(rig.block_on(store.retire_disk(Slot(1), "disk is unhealthy")).is_err(), "there is no spare");
-        rig.block_on(store.array().add_spare(disk, Uuid([9; 16]), false)).unwrap();
+        rig.block_on(store.array().add_spare_for(gemel_array::Tier::Capacity, disk, Uuid([9; 16]), false))
+            .unwrap();
         rig.block_on(store.retire_disk(Slot(1), "disk is unhealthy")).unwrap();
         rig.wait_until_rebuilt(&store);
         rig.media[1] = spare;

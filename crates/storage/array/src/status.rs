@@ -1,0 +1,81 @@
+//! The state of each slot, for reports.
+
+use std::time::Duration;
+
+use super::disks::Array;
+use super::geometry::Slot;
+use super::superblock::{Cause, Uuid};
+
+/// The state of one slot, as `status` shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiskStatus {
+    /// Slot in the array.
+    pub slot: Slot,
+    /// Identity of the disk.
+    pub uuid: Uuid,
+    /// The disk's path; `None` if it was not found.
+    pub path: Option<String>,
+    /// The disk's state.
+    pub state: DiskState,
+    /// Why it was excluded, if it was.
+    pub reason: Option<String>,
+    /// Reads that failed or had the wrong checksum.
+    pub read_errors: u64,
+    /// Blocks that were reconstructed and written back.
+    pub repairs: u64,
+    /// The number of completed operations, and their total duration.
+    pub operations: (u64, Duration),
+    /// Size of the disk; 0 when it was not found.
+    pub size_bytes: u64,
+    /// Whether the disk is encrypted; false if it was not found.
+    pub is_encrypted: bool,
+}
+
+/// The state of a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskState {
+    /// In use.
+    Ok,
+    /// Not in use: it failed a write or a flush, timed out, or was failed by an administrator.
+    Failed,
+    /// Belongs to the pool but was not found.
+    Missing,
+    /// In use, but still lacks data that was written before it joined.
+    Rebuilding,
+}
+
+impl Array {
+    /// Every slot's state.
+    #[must_use]
+    pub fn status(&self) -> Vec<DiskStatus> {
+        let membership = self.membership();
+        let record = membership.record();
+        let live = membership.live();
+        let describe = |slot: Slot| {
+            let disk = membership.any_disk(slot);
+            let watch = membership.watch(slot);
+            let is_rebuilding = membership.rebuilding().contains(slot);
+            let (cause, reason) = membership.reason(slot).unzip();
+            let has_failed = disk.is_some() || cause.is_some_and(|cause| cause != Cause::Absent);
+            let state = match (live.contains(slot), has_failed) {
+                (true, _) if is_rebuilding => DiskState::Rebuilding,
+                (true, _) => DiskState::Ok,
+                (false, true) => DiskState::Failed,
+                (false, false) => DiskState::Missing,
+            };
+            DiskStatus {
+                slot,
+                uuid: record.disks[slot.index()].uuid,
+                size_bytes: disk.as_ref().map_or(0, |disk| disk.properties().size_bytes),
+                is_encrypted: disk.as_ref().is_some_and(|disk| disk.properties().is_encrypted),
+                path: disk.map(|disk| disk.properties().path.clone()),
+                state,
+                reason: reason.map(String::from),
+                read_errors: watch.read_errors.get(),
+                repairs: watch.repairs.get(),
+                operations: (watch.operations.get(), watch.busy.get()),
+            }
+        };
+        self.geometry().all_slots().iter().map(describe).collect()
+    }
+}
