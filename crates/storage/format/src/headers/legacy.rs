@@ -12,10 +12,44 @@ use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::block_key::BlockKey;
 
-use super::Found;
-use crate::batch::BatchHeader;
+use super::{Decoded, Found, HeaderSearch};
+use crate::batch::{BatchHeader, BatchKind};
 use crate::narrow;
+use crate::shape::Shape;
 use crate::stripe::{Blocks, StoredStripe};
+
+impl HeaderSearch {
+    /// Whether a release without MACs could have written this header.
+    pub(super) fn is_plausible(&self, header: &BatchHeader, bytes: &[u8]) -> bool {
+        let may_be_narrow = header.kind == BatchKind::Log && header.first_row > 0 && header.height == 1;
+        let is_narrow_in = |members: &MemberSet| {
+            may_be_narrow
+                && self
+                    .narrow_stripes(*members, header.first_row)
+                    .any(|stripe| stripe.members() == header.members)
+        };
+        (header.kind == BatchKind::Checkpoint || header.acknowledged_through < header.number)
+            && Shape::of(header) == Shape::default()
+            && (self.memberships.contains(&header.members) || self.memberships.iter().any(is_narrow_in))
+            // Bytes that decoding ignores would still change the checksum that the next header refers to.
+            && header.encode().0 == bytes
+    }
+
+    /// As [`Self::strays`], in a pool that has no MAC key yet.
+    pub(super) fn legacy_strays(&self, blocks: Blocks<'_>, row: u32) -> Vec<BatchHeader> {
+        let mut legacy = Candidates::new(blocks, MemberSet::EMPTY);
+        let mut direct = self.direct(blocks, row).peekable();
+        let is_damaged = self.slots.iter().any(|slot| blocks(slot, row).is_none());
+        let rebuilt =
+            (is_damaged || direct.peek().is_some()).then(|| self.rebuilt(blocks, row, &self.memberships));
+        for decoded in direct.chain(rebuilt.into_iter().flatten()) {
+            if let Decoded::Legacy(found) = decoded {
+                legacy.add(found);
+            }
+        }
+        legacy.unrivalled().cloned().collect()
+    }
+}
 
 /// The distinct headers that one row gives.
 pub(super) struct Candidates<'a> {
@@ -88,7 +122,7 @@ impl<'a> Candidates<'a> {
     }
 
     /// The headers that no other one accounts for: those that beat all others on their disks, or are alone in the row.
-    pub(super) fn unrivalled(&self) -> impl Iterator<Item = &BatchHeader> {
+    fn unrivalled(&self) -> impl Iterator<Item = &BatchHeader> {
         let is_unrivalled = |one: &&Candidate| {
             let mut others = self.all.iter().filter(|other| other.header() != one.header());
             let beats = |other: &Candidate| one.doubts < other.doubts || one.shared_disks(other) == 0;

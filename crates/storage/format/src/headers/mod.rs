@@ -6,6 +6,8 @@
 mod legacy;
 mod reconstruction;
 mod sequence;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
 
@@ -17,8 +19,8 @@ use gemel_base::block_key::BlockKey;
 use gemel_base::checksum::Crc32;
 
 use self::legacy::Candidates;
-use super::batch::{BatchHeader, BatchKind};
-use super::mac::Authenticator;
+use super::batch::BatchHeader;
+use super::mac::{Authenticator, KeyRecord};
 use super::narrow;
 use super::shape::Shape;
 use super::stripe::Blocks;
@@ -30,6 +32,8 @@ pub struct HeaderSearch {
     identity: (Uuid, LogKey),
     authenticator: Option<Authenticator>,
     key: BlockKey,
+    /// `None` if the pool has no keyed checksums.
+    last_unkeyed_batch: Option<u64>,
     geometry: Geometry,
     parity: Parity,
     /// The slots of the segment's tier.
@@ -64,6 +68,7 @@ impl HeaderSearch {
             identity: (array.pool(), array.log_key()),
             authenticator: Authenticator::of(array),
             key: array.block_key().clone(),
+            last_unkeyed_batch: KeyRecord::of(array).map(|record| record.last_number),
             geometry: array.geometry(),
             parity: array.parity(),
             slots: array.slots(array.tier_of(segment)),
@@ -165,17 +170,7 @@ impl HeaderSearch {
         }));
         // After the first start with MACs, the log has no older header beyond its end.
         if self.authenticator.is_none() {
-            let mut legacy = Candidates::new(blocks, MemberSet::EMPTY);
-            let mut direct = self.direct(blocks, row).peekable();
-            let is_damaged = self.slots.iter().any(|slot| blocks(slot, row).is_none());
-            let rebuilt =
-                (is_damaged || direct.peek().is_some()).then(|| self.rebuilt(blocks, row, &self.memberships));
-            for decoded in direct.chain(rebuilt.into_iter().flatten()) {
-                if let Decoded::Legacy(found) = decoded {
-                    legacy.add(found);
-                }
-            }
-            strays.extend(legacy.unrivalled().cloned());
+            strays.extend(self.legacy_strays(blocks, row));
         }
         strays
     }
@@ -209,22 +204,6 @@ impl HeaderSearch {
             Some(authenticator) if !authenticator.is_newer_than(&found.header) => None,
             _ => self.is_plausible(&found.header, &bytes).then_some(Decoded::Legacy(found)),
         }
-    }
-
-    /// Whether a release without MACs could have written this header.
-    fn is_plausible(&self, header: &BatchHeader, bytes: &[u8]) -> bool {
-        let may_be_narrow = header.kind == BatchKind::Log && header.first_row > 0 && header.height == 1;
-        let is_narrow_in = |members: &MemberSet| {
-            may_be_narrow
-                && self
-                    .narrow_stripes(*members, header.first_row)
-                    .any(|stripe| stripe.members() == header.members)
-        };
-        (header.kind == BatchKind::Checkpoint || header.acknowledged_through < header.number)
-&& Shape::of(header) == Shape::default()
-            && (self.memberships.contains(&header.members) || self.memberships.iter().any(is_narrow_in))
-            // Bytes that decoding ignores would still change the checksum that the next header refers to.
-            && header.encode().0 == bytes
     }
 }
 

@@ -6,17 +6,19 @@ use bytes::Bytes;
 
 use gemel_array::geometry::{MAX_SLOTS, StripeLayout};
 use gemel_array::{Location, MemberSet, Slot};
+use gemel_base::checksum::Crc32;
 
 use super::legacy::Candidates;
 use super::{Decoded, HeaderSearch};
-use crate::batch::{BatchHeader, BatchKind};
+use crate::batch::{BatchHeader, BatchKind, Content, Entry};
 use crate::narrow::{self, Beginning};
 use crate::stripe::{Blocks, reconstruct};
 
 impl HeaderSearch {
     /// Reconstructs the payload block at `place` in a segment across `members`, if `is_good` accepts it. It uses only the
     /// disks of the block's own stripe. More would add blocks from the segment's earlier use, which a host may have chosen to
-    /// leave the checksum intact. The exception is double parity, where the full stripe is tried if a narrow one fails.
+    /// leave the checksum intact. The exception is double parity, where the full stripe is tried if a narrow one fails,
+    /// unless the narrow one may be the block's own and only a CRC would judge the result.
     pub fn payload_at(
         &self,
         blocks: Blocks<'_>,
@@ -35,27 +37,40 @@ impl HeaderSearch {
         if narrow::may_be_among((full, place.slot()), self.identity.1, |slot| row[slot.index()].as_deref()) {
             let missing = others.iter().filter(|slot| row[slot.index()].is_none());
             stripe = self
-                .narrow_stripe_at(&blocks, (full, place), missing.fold(MemberSet::EMPTY, MemberSet::with))
-                .unwrap_or(full);
+                .narrow_header_at(&blocks, (full, place), missing.fold(MemberSet::EMPTY, MemberSet::with))
+                .map_or(full, |header| header.layout());
         }
         reconstruct(&blocks, stripe, place, &is_good).or_else(|| {
             // Double parity also covers a corrupt header, and an old one that a dropped write has left in a full stripe.
             full.q_slot()?;
-            let possible = self.narrow_stripe_at(&blocks, (full, place), others).into_iter().chain([full]);
-            possible
-                .filter(|other| *other != stripe)
-                .find_map(|other| reconstruct(&blocks, other, place, &is_good))
+            let header = self.narrow_header_at(&blocks, (full, place), others)?;
+            [header.layout(), full].into_iter().filter(|other| *other != stripe).find_map(|other| {
+                let is_safe =
+                    |block: &[u8]| other == header.layout() || !self.may_pass_for(&header, place, block);
+                reconstruct(&blocks, other, place, |block| is_safe(block) && is_good(block))
+            })
         })
     }
 
-    /// The one-row stripe that has a payload block at `place`. Its header is on another disk, and is reconstructed on the
+    /// Whether a reader who wants the block that `header` has at `place` could accept `block` by a CRC alone.
+    fn may_pass_for(&self, header: &BatchHeader, place: Location, block: &[u8]) -> bool {
+        let is_keyed = self.last_unkeyed_batch.is_some_and(|last| header.number > last);
+        // The header does not have the CRCs of compressed data.
+        let passes = |entry: &Entry| {
+            matches!(entry.content, Content::Page { .. })
+                || entry.payload_checksum() == Some(Crc32::of(block))
+        };
+        !is_keyed && header.entries_with_places().any(|(entry, own)| own == Some(place) && passes(entry))
+    }
+
+    /// The header of the one-row stripe that has a payload block at `place`. It is on another disk, and is reconstructed on the
     /// disks in `suspects`.
-    fn narrow_stripe_at(
+    fn narrow_header_at(
         &self,
         blocks: Blocks<'_>,
         (full, place): (StripeLayout, Location),
         suspects: MemberSet,
-    ) -> Option<StripeLayout> {
+    ) -> Option<BatchHeader> {
         let hidden =
             narrow::stripes_from(full, suspects).filter(|stripe| stripe.members().contains(place.slot()));
         let (mut authentic, mut legacy) = (Vec::new(), Candidates::new(blocks, full.members()));
@@ -72,9 +87,7 @@ impl HeaderSearch {
             let own = own.filter(|header| header.members.contains(place.slot()));
             own.max_by_key(|header| (header.incarnation, header.number))
         };
-        newest(authentic)
-            .or_else(|| newest(legacy.undoubted().cloned().collect()))
-            .map(|header| header.layout())
+        newest(authentic).or_else(|| newest(legacy.undoubted().cloned().collect()))
     }
 
     /// The headers that the other disks of a stripe give. Tries the full stripes of each of `memberships`, and then the
