@@ -21,6 +21,7 @@ manifest() {
         -e "s|^\[dependencies\]\$|&\npresent = { package = \"gemel\", path = \"$tree\" }|" \
         -e "s|^\[dev-dependencies\]\$|&\npresent-support = { package = \"gemel-test-support\", path = \"$tree/crates/testing/test-support\" }|" \
         -e 's|^memory-pool = .*|memory-pool = ["present/memory-pool"]|' \
+        -e 's|storage/rescue"|node/rescue"|; s|storage/image"|node/image"|' \
         -e 's|management/rpc"|node/rpc"|; s|node/daemon"|management/daemon"|; s|management/library"|compat/library"|' \
         -e "\\|crates/testing/|!s|path = \"\(crates/[a-z]*/[a-z-]*\)\"|path = \"$tree/\1\"|" \
         -e '/^members = /d' "$release/Cargo.toml"

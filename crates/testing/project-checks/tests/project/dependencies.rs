@@ -12,7 +12,7 @@ const FOLDERS: &[&str] =
     &["common", "storage", "protocols", "cluster", "node", "platforms", "management", "testing", "compat"];
 
 /// Crates that still depend on a later folder.
-const MISPLACED: &[&str] = &["e2e-bench", "image", "rescue"];
+const MISPLACED: &[&str] = &["e2e-bench"];
 
 /// The crates in layers. A crate may depend only on crates of earlier layers.
 const LAYERS: &[&[&str]] = &[
