@@ -67,19 +67,16 @@ pub struct HeadPosition {
 
 impl HeadPosition {
     /// The value of `row` for a first free row, below a [shared row](super::narrow) of which `taken` members are used.
-    #[doc(hidden)]
     pub fn row_below(row: u32, taken: u8) -> u32 {
         row | u32::from(taken) << ROW_BITS
     }
 
     /// The first free row.
-    #[doc(hidden)]
     pub fn free_row(&self) -> u32 {
         self.row & ((1 << ROW_BITS) - 1)
     }
 
     /// The members that are used in the row above, if that is a shared row, and otherwise 0.
-    #[doc(hidden)]
     pub fn taken(&self) -> u8 {
         (self.row >> ROW_BITS) as u8
     }

@@ -10,7 +10,7 @@ use super::{
     LOG_KEY, PoolUnderTest, SEGMENT_BYTES, SEGMENT_ROWS, Theme, VOLUMES, executor_sleep, faults, forger,
     keying, plan, trace,
 };
-use gemel_array::superblock::{FORMAT_VERSION, MIN_FORMAT, Uuid};
+use gemel_array::superblock::{EXPANSION_FORMAT, FORMAT_VERSION, MIN_FORMAT, Uuid};
 use gemel_array::{Array, FormatOptions, MemberSet, OpenError};
 use gemel_base::buffer::BufferPool;
 use gemel_base::event::Event;
@@ -151,8 +151,8 @@ impl PoolUnderTest {
             (options.map_memory_bytes, options.tree) = (0, tree.clone());
         }
         let (store, recovery) = Store::open(array, world.clone(), options, sink).await?;
-        // A release without MACs cannot open that format.
-        store.allow_dense_format(!self.plan.upgrades);
+        // A release without MACs cannot open later formats.
+        store.array().allow_format(if self.plan.upgrades { EXPANSION_FORMAT } else { FORMAT_VERSION });
         store.confirm_unkeyed_reads(true);
         if self.plan.keyed_from == 0 {
             store.use_keyed_checksums(keying::SECRET).await;

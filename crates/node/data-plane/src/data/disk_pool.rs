@@ -23,9 +23,11 @@ use super::encryption::Encryption;
 pub use super::new_pool::format;
 use super::ownership::{self, Verified};
 use super::pool::{Pool, PoolError};
+use super::pool_format;
 use super::scrubber::Scrubber;
 use super::volume_records::VolumeRecords;
 use crate::memory;
+use gemel_array::superblock::KEYED_FORMAT;
 use gemel_array::{Array, Tier};
 use gemel_base::block_key::BlockSecret;
 use gemel_base::buffer::BufferPool;
@@ -34,9 +36,6 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::format::{
-    INTEGRITY_FORMAT, PACKING_FORMAT, SHARING_FORMAT, SITE_FORMAT, TIERING_FORMAT,
-};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_disk::{Disk, Engine};
@@ -66,8 +65,6 @@ pub struct DiskPool {
     damage: Rc<DamageWatch>,
     pub(super) scrubber: Rc<Scrubber>,
     pub(super) encryption: Rc<Encryption>,
-    /// Whether blocks may be shared or marked unreadable. Older releases cannot open a pool that has such blocks.
-    may_share: Cell<bool>,
     /// For the keyed checksums, until the cluster's format allows them.
     block_secret: Cell<Option<BlockSecret>>,
     records: VolumeRecords,
@@ -163,8 +160,7 @@ impl DiskPool {
         if has_peer {
             // Keep all holes until the version up to which the peer is in sync is known.
             options.forget_holes_through = Version::default();
-            // Until the cluster's format allows them.
-            (options.packs_map, options.has_narrow_stripes) = (false, false);
+            array.allow_format(pool_format::of_cluster(state));
         }
         let (store, report) = Store::open(array, runtime, options, sink)
             .await
@@ -205,8 +201,6 @@ impl DiskPool {
             registry,
             departures: Rc::new(Departures::load(&node.state_dir)),
             encryption,
-            // In a pair, the cluster's format decides.
-            may_share: Cell::new(!has_peer),
             block_secret: Cell::new(prepare_block_key(&store, node).await?),
             records: VolumeRecords::new(store.clone()),
             is_rolled_back: verified.staleness.is_some(),
@@ -338,19 +332,22 @@ fn sink(events: EventReporter) -> EventSink {
     })
 }
 
-/// Gives a single node's pool keyed checksums. In a pair, returns the secret for when all members can read them. It is the same on
+/// Gives the pool keyed checksums, or else returns the secret for when all members can read them. It is the same on
 /// both nodes, unless the key of the certificate authority is missing.
 async fn prepare_block_key(store: &Store, node: &Config) -> Result<Option<BlockSecret>, Message> {
     store.confirm_unkeyed_reads(!gemel_service::trusts_old_crcs());
     let mut own = BlockSecret::default();
     getrandom::fill(&mut own).map_err(|error| message!("pool-no-random-bytes", error))?;
-    let Some(pair) = &node.pair else {
-        store.use_keyed_checksums(own).await;
-        return Ok(None);
-    };
-    let common =
-        Authority::load(&pair.tls_dir, pair.cluster_uuid).ok().and_then(|authority| authority.block_secret());
-    Ok(common.inspect(|secret| store.set_pair_secret(*secret)).or(Some(own)))
+    let common = node
+        .pair
+        .as_ref()
+        .and_then(|pair| Authority::load(&pair.tls_dir, pair.cluster_uuid).ok()?.block_secret());
+    let secret = common.inspect(|secret| store.set_pair_secret(*secret)).unwrap_or(own);
+    if !store.array().allows(KEYED_FORMAT) {
+        return Ok(Some(secret));
+    }
+    store.use_keyed_checksums(secret).await;
+    Ok(None)
 }
 
 impl Pool for DiskPool {
@@ -483,11 +480,8 @@ impl Pool for DiskPool {
     }
 
     fn allow_format(&self, format: u32) {
-        self.may_share.set(format >= SHARING_FORMAT);
-        self.store.allow_packing(format >= PACKING_FORMAT);
-        self.store.allow_narrow_stripes(format >= TIERING_FORMAT);
-        self.store.allow_dense_format(format >= SITE_FORMAT);
-        if format >= INTEGRITY_FORMAT
+        self.store.array().allow_format(pool_format::of_control_format(format));
+        if self.store.array().allows(KEYED_FORMAT)
             && let Some(secret) = self.block_secret.take()
         {
             let store = self.store.clone();

@@ -134,7 +134,6 @@ impl BatchHeader {
     }
 
     /// The same with the `count` entries that `put_entries` appends, instead of its own.
-    #[doc(hidden)]
     pub fn encode_with(&self, count: usize, put_entries: impl FnOnce(&mut Vec<u8>)) -> (Vec<u8>, Crc32) {
         assert!(count <= MAX_ENTRIES);
         let mut bytes = Vec::with_capacity(header_blocks(count) * BLOCK_SIZE);
@@ -243,7 +242,6 @@ impl BatchHeader {
     }
 
     /// The number that rotates its parity column.
-    #[doc(hidden)]
     pub fn rotation(&self) -> u64 {
         Shape::of(self).rotation.map_or(self.number, u64::from)
     }

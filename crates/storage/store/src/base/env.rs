@@ -5,6 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use gemel_array::superblock::DENSE_FORMAT;
 use gemel_array::{Array, MemberSet, Tier};
 use gemel_base::event::{Event, EventSink, Severity};
 use gemel_base::runtime::RuntimeHandle;
@@ -27,7 +28,6 @@ pub(crate) struct Env {
     /// Wakes the log's writer. Notify it when what kept a batch from starting has changed.
     pub(crate) work: Signal,
     events: EventSink,
-    allows_dense_format: Cell<bool>,
     is_stopped: Cell<bool>,
     on_stop: RefCell<Vec<Signal>>,
 }
@@ -39,8 +39,7 @@ impl Env {
         options: StoreOptions,
         events: EventSink,
     ) -> Rc<Self> {
-        let (statistics, budget, progress, work, allows_dense_format, is_stopped, on_stop) =
-            Default::default();
+        let (statistics, budget, progress, work, is_stopped, on_stop) = Default::default();
         Rc::new(Self {
             array,
             runtime,
@@ -50,7 +49,6 @@ impl Env {
             progress,
             work,
             events,
-            allows_dense_format,
             is_stopped,
             on_stop,
         })
@@ -95,13 +93,8 @@ impl Env {
         self.array.live().intersection(self.array.slots(tier))
     }
 
-    /// Sets whether the pool may use shared rows, staged batches and tables with runs.
-    pub(crate) fn allow_dense_format(&self, is_allowed: bool) {
-        self.allows_dense_format.set(is_allowed);
-    }
-
-    /// Whether it may.
+    /// Whether the pool may use shared rows, staged batches and tables with runs.
     pub(crate) fn allows_dense_format(&self) -> bool {
-        self.allows_dense_format.get()
+        self.array.allows(DENSE_FORMAT)
     }
 }

@@ -23,9 +23,6 @@ pub struct StoreOptions {
     /// The version through which holes may be purged, for volumes without a call to [`super::Store::keep_holes_after`].
     /// Use the greatest version if no peer resyncs from this store, and the least if one may.
     pub forget_holes_through: Version,
-    /// Whether checkpoints may store the map in packed records, which earlier releases cannot read
-    /// ([`super::Store::allow_packing`]).
-    pub packs_map: bool,
     /// The map is kept on disk if a full pool's map would need more memory than this.
     pub map_memory_bytes: u64,
     /// The settings of the on-disk map.
@@ -33,9 +30,6 @@ pub struct StoreOptions {
     /// Whether the capacity tier's disks have to seek. The store then reads ahead, writes tall stripes, and does its
     /// background work in large pieces that yield to hosts.
     pub has_hard_disks: bool,
-    /// Whether small batches may be written to only some of five or more disks. Earlier releases cannot open such a
-    /// pool ([`super::Store::allow_narrow_stripes`]).
-    pub has_narrow_stripes: bool,
 }
 
 impl StoreOptions {
@@ -62,11 +56,9 @@ impl Default for StoreOptions {
             discard: false,
             defragment: None,
             forget_holes_through: Version::GREATEST,
-            packs_map: true,
             map_memory_bytes: DEFAULT_MAP_MEMORY_BYTES,
             tree: TreeOptions::within(DEFAULT_MAP_MEMORY_BYTES),
             has_hard_disks: false,
-            has_narrow_stripes: true,
         }
     }
 }

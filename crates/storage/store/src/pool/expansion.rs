@@ -101,7 +101,7 @@ impl Store {
         })
     }
 
-    /// Adds disks to the pool, or takes the space of disks that have grown.
+    /// Adds disks to the pool, or takes the space of disks that have grown. Once begun, it continues if the future is dropped.
     ///
     /// # Errors
     /// As [`Array::expand`].
@@ -112,6 +112,14 @@ impl Store {
     /// The same, and with `adds_parity` the tier is converted to double parity in the background.
     #[doc(hidden)]
     pub async fn expand_with_parity(&self, new: NewDisks, adds_parity: bool) -> Result<(), ExpandError> {
+        let (store, (done, result)) = (self.clone(), futures::channel::oneshot::channel());
+        // Stopping halfway could leave the disks with another geometry than the open pool has.
+        let expansion = async move { drop(done.send(store.run_expansion(new, adds_parity).await)) };
+        self.parts().env.runtime.spawn(Box::pin(expansion));
+        result.await.unwrap_or(Err(ExpandError::Interrupted))
+    }
+
+    async fn run_expansion(&self, new: NewDisks, adds_parity: bool) -> Result<(), ExpandError> {
         let parts = self.parts();
         let _one_at_a_time = self.lock_expansion().await;
         parts.env.array.expand(new, adds_parity, || parts.adopt_geometry()).await?;

@@ -27,7 +27,7 @@ impl Store {
     }
 
     /// Sets whether a volume's cold blocks are compressed. The setting is not stored on disk. Earlier releases cannot open a pool
-    /// in which it has taken effect, so it does only while [`Store::allow_dense_format`] allows that.
+    /// in which it has taken effect, so it does only while [`gemel_array::Array::allow_format`] allows that.
     #[doc(hidden)]
     pub fn set_compression(&self, volume: VolumeId, compression: Compression) {
         self.parts.compressor.set_compression(volume, compression);

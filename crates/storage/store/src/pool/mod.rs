@@ -130,24 +130,6 @@ impl Store {
         self.salvage
     }
 
-    /// Sets whether future checkpoints may pack the map into a third of the space. Earlier releases cannot open such a
-    /// pool.
-    pub fn allow_packing(&self, is_allowed: bool) {
-        self.parts.contents.borrow_mut().map.allow_packing(is_allowed);
-    }
-
-    /// Sets whether small batches may be written as narrow stripes. Earlier releases cannot open such a pool.
-    pub fn allow_narrow_stripes(&self, is_allowed: bool) {
-        self.parts.log.allow_narrow_stripes(is_allowed);
-    }
-
-    /// Sets whether the pool may move to [`DENSE_FORMAT`](gemel_array::superblock::DENSE_FORMAT). A store that opens with narrow stripes allows it.
-    /// It may be forbidden only before the first write.
-    #[doc(hidden)]
-    pub fn allow_dense_format(&self, is_allowed: bool) {
-        self.parts.env.allow_dense_format(is_allowed);
-    }
-
     /// Replaces the read cache by an empty one that takes at most `bytes` of memory. A store opens without one.
     #[doc(hidden)]
     pub fn set_cache_bytes(&self, bytes: u64) {

@@ -82,13 +82,11 @@ impl Store {
             root.joints.push(recovered.position);
         }
         let replay_from = root.replay.map_or(0, |start| start.last_number);
-        recovered.contents.map.allow_packing(options.packs_map);
+        recovered.contents.map.allow_packing(array.allows(gemel_array::superblock::SHARING_FORMAT));
         let env = Env::new(array, runtime, options, events);
         let parts = Rc::new(Parts::connect(env, recovered.contents, recovered.segments, chain, replay_from));
         // The replayed log counts, because the next recovery would replay it again.
         parts.log.add_log_bytes(due_bytes.max(replayed_blocks * BLOCK_SIZE as u64));
-        parts.log.allow_narrow_stripes(parts.env.options.has_narrow_stripes);
-        parts.env.allow_dense_format(parts.env.options.has_narrow_stripes);
         let store = Self { parts: parts.clone(), salvage: recovered.salvage, expanding: Rc::default() };
         if let Some(map) = parts.contents.borrow().tree() {
             map.tables().attach(&parts.compaction);

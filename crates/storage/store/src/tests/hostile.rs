@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join;
 
 use gemel_array::geometry::StripeLayout;
-use gemel_array::superblock::{COPY_OFFSETS, LogKey, SUPERBLOCK_BYTES, Superblock};
+use gemel_array::superblock::{COPY_OFFSETS, LogKey, SHARING_FORMAT, SUPERBLOCK_BYTES, Superblock};
 use gemel_array::{Array, Location, MemberSet, SegmentIndex, Slot, parity};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::checksum::Crc32;
@@ -125,8 +125,7 @@ pub(super) fn a_header_of_an_earlier_release_needs_the_log_key() {
 #[test]
 pub(super) fn a_torn_stripe_is_not_completed_with_an_old_block() {
     for (stale, torn) in (0..5).flat_map(|stale| (0..5).map(move |torn| (Slot(stale), Slot(torn)))) {
-        let (mut pool, old) =
-            with_victim(5, StoreOptions { has_narrow_stripes: false, ..StoreOptions::default() });
+        let (mut pool, old) = with_victim_in_full_stripes();
         let header = write_together(&pool);
         let at = |slot| Location::of_row(header.place.segment, slot, header.first_row);
         change(&pool, at(stale), &invisible_difference(1));
@@ -146,8 +145,7 @@ pub(super) fn a_torn_stripe_is_not_completed_with_an_old_block() {
 #[test]
 pub(super) fn recovery_repairs_an_old_block_with_the_right_checksum() {
     for (stale, is_proven) in (0..5).flat_map(|stale| [(Slot(stale), false), (Slot(stale), true)]) {
-        let (mut pool, _) =
-            with_victim(5, StoreOptions { has_narrow_stripes: false, ..StoreOptions::default() });
+        let (mut pool, _) = with_victim_in_full_stripes();
         let header = write_together(&pool);
         if is_proven {
             pool.wait(Duration::from_secs(1));
@@ -169,7 +167,7 @@ pub(super) fn recovery_repairs_an_old_block_with_the_right_checksum() {
 #[test]
 pub(super) fn a_scrub_repairs_an_old_block_with_the_right_checksum() {
     for stale in (0..5).map(Slot) {
-        let (pool, _) = with_victim(5, StoreOptions { has_narrow_stripes: false, ..StoreOptions::default() });
+        let (pool, _) = with_victim_in_full_stripes();
         let header = write_together(&pool);
         let place = Location::of_row(header.place.segment, stale, header.first_row);
         let written = peek(&pool, place);
@@ -316,7 +314,15 @@ pub(super) fn a_superblock_needs_the_log_key() {
 /// A pool and the contents of its victim.
 pub(super) fn with_victim(disks: u64, options: StoreOptions) -> (Pool, Vec<u8>) {
     // In format 5, a host can tell where its next batch goes, and any release can have written the pool.
-    let pool = Pool::with_format((disks, 16, 120), options, false);
+    add_victim(Pool::with_format((disks, 16, 120), options, false))
+}
+
+fn with_victim_in_full_stripes() -> (Pool, Vec<u8>) {
+    let features = super::pool::Features { is_dense: false, is_double: false, is_keyed: false };
+    add_victim(Pool::up_to_format(SHARING_FORMAT, (5, 16, 120), StoreOptions::default(), features))
+}
+
+fn add_victim(pool: Pool) -> (Pool, Vec<u8>) {
     pool.write(VICTIM, 0..VICTIM_BLOCKS).unwrap();
     let contents = read(&pool, VICTIM, 0..VICTIM_BLOCKS);
     (pool, contents)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::{Either, join_all, select};
 
-use gemel_array::superblock::{KEYED_FORMAT, LogKey, MIN_FORMAT, Uuid};
+use gemel_array::superblock::{EXPANSION_FORMAT, FORMAT_VERSION, KEYED_FORMAT, LogKey, MIN_FORMAT, Uuid};
 use gemel_array::{Array, FormatOptions, SegmentIndex};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::checksum::Crc32;
@@ -41,6 +41,7 @@ pub(super) struct Pool {
     pub(super) store: Store,
     events: Rc<RefCell<Vec<Event>>>,
     sequence: Cell<u64>,
+    max_format: u32,
 }
 
 /// What a new pool uses.
@@ -52,11 +53,10 @@ pub(super) struct Features {
 
 impl Pool {
     pub(super) fn new(disks: u64, rows: u64, segments: u64, options: StoreOptions) -> Self {
-        let is_dense = options.has_narrow_stripes;
         Self::formatted(
             (disks, rows, segments),
             options,
-            Features { is_dense, is_double: false, is_keyed: is_dense },
+            Features { is_dense: true, is_double: false, is_keyed: true },
         )
     }
 
@@ -73,7 +73,13 @@ impl Pool {
         )
     }
 
-    pub(super) fn formatted(
+    pub(super) fn formatted(shape: (u64, u64, u64), options: StoreOptions, features: Features) -> Self {
+        Self::up_to_format(FORMAT_VERSION, shape, options, features)
+    }
+
+    /// A pool that is never written in a newer format.
+    pub(super) fn up_to_format(
+        max_format: u32,
         (disks, rows, segments): (u64, u64, u64),
         options: StoreOptions,
         Features { is_dense, is_double, is_keyed }: Features,
@@ -95,7 +101,7 @@ impl Pool {
             let disks = disks_of(&media, &world);
             Array::format(&disks, &format, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
             let store = open(&media, &world, &options, &events).await.unwrap();
-            store.allow_dense_format(is_dense);
+            store.array().allow_format(if is_dense { max_format } else { max_format.min(EXPANSION_FORMAT) });
             if is_keyed {
                 store.use_keyed_checksums(SECRET).await;
             }
@@ -105,7 +111,7 @@ impl Pool {
             store
         };
         let store = executor.block_on(opening).unwrap();
-        Self { executor, world, media, options, store, events, sequence: Cell::new(0) }
+        Self { executor, world, media, options, store, events, sequence: Cell::new(0), max_format }
     }
 
     /// Simulates a power failure and reopens the pool.
@@ -120,6 +126,7 @@ impl Pool {
         self.world = self.executor.world("node");
         let opening = open(&self.media, &self.world, &self.options, &self.events);
         self.store = self.executor.block_on(opening).unwrap()?;
+        self.store.array().allow_format(self.max_format);
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::DiskPool;
+use gemel_array::superblock::SHARING_FORMAT;
 use gemel_base::checksum::Crc32;
 use gemel_base::read_plan::ReadPlan;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -53,11 +54,15 @@ impl BlockStore for DiskPool {
         from: BlockAddress,
         count: u64,
     ) -> Result<Option<(SharedBlocks, Prepared)>, StoreError> {
-        if self.may_share.get() { self.store.share(source, from, count).await } else { Ok(None) }
+        if self.store.array().allows(SHARING_FORMAT) {
+            self.store.share(source, from, count).await
+        } else {
+            Ok(None)
+        }
     }
 
     fn reach(&self) -> WriteScope {
-        if self.may_share.get() { WriteScope::Here } else { WriteScope::Unequal }
+        if self.store.array().allows(SHARING_FORMAT) { WriteScope::Here } else { WriteScope::Unequal }
     }
 
     async fn read(

@@ -70,7 +70,6 @@ part! {
         /// No batch may start.
         is_paused: Cell<bool>,
         pacing: Pacing,
-        allows_narrow_stripes: Cell<bool>,
         /// In nanoseconds.
         flush_latency: RefCell<Histogram>,
         log_bytes: Cell<u64>,
@@ -154,11 +153,6 @@ impl Log {
     pub(crate) fn pause(&self) -> Pause<'_> {
         self.is_paused.set(true);
         Pause { log: self }
-    }
-
-    /// Sets whether small batches may be written as narrow stripes.
-    pub(crate) fn allow_narrow_stripes(&self, is_allowed: bool) {
-        self.allows_narrow_stripes.set(is_allowed);
     }
 
     /// Gives all later batches keyed checksums. None may be in flight.

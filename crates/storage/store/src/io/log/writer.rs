@@ -11,6 +11,7 @@ use futures::future::{Either, select};
 
 use gemel_array::Tier;
 use gemel_array::mutant::{self, Mutant};
+use gemel_array::superblock::EXPANSION_FORMAT;
 use gemel_base::runtime::yield_now;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::batch::{Content, Entry};
@@ -157,7 +158,7 @@ impl Log {
             has_fast_room: fast.has_room,
             bypasses: &|volume| may_bypass && self.tiers.is_kept_off(volume),
             has_hard_disks: self.env.options.has_hard_disks,
-            allows_narrow_stripes: self.allows_narrow_stripes.get(),
+            allows_narrow_stripes: self.env.array.allows(EXPANSION_FORMAT),
             allows_dense_format: self.env.allows_dense_format(),
             has_short_moves,
         };
