@@ -1,8 +1,13 @@
 //! The log-structured store.
 
+mod open_store;
+mod options;
+
+pub use self::open_store::Store;
+pub use self::options::StoreOptions;
 pub use gemel_store::{
     Activity, Expansion, FastTierUsage, IdleThreshold, PoolError, PoolUsage, RebuildProgress, RecoveryError,
-    RecoveryReport, RestripeProgress, Salvage, ScrubReport, Statistics, Store, StoreOptions,
+    RecoveryReport, RestripeProgress, Salvage, ScrubReport, Statistics,
 };
 pub use gemel_store_api::pool::{DEFAULT_MAP_MEMORY_BYTES, MapDamage, RebuildPriority};
 

@@ -6,8 +6,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::{FutureExt, LocalBoxFuture};
-
 use super::{PoolUnderTest, SEGMENT_BYTES, VOLUMES, executor_sleep, trace};
 use gemel_array::{ExpandError, NewDisks, Parity, Tier};
 use gemel_base::runtime::Runtime;
@@ -78,9 +76,7 @@ impl PoolUnderTest {
         }
         trace(|| format!("{:>9} expanding {tier:?} by {} disks", world.now().0 / 1000, new.disks.len()));
         self.note(|report| report.interrupted_expansions += 1);
-        let own = store.clone();
-        let work = Some(async move { own.expand_with_parity(new, adds_parity).await }.boxed_local());
-        let expanded = Expanding { world, work }.finish().await;
+        let expanded = store.expand_with_parity(new, adds_parity).await;
         self.note(|report| report.interrupted_expansions -= 1);
         self.find_added_slots(store)?;
         match expanded {
@@ -172,28 +168,6 @@ impl PoolUnderTest {
             Some(left) if !self.plan.loses_disks() => Err(format!("restriping left {left:?}")),
             _ if !store.array().is_redundant() => Err("a restriped pool has no redundancy".to_owned()),
             _ => Ok(()),
-        }
-    }
-}
-
-/// An expansion that continues if its caller is dropped. As in the daemon, only a crash interrupts one.
-struct Expanding<'a> {
-    world: &'a World,
-    work: Option<LocalBoxFuture<'static, Result<(), ExpandError>>>,
-}
-
-impl Expanding<'_> {
-    async fn finish(mut self) -> Result<(), ExpandError> {
-        let result = self.work.as_mut().expect("it has not finished").await;
-        self.work = None;
-        result
-    }
-}
-
-impl Drop for Expanding<'_> {
-    fn drop(&mut self) {
-        if let Some(work) = self.work.take() {
-            self.world.spawn(work.map(drop).boxed_local());
         }
     }
 }
