@@ -181,6 +181,10 @@ fn check_console(pair: &Pair) {
     let expected =
         json!([{"every_seconds": 86400, "at": "12:00", "days": "", "keep": 9, "protect_seconds": 60}]);
     assert_eq!(run(pair, "policy list")[1]["schedules"], expected);
+    let unprotect = [("name", "local"), ("existing", "true"), ("schedule.protect_seconds", "0s")];
+    web.act("/policies", "set_policy", &unprotect);
+    assert_eq!(run(pair, "policy list")[1]["schedules"][0]["protect_seconds"], 0);
+    run(pair, "policy set local --protect-for 1min");
 
     run(pair, "snapshot schedule demo --every 1h --keep 2 --protect-for 1min");
     web.act(

@@ -9,7 +9,7 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 const PACKAGE: &str = ".gemel.management.v1";
 
 /// Write-only fields.
-const WRITE_ONLY: [&str; 2] = ["MailAlert.password", "WebhookAlert.token"];
+const WRITE_ONLY: [&str; 3] = ["MailAlert.password", "WebhookAlert.token", "PolicySchedule.unprotect"];
 
 /// The response with the cluster's keys.
 const NOT_SERIALIZED: &str = "Backup";
@@ -18,25 +18,21 @@ const NOT_SERIALIZED: &str = "Backup";
 const NESTED_IN_REQUESTS: [&str; 6] =
     ["ChapCredential", "Alert", "MailAlert", "WebhookAlert", "SnapshotSchedule", "PolicySchedule"];
 
-/// Calls that are newer than the frozen library. Its users implement the service trait, which must gain no required method.
-const OPTIONAL_CALLS: [&str; 17] = [
-    "PruneReplicas",
-    "StartRehearsal",
-    "GetRehearsal",
-    "EndRehearsal",
-    "GetRecoveryPlan",
-    "PromoteByLabel",
-    "ReverseByLabel",
-    "AcceptByLabel",
-    "ListScopes",
-    "SetScope",
-    "VerifyVolume",
-    "GetVerification",
-    "VerifyPart",
-    "RollBackGroup",
-    "CloneGroup",
-    "GetGroupSources",
-    "JoinCut",
+/// Messages that are `Eq` and `Hash`, although the generator derives neither with a map or a list of messages inside.
+const HASHABLE: [&str; 13] = [
+    "Alert",
+    "AlertTest",
+    "CloneVolumeRequest",
+    "CreateVolumeRequest",
+    "Disk",
+    "Event",
+    "ListVolumesRequest",
+    "Member",
+    "Node",
+    "SetAlertRequest",
+    "SetVolumeRequest",
+    "Text",
+    "TextArgument",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -80,8 +76,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 builder.field_attribute(format!("{path}.{}", field.name()), format!("#[serde({attribute})]"));
         }
     }
-    for secret in WRITE_ONLY {
-        builder = builder.field_attribute(format!("{PACKAGE}.{secret}"), "#[serde(skip_serializing)]");
+    for name in HASHABLE {
+        builder = builder.message_attribute(format!("{PACKAGE}.{name}"), "#[derive(Eq, Hash)]");
+    }
+    for field in WRITE_ONLY {
+        builder = builder.field_attribute(format!("{PACKAGE}.{field}"), "#[serde(skip_serializing)]");
     }
     builder = builder.field_attribute(
         format!("{PACKAGE}.AllowAccessRequest.lun"),
@@ -90,16 +89,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     builder.compile_fds(descriptors)?;
     let directory = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     let service = directory.join(format!("{}.rs", &PACKAGE[1..]));
-    std::fs::write(&service, with_default_bodies(std::fs::read_to_string(&service)?)?)?;
+    std::fs::write(&service, with_default_bodies(std::fs::read_to_string(&service)?, &management)?)?;
     std::fs::write(directory.join("schema.rs"), schema(&management)?)?;
     std::fs::write(directory.join("calls.rs"), unary_calls(&management)?)?;
     Ok(())
 }
 
-/// Makes the trait's [`OPTIONAL_CALLS`] answer UNIMPLEMENTED by default. The generator's own option for that would remove the trait's
-/// stream types.
-fn with_default_bodies(mut code: String) -> Result<String, String> {
-    for call in OPTIONAL_CALLS {
+/// Makes every unary call answer UNIMPLEMENTED by default, so that a new call breaks no implementer of the trait. The generator's own
+/// option for that would remove the trait's stream types. The node implements each call through `with_unary_calls`.
+fn with_default_bodies(mut code: String, file: &FileDescriptorProto) -> Result<String, String> {
+    for call in unary(file).map(|call| call.name()) {
         let find = |from: usize, text: &str| {
             code[from..]
                 .find(text)
@@ -123,13 +122,17 @@ fn unary_calls(file: &FileDescriptorProto) -> Result<String, std::fmt::Error> {
          /// if the response cannot be serialized.\n\
          #[macro_export]\nmacro_rules! with_unary_calls { ($macro:ident) => { $macro! {\n",
     );
-    let calls = file.service.iter().flat_map(|service| &service.method);
-    for call in calls.filter(|call| !call.client_streaming() && !call.server_streaming()) {
+    for call in unary(file) {
         let (request, response) = (unqualified(call.input_type()), unqualified(call.output_type()));
         let json = if response == NOT_SERIALIZED { "" } else { "[json]" };
         writeln!(text, "{}({request}) -> {response} {json};", snake_case(call.name()))?;
     }
     Ok(text + "} }; }\n")
+}
+
+fn unary(file: &FileDescriptorProto) -> impl Iterator<Item = &prost_types::MethodDescriptorProto> {
+    let calls = file.service.iter().flat_map(|service| &service.method);
+    calls.filter(|call| !call.client_streaming() && !call.server_streaming())
 }
 
 fn unqualified(name: &str) -> &str {

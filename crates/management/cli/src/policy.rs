@@ -126,22 +126,14 @@ pub async fn run(
         PolicyVerb::Detach(subjects) => client.attach_policy(subjects.request(true)).await?,
         PolicyVerb::List => {
             let listed = client.list_policies(ListPoliciesRequest {}).await?.into_inner().policies;
-            return output.list(&Vec::from_iter(listed.into_iter().map(completed)), policies);
+            return output.list(&listed, policies);
         }
         PolicyVerb::Remove { name } => {
             client.remove_policy(RemovePolicyRequest { name: name.clone() }).await?;
             return output.done("removed", &name);
         }
     };
-    output.one(&completed(warned(policy).into_inner()), |policy| policies(std::slice::from_ref(policy)))
-}
-
-/// An older release leaves out a protection of zero.
-fn completed(mut policy: Policy) -> Policy {
-    for schedule in &mut policy.schedules {
-        schedule.protect_seconds.get_or_insert(0);
-    }
-    policy
+    output.one(&warned(policy).into_inner(), |policy| policies(std::slice::from_ref(policy)))
 }
 
 impl Rules {
@@ -163,7 +155,8 @@ impl Rules {
             at: self.at.join(","),
             days: self.on.unwrap_or_default(),
             keep: self.keep.unwrap_or(0),
-            protect_seconds: seconds(self.protect_for),
+            protect_seconds: seconds(self.protect_for).unwrap_or(0),
+            unprotect: seconds(self.protect_for) == Some(0),
         };
         Ok(SetPolicyRequest {
             name: self.name,
@@ -195,11 +188,10 @@ impl Subjects {
 fn policies(policies: &[Policy]) -> String {
     let rows = policies.iter().flat_map(|policy| {
         let schedules = policy.schedules.iter().map(
-            |PolicySchedule { every_seconds, at, days, keep, protect_seconds }| {
+            |PolicySchedule { every_seconds, at, days, keep, protect_seconds, .. }| {
                 let days = if days.is_empty() { String::new() } else { format!(" on {days}") };
-                let protection = protect_seconds
-                    .filter(|seconds| *seconds > 0)
-                    .map(|seconds| format!(", protected for {}", show_duration(seconds)));
+                let protection = (*protect_seconds > 0)
+                    .then(|| format!(", protected for {}", show_duration(*protect_seconds)));
                 format!(
                     "every {} at {at} {}{days}, keep {keep}{}",
                     show_duration(*every_seconds),

@@ -100,7 +100,7 @@ fn policy_part(page: &Page, policy: &Policy) -> Markup {
         let remove = remove
             .hidden("remove_schedule.every_seconds", schedule.every_seconds)
             .hidden("remove_schedule.days", &schedule.days);
-        let protection = schedule.protect_seconds.filter(|seconds| *seconds > 0).map(show_duration);
+        let protection = (schedule.protect_seconds > 0).then(|| show_duration(schedule.protect_seconds));
         let when = format!("{} {}", schedule.at, schedule.days);
         let texts = [
             show_duration(schedule.every_seconds),

@@ -81,6 +81,14 @@ pub mod management {
         }
     }
 
+    impl PolicySchedule {
+        /// The protection that a request asks for, in seconds; `None` if it is omitted.
+        #[must_use]
+        pub fn protection(&self) -> Option<u64> {
+            (self.protect_seconds > 0 || self.unprotect).then_some(self.protect_seconds)
+        }
+    }
+
     impl ListDisksResponse {
         /// The node that has this disk, ignoring spares; `None` if no node has it.
         ///

@@ -35,6 +35,22 @@ impl Call for messages::SetPolicyRequest {
         policy_warnings::changed_policy(state, self)
     }
 
+    // JSON tells a protection of 0 from an omitted one, which the message's field cannot.
+    fn complete(request: &mut serde_json::Value, _: &ControlState) {
+        let mark = |schedule: &mut serde_json::Value| {
+            if schedule["protect_seconds"] == 0 {
+                schedule["unprotect"] = true.into();
+            }
+        };
+        request.get_mut("schedule").into_iter().for_each(mark);
+        request
+            .get_mut("schedules")
+            .and_then(|list| list.as_array_mut())
+            .into_iter()
+            .flatten()
+            .for_each(mark);
+    }
+
     fn audit(&self) -> Option<String> {
         let seconds = |name, seconds: Option<u64>| {
             option(name, &seconds.map(|seconds| format!("{seconds}s")).unwrap_or_default())
@@ -49,7 +65,7 @@ impl Call for messages::SetPolicyRequest {
         };
         let added = self.schedules.iter().chain(&self.schedule).map(|own| {
             let keep = if own.keep > 0 { own.keep.to_string() } else { String::new() };
-            [timing(own), option("keep", &keep), seconds("protect-for", own.protect_seconds)].concat()
+            [timing(own), option("keep", &keep), seconds("protect-for", own.protection())].concat()
         });
         let others = [
             self.remove_schedule.as_ref().map(|own| timing(own) + " --off").unwrap_or_default(),

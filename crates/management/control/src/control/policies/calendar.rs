@@ -56,7 +56,7 @@ pub(super) fn zone(name: &str) -> Result<TimeZone, Refusal> {
 
 /// Reads a schedule as people write it.
 pub(super) fn parse(given: &messages::PolicySchedule) -> Result<PolicySchedule, Refusal> {
-    let messages::PolicySchedule { every_seconds, at, days, keep, protect_seconds } = given;
+    let messages::PolicySchedule { every_seconds, at, days, keep, protect_seconds, .. } = given;
     let times = at.split([',', ';']).filter(|time| !time.trim().is_empty());
     let mut later_minutes = times
         .map(minute_of)
@@ -74,8 +74,7 @@ pub(super) fn parse(given: &messages::PolicySchedule) -> Result<PolicySchedule, 
         WEEK_SECONDS if weekdays.is_power_of_two() => (DAY_SECONDS, weekdays),
         seconds => (seconds, weekdays),
     };
-    let interval =
-        SnapshotSchedule { every_seconds, keep: *keep, protect_seconds: protect_seconds.unwrap_or(0) };
+    let interval = SnapshotSchedule { every_seconds, keep: *keep, protect_seconds: *protect_seconds };
     Ok(PolicySchedule { interval, at_minute, later_minutes, weekdays, day_of_month })
 }
 
@@ -109,7 +108,7 @@ pub(super) fn parse_change(
     if given.keep > 0 {
         changed.interval.keep = given.keep;
     }
-    changed.interval.protect_seconds = given.protect_seconds.unwrap_or(old.interval.protect_seconds);
+    changed.interval.protect_seconds = given.protection().unwrap_or(old.interval.protect_seconds);
     Ok(changed)
 }
 
@@ -156,7 +155,7 @@ pub(super) fn show(schedule: &PolicySchedule) -> messages::PolicySchedule {
         0 => weekdays.map(|(_, [name, _])| &name[..3]).collect::<Vec<_>>().join(","),
         day => day.to_string(),
     };
-    messages::PolicySchedule { every_seconds, at, days, keep, protect_seconds: Some(protect_seconds) }
+    messages::PolicySchedule { every_seconds, at, days, keep, protect_seconds, unprotect: false }
 }
 
 /// `2:30`, `02:30:00`, `2h30`, `14`, `2.30 pm`.
@@ -214,7 +213,7 @@ mod tests {
             at: at.into(),
             days: days.into(),
             keep: 1,
-            protect_seconds: None,
+            ..Default::default()
         })
     }
 
@@ -266,13 +265,13 @@ mod tests {
             (r#"{"keep":60}"#, "02:30 sun 60 9"),
             (r#"{"days":"sun","keep":5}"#, "02:30 sun 5 9"),
             (r#"{"at":"00:00"}"#, "00:00 sun 30 9"),
-            (r#"{"protect_seconds":0}"#, "02:30 sun 30 0"),
+            (r#"{"unprotect":true}"#, "02:30 sun 30 0"),
             // These add a daily schedule.
             (r#"{"at":"04:00","keep":60}"#, "04:00  60 0"),
             (r#"{"keep":5}"#, "00:00  5 0"),
         ] {
             let own = show(&parse_change(&read(given), &known).unwrap());
-            assert_eq!(format!("{} {} {} {}", own.at, own.days, own.keep, own.protect_seconds()), expected);
+            assert_eq!(format!("{} {} {} {}", own.at, own.days, own.keep, own.protect_seconds), expected);
         }
         assert!(parse_change(&read(r#"{"days":"mon"}"#), &known).is_err());
     }
