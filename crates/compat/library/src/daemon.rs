@@ -208,7 +208,7 @@ pub mod data {
     }
 
     pub mod runtime {
-        pub use gemel_data_plane::data::runtime::TokioRuntime;
+        pub use crate::runtime::TokioRuntime;
     }
 
     pub mod scrubber {

@@ -2,8 +2,7 @@
 //!
 //! The list is frozen, and names every item: it has no glob and re-exports no module. A `pub` item of another crate is
 //! therefore a promise only if it is listed here. When a listed item moves or is renamed, change the source of its
-//! `pub use` and keep the exported name. `crates/testing/project-checks/tests/project/library.rs` checks the names, and
-//! `scripts/compat.sh` the signatures.
+//! `pub use` and keep the exported name. `docs/internals/library.md` describes the checks.
 //!
 //! The names of 0.1.0 are deprecated aliases. The compiler warns of a type alias or a constant, but not of a re-export.
 
@@ -22,6 +21,7 @@ pub mod pair;
 pub mod peer;
 pub mod rescue;
 pub mod rpc;
+mod runtime;
 pub mod scsi;
 pub mod sim;
 pub mod store;

@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use gemel_base::nqn::is_nqn;
 use gemel_base::units::{Version, VolumeId};
@@ -25,7 +25,7 @@ pub struct Access {
     /// Whether this node is out of contact with its cluster, which may have changed rules and volumes.
     pub(crate) may_be_outdated: Cell<bool>,
     /// By name.
-    targets: RefCell<BTreeMap<String, Rc<SharedTarget>>>,
+    targets: RefCell<BTreeMap<String, Arc<SharedTarget>>>,
 }
 
 /// The target or the subsystem of a host or group, as this node presents it.
@@ -96,12 +96,12 @@ impl Access {
     }
 
     /// The shared targets, by name.
-    pub(crate) fn targets(&self) -> &RefCell<BTreeMap<String, Rc<SharedTarget>>> {
+    pub(crate) fn targets(&self) -> &RefCell<BTreeMap<String, Arc<SharedTarget>>> {
         &self.targets
     }
 
     /// The shared target with this name, if `initiator` may log in to it.
-    pub(crate) fn target_for(&self, initiator: &str, name: &str) -> Option<Rc<SharedTarget>> {
+    pub(crate) fn target_for(&self, initiator: &str, name: &str) -> Option<Arc<SharedTarget>> {
         self.targets.borrow().get(name).filter(|target| target.members.contains(initiator)).cloned()
     }
 

@@ -100,7 +100,7 @@ impl AccessFollower {
                 known => {
                     let target = self.target(state, owner, is_nvme);
                     change.note(&name, known.as_deref(), &target);
-                    Rc::new(target)
+                    Arc::new(target)
                 }
             };
             targets.insert(name, target);

@@ -138,7 +138,7 @@ mod tests {
             let (runtime, buffers, access) =
                 (TokioRuntime::start().handle(), BufferPool::new(0), Rc::new(Access::new(false)));
             let target = SharedTarget { members: ["host".to_owned()].into(), ..SharedTarget::default() };
-            access.targets().borrow_mut().insert("subsystem".to_owned(), Rc::new(target));
+            access.targets().borrow_mut().insert("subsystem".to_owned(), target.into());
             let (pool, control) = (Rc::new(MemoryPool::new(1 << 20)), ControlHandle::channel().0);
             let volumes = Volumes::new(pool, runtime.clone(), buffers.clone(), access.clone(), control, 80);
             let (events, ..) = gemel_node::event_log::open(directory, 10).unwrap();

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::hosts::Meter;
 use super::refusals::{Cause, Refusals};
@@ -44,7 +45,7 @@ pub struct Targets<P: Pool> {
 /// A target that an initiator may use.
 pub enum Target<P: Pool> {
     Own(Rc<ServedVolume<P>>),
-    Shared(Rc<SharedTarget>),
+    Shared(Arc<SharedTarget>),
 }
 
 impl<P: Pool> Targets<P> {
@@ -146,7 +147,7 @@ struct Luns<P: Pool> {
 }
 
 impl<P: Pool> Luns<P> {
-    fn current(&self) -> Option<Rc<SharedTarget>> {
+    fn current(&self) -> Option<Arc<SharedTarget>> {
         self.targets.access.target_for(self.initiator.as_str(), self.target.as_str())
     }
 }
