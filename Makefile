@@ -12,6 +12,7 @@ SYSTEM_TEST = cargo test --locked --workspace --test system --
 .PHONY: demo test test-full verify system site conformance model sim mutants fuzz bench bench-map failovers clones soak upgrade deb try-deb
 
 # A whole cluster on this machine, two nodes and a witness, until Ctrl-C.
+demo: export RUSTFLAGS += --cfg programs_only
 demo:
 	scripts/prerequisites.sh demo
 	cargo build --locked --profile demo --bins

@@ -8,12 +8,12 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use gemel::iscsi::initiator::{Command, Event, LoginSettings};
-use gemel::rpc::management::management_client::ManagementClient;
-use gemel::rpc::management::*;
 use gemel_counterparts::initiator::{Session, read_command, write_command};
 use gemel_counterparts::ports;
 use gemel_harness::cluster::{Cluster, ClusterSettings, holds_within};
+use gemel_iscsi::initiator::{Command, Event, LoginSettings};
+use gemel_rpc::management::management_client::ManagementClient;
+use gemel_rpc::management::*;
 use gemel_scsi::target::lun_field;
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};
@@ -60,7 +60,7 @@ impl Site {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let socket = format!("unix:{}", cluster.state_directory("b").with_file_name("gemeld.sock").display());
         let client =
-            gemel::rpc::client(runtime.block_on(Endpoint::from_shared(socket).unwrap().connect()).unwrap());
+            gemel_rpc::client(runtime.block_on(Endpoint::from_shared(socket).unwrap().connect()).unwrap());
         Self { cluster, runtime, client, console, count: 0, changes: [0.0; 3] }
     }
 

@@ -4,6 +4,6 @@
 set -eu
 cd "$(dirname "$0")/.."
 
-export CARGO_PROFILE_RELEASE_LTO=false RUSTFLAGS="${RUSTFLAGS:-} -C embed-bitcode=yes"
+export CARGO_PROFILE_RELEASE_LTO=false RUSTFLAGS="${RUSTFLAGS:-} -C embed-bitcode=yes --cfg programs_only"
 cargo build --release --locked --bin gemel --bin gemel-witness
 cargo rustc --release --locked --bin gemeld -- -C lto=thin

@@ -1,6 +1,8 @@
 #!/bin/sh
 # Compiles the tests, benchmarks and fuzz targets of each release against the `gemel` library of this tree.
 # The release's own package is used, with a library that only re-exports this one.
+# Then verifies the check of the released shapes, and that the library has gained nothing (docs/internals/library.md).
+# Usage: compat.sh [REVISION...], which only compiles those releases.
 set -eu
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/release.sh
@@ -12,7 +14,6 @@ tree=$PWD
 manifest() {
     # Another name and version keep its packages apart from this tree's, in the lock file and in target/.
     # With this tree's test-support and one profile, all releases select the same features and share what is compiled.
-    # Tests that name the product's crates pass them the library's types, so those crates are this tree's too.
     sed -e "0,/^name = \"gemel\"\$/s//name = \"gemel-$revision\"/" \
         -e 's/^version = ".*"$/version = "0.0.0"/' \
         -e '/^\[lib\]$/,/^$/d' \
@@ -21,20 +22,29 @@ manifest() {
         -e "s|^\[dependencies\]\$|&\npresent = { package = \"gemel\", path = \"$tree\" }|" \
         -e "s|^\[dev-dependencies\]\$|&\npresent-support = { package = \"gemel-test-support\", path = \"$tree/crates/testing/test-support\" }|" \
         -e 's|^memory-pool = .*|memory-pool = ["present/memory-pool"]|' \
-        -e 's|storage/rescue"|node/rescue"|; s|storage/image"|node/image"|' \
-        -e 's|management/rpc"|node/rpc"|; s|node/daemon"|management/daemon"|; s|management/library"|compat/library"|' \
-        -e "\\|crates/testing/|!s|path = \"\(crates/[a-z]*/[a-z-]*\)\"|path = \"$tree/\1\"|" \
+        -e '/^\[dev-dependencies\]$/,/^$/{/^gemel-array/d}' \
         -e '/^members = /d' "$release/Cargo.toml"
     printf '\n[lib]\nname = "gemel"\n'
     grep -q '^\[workspace\]$' "$release/Cargo.toml" || printf '\n[workspace]\n'
 }
 
-for revision in $releases; do
+# 63a9ac7 passes the library's types to two of its crates, whose paths and types were never promised.
+redirect_crates() {
+    # The tests' initiator is built on the iSCSI crate, which becomes the library's module.
+    iscsi=$place/crates/protocols/iscsi
+    printf '[package]\nname = "gemel-iscsi"\nedition = "2024"\n[dependencies]\ngemel.path = "%s"\n' "$tree" >"$iscsi/Cargo.toml"
+    echo 'pub use gemel::iscsi::*;' >"$iscsi/src/lib.rs"
+    # The library never had these two functions. Their arguments are still compiled.
+    sed -i -e 's/gemel_array::parity::for_slot(\(.*\)));$/drop((\1)));/' \
+        -e 's/gemel_array::parity::reconstruct(\(.*\), |_| true)$/drop((\1))/' "$place/benches/parts.rs"
+}
+
+for revision in ${*:-$releases}; do
     unpack_release "$revision"
     place=$tree/target/compat/$revision
     rm -rf "$place"
     mkdir -p "$place/src" "$place/examples"
-    # Its crates supply only the helpers of its tests: the load generator and test-support.
+    # Its crates supply only the helpers of its tests, such as the load generator.
     for part in benches crates deploy docs locales proto tests src/bin; do
         [ ! -e "$release/$part" ] || cp -R "$release/$part" "$place/$part"
     done
@@ -44,6 +54,7 @@ for revision in $releases; do
     # Programs that call their crates directly call the same functions in the library.
     sed -i -e 's/gemel_setup::run_command_line/gemel::cli::run/' -e 's/gemel_\(daemon\|witness\)::/gemel::\1::/' \
         "$place"/src/bin/*.rs
+    [ ! -e "$place/crates/protocols/iscsi" ] || redirect_crates
     # A fuzz target is one closure. As a constant it has the same type, and needs no libFuzzer.
     for target in "$release"/fuzz/fuzz_targets/*.rs; do
         grep -q 'gemel::' "$target" || continue # it does not use the library
@@ -53,3 +64,7 @@ for revision in $releases; do
     cargo check --manifest-path "$place/Cargo.toml" --all-targets --all-features --target-dir target
     echo "compat: the tests, benchmarks and fuzz targets of $revision compile"
 done
+
+[ $# = 0 ] || exit 0
+python3 -B scripts/shapes exceptions
+python3 -B scripts/shapes additions

@@ -3,7 +3,8 @@
 # shellcheck disable=SC2086 # $make and $nextest are commands with arguments
 set -u
 cd "$(dirname "$0")/.."
-scripts/prerequisites.sh full && scripts/prerequisites.sh deny && scripts/prerequisites.sh api && scripts/platform-tools.sh || exit
+for part in full deny api python; do scripts/prerequisites.sh $part || exit; done
+scripts/platform-tools.sh || exit
 # shellcheck source=scripts/steps.sh
 . scripts/steps.sh
 
@@ -29,6 +30,10 @@ proofs() {
     step long-tests idle $nextest --run-ignored only -E \
         'not (binary(system) | binary(walks) | package(gemel-protocol-model) | test(/every_.*_is_(found|caught)/) | test(holds_a_disk_for_another_test))'
 }
+lint_python() (
+    PATH=$PWD/target/tools/python-lint/bin:$PATH
+    cd scripts/shapes && ruff format --check --no-cache && ruff check --no-cache && mypy --cache-dir ../../target/tmp/mypy .
+)
 
 step build cargo test --locked --workspace --no-run || exit
 # In the background, this build would lock the other steps out of the build directory.
@@ -45,6 +50,7 @@ step advisories scripts/advisories.sh
 step rustdoc env RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" \
     cargo doc --locked --workspace --lib --no-deps --document-private-items --keep-going \
     --exclude gemel-cluster-sim --exclude gemel-protocol-model
+step python lint_python
 step compat scripts/compat.sh
 # Includes libiscsi's Sanitize suite and schemathesis. The steps `soak` and `upgrade` run the excluded tests.
 step long-system-tests $nextest --run-ignored only -E 'binary(system) & not test(/is_only_slow|^pair_soak::|older_release/)'

@@ -31,7 +31,7 @@ run_tests() {
 
 step format cargo fmt --all --check
 step build build_tests
-# The tests mostly wait, so clippy runs in parallel on the idle processor time.
+# The tests mostly wait, so clippy runs in parallel on the idle processor time. It also checks the library's released shapes.
 step clippy idle cargo clippy --quiet --locked --workspace --all-targets --all-features -- -D warnings &
 step tests run_tests || true
 wait

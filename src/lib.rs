@@ -6,6 +6,9 @@
 //! The code is in the crates under `crates/` (ARCHITECTURE.md), whose own paths may change in any release. The three
 //! programs do not use this library: each links only the crates that it needs.
 
+#![allow(unexpected_cfgs)] // Cargo.toml explains `programs_only`
+
+#[cfg(not(programs_only))]
 pub use gemel_library::{
     array, base, cli, cluster, daemon, disk, iscsi, message, mirror, pair, peer, rescue, rpc, scsi, sim,
     store, volume, witness,

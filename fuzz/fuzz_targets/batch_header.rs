@@ -1,4 +1,4 @@
-//! The header of a batch: see `gemel::store::fuzzing::batch_header`.
+//! The header of a batch: see `gemel_store::fuzzing::batch_header`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel::store::fuzzing::batch_header(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel_store::fuzzing::batch_header(data));

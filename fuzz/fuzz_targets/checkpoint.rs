@@ -1,4 +1,4 @@
-//! The byte stream of a checkpoint: see `gemel::store::fuzzing::checkpoint`.
+//! The byte stream of a checkpoint: see `gemel_store::fuzzing::checkpoint`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel::store::fuzzing::checkpoint(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel_store::fuzzing::checkpoint(data));

@@ -1,4 +1,4 @@
-//! Rescue from a damaged pool: see `gemel::sim::rescue_world::damage::rescue`.
+//! Rescue from a damaged pool: see `gemel_rescue_sim::damage::rescue`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| drop(gemel::sim::rescue_world::damage::rescue(data)));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| drop(gemel_rescue_sim::damage::rescue(data)));

@@ -1,4 +1,4 @@
-//! A superblock and the root in it: see `gemel::store::fuzzing::superblock`.
+//! A superblock and the root in it: see `gemel_store::fuzzing::superblock`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel::store::fuzzing::superblock(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel_store::fuzzing::superblock(data));

@@ -22,35 +22,35 @@ fn replay(name: &str, target: fn(&[u8])) {
 
 #[test]
 fn pdu() {
-    replay("pdu", gemel::iscsi::fuzzing::pdu);
+    replay("pdu", gemel_iscsi::fuzzing::pdu);
 }
 
 #[test]
 fn login_text() {
-    replay("login_text", gemel::iscsi::fuzzing::login_text);
+    replay("login_text", gemel_iscsi::fuzzing::login_text);
 }
 
 #[test]
 fn connection() {
-    replay("connection", gemel::iscsi::fuzzing::connection);
+    replay("connection", gemel_iscsi::fuzzing::connection);
 }
 
 #[test]
 fn superblock() {
-    replay("superblock", gemel::store::fuzzing::superblock);
+    replay("superblock", gemel_store::fuzzing::superblock);
 }
 
 #[test]
 fn batch_header() {
-    replay("batch_header", gemel::store::fuzzing::batch_header);
+    replay("batch_header", gemel_store::fuzzing::batch_header);
 }
 
 #[test]
 fn checkpoint() {
-    replay("checkpoint", gemel::store::fuzzing::checkpoint);
+    replay("checkpoint", gemel_store::fuzzing::checkpoint);
 }
 
 #[test]
 fn rescue() {
-    replay("rescue", |data| drop(gemel::sim::rescue_world::damage::rescue(data)));
+    replay("rescue", |data| drop(gemel_rescue_sim::damage::rescue(data)));
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, SystemTime};
 
-use gemel::iscsi::initiator::{Command as ScsiCommand, LoginSettings};
+use gemel_iscsi::initiator::{Command as ScsiCommand, LoginSettings};
 use serde_json::Value;
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES};

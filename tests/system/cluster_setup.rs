@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use gemel::cluster::quorum::SeatKind;
-use gemel::cluster::versions::{Protocol, SupportedVersions};
-use gemel::iscsi::initiator::{ChapSecret, LoginSettings};
-use gemel::peer::authority::AuthorityKey;
-use gemel::peer::joining::token::{JoinToken, Secret};
-use gemel::peer::messages::control_frame::Content;
-use gemel::peer::messages::peer_client::PeerClient;
-use gemel::peer::messages::{ControlFrame, Hello, SeatKind as WireKind};
-use gemel::peer::tls::Keys;
-use gemel::rpc::management::GetStatusRequest;
-use gemel::rpc::management::management_client::ManagementClient;
+use gemel_cluster::quorum::SeatKind;
+use gemel_cluster::versions::{Protocol, SupportedVersions};
+use gemel_iscsi::initiator::{ChapSecret, LoginSettings};
+use gemel_peer::authority::AuthorityKey;
+use gemel_peer::joining::token::{JoinToken, Secret};
+use gemel_peer::messages::control_frame::Content;
+use gemel_peer::messages::peer_client::PeerClient;
+use gemel_peer::messages::{ControlFrame, Hello, SeatKind as WireKind};
+use gemel_peer::tls::Keys;
+use gemel_rpc::management::GetStatusRequest;
+use gemel_rpc::management::management_client::ManagementClient;
 use serde_json::Value;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 
@@ -424,7 +424,7 @@ fn a_machine_that_is_lost_is_replaced_by_a_new_one() {
 
     // Only the second node gets a key.
     let (key, file) = (site.file("b", "own.key"), site.file("b", "gemeld.toml"));
-    gemel::daemon::pool_keys::PoolKeys::generate().unwrap().create(&key).unwrap();
+    gemel_data_plane::pool_keys::PoolKeys::generate().unwrap().create(&key).unwrap();
     let text =
         std::fs::read_to_string(&file).unwrap().replace("[pool]", &format!("[pool]\nkey_file = {key:?}"));
     std::fs::write(file, text).unwrap();
@@ -569,7 +569,7 @@ fn a_replaced_machine_is_refused_by_all_members() {
     site.wait_until_all_vote();
 }
 
-fn uuid_of(site: &Site) -> gemel::cluster::state::ClusterUuid {
+fn uuid_of(site: &Site) -> gemel_cluster::state::ClusterUuid {
     let text = succeed(site.gemel("a", &["cluster", "show", "--json"]));
     let shown: Value = serde_json::from_str(&text).unwrap();
     shown["uuid"].as_str().unwrap().to_owned().try_into().unwrap()

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-use gemel::daemon::history::Sample;
+use gemel_control::history::Sample;
 use roas::v3_1::spec::Spec;
 use roas::validation::Validate;
 use rustls::pki_types::CertificateDer;

@@ -1,12 +1,12 @@
 //! The rules of the Container Storage Interface, for each call, against a pair. Disks and mounts need the emulated Linux host.
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::LoginSettings;
 use gemel_csi::proto::controller_client::ControllerClient;
 use gemel_csi::proto::group_controller_client::GroupControllerClient;
 use gemel_csi::proto::identity_client::IdentityClient;
 use gemel_csi::proto::node_client::NodeClient;
 use gemel_csi::proto::{self, Empty, Mode};
+use gemel_iscsi::initiator::LoginSettings;
 use serde_json::{Value, json};
 use tonic::Code::{self, *};
 

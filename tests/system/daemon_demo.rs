@@ -28,7 +28,7 @@ fn a_demo_in_a_temporary_folder_leaves_nothing_behind() {
     let dir = demo.fact("folder");
     assert!(Path::new(&dir).join("a/gemeld.log").exists());
     assert!(demo.fact("url").starts_with("iscsi://127.0.0.1:"));
-    let configuration = gemel::daemon::config::Config::load(&Path::new(&dir).join("a/gemeld.toml")).unwrap();
+    let configuration = gemel_node::config::Config::load(&Path::new(&dir).join("a/gemeld.toml")).unwrap();
     assert!(configuration.replication.listen.iter().all(|address| address.ip().is_loopback()));
     let pid = node_pid(Path::new(&dir));
     demo.interrupt();
@@ -106,7 +106,7 @@ fn a_restart_does_not_mistake_the_killed_process_for_the_new_one() {
 
     // The new process listens elsewhere, so that the first request always reaches the stand-in for the old one.
     let (path, moved) = (dir.join("a/gemeld.toml"), dir.join("moved.sock"));
-    let socket = gemel::daemon::config::Config::load(&path).unwrap().management.socket;
+    let socket = gemel_node::config::Config::load(&path).unwrap().management.socket;
     let text = std::fs::read_to_string(&path).unwrap();
     std::fs::write(&path, text.replace(socket.to_str().unwrap(), moved.to_str().unwrap())).unwrap();
     std::fs::remove_file(&socket).unwrap();

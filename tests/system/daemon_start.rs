@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use gemel::array::superblock::{COPY_OFFSETS, FORMAT_VERSION, SUPERBLOCK_BYTES, Superblock};
-use gemel::base::checksum::Crc32;
+use gemel_array::superblock::{COPY_OFFSETS, FORMAT_VERSION, SUPERBLOCK_BYTES, Superblock};
+use gemel_base::checksum::Crc32;
 
 use crate::support::service;
 use crate::support::service::{LIMIT, Service, create_disk, errors, wait_until};

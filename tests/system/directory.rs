@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use gemel::peer::authority::self_signed;
+use gemel_peer::authority::self_signed;
 
 use crate::support::ports;
 use crate::support::service::{Service, wait_until};

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use gemel::base::buffer::AlignedBuf;
-use gemel::base::units::BLOCK_SIZE;
-use gemel::disk::file::{Allocation, create};
+use gemel_base::buffer::AlignedBuf;
+use gemel_base::units::BLOCK_SIZE;
+use gemel_disk::file::{Allocation, create};
 use serde_json::Value;
 
 use crate::support::cluster::pause_since;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use gemel::disk::file::Allocation;
+use gemel_disk::file::Allocation;
 use serde_json::{Value, json};
 
 use crate::cluster_setup::token_for;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use gemel::disk::file::{Allocation, create};
-use gemel::iscsi::initiator::LoginSettings;
+use gemel_disk::file::{Allocation, create};
+use gemel_iscsi::initiator::LoginSettings;
 use serde_json::Value;
 
 use crate::support::cluster::pause_since;

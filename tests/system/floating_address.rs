@@ -7,7 +7,8 @@ use std::io::Read;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use gemel::daemon::floating::{Address, FloatingAddresses, FloatingConfig, VALID_S};
+use gemel_data_plane::floating::{FloatingAddresses, VALID_S};
+use gemel_node::config::floating::{Address, FloatingConfig};
 use socket2::{Domain, Protocol, Socket, Type};
 
 const INSIDE: &str = "GEMEL_INSIDE_A_NETWORK_NAMESPACE";

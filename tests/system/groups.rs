@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use gemel::iscsi::initiator::{Command, LoginSettings, Outcome};
+use gemel_iscsi::initiator::{Command, LoginSettings, Outcome};
 use serde_json::{Value, json};
 
 use crate::support::initiator::Session;

@@ -4,10 +4,10 @@ use std::io::{IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use gemel::iscsi::initiator::{ChapSecret, Command, LoginSettings};
-use gemel::iscsi::pdu::Isid;
 use gemel_base::buffer::BufferPool;
 use gemel_base::dhchap_key::DhchapKey;
+use gemel_iscsi::initiator::{ChapSecret, Command, LoginSettings};
+use gemel_iscsi::pdu::Isid;
 use gemel_load::{Controller, Endpoint};
 use gemel_nvme::command::{Reply, Request};
 use gemel_nvme::host::{Association, Host};

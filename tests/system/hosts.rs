@@ -1,7 +1,7 @@
 //! What a pair knows of its hosts: their paths, their load and their reservations.
 
-use gemel::iscsi::initiator::{Command, Event, LoginSettings};
-use gemel::iscsi::pdu::TaskManagementFunction;
+use gemel_iscsi::initiator::{Command, Event, LoginSettings};
+use gemel_iscsi::pdu::TaskManagementFunction;
 use serde_json::{Value, json};
 
 use crate::support::guest::{CONFLICT, Guest};

@@ -190,7 +190,7 @@ fn a_node_of_a_pair_with_an_older_state_directory_serves_nothing_old() {
     host.check_all();
     cluster.wait_until("it says what to do", || cluster.alerts("a").contains("gemel node replace a"));
     cluster.stop("a");
-    std::fs::remove_dir_all(state.join(gemel::peer::quorum::NODE_DIRECTORY)).unwrap();
+    std::fs::remove_dir_all(state.join(gemel_peer::quorum::NODE_DIRECTORY)).unwrap();
     cluster.spawn("a");
     cluster.wait_until("it is accepted", || cluster.gemel("b", &["node", "replace", "a"]).status.success());
     for volume in ["data", "later"] {

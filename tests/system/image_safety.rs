@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::process::{Command, Output, Stdio};
 
 use crate::support::service::{Service, errors, wait_until};
-use gemel::base::checksum::Crc32;
+use gemel_base::checksum::Crc32;
 
 const MIB: usize = 1 << 20;
 

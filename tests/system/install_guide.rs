@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::TcpStream;
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::LoginSettings;
+use gemel_iscsi::initiator::LoginSettings;
 
 use crate::support::initiator::Session;
 use crate::support::service::{create_disk, wait_until};
@@ -74,7 +74,7 @@ fn the_guide_leads_to_a_volume_in_use() {
     assert_eq!(session.read(0, 8, 8).unwrap().data, data);
     let mut stranger =
         LoginSettings::normal("iqn.1993-08.org.debian:01:host2", volume["target"].as_str().unwrap());
-    stranger.isid = gemel::iscsi::pdu::Isid([0x80, 0, 0, 0, 0, 9]);
+    stranger.isid = gemel_iscsi::pdu::Isid([0x80, 0, 0, 0, 0, 9]);
     assert!(Session::open(portal, stranger).is_err(), "an initiator without access logs in");
 }
 

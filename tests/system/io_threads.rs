@@ -7,8 +7,8 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command, Event, LoginSettings, Outcome};
-use gemel::iscsi::pdu::{
+use gemel_iscsi::initiator::{Command, Event, LoginSettings, Outcome};
+use gemel_iscsi::pdu::{
     AsynchronousEvent, Digests, InitiatorTaskTag, TaskAttribute, TaskManagementFunction, TaskManagementResult,
 };
 

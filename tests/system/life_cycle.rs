@@ -6,8 +6,8 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command, Event, LoginSettings, Outcome};
-use gemel::iscsi::pdu::{
+use gemel_iscsi::initiator::{Command, Event, LoginSettings, Outcome};
+use gemel_iscsi::pdu::{
     AsynchronousEvent, InitiatorTaskTag, Isid, TaskManagementFunction, TaskManagementResult,
 };
 

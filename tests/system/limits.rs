@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command as ScsiCommand, LoginSettings};
+use gemel_iscsi::initiator::{Command as ScsiCommand, LoginSettings};
 use serde_json::Value;
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, other};

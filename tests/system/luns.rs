@@ -3,8 +3,8 @@
 use std::process::Command as Process;
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command, Event, LoginSettings, Outcome};
-use gemel::iscsi::pdu::{Isid, TaskManagementFunction, TaskManagementResult};
+use gemel_iscsi::initiator::{Command, Event, LoginSettings, Outcome};
+use gemel_iscsi::pdu::{Isid, TaskManagementFunction, TaskManagementResult};
 use gemel_scsi::target::lun_field;
 use serde_json::{Value, json};
 

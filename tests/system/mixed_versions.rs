@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use gemel::cluster::state::format::NEWEST_FORMAT;
+use gemel_cluster::state::format::NEWEST_FORMAT;
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, Release, other};
 use crate::support::host::{Host, Load};

@@ -5,11 +5,11 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use gemel::iscsi::initiator::{
+use gemel_iscsi::initiator::{
     ChapSecret, Command, Event, InitiatorError, Login, LoginProgress, LoginSettings,
 };
-use gemel::iscsi::pdu::framing::append_pdu;
-use gemel::iscsi::pdu::{
+use gemel_iscsi::pdu::framing::append_pdu;
+use gemel_iscsi::pdu::{
     Cdb, Digests, InitiatorTaskTag, Isid, LoginRequest, LoginStatus, ScsiCommand, SerialNumber, Stage,
     TaskAttribute,
 };

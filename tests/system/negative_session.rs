@@ -5,9 +5,9 @@ use std::io::{ErrorKind, Read};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command, Event, LoginSettings};
-use gemel::iscsi::pdu::framing::append_pdu;
-use gemel::iscsi::pdu::{
+use gemel_iscsi::initiator::{Command, Event, LoginSettings};
+use gemel_iscsi::pdu::framing::append_pdu;
+use gemel_iscsi::pdu::{
     BasicHeader, Cdb, DataOut, Digests, InitiatorTaskTag, Isid, ReadyToTransfer, ScsiCommand, SerialNumber,
     TargetPdu, TargetTransferTag, TaskAttribute,
 };

@@ -4,7 +4,7 @@ use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::LoginSettings;
+use gemel_iscsi::initiator::LoginSettings;
 use gemel_load::{ChapSecret, Controller, Endpoint, LoadError, Status};
 
 use crate::support::initiator::{Session, read_command};

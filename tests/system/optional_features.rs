@@ -4,8 +4,8 @@ use std::fs;
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixDatagram;
 
-use gemel::iscsi::initiator::LoginSettings;
-use gemel::peer::authority::self_signed;
+use gemel_iscsi::initiator::LoginSettings;
+use gemel_peer::authority::self_signed;
 
 use crate::support::initiator::Session;
 use crate::support::service::{Service, errors, wait_until};

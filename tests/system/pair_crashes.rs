@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Event, LoginSettings};
+use gemel_iscsi::initiator::{Event, LoginSettings};
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, holds_within, other};
 use crate::support::host::{Host, Load};

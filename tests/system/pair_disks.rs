@@ -7,11 +7,11 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use gemel::array::superblock::{COPY_OFFSETS, SUPERBLOCK_BYTES, Superblock, Uuid};
-use gemel::base::buffer::AlignedBuf;
-use gemel::base::units::BLOCK_SIZE;
-use gemel::rpc::time::show_duration;
-use gemel::store::map::lsm::{TableId, TreeOptions, is_intact};
+use gemel_array::superblock::{COPY_OFFSETS, SUPERBLOCK_BYTES, Superblock, Uuid};
+use gemel_base::buffer::AlignedBuf;
+use gemel_base::units::BLOCK_SIZE;
+use gemel_map::lsm::{TableId, TreeOptions, is_intact};
+use gemel_rpc::time::show_duration;
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, holds_within, other};
 use crate::support::host::{Host, Load};

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use gemel::iscsi::initiator::{Command, LoginSettings};
+use gemel_iscsi::initiator::{Command, LoginSettings};
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, Network, holds_within, other};
 use crate::support::host::{Host, Load};

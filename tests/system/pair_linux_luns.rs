@@ -66,7 +66,7 @@ fn a_linux_host_uses_a_hundred_luns_through_a_failover() {
         ("name", "first"),
         ("size_bytes", "4M"),
         ("initiator", INITIATOR),
-        (gemel::daemon::console::visitor::FORM_KEY, &key),
+        (gemel_console::visitor::FORM_KEY, &key),
     ];
     assert_eq!(web.post("/present", &form).status, 303);
     host.read_until("ready");

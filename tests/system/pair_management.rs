@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use gemel::iscsi::initiator::LoginSettings;
+use gemel_iscsi::initiator::LoginSettings;
 use serde_json::{Value, json};
 
 use crate::support::initiator::Session;

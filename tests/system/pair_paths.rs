@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command, InitiatorError, LoginSettings, Outcome};
-use gemel::iscsi::pdu::Isid;
-use gemel::iscsi::pdu::login::LoginStatus;
+use gemel_iscsi::initiator::{Command, InitiatorError, LoginSettings, Outcome};
+use gemel_iscsi::pdu::Isid;
+use gemel_iscsi::pdu::login::LoginStatus;
 
 use crate::support::initiator;
 use crate::support::initiator::{Session, SessionError};

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command, LoginSettings, Outcome};
+use gemel_iscsi::initiator::{Command, LoginSettings, Outcome};
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, holds_within, other};
 use crate::support::initiator::{Session, read_command, write_command};

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Event, LoginSettings};
+use gemel_iscsi::initiator::{Event, LoginSettings};
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, Network, holds_within};
 use crate::support::host::Host;

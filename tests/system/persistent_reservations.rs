@@ -2,8 +2,8 @@
 //! logs in; without it they are lost with the process (SPC-4 section 5.13.5.2, on the loss of power).
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command, LoginSettings, Outcome};
-use gemel::iscsi::pdu::Isid;
+use gemel_iscsi::initiator::{Command, LoginSettings, Outcome};
+use gemel_iscsi::pdu::Isid;
 
 use crate::support::initiator::{Session, read_command, write_command};
 use crate::support::node::{Node, NodeSettings, target_name};

@@ -1,7 +1,7 @@
 //! What a platform's plugin relies on: scoped tokens, deferred deletion, long chains of clones, and answers that it can act on.
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command, LoginSettings};
+use gemel_iscsi::initiator::{Command, LoginSettings};
 use serde_json::{Value, json};
 
 use crate::support::initiator::{Session, read_command, write_command};

@@ -5,8 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
-use gemel::array::superblock::{SUPERBLOCK_BYTES, Superblock};
-use gemel::disk::file::Allocation;
+use gemel_array::superblock::{SUPERBLOCK_BYTES, Superblock};
+use gemel_disk::file::Allocation;
 use serde_json::{Value, json};
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES};

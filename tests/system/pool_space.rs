@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::SystemTime;
 
-use gemel::iscsi::initiator::LoginSettings;
+use gemel_iscsi::initiator::LoginSettings;
 use serde_json::Value;
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES};

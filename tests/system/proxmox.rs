@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use gemel::iscsi::initiator::LoginSettings;
+use gemel_iscsi::initiator::LoginSettings;
 
 use crate::support::initiator::Session;
 use crate::support::platform::{Platform, output, sources};

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Event, LoginSettings};
+use gemel_iscsi::initiator::{Event, LoginSettings};
 
 use crate::support::initiator::{Session, read_command, write_command};
 use crate::support::node;
@@ -197,7 +197,7 @@ fn open(node: &Node) -> Session {
     let settings = LoginSettings::normal("iqn.2026-11.io.gemel:kill", &target_name("disk"));
     let mut session = Session::open(node.portals[0], settings).expect("an initiator that is allowed logs in");
     // The unit attention of a restart.
-    let _ = session.execute(gemel::iscsi::initiator::Command::new(&[0; 6])).expect("answered");
+    let _ = session.execute(gemel_iscsi::initiator::Command::new(&[0; 6])).expect("answered");
     session
 }
 

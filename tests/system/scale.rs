@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::{Command, Event, LoginSettings};
-use gemel::iscsi::pdu::{InitiatorTaskTag, Isid};
+use gemel_iscsi::initiator::{Command, Event, LoginSettings};
+use gemel_iscsi::pdu::{InitiatorTaskTag, Isid};
 
 use crate::support::initiator::{Session, read_command, write_command};
 use crate::support::node::{Node, NodeSettings, target_name};

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use gemel::peer::authority::Authority;
+use gemel_peer::authority::Authority;
 
 use crate::support::cluster::{Cluster, ClusterSettings, MEMBERS, NODES, Release};
 
@@ -126,7 +126,7 @@ fn hosts_log_in_at_either_node_by_secrets_that_the_witness_cannot_read() {
     // A node with another cluster's key rejects all hosts that have a secret, and says what to do.
     let tls = site.cluster.state_directory("b").parent().unwrap().join("tls");
     let key = std::fs::read(tls.join("ca.key")).unwrap();
-    let foreign = Authority::create(gemel::cluster::state::ClusterUuid([9; 16])).unwrap();
+    let foreign = Authority::create(gemel_cluster::state::ClusterUuid([9; 16])).unwrap();
     std::fs::write(tls.join("ca.key"), foreign.key_pem()).unwrap();
     site.cluster.stop("b");
     site.cluster.spawn("b");

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use gemel::iscsi::initiator::Command;
+use gemel_iscsi::initiator::Command;
 
 use crate::support::host::BLOCK_BYTES;
 use crate::support::initiator::{Session, SessionError, read_command, write_command};

@@ -48,7 +48,7 @@ pub mod visitor;
 mod volume_list;
 mod volume_page;
 mod widgets;
-mod words;
+pub mod words;
 
 use std::sync::Arc;
 

@@ -15,6 +15,7 @@ pub enum Language {
 
 /// The labels of the status page and the names of protocol values, loaded once per language.
 #[derive(Debug)]
+#[allow(missing_docs)] // each label is named after its entry in the catalogue
 pub struct Words {
     /// Their language.
     pub language: Language,

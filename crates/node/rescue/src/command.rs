@@ -58,6 +58,7 @@ pub enum RescueTask {
 }
 
 #[derive(Debug, Args)]
+#[allow(missing_docs)] // clap would show a doc comment in the help
 pub struct Common {
     /// Disks or disk images, in any order. May be repeated.
     #[arg(long = "disk", value_name = "PATH", required = true, num_args = 1..)]

@@ -22,7 +22,7 @@ mod slots;
 mod survey;
 mod view;
 
-pub use command::{RescueTask, run};
+pub use command::{Common, RescueTask, run};
 pub use error::RescueError;
 pub use export::{ExportReport, ExportRequest, export};
 pub use findings::{ByteRange, Losses, Outcome, Warning};

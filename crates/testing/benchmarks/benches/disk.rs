@@ -14,10 +14,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
-use gemel_library::base::buffer::{AlignedBuf, BufferPool};
-use gemel_library::disk::file::{Allocation, create};
-use gemel_library::disk::{Disk, Engine, EnginePreference, OpenOptions, open};
-use gemel_library::sim::random::Random;
+use gemel_base::buffer::{AlignedBuf, BufferPool};
+use gemel_disk::file::{Allocation, create};
+use gemel_disk::open::open;
+use gemel_disk::{Disk, Engine, EnginePreference, OpenOptions};
+use gemel_testkit::random::Random;
 
 const SIZE: u64 = 512 << 20;
 const DISKS: usize = 4;

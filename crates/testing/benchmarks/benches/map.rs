@@ -23,13 +23,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use gemel_library::array::{Geometry, Location, SegmentIndex, Slot};
-use gemel_library::base::checksum::Crc32;
-use gemel_library::base::codec::Reader;
-use gemel_library::base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
-use gemel_library::store::interface::StoreError;
-use gemel_library::store::map::lsm::{LsmMap, TableId, TableStorage, TreeOptions};
-use gemel_library::store::map::{Lineage, Map, MapEntry, MapValue, References, SavePosition};
+use gemel_array::{Geometry, Location, SegmentIndex, Slot};
+use gemel_base::checksum::Crc32;
+use gemel_base::codec::Reader;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_map::lsm::{LsmMap, TableId, TableStorage, TreeOptions};
+use gemel_map::{Lineage, Map, MapEntry, MapValue, References, SavePosition};
+use gemel_store_api::StoreError;
 use rustix::time::{ClockId, clock_gettime};
 
 /// As in `gemeld`.

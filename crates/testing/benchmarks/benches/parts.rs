@@ -4,19 +4,17 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use gemel_array::geometry::StripeLayout;
+use gemel_array::superblock::{LogKey, Uuid};
+use gemel_array::{Location, MemberSet, SegmentIndex, Slot, parity};
 use gemel_base::block_key::BlockKey;
-use gemel_library::array::geometry::StripeLayout;
-use gemel_library::array::superblock::{LogKey, Uuid};
-use gemel_library::array::{Location, MemberSet, SegmentIndex, Slot, parity};
-use gemel_library::base::checksum::{Crc32, Crc32c};
-use gemel_library::base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
-use gemel_library::disk::encrypted::cipher::{Cipher, DataKey};
-use gemel_library::iscsi::pdu::framing::append_pdu;
-use gemel_library::iscsi::pdu::{
-    Cdb, Digests, InitiatorTaskTag, RawPdu, ScsiCommand, SerialNumber, TaskAttribute,
-};
-use gemel_library::store::batch::{BatchHeader, BatchKind, Content, Entry, SegmentUse};
-use gemel_library::store::map::{Lineage, Map, MapEntry, MapValue, MemoryMap, References};
+use gemel_base::checksum::{Crc32, Crc32c};
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_disk::encrypted::cipher::{Cipher, DataKey};
+use gemel_format::batch::{BatchHeader, BatchKind, Content, Entry, SegmentUse};
+use gemel_iscsi::pdu::framing::append_pdu;
+use gemel_iscsi::pdu::{Cdb, Digests, InitiatorTaskTag, RawPdu, ScsiCommand, SerialNumber, TaskAttribute};
+use gemel_map::{Lineage, Map, MapEntry, MapValue, MemoryMap, References};
 
 fn checksums(criterion: &mut Criterion) {
     let block = vec![0x5au8; BLOCK_SIZE];

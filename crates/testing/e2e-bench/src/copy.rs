@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use gemel_library::iscsi::initiator::{Command, LoginSettings};
+use gemel_iscsi::initiator::{Command, LoginSettings};
 
 use crate::process::Usage;
 use crate::report::median;

@@ -121,7 +121,7 @@ fn check_space(base: &Path, groups: &[&Group]) -> Result<()> {
         // One more GiB is for logs and state directories.
         needed = needed.max((group.space_gib)()? + 1);
     }
-    let available = gemel_library::disk::file::available_bytes(base)? / GIB;
+    let available = gemel_disk::file::available_bytes(base)? / GIB;
     println!("The run needs {needed} GiB in {}, where {available} GiB are free.", base.display());
     if available < needed {
         return Err("not enough free space: set BENCH_DIR, or lower BENCH_DISK_GIB".into());

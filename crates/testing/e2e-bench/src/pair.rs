@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use gemel_library::cluster::state::format::{NEWEST_FORMAT, REPLICATION_FORMAT};
-use gemel_library::disk::file::Allocation;
+use gemel_cluster::state::format::{NEWEST_FORMAT, REPLICATION_FORMAT};
+use gemel_disk::file::Allocation;
 use gemel_load::Endpoint;
 
 use crate::case::{RANDOM_READ_32, RANDOM_WRITE_1, RANDOM_WRITE_32, READ_1M, WRITE_1M};

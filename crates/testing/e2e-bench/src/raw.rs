@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
-use gemel_library::base::buffer::BufferPool;
-use gemel_library::disk::{Disk, DiskError, Engine, EnginePreference, OpenOptions, open};
+use gemel_base::buffer::BufferPool;
+use gemel_disk::open::open;
+use gemel_disk::{Disk, DiskError, Engine, EnginePreference, OpenOptions};
 use gemel_load::{Access, Accesses, Contents, Measurement, Workload};
 
 use crate::case::Case;

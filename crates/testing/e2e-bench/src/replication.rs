@@ -29,7 +29,7 @@ const VOLUMES: [(&str, u64); 2] = [("small", GIB / 8), ("large", 2 * GIB)];
 
 /// Prints its results.
 fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
-    let free_gib = gemel_library::disk::file::available_bytes(Path::new("/dev/shm"))? / GIB;
+    let free_gib = gemel_disk::file::available_bytes(Path::new("/dev/shm"))? / GIB;
     if free_gib < SITE_GIB {
         return Err(format!(
             "the destination needs {SITE_GIB} GiB in /dev/shm, where {free_gib} GiB are free"

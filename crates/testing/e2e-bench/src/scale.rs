@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Instant;
 
-use gemel_library::disk::file::Allocation;
+use gemel_disk::file::Allocation;
 
 use crate::case::{RANDOM_READ_1, RANDOM_READ_32, RANDOM_WRITE_32, READ_1M, WRITE_1M};
 use crate::gemeld::{self, Shape, Site};

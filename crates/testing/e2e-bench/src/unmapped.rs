@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use gemel_library::iscsi::initiator::Command;
+use gemel_iscsi::initiator::Command;
 
 use crate::copy::{execute, open};
 use crate::suite::{Group, Suite};

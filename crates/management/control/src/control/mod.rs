@@ -46,6 +46,7 @@ pub use self::machine::{check_cluster, check_names};
 pub use self::members::portals::OwnPortals;
 pub use self::monitor::Monitor;
 pub use self::monitor::next_loss::NextLoss;
+pub use self::operation::stopping::StopProgress;
 pub use self::policies::groups_of;
 pub use self::policies::warnings as policy_warnings;
 pub use self::refusal::{Refusal, status};

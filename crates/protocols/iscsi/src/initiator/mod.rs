@@ -20,7 +20,7 @@ mod tests;
 use bytes::Bytes;
 
 pub use challenge::{ChapAlgorithm, ChapSecret};
-pub use connection::Connection;
+pub use connection::{Connection, Serials};
 pub use login::{Login, LoginProgress, parse_keys};
 use stream::{ReceiveBuffer, TransmitQueue};
 

@@ -28,7 +28,7 @@ mod merger;
 mod range_merge;
 mod reclaimable;
 mod record;
-mod references;
+pub mod references;
 mod run;
 mod sorted_rows;
 mod space;

@@ -26,7 +26,9 @@ pub struct Scan<S> {
 /// The references in some blocks of a table.
 #[derive(Default)]
 pub struct Found {
+    /// The locations that entries refer to.
     pub places: Vec<Location>,
+    /// The volumes that have lost blocks.
     pub with_lost_blocks: BTreeSet<VolumeId>,
 }
 

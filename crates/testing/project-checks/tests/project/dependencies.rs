@@ -11,9 +11,6 @@ use toml::{Table, Value};
 const FOLDERS: &[&str] =
     &["common", "storage", "protocols", "cluster", "node", "platforms", "management", "testing", "compat"];
 
-/// Crates that still depend on a later folder.
-const MISPLACED: &[&str] = &["e2e-bench"];
-
 /// The crates in layers. A crate may depend only on crates of earlier layers.
 const LAYERS: &[&[&str]] = &[
     &["message"],
@@ -69,7 +66,7 @@ fn no_folder_depends_on_a_later_one() {
         FOLDERS.iter().position(holds).unwrap_or_else(|| panic!("the folder of {name} has no layer"))
     };
     for (name, dependencies) in graph(is_required) {
-        if name != "gemel" && !MISPLACED.contains(&name.as_str()) {
+        if name != "gemel" {
             for dependency in dependencies {
                 assert!(rank(&dependency) <= rank(&name), "{name} depends on {dependency}");
             }

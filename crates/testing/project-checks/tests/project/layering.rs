@@ -57,6 +57,7 @@ const EDGES: &[&str] = &[
     "client",
     "initiator",
     "csi",
+    "library",
     "gemel",
 ];
 /// Crates for tests, which use what they need.
