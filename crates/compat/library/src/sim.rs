@@ -1,5 +1,7 @@
 //! The simulator: a seeded scheduler, disks with faults, and the store's world.
 
+mod with_options;
+
 pub mod disk {
     pub use gemel_testkit::disk::{Latency, SimulatedDisk};
 }
@@ -46,7 +48,9 @@ pub mod rescue_world {
     }
 
     pub mod writer {
-        pub use gemel_rescue_sim::writer::{Contents, SEGMENT_BYTES, STAMP, VOLUME_BYTES, Writer, block};
+        pub use gemel_rescue_sim::writer::{Contents, SEGMENT_BYTES, STAMP, VOLUME_BYTES, block};
+
+        pub use crate::sim::with_options::Writer;
     }
 }
 
@@ -55,7 +59,7 @@ pub mod spindle {
 }
 
 pub mod store_world {
-    pub use gemel_store_sim::{
-        ENCRYPTED_SEEDS, GROWING_SEEDS, Report, TREE_SEEDS, Theme, options_in_a_pair, run, run_theme,
-    };
+    pub use gemel_store_sim::{ENCRYPTED_SEEDS, GROWING_SEEDS, Report, TREE_SEEDS, Theme, run, run_theme};
+
+    pub use super::with_options::options_in_a_pair;
 }

@@ -37,7 +37,7 @@ impl StoreOptions {
         self.clone().current().most_bytes(blocks)
     }
 
-    pub(super) fn current(self) -> gemel_store::StoreOptions {
+    pub(crate) fn current(self) -> gemel_store::StoreOptions {
         gemel_store::StoreOptions {
             max_in_flight: self.max_in_flight,
             seal_delay: self.seal_delay,
@@ -50,11 +50,8 @@ impl StoreOptions {
             has_hard_disks: self.has_hard_disks,
         }
     }
-}
 
-impl Default for StoreOptions {
-    fn default() -> Self {
-        let current = gemel_store::StoreOptions::default();
+    pub(crate) fn released(current: gemel_store::StoreOptions) -> Self {
         Self {
             max_in_flight: current.max_in_flight,
             seal_delay: current.seal_delay,
@@ -68,6 +65,12 @@ impl Default for StoreOptions {
             packs_map: true,
             has_narrow_stripes: true,
         }
+    }
+}
+
+impl Default for StoreOptions {
+    fn default() -> Self {
+        Self::released(gemel_store::StoreOptions::default())
     }
 }
 
