@@ -65,19 +65,28 @@ pub struct HeadPosition {
     pub next: Option<SegmentUse>,
 }
 
-impl HeadPosition {
+/// The two values in [`HeadPosition::row`].
+pub trait PackedRow {
     /// The value of `row` for a first free row, below a [shared row](super::narrow) of which `taken` members are used.
-    pub fn row_below(row: u32, taken: u8) -> u32 {
+    fn row_below(row: u32, taken: u8) -> u32;
+
+    /// The first free row.
+    fn free_row(&self) -> u32;
+
+    /// The members that are used in the row above, if that is a shared row, and otherwise 0.
+    fn taken(&self) -> u8;
+}
+
+impl PackedRow for HeadPosition {
+    fn row_below(row: u32, taken: u8) -> u32 {
         row | u32::from(taken) << ROW_BITS
     }
 
-    /// The first free row.
-    pub fn free_row(&self) -> u32 {
+    fn free_row(&self) -> u32 {
         self.row & ((1 << ROW_BITS) - 1)
     }
 
-    /// The members that are used in the row above, if that is a shared row, and otherwise 0.
-    pub fn taken(&self) -> u8 {
+    fn taken(&self) -> u8 {
         (self.row >> ROW_BITS) as u8
     }
 }

@@ -128,41 +128,9 @@ impl BatchHeader {
     /// Encodes the header as whole blocks. Also returns its checksum, which the next header refers to.
     #[must_use]
     pub fn encode(&self) -> (Vec<u8>, Crc32) {
-        self.encode_with(self.entries.len(), |bytes| {
+        encode_with(self, self.entries.len(), |bytes| {
             self.entries.iter().for_each(|entry| put_entry(bytes, entry))
         })
-    }
-
-    /// The same with the `count` entries that `put_entries` appends, instead of its own.
-    pub fn encode_with(&self, count: usize, put_entries: impl FnOnce(&mut Vec<u8>)) -> (Vec<u8>, Crc32) {
-        assert!(count <= MAX_ENTRIES);
-        let mut bytes = Vec::with_capacity(header_blocks(count) * BLOCK_SIZE);
-        bytes.put(match self.kind {
-            BatchKind::Log => LOG_MAGIC,
-            BatchKind::Checkpoint => CHECKPOINT_MAGIC,
-        });
-        bytes.put_u32(0); // checksum: `sign`
-        bytes.put_u32(count as u32);
-        bytes.put(&self.pool.0);
-        bytes.put_u64(self.incarnation);
-        bytes.put_u64(self.number);
-        put_segment_use(&mut bytes, Some(self.place));
-        bytes.put_u32(self.first_row);
-        bytes.put_u32(self.height);
-        bytes.put_u32(self.members.0);
-        bytes.put_u32(self.previous.0);
-        bytes.put_u64(self.acknowledged_through);
-        for head in &self.heads {
-            put_segment_use(&mut bytes, head.current);
-            put_segment_use(&mut bytes, head.next);
-        }
-        bytes.put(&self.key.0);
-        bytes.resize(FIXED_BYTES, 0);
-        put_entries(&mut bytes);
-        assert_eq!(bytes.len(), FIXED_BYTES + count * ENTRY_BYTES);
-        bytes.resize(header_blocks(count) * BLOCK_SIZE, 0);
-        let checksum = sign(&mut bytes);
-        (bytes, checksum)
     }
 
     /// The length in blocks of the header that begins with `first_block`, if it is a header.
@@ -241,11 +209,6 @@ impl BatchHeader {
         Shape::of(self).layout(self.members, self.number)
     }
 
-    /// The number that rotates its parity column.
-    pub fn rotation(&self) -> u64 {
-        Shape::of(self).rotation.map_or(self.number, u64::from)
-    }
-
     /// Number of blocks that the header takes.
     #[must_use]
     pub fn header_blocks(&self) -> usize {
@@ -286,6 +249,47 @@ impl BatchHeader {
             && self.height as usize == height(self.entries.len(), payload, self.layout().data_columns())
             && self.first_row.checked_add(self.height).is_some_and(|end| end < MAX_ROWS)
     }
+}
+
+/// Encodes a header with the `count` entries that `put_entries` appends, instead of its own.
+pub fn encode_with(
+    header: &BatchHeader,
+    count: usize,
+    put_entries: impl FnOnce(&mut Vec<u8>),
+) -> (Vec<u8>, Crc32) {
+    assert!(count <= MAX_ENTRIES);
+    let mut bytes = Vec::with_capacity(header_blocks(count) * BLOCK_SIZE);
+    bytes.put(match header.kind {
+        BatchKind::Log => LOG_MAGIC,
+        BatchKind::Checkpoint => CHECKPOINT_MAGIC,
+    });
+    bytes.put_u32(0); // checksum: `sign`
+    bytes.put_u32(count as u32);
+    bytes.put(&header.pool.0);
+    bytes.put_u64(header.incarnation);
+    bytes.put_u64(header.number);
+    put_segment_use(&mut bytes, Some(header.place));
+    bytes.put_u32(header.first_row);
+    bytes.put_u32(header.height);
+    bytes.put_u32(header.members.0);
+    bytes.put_u32(header.previous.0);
+    bytes.put_u64(header.acknowledged_through);
+    for head in &header.heads {
+        put_segment_use(&mut bytes, head.current);
+        put_segment_use(&mut bytes, head.next);
+    }
+    bytes.put(&header.key.0);
+    bytes.resize(FIXED_BYTES, 0);
+    put_entries(&mut bytes);
+    assert_eq!(bytes.len(), FIXED_BYTES + count * ENTRY_BYTES);
+    bytes.resize(header_blocks(count) * BLOCK_SIZE, 0);
+    let checksum = sign(&mut bytes);
+    (bytes, checksum)
+}
+
+/// The number that rotates a batch's parity column.
+pub fn rotation(header: &BatchHeader) -> u64 {
+    Shape::of(header).rotation.map_or(header.number, u64::from)
 }
 
 /// The location of block `index` of a stripe. Blocks are laid out column by column, `height` rows each.

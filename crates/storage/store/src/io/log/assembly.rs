@@ -65,7 +65,7 @@ impl<'a> Assembly<'a> {
             settling,
             format: MIN_FORMAT,
         };
-        let encoded = header.encode_with(entries, |bytes| {
+        let encoded = gemel_format::batch::encode_with(header, entries, |bytes| {
             put_entry(bytes, &header.entries[0]);
             let (mut items, mut done) = (items.into_iter(), 0);
             for (before, run) in runs {

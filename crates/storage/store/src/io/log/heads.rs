@@ -7,7 +7,7 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::{MemberSet, Parity, Tier};
 use gemel_format::batch::{BatchHeader, HEADS, HeadRecord, SegmentUse};
 use gemel_format::narrow::taken_after;
-use gemel_format::root::HeadPosition;
+use gemel_format::root::{HeadPosition, PackedRow};
 use gemel_space::FOREGROUND;
 
 use super::chain::BatchResources;
@@ -83,7 +83,7 @@ impl Heads {
     /// Records that `head` has appended a batch in `open`, whose header has [`Self::records`].
     pub(super) fn advance(&mut self, head: usize, open: OpenSegment, header: &BatchHeader) {
         let (row, taken, rotation) =
-            (header.first_row + header.height, taken_after(header), header.rotation());
+            (header.first_row + header.height, taken_after(header), gemel_format::batch::rotation(header));
         self.heads[head].current = Some(OpenSegment { row, taken, rotation, has_batch: true, ..open });
         self.heads.iter_mut().for_each(|head| head.next_is_recorded = true);
     }

@@ -26,7 +26,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Runtime;
 use gemel_format::batch::{BatchHeader, Content, Entry, is_directory};
 use gemel_format::mac::KeyRecord;
-use gemel_format::root::{LogPosition, Root};
+use gemel_format::root::{LogPosition, PackedRow, Root};
 use gemel_message::{Message, ToMessage, message};
 
 use crate::base::mutant::{Mutant as OwnMutant, is as is_own};

@@ -107,7 +107,7 @@ impl Victim<'_> {
                     (0..bytes.len()).step_by(BLOCK_SIZE).map(|start| bytes.slice(start..start + BLOCK_SIZE));
                 walk.found.extend((walk.row..).map(|row| (row, header.layout().data_slot(0))).zip(blocks));
                 (height, walk.number, walk.rotation) =
-                    (header.height, header.number, Some(header.rotation()));
+                    (header.height, header.number, Some(gemel_format::batch::rotation(&header)));
             }
             (self.on_progress)(height as usize * self.info.members.width() / HEADER_PART);
             walk.row += height.max(1);

@@ -18,7 +18,7 @@ use gemel_array::{Location, MemberSet, SegmentIndex};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_format::batch::{BatchHeader, BatchKind, Content, Entry};
 use gemel_format::narrow::taken_after;
-use gemel_format::root::HeadPosition;
+use gemel_format::root::{HeadPosition, PackedRow};
 use gemel_format::stripe::{StoredStripe, zero_block};
 use gemel_map::lsm::{TableId, is_intact};
 use gemel_map::{Map, MapEntry, MapValue};
