@@ -1,7 +1,6 @@
-//! Scrubs a node's pool segment by segment, on a schedule or on request. A scrub is active a quarter of the time, and
-//! resumes after a restart.
+//! Scrubs a node's pool segment by segment, on a schedule or on request. A scrub resumes after a restart.
 //!
-//! The store verifies each segment (`store::scrub`). The pair repairs the blocks that parity cannot.
+//! The store verifies each segment and sets the pace. The pair repairs the blocks that parity cannot.
 
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -104,13 +103,10 @@ impl Scrubber {
         }
         let (mut report, began) = (ScrubReport::default(), tokio::time::Instant::now());
         while next < count && began.elapsed() < SAVE_AFTER && self.registry.pages().scrub.is_running {
-            let work = tokio::time::Instant::now();
             let found =
-                self.store.scrub_segment(SegmentIndex(next)).await.map_err(|error| error.to_message())?;
-            let pauses = if found.found > 0 { PAUSES_AFTER_DAMAGE } else { PAUSES };
+                self.store.scrub_in_turn(SegmentIndex(next)).await.map_err(|error| error.to_message())?;
             report.add(found);
             next += 1;
-            tokio::time::sleep((work.elapsed() * pauses).min(MAX_PAUSE)).await;
         }
         self.registry
             .change(|pages| {
@@ -173,11 +169,6 @@ fn now_ms() -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The ratio of idle time to working time.
-const PAUSES: u32 = 3;
-/// The ratio after finding damage: there may be more, and the next disk failure would make it permanent.
-const PAUSES_AFTER_DAMAGE: u32 = 1;
-const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// How often the progress is saved.
 const SAVE_AFTER: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(10);

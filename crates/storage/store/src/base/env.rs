@@ -22,7 +22,7 @@ pub(crate) struct Env {
     pub(crate) runtime: RuntimeHandle,
     pub(crate) options: StoreOptions,
     pub(crate) statistics: Statistics,
-    pub(crate) budget: Budget,
+    pub(crate) budget: Rc<Budget>,
     /// Notified when batches settle, segments are freed, or the store stops.
     pub(crate) progress: Signal,
     /// Wakes the log's writer. Notify it when what kept a batch from starting has changed.
@@ -39,7 +39,9 @@ impl Env {
         options: StoreOptions,
         events: EventSink,
     ) -> Rc<Self> {
-        let (statistics, budget, progress, work, is_stopped, on_stop) = Default::default();
+        let progress = Signal::default();
+        let budget = Budget::new(runtime.clone(), progress.clone());
+        let (statistics, work, is_stopped, on_stop) = Default::default();
         Rc::new(Self {
             array,
             runtime,
@@ -67,6 +69,7 @@ impl Env {
     /// Stops the store, and wakes its tasks.
     pub(crate) fn stop(&self) {
         self.is_stopped.set(true);
+        self.budget.stop();
         self.work.notify();
         self.on_stop.borrow().iter().for_each(Signal::notify);
         self.progress.notify();
@@ -86,6 +89,11 @@ impl Env {
     /// Emits an event.
     pub(crate) fn report(&self, severity: Severity, kind: &'static str, message: Message) {
         (self.events)(Event { severity, kind, message: message.into() });
+    }
+
+    /// Whether a tier has hard disks.
+    pub(crate) fn seeks(&self, tier: Tier) -> bool {
+        self.options.has_hard_disks && tier == Tier::Capacity
     }
 
     /// The working disks of a tier.

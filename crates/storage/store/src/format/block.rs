@@ -6,7 +6,7 @@ use gemel_array::{Array, Location};
 use gemel_base::buffer::{AlignedBuf, is_block_aligned};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, VolumeId};
-use gemel_format::batch::{Content, Entry};
+use gemel_format::batch::{BatchHeader, Content, Entry};
 use gemel_map::{MapEntry, MapValue};
 
 /// A record, padded to a block.
@@ -35,6 +35,16 @@ impl Block {
     pub(crate) fn of_entry((volume, address, entry): (VolumeId, BlockAddress, MapEntry)) -> Option<Self> {
         let MapValue::Data { place, checksum } = entry.value else { return None };
         Some(Self { identity: BlockIdentity { volume, address, version: entry.version }, place, checksum })
+    }
+
+    /// The plain blocks of a batch.
+    pub(crate) fn listed_in(header: &BatchHeader) -> impl Iterator<Item = Self> {
+        header.entries_with_places().filter_map(|(entry, place)| {
+            let (Content::Data { checksum } | Content::Moved { checksum }) = entry.content else {
+                return None;
+            };
+            Some(Self { identity: entry.identity(), place: place?, checksum })
+        })
     }
 
     /// The log record that moves it.

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -20,6 +19,7 @@ use gemel_format::batch::{BatchHeader, BatchKind};
 use gemel_format::headers::{Found, HeaderSearch};
 use gemel_format::mac::Authenticator;
 
+use crate::base::env::Env;
 use crate::format::block::Block;
 use crate::format::frames::{bytes_of, recover};
 use crate::format::pack;
@@ -37,20 +37,6 @@ pub(crate) struct SegmentImage {
     columns: Vec<Option<Column>>,
 }
 
-/// How a segment is read.
-#[derive(Clone, Copy)]
-pub(crate) struct Pace {
-    /// Rows per disk read.
-    pub(crate) piece_rows: u32,
-    /// How long each read may wait for its disk to be idle.
-    pub(crate) max_wait: Duration,
-}
-
-impl Pace {
-    /// Host I/O waits behind at most 512 KiB.
-    pub(crate) const SMALL_PIECES: Self = Self { piece_rows: 128, max_wait: Duration::ZERO };
-}
-
 #[derive(Default)]
 struct Column {
     /// All but the last have the same number of rows.
@@ -62,19 +48,29 @@ struct Column {
 impl SegmentImage {
     /// Reads all available columns.
     pub(crate) async fn read(array: &Array, segment: SegmentIndex) -> Result<Self, ArrayError> {
-        Self::read_paced(array, segment, Pace::SMALL_PIECES, &|_| ()).await
+        Self::read_in_pieces(array, segment, PIECE_ROWS, &|_| ()).await
     }
 
-    /// Like [`Self::read`], and calls `on_read` with the number of blocks of each disk read.
-    pub(crate) async fn read_paced(
+    /// The same while hosts use the pool. It calls `on_read` with the number of blocks of each disk read.
+    pub(crate) async fn read_beside_hosts(
+        env: &Env,
+        segment: SegmentIndex,
+        on_read: &dyn Fn(usize),
+    ) -> Result<Self, ArrayError> {
+        let piece_rows =
+            if env.seeks(env.array.tier_of(segment)) { HARD_DISK_PIECE_ROWS } else { PIECE_ROWS };
+        Self::read_in_pieces(&env.array, segment, piece_rows, on_read).await
+    }
+
+    async fn read_in_pieces(
         array: &Array,
         segment: SegmentIndex,
-        pace: Pace,
+        piece_rows: u32,
         on_read: &dyn Fn(usize),
     ) -> Result<Self, ArrayError> {
         let (geometry, slots) = (array.geometry(), array.slots(array.tier_of(segment)));
         let read = async |slot| match slots.contains(slot) {
-            true => read_column(array, (segment, 0..geometry.rows), slot, pace, on_read).await,
+            true => read_column(array, (segment, 0..geometry.rows), slot, piece_rows, on_read).await,
             false => None,
         };
         let mut columns = join_all(geometry.all_slots().iter().map(read)).await;
@@ -88,7 +84,7 @@ impl SegmentImage {
             return Err(ArrayError::Offline);
         }
         let search = HeaderSearch::new(array, segment);
-        Ok(Self { segment, search, first_row: 0, rows: geometry.rows, piece_rows: pace.piece_rows, columns })
+        Ok(Self { segment, search, first_row: 0, rows: geometry.rows, piece_rows, columns })
     }
 
     /// Reads some rows for a caller that waits. A lagging disk is left out, unless it `waits_for_slow_disks`.
@@ -97,18 +93,18 @@ impl SegmentImage {
         (segment, rows): (SegmentIndex, Range<u32>),
         waits_for_slow_disks: bool,
     ) -> Self {
-        let (pace, slots) = (Pace::SMALL_PIECES, array.slots(array.tier_of(segment)));
+        let (piece_rows, slots) = (PIECE_ROWS, array.slots(array.tier_of(segment)));
         let read = async |slot| {
             slots.contains(slot).then_some(())?;
             let (own, rows) = (array.clone(), rows.clone());
-            let read = async move { read_column(&own, (segment, rows), slot, pace, &|_| ()).await };
+            let read = async move { read_column(&own, (segment, rows), slot, piece_rows, &|_| ()).await };
             if waits_for_slow_disks { read.await } else { array.unless_lagging(slot, read).await? }
         };
         let (columns, search) = (
             join_all(array.geometry().all_slots().iter().map(read)).await,
             HeaderSearch::new(array, segment),
         );
-        Self { segment, search, first_row: rows.start, rows: rows.end, piece_rows: pace.piece_rows, columns }
+        Self { segment, search, first_row: rows.start, rows: rows.end, piece_rows, columns }
     }
 
     /// The pool's MAC key, if it has one yet.
@@ -287,13 +283,12 @@ async fn read_column(
     array: &Array,
     (segment, rows): (SegmentIndex, Range<u32>),
     slot: Slot,
-    pace: Pace,
+    piece_rows: u32,
     on_read: &dyn Fn(usize),
 ) -> Option<Column> {
     let mut column = Column::default();
-    for first in rows.clone().step_by(pace.piece_rows as usize) {
-        let count = pace.piece_rows.min(rows.end - first);
-        array.yield_to_hosts(slot, pace.max_wait).await;
+    for first in rows.clone().step_by(piece_rows as usize) {
+        let count = piece_rows.min(rows.end - first);
         if let Ok(piece) = array.read_rows(segment, slot, first, count).await {
             column.pieces.push(piece.freeze());
             on_read(count as usize);
@@ -313,3 +308,7 @@ async fn read_column(
     }
     Some(column)
 }
+
+/// Host I/O waits behind at most 512 KiB, or 2 MiB on a hard disk.
+const PIECE_ROWS: u32 = 128;
+const HARD_DISK_PIECE_ROWS: u32 = 512;

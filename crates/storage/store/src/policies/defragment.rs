@@ -2,11 +2,9 @@
 //! read per block. When hosts have written little for a while, this task makes adjacent blocks contiguous again, in
 //! address order.
 //!
-//! It moves blocks in the same safe way as the cleaner: a move keeps the version and checksum, verifies the checksum,
-//! and takes effect only if the block is unchanged. Each pass examines only the data written since the previous one,
-//! and moves only blocks whose layout will improve a lot. It runs at half the speed of the disks, and not while free
-//! segments are scarce. If hosts never pause, it gets a turn every few minutes at a tenth of that speed, and moves at
-//! most half as much as they have written.
+//! Each pass examines only the data written since the previous one, and moves only blocks whose layout will improve a lot. It
+//! does not run while free segments are scarce. If hosts never pause, it gets a turn every few minutes, and moves at most half
+//! as much as they have written.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,12 +16,13 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_map::{Lineage, Map};
 use gemel_store_api::StoreError;
 
+use crate::base::budget::Share;
 use crate::base::env::Env;
 use crate::base::options::IdleThreshold;
 use crate::base::part;
 use crate::base::statistics::Statistics;
 use crate::io::log::MAX_BATCH_BLOCKS;
-use crate::services::relocation::{self, LookupTime, Relocator};
+use crate::services::relocation::{self, Destination, LookupTime, Relocator};
 use crate::state::contents::Contents;
 use crate::state::space::Space;
 use crate::state::tiers::Tiers;
@@ -49,13 +48,13 @@ impl Defragmenter {
         self.env.runtime.spawn(Box::pin(run(sampler, self.env.runtime.clone())));
     }
 
-    /// Examines the new data of all volumes. Returns whether the pass completed. With a `budget` of blocks to move, it
+    /// Examines the new data of all volumes. Returns whether the pass completed. With a `limit` of blocks to move, it
     /// continues while hosts write.
     async fn pass(
         self: &Rc<Self>,
         sampler: &WriteSampler,
         progress: &mut Progress,
-        mut budget: Option<u64>,
+        mut limit: Option<u64>,
     ) -> Result<bool, StoreError> {
         let volumes: BTreeMap<VolumeId, Version> = {
             let contents = self.contents.borrow();
@@ -69,35 +68,29 @@ impl Defragmenter {
                 progress.stopped_at.get(&volume).copied().unwrap_or((BlockAddress(0), newest));
             let mut next = Some(first).filter(|_| since != through);
             while let Some(at) = next {
-                let is_over = budget.map_or(sampler.is_over(self), |left| left == 0 || self.env.is_stopped());
+                let is_over = limit.map_or(sampler.is_over(self), |left| left == 0 || self.env.is_stopped());
                 if is_over || !has_room(&self.space) {
                     progress.stopped_at.insert(volume, (at, through));
                     return Ok(false);
                 }
+                let turn = self.env.budget.turn(SHARE);
                 let map_changes =
                     self.contents.borrow().map.changed_since(volume, since, Version::GREATEST, at, 1);
                 let changes = map_changes.await?;
-                let Some(changed) = changes.runs.first().filter(|run| run.is_mapped) else {
-                    next = changes.next;
-                    self.env.runtime.give_way().await;
-                    continue;
-                };
-                let window = BlockAddress(changed.address.0 / WINDOW_BLOCKS * WINDOW_BLOCKS);
-                let began = self.env.runtime.now();
-                next = Some(window.offset(WINDOW_BLOCKS));
-                match self.defragment_window(volume, window).await? {
-                    Outcome::Moved => {
-                        budget = budget.map(|left| left.saturating_sub(WINDOW_BLOCKS));
-                        let pause =
-                            self.env.runtime.now().since(began) * if budget.is_some() { 9 } else { 1 };
-                        self.env.runtime.sleep(pause).await;
-                    }
-                    Outcome::Unchanged => self.env.runtime.give_way().await,
-                    Outcome::NoSpace => {
-                        progress.stopped_at.insert(volume, (window, through));
-                        return Ok(false);
-                    }
+                next = changes.next;
+                if let Some(changed) = changes.runs.first().filter(|run| run.is_mapped) {
+                    let window = BlockAddress(changed.address.0 / WINDOW_BLOCKS * WINDOW_BLOCKS);
+                    next = Some(window.offset(WINDOW_BLOCKS));
+                    let moved = match self.defragment_window(volume, window).await {
+                        Err(StoreError::OutOfSpace) => {
+                            progress.stopped_at.insert(volume, (window, through));
+                            return Ok(false);
+                        }
+                        moved => moved?,
+                    };
+                    limit = limit.map(|left| left.saturating_sub(moved as u64));
                 }
+                turn.rest(|| SHARE).await;
             }
             progress.through.insert(volume, through);
             progress.stopped_at.remove(&volume);
@@ -105,17 +98,17 @@ impl Defragmenter {
         Ok(true)
     }
 
-    /// Makes the blocks of a window contiguous if they are scattered.
+    /// Makes the blocks of a window contiguous if they are scattered. Returns how many it has moved.
     async fn defragment_window(
         self: &Rc<Self>,
         volume: VolumeId,
         from: BlockAddress,
-    ) -> Result<Outcome, StoreError> {
+    ) -> Result<usize, StoreError> {
         let found_at = LookupTime::now(&self.relocator);
         let mut entries =
             relocation::find(&self.contents, Lineage::newest(volume), from, WINDOW_BLOCKS).await?;
         if self.tiers.is_in_place(&entries) {
-            return Ok(Outcome::Unchanged);
+            return Ok(0);
         }
         // The log keeps compressed blocks apart from the others.
         entries.sort_by_key(|block| block.place.is_packed());
@@ -130,18 +123,9 @@ impl Defragmenter {
         );
         let at_best = runs_when_moved(entries.len(), rows as usize, columns);
         if breaks * SHORT_RUN_BLOCKS < entries.len() || breaks < MIN_IMPROVEMENT * at_best {
-            return Ok(Outcome::Unchanged);
+            return Ok(0);
         }
-        let items = self.relocator.read(&entries, found_at).await;
-        // A window with an unreadable block stays where it is.
-        if items.len() < entries.len() {
-            return Ok(Outcome::Unchanged);
-        }
-        match self.relocator.move_down(items, found_at).await {
-            Ok(()) => Ok(Outcome::Moved),
-            Err(StoreError::OutOfSpace) => Ok(Outcome::NoSpace),
-            Err(error) => Err(error),
-        }
+        self.relocator.relocate(&entries, found_at, Destination::Contiguous).await
     }
 }
 
@@ -164,9 +148,9 @@ async fn run(mut sampler: WriteSampler, runtime: RuntimeHandle) {
         if is_due && !has_room(&defragmenter.space) {
             defragmenter.env.progress.notify();
         } else if is_due {
-            let budget = Some(sampler.begin_turn()).filter(|_| !is_idle);
+            let limit = Some(sampler.begin_turn()).filter(|_| !is_idle);
             // After a read error, do not retry until new data has been written.
-            if defragmenter.pass(&sampler, &mut progress, budget).await != Ok(false) {
+            if defragmenter.pass(&sampler, &mut progress, limit).await != Ok(false) {
                 progress.written = Some(sampler.written);
             }
         }
@@ -242,14 +226,7 @@ fn runs_when_moved(blocks: usize, rows: usize, columns: usize) -> usize {
     blocks / batch * columns + (blocks % batch).min(columns)
 }
 
-/// The result of processing a window.
-enum Outcome {
-    Unchanged,
-    Moved,
-    /// Hosts used up the free space in the meantime.
-    NoSpace,
-}
-
+const SHARE: Share = Share::UpTo(0.5);
 /// Without a pause in host writes, a turn is due after this many times the idle period.
 const OVERDUE_FACTOR: u32 = 30;
 /// Blocks that are examined and moved together: 4 MiB.

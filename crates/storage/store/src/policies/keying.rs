@@ -29,6 +29,7 @@ use crate::io::log::Log;
 use crate::policies::restripe::{self, RETRY, Restripe, RestripeProgress};
 use crate::services::checkpoint::Checkpoints;
 use crate::services::compaction::Compaction;
+use crate::services::relocation::Relocator;
 use crate::state::contents::Contents;
 use crate::state::segments::{Segment, SegmentState, SegmentTable, Segments};
 
@@ -41,7 +42,7 @@ part! {
     }
     uses {
         env: Env, contents: RefCell<Contents>, segments: Segments, log: Log, checkpoints: Checkpoints,
-        compaction: Compaction, restripe: Restripe,
+        compaction: Compaction, relocator: Relocator, restripe: Restripe,
     }
 }
 
@@ -114,7 +115,7 @@ impl Keying {
             }
             // Restriping converts what it moves.
             if !self.restripe.is_running() {
-                self.restripe.leave(|segment| self.is_due(segment)).await;
+                self.relocator.leave(|index| self.is_due(&self.segments.get(index))).await;
                 if !self.restripe.pass(|segment| self.is_due(segment)).await {
                     break;
                 }

@@ -8,15 +8,13 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::select;
-
 use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::event::Severity;
 use gemel_base::runtime::Instant;
 use gemel_base::units::BLOCK_SIZE;
-use gemel_format::batch::HEADS;
 use gemel_message::message;
 
+use crate::base::budget::Share;
 use crate::base::env::Env;
 use crate::base::mutant::{self, Mutant};
 use crate::base::part;
@@ -110,7 +108,7 @@ impl Restripe {
                 return;
             }
             let former = self.tiers.former.get();
-            self.leave(|segment| self.tiers.is_outgrown(segment.members)).await;
+            self.relocator.leave(|index| self.tiers.is_outgrown(self.segments.get(index).members)).await;
             if !self.pass(|segment| self.is_due(segment)).await
                 && self.protect().await
                 && former == self.tiers.former.get()
@@ -125,16 +123,6 @@ impl Restripe {
             "pool-restriped",
             message!("store-restriped", disks = self.env.array.slots(Tier::Capacity).width()),
         );
-    }
-
-    /// Makes the log's heads leave the segments that `is_due` selects.
-    pub(crate) async fn leave(&self, is_due: impl Fn(&Segment) -> bool) {
-        for head in 0..HEADS {
-            let current = self.log.position().heads[head].current;
-            if current.is_some_and(|open| is_due(&self.segments.get(open.segment))) {
-                self.relocator.advance_head(head).await;
-            }
-        }
     }
 
     /// Offers each segment that is due to the cleaner once. Returns whether there were any.
@@ -153,15 +141,10 @@ impl Restripe {
             if self.env.is_stopped() || !self.env.array.is_whole() {
                 break;
             }
-            let began = self.env.runtime.now();
-            self.cleaner.victim.set(Some(index));
-            self.env.progress.notify();
-            let is_over = || self.cleaner.victim.get().is_none() && !self.segments.victims().contains(&index);
-            while !is_over() && !self.env.is_stopped() {
-                // The cleaner does not signal a segment that it has passed over.
-                select(self.env.progress.wait(), self.env.runtime.sleep(RETRY)).await;
-            }
-            self.env.budget.pause(&self.env.runtime, self.env.runtime.now().since(began)).await;
+            let share = || self.env.budget.at_priority(Share::UpTo);
+            let turn = self.env.budget.turn(share());
+            self.cleaner.rewrite(index).await;
+            turn.rest(share).await;
         }
         is_any
     }

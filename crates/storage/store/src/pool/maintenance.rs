@@ -14,6 +14,7 @@ use gemel_store_api::outlook::{Compression, CompressionUsage};
 use gemel_store_api::pool::{MapDamage, RebuildPriority, TierPolicy};
 
 use super::Store;
+use crate::base::budget::Share;
 use crate::policies::restripe::RestripeProgress;
 use crate::policies::tiering::FastTierUsage;
 use crate::services::rebuild::RebuildProgress;
@@ -185,6 +186,19 @@ impl Store {
     /// If the pool is offline.
     pub async fn scrub_segment(&self, segment: SegmentIndex) -> Result<ScrubReport, StoreError> {
         self.parts().scrubber.scrub_segment(segment).await
+    }
+
+    /// The same as a step of a scrub of the whole pool. It returns when the budget of background work allows the next.
+    ///
+    /// # Errors
+    /// If the pool is offline.
+    pub async fn scrub_in_turn(&self, segment: SegmentIndex) -> Result<ScrubReport, StoreError> {
+        const SHARE: Share = Share::UpTo(0.25);
+        let turn = self.parts.env.budget.turn(SHARE);
+        let report = self.scrub_segment(segment).await?;
+        // There may be more damage, and the next disk failure would make it permanent.
+        turn.rest(|| if report.found > 0 { Share::Fixed(0.5) } else { SHARE }).await;
+        Ok(report)
     }
 
     /// Writes a checkpoint, so that recovery does not depend on the earlier log.

@@ -167,7 +167,7 @@ impl Parts {
         let checkpointer = Checkpointer::new(&env, &contents, &segments, &space, &log, &checkpoints, &map_repair, &compaction);
         let bitmaps = Bitmaps::new(&env, &contents, &segments, &space);
         let sharing = Sharing::new(&env, &contents, &segments, &space, &log, &reader);
-        let relocator = Relocator::new(&env, &contents, &segments, &space, &damage, &log, &unkeyed, &checkpointer, &bitmaps, &sharing);
+        let relocator = Relocator::new(&env, &contents, &segments, &space, &damage, &log, &unkeyed, &checkpointer, &bitmaps, &sharing, &compaction);
         let scrubber = Scrubber::new(&env, &contents, &segments, &damage, &log, &reader, &checkpoints, &map_repair, &sharing, &relocator);
         let rebuilder = Rebuilder::new(&env, &contents, &segments, &space, &damage, &log, &checkpoints, &relocator, &scrubber);
         let cleaner = Cleaner::new(&env, &contents, &segments, &space, &log, &checkpointer, &relocator);
@@ -175,7 +175,7 @@ impl Parts {
         let tiering = Tiering::new(&env, &contents, &segments, &space, &tiers, &log, &compaction, &checkpointer, &relocator, &cleaner);
         let compressor = Compressor::new(&env, &contents, &segments, &space, &compaction, &relocator);
         let restripe = Restripe::new(&env, &segments, &tiers, &log, &unkeyed, &checkpoints, &compaction, &relocator, &cleaner);
-        let keying = Keying::new(&env, &contents, &segments, &log, &checkpoints, &compaction, &restripe);
+        let keying = Keying::new(&env, &contents, &segments, &log, &checkpoints, &compaction, &relocator, &restripe);
         Self {
             env, contents, segments, space, holes, damage, log, unkeyed, reader,
             checkpoints, map_repair, compaction, checkpointer, bitmaps, sharing, #[cfg(test)] relocator, scrubber, rebuilder,

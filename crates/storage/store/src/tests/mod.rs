@@ -1,5 +1,6 @@
 //! Tests of the store: its state without disks, pools that are short of space, and disk replacement.
 
+mod budget;
 mod cache;
 mod compaction;
 mod compression;

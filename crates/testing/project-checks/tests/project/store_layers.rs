@@ -11,9 +11,11 @@ const LAYERS: [&str; 7] = ["base", "format", "state", "io", "services", "policie
 #[test]
 fn the_modules_of_the_store_depend_on_each_other_one_way() {
     let all = sources::all();
-    let files = Vec::from_iter(all.iter().filter_map(|source| {
-        Some((source.name().split_once("storage/store/src/")?.1.to_owned(), source.code()))
-    }));
+    let files = Vec::from_iter(
+        all.iter()
+            .filter(|source| source.package == "store")
+            .map(|source| (source.path.clone(), source.code())),
+    );
     for layer in LAYERS {
         assert!(files.iter().any(|(name, code)| name.starts_with(layer) && code.contains("use crate::")));
     }

@@ -1,6 +1,8 @@
 //! The store on eight modelled 15,000 rpm disks, with and without two SSDs. Time is virtual, so the figures are exact.
 //! `cargo test -p gemel-store-sim hard_disks -- --include-ignored --nocapture` prints the table of docs/benchmarks.md.
 
+mod budget;
+
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -194,13 +196,12 @@ fn a_scrub_yields_to_hosts() {
         let (alone, is_done) = (pool.rate(32, read).await, Cell::new(false));
         let scrub = async {
             for segment in (0..8).cycle().take_while(|_| !is_done.get()) {
-                pool.store.scrub_segment(SegmentIndex(segment)).await.unwrap();
-                pool.world.sleep(Duration::from_millis(1)).await;
+                pool.store.scrub_in_turn(SegmentIndex(segment)).await.unwrap();
             }
         };
         let measure = async { (pool.rate(32, read).await, is_done.set(true)).0 };
         let (beside, ()) = join(measure, scrub).await;
-        assert!(beside > 0.65 * alone, "{beside} of {alone}");
+        assert!(beside > 0.7 * alone, "{beside} of {alone}");
     });
 }
 
@@ -285,11 +286,35 @@ struct Shape {
     /// The size of the volume.
     blocks: u64,
     has_spindles: bool,
+    /// Whether flash has a limited speed, for which operations compete.
+    is_limited: bool,
     defragment: Option<IdleThreshold>,
 }
 
+impl Shape {
+    fn medium(self, number: u64) -> Rc<SimulatedMedium> {
+        SimulatedMedium::new(&format!("disk{number}"), (1 << 20) + 160 * self.segment_bytes, number)
+    }
+
+    fn open(self, medium: &Rc<SimulatedMedium>, world: &Rc<World>) -> Rc<dyn Disk> {
+        // The volume spans as much of each disk as 75 % of a large pool's capacity does.
+        let stroke_bytes = (self.blocks.max(1 << 14) * BLOCK_SIZE as u64 / 7) * 1000 / 585;
+        match self.has_spindles {
+            true => SimulatedDisk::open_hard_disk(medium, world.clone(), Spindle::new(stroke_bytes)),
+            false if self.is_limited => budget::LimitedFlash::open(medium, world),
+            false => SimulatedDisk::open(medium, world.clone()),
+        }
+    }
+}
+
 /// The segments of a real pool of eight disks, and a volume of 1.5 GiB.
-const LARGE: Shape = Shape { segment_bytes: 6 << 20, blocks: 3 << 17, has_spindles: true, defragment: None };
+const LARGE: Shape = Shape {
+    segment_bytes: 6 << 20,
+    blocks: 3 << 17,
+    has_spindles: true,
+    is_limited: false,
+    defragment: None,
+};
 const SMALL: Shape = Shape { segment_bytes: 1 << 20, blocks: 1 << 14, ..LARGE };
 
 fn on_pool(shape: Shape, test: impl AsyncFnOnce(&Pool)) {
@@ -311,19 +336,10 @@ struct Pool {
 
 impl Pool {
     async fn new(executor: &Executor, shape: Shape) -> Self {
-        let Shape { segment_bytes, blocks, has_spindles, defragment } = shape;
+        let Shape { segment_bytes, blocks, defragment, .. } = shape;
         let world = executor.world("node");
-        let medium = |n| SimulatedMedium::new(&format!("disk{n}"), (1 << 20) + 160 * segment_bytes, n);
-        let media: Vec<_> = (0..8).map(medium).collect();
-        // The volume spans as much of each disk as 75 % of a large pool's capacity does.
-        let stroke_bytes = (blocks.max(1 << 14) * BLOCK_SIZE as u64 / 7) * 1000 / 585;
-        let open = |medium| -> Rc<dyn Disk> {
-            match has_spindles {
-                true => SimulatedDisk::open_hard_disk(medium, world.clone(), Spindle::new(stroke_bytes)),
-                false => SimulatedDisk::open(medium, world.clone()),
-            }
-        };
-        let disks: Vec<_> = media.iter().map(open).collect();
+        let media: Vec<_> = (0..8).map(|number| shape.medium(number)).collect();
+        let disks: Vec<_> = media.iter().map(|medium| shape.open(medium, &world)).collect();
         let format = FormatOptions { segment_bytes: Some(segment_bytes), ..FormatOptions::default() };
         Array::format(&disks, &format, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
         let (array, _) =

@@ -189,7 +189,11 @@ impl Log {
     ) -> impl Future<Output = Result<(), StoreError>> + use<> {
         let done =
             (!self.env.is_offline()).then(|| self.append(self.reorderable_volume(&records), records, pins));
-        async move { done.ok_or(StoreError::Offline)?.await.unwrap_or(Err(StoreError::Offline)) }
+        let command = self.env.budget.host_command();
+        async move {
+            let _command = command;
+            done.ok_or(StoreError::Offline)?.await.unwrap_or(Err(StoreError::Offline))
+        }
     }
 
     /// The volume of an append that only changes that volume's current blocks. No other volume depends on such an

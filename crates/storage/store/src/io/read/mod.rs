@@ -74,6 +74,7 @@ impl BlockReader {
         if self.env.array.is_offline() {
             return Err(StoreError::Offline);
         }
+        let _command = self.env.budget.host_command();
         let (at, is_cached) = match view {
             View::Cached => (None, self.cache.borrow().is_on()),
             View::Stored(at) => (at, false),

@@ -23,6 +23,7 @@ impl BlockReader {
         if self.env.options.has_hard_disks || self.tiers.is_on() || !array.is_whole() || array.is_offline() {
             return None;
         }
+        let command = self.env.budget.host_command();
         let runs = self.plan(volume, None, address, count).await.ok()?;
         let mut cache = self.cache.borrow_mut();
         // The runs that are read from disks, each with the index of its part and its pin.
@@ -60,6 +61,7 @@ impl BlockReader {
         }
         let (transfer, reader) = (Transfer { parts, keeps_data: cache.is_on() }, self.clone());
         let finish = move |outcome: &Outcome| {
+            drop(command);
             add(&reader.env.statistics.read_blocks, if outcome.is_ok() { count } else { 0 });
             on_disks.iter().for_each(|(index, run, _pin)| reader.finish_run((*index, run), count, outcome));
         };

@@ -9,11 +9,12 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::{OptionFuture, join};
+use futures::future::{OptionFuture, join, select};
 
 use gemel_array::{SegmentIndex, Tier};
 use gemel_space::FOREGROUND;
 
+use crate::base::budget::{Share, Turn};
 use crate::base::env::Env;
 use crate::base::mutant::{self, Mutant};
 use crate::base::part;
@@ -29,7 +30,7 @@ part! {
     /// The cleaner.
     pub(crate) struct Cleaner {
         /// The segment that the cleaner should rewrite next.
-        pub(crate) victim: Cell<Option<SegmentIndex>>,
+        victim: Cell<Option<SegmentIndex>>,
     }
     uses {
         env: Env, contents: RefCell<Contents>, segments: Segments, space: Space, log: Log,
@@ -56,6 +57,11 @@ impl Cleaner {
             let min_releasable = match next {
                 Next::Collected(round) => {
                     collected = Some(round);
+                    continue;
+                }
+                Next::Unhurried(round, turn) => {
+                    round.finish().await;
+                    turn.rest(|| self.share()).await;
                     continue;
                 }
                 _ if moved == Some(true) => continue,
@@ -88,7 +94,8 @@ impl Cleaner {
         let to_rewrite = |has_room: bool| {
             has_room.then(|| self.victim.take()).flatten().filter(|segment| self.may_clean(*segment))
         };
-        let (victims, gain) = if let Some(segment) = to_rewrite(marks.can_spare(0)) {
+        let requested = to_rewrite(marks.can_spare(0));
+        let (victims, gain) = if let Some(segment) = requested {
             (vec![segment], None)
         } else if marks.missing() == 0 {
             let Some(segment) = self.on_one_disk(is_none_on_one_disk) else { return Next::Wait };
@@ -114,7 +121,29 @@ impl Cleaner {
             let is_behind = self.space.is_cleaner_behind(&marks, emptied + moving.saturating_sub(1));
             (victims, is_behind.then_some(gain))
         };
-        Round::collect(&self.relocator, victims, gain).await.map_or(Next::Wait, Next::Collected)
+        // A requested segment is part of the requester's turn.
+        let turn = (requested.is_none() && marks.can_spare(0)).then(|| self.env.budget.turn(self.share()));
+        match (Round::collect(&self.relocator, victims, gain).await, turn) {
+            (Some(round), Some(turn)) => Next::Unhurried(round, turn),
+            (round, _) => round.map_or(Next::Wait, Next::Collected),
+        }
+    }
+
+    fn share(&self) -> Share {
+        let is_needed = !self.space.watermarks().can_spare(0) || self.victim.get().is_some();
+        if is_needed { Share::ALL } else { Share::UpTo(1.0) }
+    }
+
+    /// Tries to rewrite a segment, as soon as the space for hosts allows it.
+    pub(crate) async fn rewrite(&self, segment: SegmentIndex) {
+        self.victim.set(Some(segment));
+        self.env.progress.notify();
+        while (self.victim.get().is_some() || self.segments.victims().contains(&segment))
+            && !self.env.is_stopped()
+        {
+            // Nothing signals a segment that was passed over.
+            select(self.env.progress.wait(), self.env.runtime.sleep(REWRITE_POLL)).await;
+        }
     }
 
     /// A full pool never has segments to spare. It is rewritten one segment at a time, each after the last one has been freed.
@@ -146,6 +175,8 @@ impl Cleaner {
 /// The outcome of looking for work.
 enum Next<'a> {
     Collected(Round<'a>),
+    /// A round that hosts do not need.
+    Unhurried(Round<'a>, Turn<'a>),
     /// Space is short, but no segment is worth cleaning. A checkpoint is, if it frees this many.
     NoVictims {
         min_releasable: usize,
@@ -159,3 +190,4 @@ const MIN_GAIN: u64 = 2;
 const MIN_DEFRAGMENT_GAIN: u64 = 50;
 /// The cleaner pauses one millisecond per this many segments, about thirty times as long as scanning them takes.
 const SEGMENTS_PER_PAUSE_MS: usize = 2048;
+const REWRITE_POLL: Duration = Duration::from_millis(200);

@@ -42,6 +42,8 @@ part! {
         is_sweeping: Cell<bool>,
         /// Whether the current sweep was requested.
         is_urgent: Cell<bool>,
+        /// Whether writes need the space that the current or the requested sweep frees.
+        is_awaited: Cell<bool>,
         pressure: Pressure,
         is_started: Cell<bool>,
         cold_age: Cell<Option<Duration>>,
@@ -76,6 +78,14 @@ impl Compressor {
     /// Records that a write was refused for lack of space.
     pub(crate) fn note_refusal(&self, is_from_peer: bool) {
         self.request(if is_from_peer { Urgency::ForResync } else { Urgency::Now });
+        self.hurry();
+    }
+
+    /// Keeps the sweep from resting.
+    fn hurry(&self) {
+        if self.is_in_use() && !self.is_awaited.replace(true) {
+            self.env.progress.notify();
+        }
     }
 
     /// Wakes the sweep.

@@ -85,6 +85,7 @@ impl Compressor {
             && (is_here && self.is_freeing() && space.is_low_for_copy(is_compressible)
                 || space.is_peer_low_for_copy(volume, target, is_compressible, runtime.now()))
         {
+            self.hurry();
             runtime.sleep(COPY_POLL).await;
         }
         if is_compressible {
@@ -140,8 +141,11 @@ impl Compressor {
     /// Starts a sweep if it could free `blocks`. Returns the part of them that it cannot.
     pub(crate) fn free(&self, blocks: u64) -> u64 {
         let lacking = blocks.saturating_sub(self.expected_blocks());
-        if lacking == 0 && blocks > 0 && !self.is_urgent.get() {
-            self.request(Urgency::Now);
+        if lacking == 0 && blocks > 0 {
+            self.hurry();
+            if !self.is_urgent.get() {
+                self.request(Urgency::Now);
+            }
         }
         lacking
     }

@@ -1,8 +1,7 @@
 //! The task that compresses: it examines each volume's new blocks once they are cold, in address order, including those that only
 //! snapshots keep.
 //!
-//! It moves blocks as the cleaner does, so a block that is overwritten meanwhile stays overwritten. Incompressible blocks stay
-//! where they are. It takes a third of the time, unless it was asked for, follows a copy, or space is low (`pressure`).
+//! Incompressible blocks stay where they are. It yields to hosts, unless it follows a copy or space is low (`pressure`).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -11,17 +10,16 @@ use std::time::Duration;
 use futures::future::select;
 
 use gemel_array::Tier;
-use gemel_base::runtime::{Instant, compute};
-use gemel_base::units::{BLOCK_SIZE, VolumeId};
-use gemel_map::lsm::Effort;
+use gemel_base::runtime::Instant;
+use gemel_base::units::VolumeId;
 use gemel_store_api::StoreError;
 use gemel_store_api::outlook::Compression;
 
 use super::{Compressor, Urgency};
+use crate::base::budget::Share;
 use crate::format::backlog::{Backlog, Writes};
-use crate::format::block::{Block, Item};
-use crate::format::frame;
-use crate::services::relocation::LookupTime;
+use crate::format::block::Block;
+use crate::services::relocation::{Destination, LookupTime};
 use crate::state::contents::has_tree;
 
 /// When a volume's generation was closed, and how long the pass before it took.
@@ -58,6 +56,7 @@ impl Compressor {
             let is_needed = urgency.is_some() || self.space.is_nearly_full();
             self.count_savings(if is_needed { 0 } else { used_blocks() / MERGE_PART }).await;
             self.is_sweeping.set(false);
+            self.is_awaited.update(|is_awaited| is_awaited && self.requested.get().is_some());
             counts.note_sweep(self.is_urgent.take(), [used_before, used_blocks()], self.env.runtime.now());
             self.review();
             self.env.progress.notify();
@@ -73,6 +72,16 @@ impl Compressor {
             // After an error, the savings count when later merges reach them.
             let _ = self.compaction.count_savings().await;
             unmerged.take();
+        }
+    }
+
+    fn share(&self, volume: VolumeId) -> Share {
+        if self.is_awaited.get() || self.space.is_nearly_full() || self.has_long_copy(volume) {
+            Share::ALL
+        } else if self.is_urgent.get() || self.requested.get().is_some() {
+            Share::UpTo(1.0)
+        } else {
+            Share::UpTo(1.0 / 3.0)
         }
     }
 
@@ -112,10 +121,7 @@ impl Compressor {
                 if !self.is_chosen(volume, is_urgent) {
                     return;
                 }
-                let step_began = self.env.runtime.now();
                 let Ok(count) = self.step(volume, &writes).await else { return };
-                let is_hurried = is_urgent || self.requested.get().is_some() || self.space.is_nearly_full();
-                let worked = self.env.runtime.now().since(step_began);
                 timing.last_pass = self.env.runtime.now().since(began);
                 if has_tree(&self.contents) {
                     self.pressure.unmerged.update(|blocks| blocks + count);
@@ -124,7 +130,6 @@ impl Compressor {
                     // Writes cannot wait for the end of a long pass.
                     self.count_savings(self.space.shape().usable_blocks() / MERGE_PART).await;
                 }
-                self.env.runtime.sleep(if is_hurried { Duration::ZERO } else { worked * 2 }).await;
             }
         }
     }
@@ -132,7 +137,8 @@ impl Compressor {
     /// Examines the first of the blocks that `writes` may have written. Returns how many it has compressed, or may have
     /// replaced compressed ones.
     async fn step(self: &Rc<Self>, volume: VolumeId, writes: &Writes) -> Result<u64, StoreError> {
-        let found_at = LookupTime::now(&self.relocator);
+        let share = || self.share(volume);
+        let (turn, found_at) = (self.env.budget.turn(share()), LookupTime::now(&self.relocator));
         let lookup = self.contents.borrow().map.versions_from(volume, writes.blocks.start);
         let (mut blocks, next) = lookup.await?;
         blocks.retain(|block| {
@@ -148,19 +154,16 @@ impl Compressor {
                 backlog.note_write(identity.address.0..identity.address.0 + 1, identity.version)
             });
         }
+        turn.rest(share).await;
         let (mut compressed, window) = (0, WINDOW_BLOCKS.min(self.space.segment_blocks() as usize));
         // The fast tier keeps its blocks, if it has the space.
-        let (fast, others): (Vec<Block>, _) =
-            blocks.iter().partition(|block| self.env.array.tier_of(block.place.segment()) == Tier::Fast);
-        for (some, is_fast) in fast
-            .chunks(window)
-            .map(|some| (some, true))
-            .chain(others.chunks(window).map(|some| (some, false)))
-        {
-            let moves = self.compress_moves(self.read(some, found_at).await?).await;
-            compressed += moves.len() as u64;
-            if !(moves.is_empty() || is_fast && self.relocator.move_up(moves.clone(), found_at).await) {
-                self.move_down(moves, found_at).await?;
+        for tier in [Tier::Fast, Tier::Capacity] {
+            let own = blocks.iter().filter(|block| self.env.array.tier_of(block.place.segment()) == tier);
+            for some in Vec::from_iter(own.copied()).chunks(window) {
+                let turn = self.env.budget.turn(share());
+                compressed +=
+                    self.relocator.relocate(some, found_at, Destination::Compressed(tier)).await? as u64;
+                turn.rest(share).await;
             }
         }
         self.with_backlog(volume, |backlog| {
@@ -171,51 +174,6 @@ impl Compressor {
         self.pressure.note_examined(blocks.len() as u64, compressed);
         let has_savings = self.contents.borrow().saved_blocks(Some(volume)) > 0;
         Ok(if has_savings { blocks.len() as u64 } else { compressed })
-    }
-
-    /// The moves of `blocks`. One that has moved since the lookup, or is on a failed disk, is read as for a host. Otherwise it would
-    /// never be examined.
-    async fn read(self: &Rc<Self>, blocks: &[Block], found_at: LookupTime) -> Result<Vec<Item>, StoreError> {
-        let mut found = self.relocator.read(blocks, found_at).await.into_iter().peekable();
-        let mut all = Vec::with_capacity(blocks.len());
-        for block in blocks {
-            match found.next_if(|item| item.entry.identity() == block.identity) {
-                None => all.extend(self.relocator.read_again(block.identity).await?),
-                item => all.extend(item),
-            }
-        }
-        Ok(all)
-    }
-
-    /// The moves of those blocks that get smaller.
-    async fn compress_moves(&self, plain: Vec<Item>) -> Vec<Item> {
-        let mut moves = Vec::new();
-        for some in plain.chunks(BLOCKS_PER_JOB).map(<[Item]>::to_vec) {
-            let compressed =
-                |item: Item| Some(Item { payload: Some(frame::compress(item.payload.as_ref()?)?), ..item });
-            let bytes = some.len() * BLOCK_SIZE * COMPRESSION_COST;
-            moves.extend(
-                compute(&*self.env.runtime, bytes, move || {
-                    Vec::from_iter(some.into_iter().filter_map(compressed))
-                })
-                .await,
-            );
-            self.env.runtime.give_way().await;
-        }
-        moves
-    }
-
-    /// Waits for space while the cleaner can free any.
-    async fn move_down(&self, moves: Vec<Item>, found_at: LookupTime) -> Result<(), StoreError> {
-        for _ in (0..MAX_TRIES).take_while(|_| !found_at.is_outdated(&self.relocator)) {
-            match self.relocator.move_down(moves.clone(), found_at).await {
-                Err(StoreError::OutOfSpace) => self.compaction.request_merge(Effort::Thorough),
-                done => return done,
-            };
-            self.env.progress.notify();
-            self.env.runtime.sleep(RETRY).await;
-        }
-        Err(StoreError::OutOfSpace)
     }
 }
 
@@ -228,9 +186,3 @@ const REST_FACTOR: u32 = 8;
 const MERGE_PART: u64 = 64;
 /// Blocks that are read and moved together: 4 MiB.
 const WINDOW_BLOCKS: usize = 1024;
-/// Host I/O waits behind one job, about half a millisecond.
-const BLOCKS_PER_JOB: usize = 16;
-/// Compressing a block takes as long as copying this many.
-const COMPRESSION_COST: usize = 64;
-const MAX_TRIES: u32 = 600;
-const RETRY: Duration = Duration::from_millis(100);

@@ -17,6 +17,7 @@ use gemel_space::FOREGROUND;
 use gemel_store_api::pool::TierPolicy;
 
 use super::Tiering;
+use crate::base::budget::Share;
 use crate::base::statistics::add;
 use crate::services::relocation::Round;
 use crate::state::segments::SegmentState;
@@ -119,6 +120,8 @@ impl Tiering {
             return false;
         };
         let (count, tiers) = (victims.len(), &self.tiers);
+        // Hosts need the space, or the data lacks redundancy.
+        let _turn = self.env.budget.turn(Share::ALL);
         let Some(mut round) = Round::collect(&self.relocator, victims, None).await else { return false };
         let (live, laps) = (round.blocks(), *recycled / all);
         round

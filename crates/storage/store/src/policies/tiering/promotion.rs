@@ -12,8 +12,9 @@ use gemel_store_api::StoreError;
 use gemel_store_api::pool::TierPolicy;
 
 use super::Tiering;
+use crate::base::budget::Share;
 use crate::base::statistics::add;
-use crate::services::relocation::{self, LookupTime};
+use crate::services::relocation::{self, Destination, LookupTime};
 use crate::state::tiers::{REGION_BLOCKS, Region};
 
 impl Tiering {
@@ -23,9 +24,11 @@ impl Tiering {
             let (wanted, changed) = (tiers.wanted.wait(), self.env.array.changed().wait());
             let hot = tiers.hot.borrow().front().copied();
             if let Some(region) = hot {
+                let turn = self.env.budget.turn(HOT_SHARE);
                 // If this fails, a later read queues the region again.
                 let _ = self.promote(region).await;
                 tiers.hot.borrow_mut().pop_front();
+                turn.rest(|| HOT_SHARE).await;
             }
             // A volume that is kept off the fast tier goes first, because it needs no space there.
             let unplaced = self
@@ -36,7 +39,7 @@ impl Tiering {
                 .min_by_key(|(volume, _)| !tiers.is_kept_off(*volume));
             match unplaced {
                 Some((volume, from)) => self.place_next_window(volume, from).await,
-                None if hot.is_some() => self.env.runtime.give_way().await,
+                None if hot.is_some() => {}
                 None => drop(select(wanted, changed).await),
             }
         }
@@ -61,25 +64,14 @@ impl Tiering {
         let mut blocks = relocation::find(&self.contents, lineage, from, count).await?;
         blocks.retain(|block| self.env.array.tier_of(block.place.segment()) != tier);
         blocks.retain(|block| tier == Tier::Capacity || !tiers.is_kept_off(block.identity.volume));
-        let items = self.relocator.read(&blocks, found_at).await;
-        let count = items.len() as u64;
-        match tier {
-            _ if items.is_empty() => {}
-            Tier::Fast => {
-                self.relocator.move_up(items, found_at).await.then_some(()).ok_or(StoreError::OutOfSpace)?;
-                add(&self.promoted, count);
-            }
-            Tier::Capacity => {
-                self.relocator.move_down(items, found_at).await?;
-                add(&self.demoted, count);
-            }
-        }
+        let moved = self.relocator.relocate(&blocks, found_at, Destination::Tier(tier)).await?;
+        add(if tier == Tier::Fast { &self.promoted } else { &self.demoted }, moved as u64);
         Ok(())
     }
 
-    /// Moves the next blocks of a volume to the tier of its policy, in half of the time.
+    /// Moves the next blocks of a volume to the tier of its policy.
     async fn place_next_window(&self, volume: VolumeId, from: BlockAddress) {
-        let (tiers, began) = (&self.tiers, self.env.runtime.now());
+        let (tiers, turn) = (&self.tiers, self.env.budget.turn(POLICY_SHARE));
         let policy = tiers.policy(volume);
         let placing = async {
             let tier = if policy == TierPolicy::Fast { Tier::Fast } else { Tier::Capacity };
@@ -98,18 +90,18 @@ impl Tiering {
             self.move_to(tier, Lineage::newest(volume), (run.address, WINDOW_BLOCKS)).await?;
             Ok(Some(run.address.offset(WINDOW_BLOCKS)))
         };
-        let (next, pause) = match placing.await {
-            Ok(next) => (next, self.env.runtime.now().since(began)),
-            Err(StoreError::OutOfSpace) => (Some(from), RETRY),
-            Err(_) => (None, RETRY),
-        };
+        let placed = placing.await;
+        let next = placed.clone().unwrap_or_else(|error| (error == StoreError::OutOfSpace).then_some(from));
         // A policy that was set meanwhile starts over.
         if tiers.policy(volume) == policy {
             let mut unplaced = self.unplaced.borrow_mut();
             let _ =
                 if let Some(next) = next { unplaced.insert(volume, next) } else { unplaced.remove(&volume) };
         }
-        self.env.runtime.sleep(pause).await;
+        turn.rest(|| if tiers.hot.borrow().is_empty() { POLICY_SHARE } else { HOT_SHARE }).await;
+        if placed.is_err() {
+            self.env.runtime.sleep(RETRY).await;
+        }
     }
 
     /// Rewrites the map once if its tables are on the capacity tier and would fit on the fast one. The oldest would otherwise
@@ -129,6 +121,9 @@ impl Tiering {
     }
 }
 
+/// Hosts are slow until their hot regions have moved.
+const HOT_SHARE: Share = Share::Fixed(0.5);
+const POLICY_SHARE: Share = Share::UpTo(0.5);
 /// Blocks that are placed together: 4 MiB.
 const WINDOW_BLOCKS: u64 = 1024;
 const RETRY: Duration = Duration::from_millis(200);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::select;
+use futures::future::{OptionFuture, select};
 
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{MemberSet, SegmentIndex, Tier};
@@ -23,6 +23,7 @@ use gemel_message::message;
 use gemel_space::FOREGROUND;
 use gemel_store_api::StoreError;
 
+use crate::base::budget::Share;
 use crate::base::env::Env;
 use crate::base::part;
 use crate::io::log::Log;
@@ -137,8 +138,9 @@ impl Compaction {
             if self.env.is_stopped() {
                 return;
             }
-            let began = self.env.runtime.now();
+            let (began, turn) = (self.env.runtime.now(), self.env.budget.turn(self.share()));
             let stepped = self.step().await;
+            let turn = (stepped == Ok(true)).then_some(turn);
             let has_failed = matches!(stepped, Err(StoreError::Medium { .. }));
             if has_failed != failing_since.get().is_some() {
                 // The other node can replace the rows before the pool has to stop. Or they may have become readable.
@@ -155,13 +157,7 @@ impl Compaction {
                 Ok(true) => {
                     self.env.work.notify();
                     self.env.progress.notify();
-                    let is_urgent = self.contents.borrow().is_map_behind()
-                        || self.log.is_stalled(FOREGROUND)
-                        || self.is_full_wanted.get()
-                        || self.ranges.is_urgent();
-                    let worked = self.env.runtime.now().since(began);
-                    let pause = if is_urgent { Duration::ZERO } else { worked.min(MAX_PAUSE) };
-                    self.env.runtime.sleep(pause).await;
+                    OptionFuture::from(turn.map(|turn| turn.rest(|| self.share()))).await;
                 }
                 Ok(false) | Err(StoreError::OutOfSpace) => match self.ranges.next_look(&self) {
                     Some(delay) => drop(select(progress, self.env.runtime.sleep(delay)).await),
@@ -181,6 +177,23 @@ impl Compaction {
                     self.env.runtime.sleep(RETRY).await;
                 }
             }
+        }
+    }
+
+    /// Ordinary merges follow from the hosts' writes, which would stall if those merges fell behind.
+    fn share(&self) -> Share {
+        let contents = self.contents.borrow();
+        if contents.is_map_behind()
+            || self.log.is_stalled(FOREGROUND)
+            || self.is_full_wanted.get()
+            || self.ranges.is_urgent()
+        {
+            return Share::ALL;
+        }
+        if contents.tree().is_some_and(|map| map.tree().has_merges()) {
+            Share::Fixed(0.5)
+        } else {
+            Share::UpTo(0.5)
         }
     }
 
@@ -339,7 +352,6 @@ impl TableOwner for Compaction {
 
 /// Minimum interval between full compactions while no write is refused.
 const EARLY_MERGE_INTERVAL: Duration = Duration::from_secs(3600);
-const MAX_PAUSE: Duration = Duration::from_millis(200);
 /// Read errors in the map that last this long count as permanent.
 const TRANSIENT_ERROR_LIMIT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);

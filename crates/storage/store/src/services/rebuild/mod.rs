@@ -31,9 +31,9 @@ use gemel_array::{ArrayError, MemberSet, SegmentIndex, Slot};
 use gemel_base::event::Severity;
 use gemel_base::runtime::Instant;
 use gemel_base::units::BLOCK_SIZE;
-use gemel_format::batch::HEADS;
 use gemel_message::message;
 
+use crate::base::budget::Share;
 use crate::base::env::Env;
 use crate::base::part;
 use crate::io::log::Log;
@@ -273,7 +273,8 @@ impl Rebuilder {
                 from = SegmentIndex(0);
             }
             let Some(index) = self.env.array.next_unproven_on(self.slots(), from) else { break };
-            let began = self.env.runtime.now();
+            let share = || self.env.budget.at_priority(Share::Fixed);
+            let turn = self.env.budget.turn(share());
             match self.rebuild_segment(index, unread.contains(&index)).await? {
                 Outcome::Done => {}
                 Outcome::NotYet if !is_waiting => {
@@ -293,7 +294,7 @@ impl Rebuilder {
             if unsaved % SAVE_AFTER_SEGMENTS == 0 {
                 self.save().await?;
             }
-            self.env.budget.pause(&self.env.runtime, self.env.runtime.now().since(began)).await;
+            turn.rest(share).await;
         }
         if is_waiting {
             self.leave_open_segments().await;
@@ -350,14 +351,9 @@ impl Rebuilder {
 
     /// Makes the log heads continue in segments that were opened after the disks joined.
     async fn leave_open_segments(self: &Rc<Self>) {
-        for head in 0..HEADS {
-            let current = self.log.position().heads[head].current;
-            if current.is_some_and(|open| {
-                self.env.array.unproven_on(open.segment).intersection(self.slots()) != MemberSet::EMPTY
-            }) {
-                self.relocator.advance_head(head).await;
-            }
-        }
+        let is_unproven =
+            |index| self.env.array.unproven_on(index).intersection(self.slots()) != MemberSet::EMPTY;
+        self.relocator.leave(is_unproven).await;
         self.env.runtime.sleep(RETRY).await;
     }
 }

@@ -17,7 +17,6 @@ use gemel_base::event::Severity;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_format::stripe::reconstruct;
 use gemel_message::message;
-use gemel_store_api::pool::RebuildPriority;
 
 use super::Rebuilder;
 use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
@@ -104,8 +103,7 @@ impl Rebuilder {
     ) -> Option<Outcome> {
         let scope = Scope::of(&self.scrubber, index).await?;
         let (array, info) = (&self.env.array, self.segments.get(index));
-        let pace = self.relocator.pace(index, self.env.budget.priority.get() == RebuildPriority::High);
-        let image = SegmentImage::read_paced(array, index, pace, &|_| ()).await.ok()?;
+        let image = SegmentImage::read_beside_hosts(&self.env, index, &|_| ()).await.ok()?;
         // Unreadable rows would be rebuilt as zeros permanently.
         if image.is_partial() {
             let is_permanent =

@@ -52,8 +52,7 @@ impl Relocator {
         let victim = Victim { array, segment, info, on_progress };
         let end = End { last_batch: info.last_batch, incarnation: self.log.position().incarnation };
         let read_whole = async || {
-            let pace = self.pace(segment, self.log.is_cleaning_urgent());
-            let image = SegmentImage::read_paced(array, segment, pace, on_progress).await;
+            let image = SegmentImage::read_beside_hosts(&self.env, segment, on_progress).await;
             image.map(Arc::new).map_err(|_| StoreError::Offline)
         };
         let header_bytes = array.data_blocks(info.members) as usize * ENTRY_COST_BYTES;
@@ -62,7 +61,7 @@ impl Relocator {
         let has_unkeyed = is_unkeyed(Location::of_row(segment, Slot(0), 0));
         let is_sparse = !has_unkeyed
             && self.segments.table().live_space(segment) == info.live_blocks
-            && !self.is_on_hard_disks(array.tier_of(segment))
+            && !self.env.seeks(array.tier_of(segment))
             && info.members.iter().all(|slot| !array.lacks_column(slot, segment));
         let mut listed = None;
         if is_sparse {
@@ -284,11 +283,7 @@ fn list(image: &SegmentImage, segment: &Segment, end: End, live: MemberSet) -> (
 
 /// The blocks that headers list, together with `compressed`, in address order.
 fn blocks_of(batches: &[BatchHeader], compressed: Vec<Block>) -> Vec<Block> {
-    let blocks = batches.iter().flat_map(BatchHeader::entries_with_places).filter_map(|(entry, place)| {
-        let (Content::Data { checksum } | Content::Moved { checksum }) = entry.content else { return None };
-        Some(Block { identity: entry.identity(), place: place?, checksum })
-    });
-    let mut blocks: Vec<Block> = blocks.chain(compressed).collect();
+    let mut blocks: Vec<Block> = batches.iter().flat_map(Block::listed_in).chain(compressed).collect();
     blocks.sort_unstable_by_key(|block| (block.identity.volume, block.identity.address, block.place));
     blocks
 }

@@ -1,10 +1,12 @@
-//! The steps that background work shares: reading without delaying hosts, and moving blocks that were found by address.
+//! Relocation: the one place that reads, verifies, encodes and moves live blocks. Its callers only choose what goes where, and
+//! when. They name whole segments ([`Round`]), or blocks that they have found by address ([`Relocator::relocate`]).
 //!
-//! A move keeps the block's version and checksum, and takes effect only if the block is unchanged. The segments are not
+//! A move keeps the block's version and checksum, and takes effect only if the block is unchanged. Segments of single blocks are not
 //! pinned, because a move may wait for the cleaner. A host can choose data with a given CRC, so a block also counts as read
-//! only if its segment has not been freed since the lookup. [Unconverted](super::keying) blocks are left to the cleaner.
+//! only if its segment has not been freed since the lookup. Unconverted blocks are left to a round.
 
 mod collect;
+mod compress;
 mod round;
 mod scans;
 mod sparse;
@@ -21,23 +23,24 @@ use futures::{StreamExt, stream};
 use gemel_array::{Location, SegmentIndex, Slot, Tier};
 use gemel_base::block_key::BlockKey;
 use gemel_base::runtime::compute;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, VolumeId};
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
+use gemel_format::batch::HEADS;
 use gemel_map::{Lineage, Map, MapEntry};
 use gemel_space::CLEANING;
 use gemel_store_api::StoreError;
 
 use crate::base::env::Env;
+use crate::base::mutant::{self, Mutant};
 use crate::base::part;
 use crate::base::statistics::add;
 use crate::format::block::{Block, Item};
 use crate::format::frame::{self, DECOMPRESSION_COST};
 use crate::format::frames::bytes_of;
-use crate::io::image::Pace;
 use crate::io::log::{Log, PROMOTION};
-use crate::io::read::read_verified;
 use crate::io::unkeyed::UnkeyedReads;
 use crate::services::bitmaps::Bitmaps;
 use crate::services::checkpointer::Checkpointer;
+use crate::services::compaction::Compaction;
 use crate::services::sharing::Sharing;
 use crate::state::contents::Contents;
 use crate::state::damage::KnownDamage;
@@ -56,7 +59,21 @@ part! {
     uses {
         env: Env, contents: RefCell<Contents>, segments: Segments, space: Space, damage: KnownDamage,
         log: Log, unkeyed: UnkeyedReads, checkpointer: Checkpointer, bitmaps: Bitmaps, sharing: Sharing,
+        compaction: Compaction,
     }
+}
+
+/// Where blocks go.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Destination {
+    /// To a tier, if it has space to spare.
+    Tier(Tier),
+    /// To the capacity tier in their order, unless one of them is unreadable.
+    Contiguous,
+    /// To new stripes, also in a full pool.
+    Protected,
+    /// Those that get smaller are compressed, on this tier if it has the space.
+    Compressed(Tier),
 }
 
 /// The instant before a lookup.
@@ -76,7 +93,7 @@ impl LookupTime {
     }
 
     /// Whether the pool has got its key since. The moves of what the lookup found must then be dropped.
-    pub(crate) fn is_outdated(self, relocator: &Relocator) -> bool {
+    fn is_outdated(self, relocator: &Relocator) -> bool {
         self.is_keyed != relocator.env.array.block_key().is_set()
     }
 
@@ -89,16 +106,41 @@ impl LookupTime {
 }
 
 impl Relocator {
-    /// How to read a whole segment. Unless the work `is_urgent`, it yields to hosts on hard disks.
-    pub(crate) fn pace(&self, segment: SegmentIndex, is_urgent: bool) -> Pace {
-        match self.is_on_hard_disks(self.env.array.tier_of(segment)) {
-            true => Pace { piece_rows: 512, max_wait: if is_urgent { Duration::ZERO } else { MAX_YIELD } },
-            false => Pace::SMALL_PIECES,
+    /// Moves a few MiB of blocks that a lookup has found. Returns how many it has moved: unreadable ones stay where they are.
+    pub(crate) async fn relocate(
+        &self,
+        blocks: &[Block],
+        found_at: LookupTime,
+        to: Destination,
+    ) -> Result<usize, StoreError> {
+        let mut moves = self.read(blocks, found_at).await;
+        if matches!(to, Destination::Compressed(_)) {
+            moves = self.compress(self.with_left_out(blocks, moves).await?).await;
         }
+        let count = moves.len();
+        if count == 0 || to == Destination::Contiguous && count < blocks.len() {
+            return Ok(0);
+        }
+        match to {
+            Destination::Tier(Tier::Fast) | Destination::Compressed(Tier::Fast)
+                if self.move_up(moves.clone(), found_at).await => {}
+            Destination::Tier(Tier::Fast) => return Err(StoreError::OutOfSpace),
+            Destination::Tier(Tier::Capacity) | Destination::Contiguous => {
+                self.move_down(moves, found_at).await?
+            }
+            Destination::Compressed(_) => self.move_when_free(moves, found_at).await?,
+            Destination::Protected => self.move_for_repair(moves, found_at).await?,
+        }
+        Ok(count)
     }
 
-    pub(crate) fn is_on_hard_disks(&self, tier: Tier) -> bool {
-        self.env.options.has_hard_disks && tier == Tier::Capacity
+    /// Makes the log's heads leave the segments that `is_due` selects.
+    pub(crate) async fn leave(&self, is_due: impl Fn(SegmentIndex) -> bool) {
+        for head in 0..HEADS {
+            if self.log.position().heads[head].current.is_some_and(|open| is_due(open.segment)) {
+                self.advance_head(head).await;
+            }
+        }
     }
 
     /// Reads and verifies blocks, each disk's in the order of their locations. Returns their moves, in the order of `blocks`.
@@ -112,13 +154,12 @@ impl Relocator {
             return Box::pin(self.read_unkeyed(blocks, found_at)).await;
         }
         let of_disk = async |slot: Slot| {
-            let is_slow = self.is_on_hard_disks(array.tier_of_slot(slot));
+            let is_slow = self.env.seeks(array.tier_of_slot(slot));
             let own = blocks
                 .iter()
                 .filter(|block| block.place.slot() == slot)
                 .map(|block| (block.place.first_row(), block.place.rows()));
             let read = async |Piece { first, rows, .. }| {
-                array.yield_to_hosts(slot, if is_slow { MAX_YIELD } else { Duration::ZERO }).await;
                 (first, array.read_rows(first.segment(), slot, first.row(), rows).await.ok())
             };
             let reads = stream::iter(pieces(own.collect(), is_slow)).map(read);
@@ -200,30 +241,6 @@ impl Relocator {
         }
     }
 
-    /// The move of a plain block version, from wherever it is now and if necessary from parity. `None` if it is gone, compressed or
-    /// lost.
-    pub(crate) async fn read_again(&self, identity: BlockIdentity) -> Result<Option<Item>, StoreError> {
-        let BlockIdentity { volume, address, version } = identity;
-        let lookup = self.contents.borrow().map.look_up_version(volume, address, version);
-        let block = lookup.await?.and_then(|entry| Block::of_entry((volume, address, entry)));
-        let is_movable = |place: Location| {
-            place.is_within(&self.env.array.geometry()) && !self.segments.table().is_unconverted(place)
-        };
-        let Some(block) = block.filter(|block| is_movable(block.place)) else {
-            return Ok(None);
-        };
-        let (_pin, members) =
-            (self.segments.pin(block.place.segment()), self.segments.get(block.place.segment()).members);
-        if self.unkeyed.applies_to(block.place) && !block.place.is_packed() {
-            return Ok(self.read_unkeyed(&[block], LookupTime::now(self)).await.pop());
-        }
-        let data = read_verified(&self.env.array, members, block.place, block.plain_checksum()).await;
-        if data.is_none() && !block.place.is_packed() {
-            self.damage.note(volume, address);
-        }
-        Ok(data.map(|data| Item { entry: block.as_move(), payload: Some(data), new_blocks: 0 }))
-    }
-
     /// Writes moves to the capacity tier, if it has space to spare and they are not outdated.
     pub(crate) async fn move_down(&self, items: Vec<Item>, found_at: LookupTime) -> Result<(), StoreError> {
         let reservation = self.space.reserve_for_moves(items.len()).filter(|_| !found_at.is_outdated(self));
@@ -233,11 +250,11 @@ impl Relocator {
 
     /// The same for the few moves of a repair, which a full pool needs too. They may take one segment of the cleaner's reserve, and
     /// wait for that to be complete.
-    pub(crate) async fn move_for_repair(
-        &self,
-        items: Vec<Item>,
-        found_at: LookupTime,
-    ) -> Result<(), StoreError> {
+    async fn move_for_repair(&self, items: Vec<Item>, found_at: LookupTime) -> Result<(), StoreError> {
+        let spared = self.move_down(items.clone(), found_at).await;
+        if spared.is_ok() || mutant::is(Mutant::RepairNeedsSpareSegments) {
+            return spared;
+        }
         for some in items.chunks(self.space.segment_blocks().div_ceil(2) as usize) {
             let is_ready = || self.space.has_cleaner_reserve() || self.env.is_stopped();
             select(Box::pin(self.env.progress.until(is_ready)), self.env.runtime.sleep(MAX_REPAIR_WAIT))
@@ -251,7 +268,7 @@ impl Relocator {
     }
 
     /// Writes moves to the fast tier. Returns whether all of them are durable.
-    pub(crate) async fn move_up(&self, items: Vec<Item>, found_at: LookupTime) -> bool {
+    async fn move_up(&self, items: Vec<Item>, found_at: LookupTime) -> bool {
         items.is_empty() || !found_at.is_outdated(self) && self.append_moves(PROMOTION, items).await.is_ok()
     }
 
@@ -288,8 +305,6 @@ pub(crate) async fn find(
     Ok(blocks.take())
 }
 
-/// How long a background read waits for a hard disk that hosts keep busy. A piece of 2 MiB then gets a third of its time.
-const MAX_YIELD: Duration = Duration::from_millis(30);
 const MAX_REPAIR_WAIT: Duration = Duration::from_secs(30);
 const MAX_ADVANCE_WAIT: Duration = Duration::from_secs(1);
 /// Background reads in flight on a disk that does not seek.

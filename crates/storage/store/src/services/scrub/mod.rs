@@ -84,8 +84,7 @@ impl Scrubber {
         let no_release = self.checkpoints.lock().await;
         let mut report = ScrubReport::default();
         let Some(scope) = Scope::of(self, index).await else { return Ok(report) };
-        let pace = self.relocator.pace(index, false);
-        let image = SegmentImage::read_paced(&self.env.array, index, pace, &|_| ())
+        let image = SegmentImage::read_beside_hosts(&self.env, index, &|_| ())
             .await
             .map_err(|_| StoreError::Offline)?;
         // By row, the disks whose blocks are in a stripe that was verified.

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use gemel_array::{Location, parity};
-use gemel_format::batch::{BatchHeader, Content};
+use gemel_format::batch::BatchHeader;
 
 use super::{Scope, ScrubReport, is_live};
-use crate::base::mutant::{self, Mutant};
 use crate::format::block::Block;
 use crate::io::image::SegmentImage;
-use crate::services::relocation::LookupTime;
+use crate::services::relocation::{Destination, LookupTime};
 
 impl Scope<'_> {
     /// The live blocks that are readable although their rows could not be verified.
@@ -40,13 +39,9 @@ impl Scope<'_> {
 
     /// The plain and compressed blocks of a batch.
     pub(super) fn blocks_of(&self, image: &SegmentImage, header: &BatchHeader) -> Vec<Block> {
-        let plain = header.entries_with_places().filter_map(|(entry, place)| {
-            let (Content::Data { checksum } | Content::Moved { checksum }) = entry.content else {
-                return None;
-            };
-            Some(Block { identity: entry.identity(), place: place?, checksum })
-        });
-        plain.chain(image.compressed_blocks(self.info.members, header).unwrap_or_default()).collect()
+        Block::listed_in(header)
+            .chain(image.compressed_blocks(self.info.members, header).unwrap_or_default())
+            .collect()
     }
 
     pub(super) async fn is_live(&self, Block { identity, place, .. }: &Block) -> bool {
@@ -70,14 +65,8 @@ impl Scope<'_> {
         blocks.retain(|block| rows_of(block).any(|row| rows.contains(&row)));
         let mut is_moved = true;
         for some in blocks.chunks(BLOCKS_PER_MOVE) {
-            let moves = self.scrubber.relocator.read(some, found_at).await;
-            is_moved &= moves.len() == some.len();
-            is_moved &= match self.scrubber.relocator.move_down(moves.clone(), found_at).await {
-                Err(_) if !mutant::is(Mutant::RepairNeedsSpareSegments) => {
-                    self.scrubber.relocator.move_for_repair(moves, found_at).await.is_ok()
-                }
-                moved => moved.is_ok(),
-            };
+            is_moved &= self.scrubber.relocator.relocate(some, found_at, Destination::Protected).await
+                == Ok(some.len());
         }
         report.found += rows.len() as u64;
         report.repaired += if is_moved { rows.len() as u64 } else { 0 };
