@@ -5,6 +5,7 @@
 //! the environment variables.
 
 mod aged;
+mod background;
 mod cache;
 mod case;
 mod cleaning;
@@ -64,6 +65,7 @@ const OTHER_GROUPS: &[Group] = &[
     cleaning::GROUP,
     copy::GROUP,
     scrub::GROUP,
+    background::GROUP,
     unmapped::GROUP,
     stream::GROUP,
     replication::GROUP,

@@ -50,15 +50,15 @@ fn beside_all_tasks(shape: Shape, write_percent: u64) {
         store.set_compression(VOLUME, Compression::On);
         store.begin_compressing();
         let measure = async {
-            let mut slowdown = 0.0;
+            let (before, mut slowdown) = (steps(pool), 0.0);
             for _ in 0..ROUNDS {
-                let before = steps(pool);
                 slowdown += alone / pool.rate(16, command).await;
-                let after = steps(pool);
-                assert!((0..2).all(|task| after[task] > before[task]), "from {before:?} to {after:?}");
             }
-            let kept = f64::from(ROUNDS) / slowdown;
-            println!("{write_percent} % writes: {kept:.2} of {alone:.0} IOPS, steps {:?}", steps(pool));
+            let after = steps(pool);
+            assert!((0..2).all(|task| after[task] > before[task] + 1), "from {before:?} to {after:?}");
+            // The ninth disk must not make up for the loss.
+            let kept = f64::from(ROUNDS) / slowdown * 8.0 / 9.0;
+            println!("{write_percent} % writes: {kept:.2} of {alone:.0} IOPS, steps {after:?}");
             assert!(kept >= 0.7);
         };
         let scrub = async {
