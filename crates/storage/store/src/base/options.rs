@@ -20,7 +20,7 @@ pub struct StoreOptions {
     pub discard: bool,
     /// When hosts count as idle enough for defragmentation; `None` disables it.
     pub defragment: Option<IdleThreshold>,
-    /// The version through which holes may be purged, for volumes without a call to [`super::Store::keep_holes_after`].
+    /// The version through which holes may be purged, for volumes without a call to [`crate::Store::keep_holes_after`].
     /// Use the greatest version if no peer resyncs from this store, and the least if one may.
     pub forget_holes_through: Version,
     /// The map is kept on disk if a full pool's map would need more memory than this.

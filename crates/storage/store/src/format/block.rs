@@ -68,7 +68,7 @@ impl Block {
 pub(crate) struct Item {
     pub(crate) entry: Entry,
     /// The payload block, if the entry has one: `BLOCK_SIZE` bytes, block-aligned. A move may have a shorter
-    /// [frame](crate::compression::frame) instead.
+    /// [frame](super::frame) instead.
     pub(crate) payload: Option<Bytes>,
     /// The number of blocks for which new space was reserved.
     pub(crate) new_blocks: u32,

@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - A block has a keyed checksum exactly if its place was written after that instant. The others are *unconverted*.
-//! - Only the cleaner moves an unconverted block, after a lookup and a check beyond its CRC ([`super::unkeyed`]).
+//! - Only the cleaner moves an unconverted block, after a lookup and a check beyond its CRC ([`crate::io::unkeyed`]).
 //! - A move that was prepared before that instant is never written after it.
 //!
 //! The segment table tells which segments are left to convert, so nothing has to be saved for a restart.

@@ -13,7 +13,6 @@ use crate::state::damage::{BlockRanges, DamageRecord, Unreadable};
 impl Store {
     /// The unreadable blocks. Until a volume has been checked, they count as its current data.
     #[must_use]
-    #[doc(hidden)]
     pub fn unreadable_blocks(&self) -> BTreeMap<VolumeId, Unreadable> {
         let known = &self.parts().damage;
         let mut all = known.checked.borrow().clone();
@@ -28,7 +27,6 @@ impl Store {
     /// The blocks whose rows of the map are unreadable or discarded. It is unknown which snapshots and clones need those
     /// rows, so all of them count.
     #[must_use]
-    #[doc(hidden)]
     pub fn unreadable_map(&self) -> BTreeMap<VolumeId, Unreadable> {
         let mut damaged = BTreeMap::<_, BlockRanges>::new();
         for (volume, blocks) in self.parts().map_repair.damaged_rows() {
@@ -47,7 +45,6 @@ impl Store {
 
     /// What [`Self::recall_damage`] needs after a restart.
     #[must_use]
-    #[doc(hidden)]
     pub fn damage_record(&self) -> DamageRecord {
         let suspects = self.parts().damage.suspects();
         DamageRecord {
@@ -60,7 +57,6 @@ impl Store {
     }
 
     /// Notes what was known before a restart. A thorough check must follow.
-    #[doc(hidden)]
     pub fn recall_damage(&self, record: DamageRecord) {
         for (volume, blocks) in record.blocks.into_iter().filter(|(_, blocks)| !blocks.is_empty()) {
             self.parts().damage.noted.borrow_mut().entry(volume).or_default().insert(blocks);

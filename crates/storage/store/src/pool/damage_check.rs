@@ -16,7 +16,6 @@ impl Store {
     ///
     /// # Errors
     /// If the pool is offline.
-    #[doc(hidden)]
     pub async fn check_damage(&self, is_thorough: bool) -> Result<(), StoreError> {
         let (parts, known) = (self.parts(), &self.parts().damage);
         let segment = known.to_scrub.borrow_mut().pop_first();

@@ -28,10 +28,8 @@ pub struct Expansion {
     /// The disks of the fast tier.
     pub fast_disks: (usize, usize),
     /// The parity columns of the capacity tier.
-    #[doc(hidden)]
     pub parity: (usize, usize),
     /// Those of the fast tier.
-    #[doc(hidden)]
     pub fast_parity: (usize, usize),
     /// The space that volumes may use.
     pub capacity_bytes: (u64, u64),
@@ -62,7 +60,6 @@ impl Store {
     }
 
     /// The same for [`Store::expand_with_parity`].
-    #[doc(hidden)]
     pub fn plan_expansion_with_parity(
         &self,
         (tier, adds_parity): (Tier, bool),
@@ -110,7 +107,6 @@ impl Store {
     }
 
     /// The same, and with `adds_parity` the tier is converted to double parity in the background.
-    #[doc(hidden)]
     pub async fn expand_with_parity(&self, new: NewDisks, adds_parity: bool) -> Result<(), ExpandError> {
         let (store, (done, result)) = (self.clone(), futures::channel::oneshot::channel());
         // Stopping halfway could leave the disks with another geometry than the open pool has.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use gemel_array::{ArrayError, ReplaceError, SegmentIndex, Slot};
 use gemel_base::block_key::BlockSecret;
-use gemel_base::units::{BlockAddress, VolumeId};
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_disk::Disk;
 use gemel_format::root::Root;
 use gemel_store_api::StoreError;
@@ -29,19 +29,16 @@ impl Store {
 
     /// Sets whether a volume's cold blocks are compressed. The setting is not stored on disk. Earlier releases cannot open a pool
     /// in which it has taken effect, so it does only while [`gemel_array::Array::allow_format`] allows that.
-    #[doc(hidden)]
     pub fn set_compression(&self, volume: VolumeId, compression: Compression) {
         self.parts.compressor.set_compression(volume, compression);
     }
 
     /// Sets how long a block must stay unchanged before it is compressed. The default is an hour.
-    #[doc(hidden)]
     pub fn set_cold_age(&self, age: Duration) {
         self.parts.compressor.set_cold_age(age);
     }
 
     /// Starts a sweep over all blocks that have not been examined, cold or not.
-    #[doc(hidden)]
     pub fn begin_compressing(&self) {
         self.parts.compressor.begin_compressing();
     }
@@ -50,81 +47,72 @@ impl Store {
     ///
     /// # Errors
     /// If the pool is offline.
-    #[doc(hidden)]
     pub async fn compress(&self) -> Result<(), StoreError> {
         self.parts.compressor.compress().await
     }
 
     /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.
     #[must_use]
-    #[doc(hidden)]
     pub fn shortage_bytes(&self, free_bytes: u64) -> u64 {
-        self.parts.compressor.shortage_bytes(free_bytes)
+        let lacking = free_bytes.saturating_sub(self.parts.space.headroom().free_bytes);
+        lacking.min(self.parts.compressor.free(lacking.div_ceil(BLOCK_SIZE as u64)) * BLOCK_SIZE as u64)
     }
 
     /// Whether the pool is compressing data to free space, or about to.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_freeing_space(&self) -> bool {
-        self.parts.compressor.is_freeing_space()
+        self.parts.compressor.is_about_to_free()
     }
 
     /// Whether this pool or the peer's is.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_either_freeing_space(&self) -> bool {
-        self.parts.compressor.is_either_freeing_space()
+        self.is_freeing_space() || self.parts.space.peer.is_compressing.get()
     }
 
     /// Sets whether the peer's pool is.
-    #[doc(hidden)]
     pub fn set_peer_freeing_space(&self, is_freeing: bool) {
-        self.parts.compressor.set_peer_freeing_space(is_freeing);
+        self.parts.space.peer.is_compressing.set(is_freeing);
     }
 
     /// What compression has achieved.
     #[must_use]
-    #[doc(hidden)]
     pub fn compression(&self) -> CompressionUsage {
         self.parts.compressor.compression()
     }
 
     /// [`Store::volume_saved_bytes`] of each volume that has any.
     #[must_use]
-    #[doc(hidden)]
     pub fn saved_bytes_by_volume(&self) -> BTreeMap<VolumeId, u64> {
-        self.parts.compressor.saved_bytes_by_volume()
+        let contents = self.parts.contents.borrow();
+        let each = contents.volumes.keys().map(|volume| (*volume, self.volume_saved_bytes(*volume)));
+        each.filter(|(_, bytes)| *bytes > 0).collect()
     }
 
     /// The space that compression has freed of what [`Store::volume_used_bytes`] and [`Store::volume_snapshot_bytes`] count.
     #[must_use]
-    #[doc(hidden)]
     pub fn volume_saved_bytes(&self, volume: VolumeId) -> u64 {
-        self.parts.compressor.volume_saved_bytes(volume)
+        self.parts.contents.borrow().saved_blocks(Some(volume)) * BLOCK_SIZE as u64
     }
 
     /// Tells the store the secret that both nodes of its pair have. Only the first call counts.
-    #[doc(hidden)]
     pub fn set_pair_secret(&self, secret: BlockSecret) {
         self.parts.sharing.set_pair_secret(secret);
     }
 
     /// Gives the pool keyed checksums, unless it has them or another call is doing so. Older blocks are then converted in the
     /// background. Earlier releases cannot open the pool afterwards.
-    #[doc(hidden)]
     pub async fn use_keyed_checksums(&self, secret: BlockSecret) {
         self.parts.keying.use_keyed_checksums(secret).await;
     }
 
     /// The progress of converting older blocks to keyed checksums, if it is under way.
     #[must_use]
-    #[doc(hidden)]
     pub fn conversion_progress(&self) -> Option<RestripeProgress> {
         self.parts.keying.conversion_progress()
     }
 
     /// The volumes whose map a resync would repair.
-    #[doc(hidden)]
     #[must_use]
     pub fn volumes_with_damaged_map(&self) -> Vec<VolumeId> {
         self.parts.map_repair.volumes_with_damaged_map()
@@ -157,7 +145,6 @@ impl Store {
     }
 
     /// The progress of the rebuild of one slot, if it is under way.
-    #[doc(hidden)]
     #[must_use]
     pub fn rebuild_progress_of(&self, slot: Slot) -> Option<RebuildProgress> {
         self.parts.rebuilder.rebuild_progress_of(slot)
@@ -223,7 +210,6 @@ impl Store {
 
     /// Sets whether reads check more than the CRC of a block without a keyed checksum, which takes a read on every disk. By
     /// default they do, except in a writable pool that has no key: nothing would end that cost.
-    #[doc(hidden)]
     pub fn confirm_unkeyed_reads(&self, is_on: bool) {
         self.parts.unkeyed.confirm_unkeyed_reads(is_on);
     }

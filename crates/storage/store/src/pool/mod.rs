@@ -131,13 +131,11 @@ impl Store {
     }
 
     /// Replaces the read cache by an empty one that takes at most `bytes` of memory. A store opens without one.
-    #[doc(hidden)]
     pub fn set_cache_bytes(&self, bytes: u64) {
         self.parts.reader.cache.replace(ReadCache::new(bytes));
     }
 
     /// The state of the read cache.
-    #[doc(hidden)]
     #[must_use]
     pub fn cache_usage(&self) -> CacheUsage {
         self.parts.reader.cache.borrow().usage()
@@ -174,7 +172,6 @@ impl Store {
     }
 
     /// Those of `count` blocks that hold data. Unlike [`BlockStore::allocation`], it reads the map for no other blocks.
-    #[doc(hidden)]
     pub async fn blocks_with_data(
         &self,
         volume: VolumeId,

@@ -92,7 +92,6 @@ impl Store {
     }
 
     /// Sets what the peer's pool can hold of mirrored volumes, and whether the resync reserve is enforced.
-    #[doc(hidden)]
     pub fn set_peer_capacity(&self, capacity_bytes: Option<u64>, is_enforced: bool) {
         self.space().peer.set_capacity(capacity_bytes, is_enforced);
     }
@@ -103,33 +102,28 @@ impl Store {
     }
 
     /// Sets the cluster's deleted volumes: those that are kept, and those that some node has yet to free.
-    #[doc(hidden)]
     pub fn set_deleted(&self, volumes: BTreeSet<VolumeId>) {
         self.space().reclaim.set_deleted(volumes);
     }
 
     /// Sets the space of deleted volumes in the peer's pool.
-    #[doc(hidden)]
     pub fn set_peer_deleted(&self, bytes: u64) {
         self.space().reclaim.set_peer_bytes(bytes);
     }
 
     /// The space of the deleted volumes.
-    #[doc(hidden)]
     #[must_use]
     pub fn deleted_bytes(&self) -> u64 {
         self.space().deleted_bytes()
     }
 
     /// What the pool could free, and what it needs.
-    #[doc(hidden)]
     #[must_use]
     pub fn space_outlook(&self) -> SpaceOutlook {
         self.space().outlook()
     }
 
     /// For simulations: makes the pool reserve space, merge and write checkpoints as if its data disks had `bytes`.
-    #[doc(hidden)]
     pub fn set_nominal_size(&self, bytes: u64) {
         self.space().pool.nominal_bytes.set(Some(bytes));
     }

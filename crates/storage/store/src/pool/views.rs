@@ -250,7 +250,7 @@ impl Store {
 
     /// Keeps the volume's holes that `through` does not cover, until the next call. `through` is the version that every
     /// replica of the volume has. The setting does not survive a restart; see
-    /// [`super::StoreOptions::forget_holes_through`].
+    /// [`crate::StoreOptions::forget_holes_through`].
     pub fn keep_holes_after(&self, volume: VolumeId, through: Version) {
         self.parts().holes.floors.borrow_mut().insert(volume, through);
     }

@@ -196,7 +196,7 @@ impl Sharing {
         Ok(self.can_add_ranges(found.pin.segments()).await?.then_some(found))
     }
 
-    /// Looks up and pins the blocks that another store found ([`find`]), if they are identical here.
+    /// Looks up and pins the blocks that another store found ([`Self::find`]), if they are identical here.
     pub(crate) async fn find_again(self: &Rc<Self>, blocks: &SharedBlocks) -> Prepared {
         let is_unchanged = |lookup: &SourceLookup| lookup.newest <= blocks.through;
         let [own, other] = self.digest_keys();

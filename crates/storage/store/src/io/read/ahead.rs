@@ -1,6 +1,6 @@
 //! Read-ahead for sequential readers on hard disks.
 //!
-//! Blocks that a reader is about to ask for are fetched through the [`elevator`]. The data is kept by its
+//! Blocks that a reader is about to ask for are fetched through the [`Elevator`]. The data is kept by its
 //! location, and a read uses it only after its own lookup and checksum verification, so it can never be stale. At most
 //! [`MAX_BYTES`] are kept.
 

@@ -22,7 +22,7 @@ use crate::format::frames::{Frames, bytes_of, recover};
 use crate::format::pack::SECTORS;
 
 impl BlockReader {
-    /// The verified blocks, unless one of them needs [`repair`]. Their segment must be pinned.
+    /// The verified blocks, unless one of them needs [`Self::repair_frame`]. Their segment must be pinned.
     pub(crate) async fn read_frames(self: &Rc<Self>, frames: &Frames) -> Option<Bytes> {
         let (array, (first, rows), plain) = (&self.env.array, frames.rows(), Arc::new(OnceLock::new()));
         let (frames, cost) =

@@ -128,23 +128,6 @@ impl Compressor {
         if self.env.is_offline() { Err(StoreError::Offline) } else { Ok(()) }
     }
 
-    pub(crate) fn shortage_bytes(&self, free_bytes: u64) -> u64 {
-        let lacking = free_bytes.saturating_sub(self.space.headroom().free_bytes);
-        lacking.min(self.free(lacking.div_ceil(BLOCK_SIZE as u64)) * BLOCK_SIZE as u64)
-    }
-
-    pub(crate) fn is_freeing_space(&self) -> bool {
-        self.is_about_to_free()
-    }
-
-    pub(crate) fn is_either_freeing_space(&self) -> bool {
-        self.is_freeing_space() || self.space.peer.is_compressing.get()
-    }
-
-    pub(crate) fn set_peer_freeing_space(&self, is_freeing: bool) {
-        self.space.peer.is_compressing.set(is_freeing);
-    }
-
     pub(crate) fn compression(&self) -> CompressionUsage {
         let (contents, volumes) = (self.contents.borrow(), self.volumes.borrow());
         let chosen = volumes.iter().filter(|(_, own)| **own == Compression::On);
@@ -154,16 +137,6 @@ impl Compressor {
             pending_bytes: pending.sum::<u64>() * BLOCK_SIZE as u64,
             is_sweeping: self.is_sweeping(),
         }
-    }
-
-    pub(crate) fn saved_bytes_by_volume(&self) -> BTreeMap<VolumeId, u64> {
-        let contents = self.contents.borrow();
-        let each = contents.volumes.keys().map(|volume| (*volume, self.volume_saved_bytes(*volume)));
-        each.filter(|(_, bytes)| *bytes > 0).collect()
-    }
-
-    pub(crate) fn volume_saved_bytes(&self, volume: VolumeId) -> u64 {
-        self.contents.borrow().saved_blocks(Some(volume)) * BLOCK_SIZE as u64
     }
 
     fn is_sweeping(&self) -> bool {

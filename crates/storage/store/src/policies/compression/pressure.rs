@@ -21,7 +21,7 @@ use crate::base::mutant::{self, Mutant};
 pub(super) struct Pressure {
     /// The blocks that each volume has received from copies since its last sweep.
     pub(super) copied: RefCell<BTreeMap<VolumeId, u64>>,
-    /// Blocks written since the last [`review`].
+    /// Blocks written since the last [`Compressor::review`].
     written: Cell<u64>,
     /// Examined blocks whose space a merge would correct.
     pub(super) unmerged: Cell<u64>,
@@ -156,7 +156,7 @@ impl Compressor {
     }
 
     /// The same, or whether one may be due as soon as the writes in flight have settled.
-    pub(super) fn is_about_to_free(&self) -> bool {
+    pub(crate) fn is_about_to_free(&self) -> bool {
         let is_due =
             || self.space.early_sweep_blocks().is_some_and(|blocks| self.space.pending_blocks() >= blocks);
         self.is_freeing() || self.is_in_use() && is_due()

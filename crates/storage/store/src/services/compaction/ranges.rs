@@ -19,7 +19,7 @@ use super::Compaction;
 #[derive(Default)]
 pub(crate) struct RangeMerges {
     wanted: Cell<Option<Effort>>,
-    /// The greatest effort for which nothing was left, and the [`changes`] then.
+    /// The greatest effort for which nothing was left, and the [`Compaction::changes`] then.
     exhausted: Cell<Option<(Effort, u64)>>,
     /// Volumes that are merged completely, each with the next block.
     volumes: RefCell<BTreeMap<VolumeId, u64>>,
