@@ -28,8 +28,7 @@ use gemel_admission::Slots;
 use gemel_base::buffer::BufferPool;
 use gemel_cluster::versions::MIRROR_HEALS_HISTORY;
 use gemel_message::{Message, message};
-use gemel_mirror::FromReplica;
-use gemel_mirror::carried::Carried;
+use gemel_mirror::{FromReplica, ToReplica};
 use gemel_peer::incoming::ConnectionLimiter;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, MIN_REDIAL_DELAY, root_cause};
 use gemel_scsi::forward::message::ToServing;
@@ -212,7 +211,7 @@ impl Session {
                 };
                 let Some(message) = message else { return };
                 // The handling of a message is never cancelled midway.
-                receiver.receive_carried(message).await;
+                receiver.receive(message).await;
             }
         };
         tokio::select! {
@@ -246,7 +245,7 @@ async fn decode(mut reader: Reader, inbox: &Inbox, buffers: BufferPool) -> Resul
         match reader.next().await? {
             Inbound::Hello(_) => return Err(second_hello()),
             Inbound::Message { start, blocks, positions } => {
-                let message = Carried::decode_split(&start, blocks).map_err(invalid)?;
+                let message = ToReplica::decode_split(&start, blocks).map_err(invalid)?;
                 let bytes = start.len().max(message.size_bytes() as usize);
                 inbox.push((message, positions), bytes);
                 inbox.room(LANE_BYTES).await;

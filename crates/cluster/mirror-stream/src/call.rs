@@ -20,7 +20,6 @@ use super::{
 };
 use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY};
 use gemel_message::message;
-use gemel_mirror::carried::Carried;
 use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
 use gemel_peer::link::{LinkFailure, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY};
 use gemel_scsi::forward::message::FromServing;
@@ -229,10 +228,6 @@ impl Link {
 
 impl ReplicaLink for Link {
     fn send(&self, message: ToReplica) {
-        self.carry(message.into());
-    }
-
-    fn carry(&self, message: Carried) {
         match &mut *self.dispatcher.borrow_mut() {
             Some(dispatcher) => dispatcher.send(message, self.threads.is_loaded()),
             None => {

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::frame::{Outbox, Outgoing};
-use gemel_mirror::carried::Carried;
+use gemel_mirror::ToReplica;
 use gemel_peer::messages::{MirrorPosition, MirrorReceipt};
 
 /// Distributes the messages of one session.
@@ -32,7 +32,7 @@ pub(super) struct Dispatcher {
 
 /// A message with its place in the order of each volume that it involves.
 pub(super) struct Sequenced {
-    pub(super) message: Carried,
+    pub(super) message: ToReplica,
     pub(super) positions: Vec<MirrorPosition>,
     number: u64,
     bytes: usize,
@@ -75,9 +75,8 @@ impl Dispatcher {
     }
 
     /// Sends or queues a message. `is_loaded` means that small messages should leave the ordering thread too.
-    pub(super) fn send(&mut self, message: impl Into<Carried>, is_loaded: bool) {
-        let message = message.into();
-        let (own, source) = message.volumes();
+    pub(super) fn send(&mut self, message: ToReplica, is_loaded: bool) {
+        let (own, source) = (message.belongs_to().0, message.shares_from());
         let source = source.filter(|source| *source != own);
         let mut is_behind_bulk = false;
         let positions = [own].into_iter().chain(source).map(|id| {
@@ -217,7 +216,7 @@ impl Dispatcher {
 
 impl Sequenced {
     /// A message for a peer that has only one connection.
-    pub(super) fn single(message: Carried) -> (Outgoing, usize) {
+    pub(super) fn single(message: ToReplica) -> (Outgoing, usize) {
         let bytes = message.size_bytes() as usize;
         (Outgoing::Mirror(Arc::new(Self { message, positions: Vec::new(), number: 0, bytes })), bytes)
     }

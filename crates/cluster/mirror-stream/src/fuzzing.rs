@@ -9,7 +9,6 @@ use tonic::Status;
 use super::frame::{Body, Reader};
 use gemel_base::buffer::BufferPool;
 use gemel_base::checksum::Crc32;
-use gemel_mirror::carried::Carried;
 use gemel_mirror::{FromReplica, ToReplica};
 use gemel_scsi::forward::message::{FromServing, ToServing};
 
@@ -32,7 +31,9 @@ pub fn frames(data: &[u8]) -> usize {
 pub fn mirror_message(data: &[u8]) -> usize {
     let to_replica = |bytes: &Bytes| {
         let header_bytes = ToReplica::header_length(*bytes.first_chunk()?).min(bytes.len());
-        Some(Carried::decode_split(&bytes.slice(..header_bytes), bytes.slice(header_bytes..)).ok()?.encode())
+        Some(
+            ToReplica::decode_split(&bytes.slice(..header_bytes), bytes.slice(header_bytes..)).ok()?.encode(),
+        )
     };
     round_trip(data, to_replica)
         + round_trip(data, |bytes| Some(vec![FromReplica::decode(bytes).ok()?.encode()]))

@@ -56,13 +56,12 @@ use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_cluster::versions::Protocol;
 use gemel_message::{Message, ToMessage, message};
-use gemel_mirror::carried::Carried;
 use gemel_mirror::{FromReplica, ReplicaLink, ReplicaStream, ToReplica};
 use gemel_pair::Node;
 use gemel_peer::hello::LocalIdentity;
 use gemel_peer::settings::PeerAddress;
 use gemel_peer::tls::Keys;
-use gemel_store_api::{ChangeLog, SnapshotStore};
+use gemel_store_api::LocalStore;
 use gemel_threads::IoThreads;
 
 gemel_message::catalog!("mirror-stream");
@@ -86,17 +85,9 @@ pub trait MirrorHandler {
 pub trait Incoming {
     /// Handles a message. Completes when the next one may be delivered.
     fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()>;
-    /// The same, and keeps an extent whole.
-    #[doc(hidden)]
-    fn receive_carried(&self, message: Carried) -> LocalBoxFuture<'_, ()> {
-        match message.into_message() {
-            Some(message) => self.receive(message),
-            None => Box::pin(std::future::ready(())),
-        }
-    }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> MirrorHandler for Node<S> {
+impl<S: LocalStore + 'static> MirrorHandler for Node<S> {
     fn connected(&self, link: Rc<dyn ReplicaLink>) {
         Node::connected(self, link);
     }
@@ -118,13 +109,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> MirrorHandler for Node<S> {
     }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> Incoming for ReplicaStream<S> {
+impl<S: LocalStore + 'static> Incoming for ReplicaStream<S> {
     fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()> {
         Box::pin(ReplicaStream::receive(self, message))
-    }
-
-    fn receive_carried(&self, message: Carried) -> LocalBoxFuture<'_, ()> {
-        Box::pin(ReplicaStream::receive_carried(self, message))
     }
 }
 

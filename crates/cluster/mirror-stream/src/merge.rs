@@ -11,11 +11,11 @@ use tokio::sync::oneshot;
 
 use super::frame::{Outbox, Outgoing};
 use super::queue::Queue;
-use gemel_mirror::carried::Carried;
+use gemel_mirror::ToReplica;
 use gemel_peer::messages::{MirrorPosition, MirrorReceipt};
 
 /// The decoded messages of one connection, with their positions.
-pub(super) type Inbox = Queue<(Carried, Vec<MirrorPosition>)>;
+pub(super) type Inbox = Queue<(ToReplica, Vec<MirrorPosition>)>;
 
 /// Merges the connections of one session.
 pub(super) struct Merger {
@@ -56,7 +56,7 @@ impl Merger {
     }
 
     /// The next message. `None` once the main connection has ended.
-    pub(super) fn poll_next(&mut self, context: &Context<'_>) -> Poll<Option<Carried>> {
+    pub(super) fn poll_next(&mut self, context: &Context<'_>) -> Poll<Option<ToReplica>> {
         let mut idle_count = 0;
         while idle_count < self.sources.len() {
             let (index, turn_bytes) = self.turn;

@@ -20,7 +20,6 @@ use tokio::net::TcpStream;
 use tokio::task::{AbortHandle, LocalSet};
 
 use super::{DirectionStatus, Incoming, MirrorConnections, MirrorHandler, MirrorSetup};
-use gemel_base::checksum::Crc32;
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::quorum::SeatKind;
@@ -108,11 +107,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 
 fn write(number: u32, blocks: u64) -> ToReplica {
     let data = Bytes::from(vec![number as u8; 4096]);
-    let change = |block| BlockWrite::Data {
-        address: BlockAddress(block),
-        checksum: Crc32::of(&data),
-        data: data.clone(),
-    };
+    let change = |block| BlockWrite::block(BlockAddress(block), data.clone());
     let version = |sequence: u64| Version { epoch: 1, sequence };
     ToReplica::Write {
         volume: VOLUME,

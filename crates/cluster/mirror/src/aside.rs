@@ -13,15 +13,14 @@ use std::time::Duration;
 
 use super::mutant::{self, Mutant};
 use super::replica::{Chain, Shared};
-use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_store_api::{BlockWrite, ChangeLog, SnapshotEntry, SnapshotStore, StoreError};
+use gemel_store_api::{BlockWrite, LocalStore, SnapshotEntry, StoreError};
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// Appends in order, each with its version.
 pub(super) type Appends = Vec<(Version, Vec<BlockWrite>)>;
 
-impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
+impl<S: LocalStore + 'static> Shared<S> {
     /// Of the snapshots that the source lacks, returns those that must be kept. `None` if that cannot be determined
     /// yet.
     pub(super) async fn snapshots_to_set_aside<'a>(
@@ -78,14 +77,15 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
                 let mut reached = newer.iter().copied().filter(|kept| next.is_none_or(|next| *kept < next));
                 let Some(kept) = reached.next() else { continue };
                 let shown = self.read_as_write(volume, kept, address).await?;
-                if is_same(&shown, write) {
+                let write = of_one_block(write, address);
+                if is_same(&shown, &write) {
                     continue;
                 }
                 first.entry(kept).or_default().push(shown);
                 let newest = reached.next_back().unwrap_or(kept);
                 let behind = Version { sequence: newest.sequence + 1, ..newest };
                 if next != Some(behind) {
-                    last.entry(behind).or_default().push(of_one_block(write, address));
+                    last.entry(behind).or_default().push(write);
                 }
             }
         }
@@ -101,10 +101,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     ) -> Result<BlockWrite, StoreError> {
         match self.store.read_at(volume, at, address, 1).await {
             // Zeros are written as data too: the store would not record a hole that hides nothing.
-            Ok(pieces) => {
-                let data = pieces.concat();
-                Ok(BlockWrite::Data { address, checksum: Crc32::of(&data), data: data.into() })
-            }
+            Ok(pieces) => Ok(BlockWrite::block(address, pieces.concat().into())),
             Err(StoreError::Medium { .. }) => {
                 let checksum = self.store.checksum(volume, Some(at), address).await?;
                 Ok(BlockWrite::Unreadable { address, checksum })
@@ -114,13 +111,11 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     }
 }
 
-/// Whether `write`, which may cover several blocks, gives a block the same content as `read_as_write`.
+/// Whether two writes of one block give it the same content.
 fn is_same(shown: &BlockWrite, write: &BlockWrite) -> bool {
     match (shown, write) {
-        (BlockWrite::Data { data: shown, .. }, BlockWrite::Data { data, .. }) => shown == data,
-        (BlockWrite::Data { data: shown, .. }, BlockWrite::Hole { .. }) => {
-            shown.iter().all(|byte| *byte == 0)
-        }
+        (BlockWrite::Data(shown), BlockWrite::Data(block)) => shown.data() == block.data(),
+        (BlockWrite::Data(shown), BlockWrite::Hole { .. }) => shown.data().iter().all(|byte| *byte == 0),
         _ => false,
     }
 }
@@ -128,6 +123,10 @@ fn is_same(shown: &BlockWrite, write: &BlockWrite) -> bool {
 fn of_one_block(write: &BlockWrite, address: BlockAddress) -> BlockWrite {
     match write {
         BlockWrite::Hole { .. } => BlockWrite::Hole { address, count: 1 },
+        BlockWrite::Data(extent) => {
+            let index = (address.0 - extent.address().0) as usize;
+            BlockWrite::Data(extent.slice(index..index + 1))
+        }
         write => write.clone(),
     }
 }

@@ -3,14 +3,13 @@
 use std::collections::VecDeque;
 use std::task::Waker;
 
-use super::carried;
 use super::coverage::StoredVersions;
+use super::message::size_of_writes;
 use super::mutant::{self, Mutant};
 use super::primary::Requirement;
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, Version};
 use gemel_store_api::BlockWrite;
-use gemel_store_api::extent::Writes;
 
 /// The appends in flight, oldest first. Epochs never decrease and sequence numbers increase. A node that has a version
 /// also has all earlier ones.
@@ -34,7 +33,7 @@ pub(super) struct Chain {
 
 struct Entry {
     version: Version,
-    writes: Writes,
+    writes: Vec<BlockWrite>,
     since: Instant,
     wakers: Vec<Waker>,
 }
@@ -43,7 +42,7 @@ struct Entry {
 pub(super) struct Link {
     pub(super) version: Version,
     pub(super) previous: Version,
-    pub(super) writes: Writes,
+    pub(super) writes: Vec<BlockWrite>,
     pub(super) bytes: u64,
     pub(super) since: Instant,
 }
@@ -66,7 +65,7 @@ impl Chain {
     }
 
     /// Adds an append.
-    pub(super) fn push(&mut self, version: Version, writes: Writes, since: Instant) {
+    pub(super) fn push(&mut self, version: Version, writes: Vec<BlockWrite>, since: Instant) {
         let previous = std::mem::replace(&mut self.last, version);
         let grows = previous.epoch <= version.epoch && previous.sequence < version.sequence;
         assert!(grows, "version {version:?} after {previous:?}");
@@ -140,7 +139,7 @@ impl Chain {
         let entry = self.entries.get(index)?;
         self.sent = Some(entry.version);
         let (version, writes) = (entry.version, entry.writes.clone());
-        Some(Link { version, previous, bytes: carried::size_of(&writes), writes, since: entry.since })
+        Some(Link { version, previous, bytes: size_of_writes(&writes), writes, since: entry.since })
     }
 
     /// Latest version sent on the current stream.
@@ -195,9 +194,9 @@ impl Chain {
     /// The newest append in flight that changes a block of the range.
     pub(super) fn newest_in(&self, address: BlockAddress, count: u64) -> Option<Version> {
         let blocks = address.0..address.0.saturating_add(count);
-        let touches = |writes: &Writes| match writes.blocks() {
-            Some([BlockWrite::Snapshot { .. }]) if mutant::is(Mutant::RollbackInFlightShown) => false,
-            _ => writes.touches(&blocks),
+        let touches = |writes: &[BlockWrite]| match writes {
+            [BlockWrite::Snapshot { .. }] if mutant::is(Mutant::RollbackInFlightShown) => false,
+            _ => writes.iter().any(|write| write.touches(&blocks)),
         };
         let newest = self.entries.iter().rev().find(|entry| touches(&entry.writes));
         newest.map(|entry| entry.version)
@@ -207,17 +206,17 @@ impl Chain {
     pub(super) fn has_shared(&self) -> bool {
         let is_shared = |write: &BlockWrite| matches!(write, BlockWrite::Shared { .. });
         // Such a write is always the only one in its append.
-        self.entries.iter().any(|entry| entry.writes.blocks().and_then(<[_]>::first).is_some_and(is_shared))
+        self.entries.iter().any(|entry| entry.writes.first().is_some_and(is_shared))
     }
 
     /// The snapshot creations and deletions in flight, oldest first.
     pub(super) fn statements(&self) -> impl Iterator<Item = (Version, &BlockWrite)> {
         // Such a write is always the only one in its append.
-        self.entries.iter().filter_map(|entry| match entry.writes.blocks()?.first()? {
+        self.entries.iter().filter_map(|entry| match entry.writes.first()? {
             statement @ (BlockWrite::Snapshot { .. } | BlockWrite::SnapshotDropped { .. }) => {
                 Some((entry.version, statement))
             }
-            BlockWrite::Data { .. }
+            BlockWrite::Data(_)
             | BlockWrite::Hole { .. }
             | BlockWrite::Shared { .. }
             | BlockWrite::Unreadable { .. } => None,

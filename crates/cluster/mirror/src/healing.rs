@@ -10,7 +10,7 @@
 //! verified when one node reads the data and again when the other receives it.
 //!
 //! **Blocks that only snapshots reference** are fetched and sent per snapshot, and restored in place
-//! ([`SnapshotStore::restore`]). Invariant: the data is the snapshot's content, never the block's current content.
+//! ([`Restore::restore`]). Invariant: the data is the snapshot's content, never the block's current content.
 //! Snapshots are immutable, so nothing invalidates such a reply. But only a complete replica has the primary's
 //! snapshots with the same content.
 
@@ -22,17 +22,17 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::channel::oneshot;
 
-use super::message::{FromReplica, Repair, RepairAt, ReplicaFailure, ToReplica, size_of_writes};
+use super::message::{FromReplica, ReplicaFailure, ToReplica, size_of_writes};
 use super::mutant::{self, Mutant};
 use super::primary::{Mirror, Shared};
 use super::replica::{Chain, ReplicaStream, Replicas};
 use super::verify::hashes::{CHUNK_BLOCKS, mask};
 use gemel_base::buffer::AlignedBuf;
-use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_store_api::extent::Writes;
-use gemel_store_api::{BlockStore, BlockWrite, ChangeLog, ChangedRun, SnapshotStore, StoreError};
+use gemel_store_api::{
+    BlockStore, BlockWrite, ChangedRun, Extent, LocalStore, Restore, SnapshotStore, StoreError,
+};
 
 /// The primary's block repairs in progress.
 #[derive(Default)]
@@ -57,13 +57,12 @@ struct PendingRepair {
 
 impl Healing {
     /// Records that appends to these blocks have started.
-    pub(super) fn changed(&self, writes: &Writes) {
-        for watched in
-            self.watched.borrow_mut().values_mut().filter(|watched| writes.touches(&watched.blocks))
-        {
+    pub(super) fn changed(&self, writes: &[BlockWrite]) {
+        let touches = |blocks: &Range<u64>| writes.iter().any(|write| write.touches(blocks));
+        for watched in self.watched.borrow_mut().values_mut().filter(|watched| touches(&watched.blocks)) {
             let Range { start, end } = watched.blocks;
             watched.changed |=
-                mask(|offset| offset < end - start && writes.touches(&(start + offset..start + offset + 1)));
+                mask(|offset| offset < end - start && touches(&(start + offset..start + offset + 1)));
         }
     }
 
@@ -151,7 +150,7 @@ impl<S> Shared<S> {
     }
 }
 
-impl<S: SnapshotStore + 'static> Mirror<S> {
+impl<S: Restore + 'static> Mirror<S> {
     /// The number of unreadable blocks repaired from the replica, and the number sent to repair the replica.
     #[must_use]
     pub fn healed(&self) -> (u64, u64) {
@@ -160,7 +159,7 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
 
     /// Fetches a block that the local store cannot read from the replica, and rewrites it locally. Fails if the replica
     /// lacks the block or cannot be asked.
-    pub(super) async fn fetch(&self, address: BlockAddress) -> Result<(), StoreError> {
+    pub(super) async fn fetch_current(&self, address: BlockAddress) -> Result<(), StoreError> {
         let shared = &self.shared;
         let lost = StoreError::Medium { volume: shared.volume, address };
         for _ in 0..MAX_TRIES {
@@ -182,7 +181,7 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
             shared.send(|stream| ToReplica::Fetch { volume, stream, number, address });
             let Ok(Some(block)) = answer.await else { return Err(lost) };
             let data = AlignedBuf::copy_of(&block).freeze();
-            let writes = vec![BlockWrite::Data { address, checksum: Crc32::of(&data), data }];
+            let writes = vec![BlockWrite::block(address, data)];
             let _prepared = shared.local.prepare(volume, &writes).await;
             if watch.is_changed() {
                 continue;
@@ -195,7 +194,7 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
                 Ok(appended) => appended.await?,
                 // The append needs new space only because the newest snapshot shares the block, so restore it there.
                 Err(StoreError::OutOfSpace) => {
-                    let newest = shared.local.snapshot_versions(volume)?.last().copied();
+                    let newest = shared.local.newest_snapshot(volume)?;
                     return self.fetch_at(newest.ok_or(lost)?, address).await;
                 }
                 Err(_) => return Err(lost),
@@ -223,16 +222,16 @@ impl<S: BlockStore + 'static> Shared<S> {
             if watch.is_changed() || !self.is_in_sync_at(address) {
                 continue;
             }
-            let write = BlockWrite::Data { address, checksum: Crc32::of(&data), data };
+            let write = BlockWrite::block(address, data);
             let Some(version) = self.chain.borrow().sent() else { return };
-            self.send(|stream| Repair { volume, stream, version, writes: vec![write] });
+            self.send(|stream| ToReplica::Repair { volume, stream, version, writes: vec![write] });
             self.healing.repaired.set(self.healing.repaired.get() + 1);
             return;
         }
     }
 }
 
-impl<S: SnapshotStore + 'static> Mirror<S> {
+impl<S: Restore + 'static> Mirror<S> {
     /// Fetches a snapshot's block from the replica and restores it in the local store. Fails if the replica lacks the
     /// block or cannot be asked.
     pub(super) async fn fetch_at(&self, at: Version, address: BlockAddress) -> Result<(), StoreError> {
@@ -255,7 +254,7 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
     }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> Mirror<S> {
+impl<S: LocalStore + 'static> Mirror<S> {
     /// Repairs the unreadable versions of a block from the replica, both current and in snapshots. Returns whether all
     /// of them are readable afterwards.
     pub async fn heal(&self, address: BlockAddress) -> bool {
@@ -281,13 +280,13 @@ impl<S: SnapshotStore + 'static> Shared<S> {
         if !is_settled || !self.chain.borrow().is_replica_whole() || !self.replica_heals_history() {
             return; // the replica will ask again
         }
-        let write = BlockWrite::Data { address, checksum: Crc32::of(&data), data };
-        self.send(|stream| RepairAt { volume, stream, at, writes: vec![write] });
+        let write = BlockWrite::block(address, data);
+        self.send(|stream| ToReplica::RepairAt { volume, stream, at, writes: vec![write] });
         self.healing.repaired.set(self.healing.repaired.get() + 1);
     }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
+impl<S: LocalStore + 'static> Replicas<S> {
     /// Asks the primary for a block that is unreadable here. Returns whether a primary was connected to ask.
     pub fn damaged(&self, volume: VolumeId, address: BlockAddress) -> bool {
         self.send_to_primary(volume, |stream| FromReplica::Damaged { volume, stream, address })
@@ -320,7 +319,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
     }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
+impl<S: LocalStore + 'static> ReplicaStream<S> {
     /// Replies with a block's content, current or in a snapshot. The primary ensures that no append to it is in flight.
     pub(super) fn fetch(&self, chain: &Rc<Chain>, number: u64, at: Option<Version>, address: BlockAddress) {
         let (shared, chain) = (self.shared.clone(), chain.clone());
@@ -355,9 +354,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
     pub(super) fn repair_at(&self, chain: &Rc<Chain>, at: Version, writes: Vec<BlockWrite>) {
         let (store, volume, bytes) = (self.shared.store.clone(), chain.volume, size_of_writes(&writes));
         let restored = async move {
-            for write in writes {
-                let BlockWrite::Data { address, data, .. } = write else { continue };
-                if store.restore(volume, at, address, data).await == Err(StoreError::Offline) {
+            for block in writes.iter().filter_map(BlockWrite::extent).flat_map(Extent::each_block) {
+                if store.restore(volume, at, block.address(), block.data().clone()).await
+                    == Err(StoreError::Offline)
+                {
                     return Err(StoreError::Offline);
                 }
             }
@@ -369,11 +369,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
 
 /// Returns snapshots, ascending, that together show every version of a block that any snapshot shows, and whether the
 /// last of them shows the current content.
-async fn views_of<S: SnapshotStore + ChangeLog>(
-    store: &S,
-    volume: VolumeId,
-    address: BlockAddress,
-) -> (Vec<Version>, bool) {
+async fn views_of<S: LocalStore>(store: &S, volume: VolumeId, address: BlockAddress) -> (Vec<Version>, bool) {
     let history = store.history_since(volume, Version::default(), address, 1).await;
     let (Ok((entries, _)), Ok(snapshots)) = (history, store.snapshot_versions(volume)) else {
         return (Vec::new(), false);

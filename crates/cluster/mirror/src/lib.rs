@@ -17,8 +17,6 @@
 //! `docs/internals/protocol.md`. The daemon provides the transport for streams.
 
 mod aside;
-#[doc(hidden)]
-pub mod carried;
 mod chain;
 mod coverage;
 mod healing;
@@ -36,7 +34,6 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod throttle;
-#[doc(hidden)]
 pub mod verify;
 mod window;
 mod wire;

@@ -9,11 +9,10 @@
 use bytes::Bytes;
 
 use super::coverage::Coverage;
+use super::verify::HashRequest;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{BlockWrite, Changes, SnapshotEntry, StoreError};
-
-pub(crate) use ToReplica::{Mend as Repair, MendAt as RepairAt};
 
 /// Identifies a stream of one volume. Streams are ordered by epoch, then by a number that the epoch's only primary
 /// assigns.
@@ -160,7 +159,7 @@ pub enum ToReplica {
         address: BlockAddress,
     },
     /// Repairs a block that the replica reported as damaged. It is appended as a copy.
-    Mend {
+    Repair {
         /// Volume of the block.
         volume: VolumeId,
         /// The stream.
@@ -171,7 +170,7 @@ pub enum ToReplica {
         writes: Vec<BlockWrite>,
     },
     /// Repairs a snapshot's block that the replica reported as damaged.
-    MendAt {
+    RepairAt {
         /// Volume of the block.
         volume: VolumeId,
         /// The stream.
@@ -181,6 +180,8 @@ pub enum ToReplica {
         /// The block.
         writes: Vec<BlockWrite>,
     },
+    /// A request of a verification.
+    Hash(HashRequest),
 }
 
 impl ToReplica {
@@ -199,8 +200,9 @@ impl ToReplica {
             | Self::Finish { volume, stream }
             | Self::Fetch { volume, stream, .. }
             | Self::FetchAt { volume, stream, .. }
-            | Repair { volume, stream, .. }
-            | RepairAt { volume, stream, .. }
+            | Self::Repair { volume, stream, .. }
+            | Self::RepairAt { volume, stream, .. }
+            | Self::Hash(HashRequest { volume, stream, .. })
             | Self::Settled { volume, stream, .. } => (*volume, *stream),
         }
     }
@@ -218,7 +220,7 @@ impl ToReplica {
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         match self {
-            Self::History { writes, .. } | RepairAt { writes, .. } => size_of_writes(writes),
+            Self::History { writes, .. } | Self::RepairAt { writes, .. } => size_of_writes(writes),
             _ => size_of_writes(self.newest_writes()),
         }
     }
@@ -227,7 +229,7 @@ impl ToReplica {
     #[must_use]
     pub(super) fn newest_writes(&self) -> &[BlockWrite] {
         match self {
-            Self::Write { writes, .. } | Self::Copy { writes, .. } | Repair { writes, .. } => writes,
+            Self::Write { writes, .. } | Self::Copy { writes, .. } | Self::Repair { writes, .. } => writes,
             _ => &[],
         }
     }
@@ -401,7 +403,9 @@ impl ToMessage for ReplicaFailure {
 #[must_use]
 pub fn size_of_writes(writes: &[BlockWrite]) -> u64 {
     let size = |write: &BlockWrite| match write {
-        BlockWrite::Data { data, .. } => data.len() as u64 + PER_CHANGE_BYTES,
+        BlockWrite::Data(extent) => {
+            extent.data().len() as u64 + extent.checksums().len() as u64 * PER_CHANGE_BYTES
+        }
         BlockWrite::Snapshot { record } => record.len() as u64 + PER_CHANGE_BYTES,
         // The size of the log record for shared blocks.
         BlockWrite::Shared { blocks, .. } => blocks.count * 8 + PER_CHANGE_BYTES,
@@ -412,4 +416,4 @@ pub fn size_of_writes(writes: &[BlockWrite]) -> u64 {
     PER_CHANGE_BYTES + writes.iter().map(size).sum::<u64>()
 }
 
-pub(super) const PER_CHANGE_BYTES: u64 = 64;
+const PER_CHANGE_BYTES: u64 = 64;

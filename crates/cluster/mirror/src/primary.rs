@@ -29,9 +29,6 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use bytes::Bytes;
-
-use super::carried::{Carried, ChainLink};
 use super::chain::Chain;
 use super::coverage::StoredVersions;
 use super::healing::{Healing, damaged};
@@ -41,14 +38,13 @@ use super::resync_target::ResyncRequests;
 use super::stream::Stream;
 use super::window::{Window, WindowLimits};
 use gemel_base::histogram::Histogram;
-use gemel_base::read_plan::{self, ReadPlan};
+use gemel_base::read_plan::{self, Fetched, ReadMode};
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_store_api::extent::Writes;
 use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, SnapshotStore, StoreError, WriteScope,
+    BlockRun, BlockStore, BlockWrite, Prepared, Restore, SharedBlocks, SnapshotStore, StoreError, WriteScope,
 };
 
 /// The outgoing connection to the replica. Sending never blocks. A message that the stream loses is resent after the
@@ -56,11 +52,6 @@ use gemel_store_api::{
 pub trait ReplicaLink {
     /// Queues a message after those sent earlier for its volume, and for [`ToReplica::shares_from`].
     fn send(&self, message: ToReplica);
-    /// The same, and keeps an extent whole.
-    #[doc(hidden)]
-    fn carry(&self, message: Carried) {
-        message.into_message().into_iter().for_each(|message| self.send(message));
-    }
     /// Whether the replica supports every [`BlockWrite`]. An older release supports neither [`BlockWrite::Shared`] nor
     /// [`BlockWrite::Unreadable`].
     fn knows_every_write(&self) -> bool;
@@ -78,7 +69,7 @@ pub enum Requirement {
 }
 
 /// A mirrored volume, for as long as this node remains its primary. Clones are handles to the same mirror.
-pub struct Mirror<S: BlockStore> {
+pub struct Mirror<S> {
     pub(super) shared: Rc<Shared<S>>,
 }
 
@@ -259,7 +250,7 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
     }
 }
 
-impl<S: BlockStore> Clone for Mirror<S> {
+impl<S> Clone for Mirror<S> {
     fn clone(&self) -> Self {
         Self { shared: self.shared.clone() }
     }
@@ -288,21 +279,12 @@ pub enum MirrorEvent {
     },
 }
 
-impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
+impl<S: Restore + 'static> BlockStore for Mirror<S> {
     fn start_append(
         &self,
         volume: VolumeId,
         version: Version,
         writes: Vec<BlockWrite>,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        self.start_writes(volume, version, writes.into())
-    }
-
-    fn start_writes(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Writes,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
         let shared = &self.shared;
         if shared.is_closed.get() {
@@ -310,7 +292,7 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
         }
         let is_ours = volume == shared.volume && version.epoch == shared.epoch.get();
         assert!(is_ours, "an append of another volume or epoch");
-        let local = Box::pin(shared.local.start_writes(volume, version, writes.clone())?);
+        let local = Box::pin(shared.local.start_append(volume, version, writes.clone())?);
         shared.healing.changed(&writes);
         shared.chain.borrow_mut().push(version, writes, shared.runtime.now());
         shared.pump();
@@ -323,10 +305,6 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
 
     async fn pace_copy(&self, volume: VolumeId, blocks: u64, target: CopyTarget) {
         self.shared.local.pace_copy(volume, blocks, target).await;
-    }
-
-    async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {
-        self.shared.local.prepare_writes(volume, writes).await
     }
 
     async fn share(
@@ -356,46 +334,35 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
         !self.is_replica_whole()
     }
 
-    async fn read(
+    async fn fetch(
         &self,
         volume: VolumeId,
         address: BlockAddress,
         count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        self.shared.check_open()?;
-        let mut read = self.shared.local.read(volume, address, count).await;
-        // Fetch locally unreadable blocks from the replica, each at most once.
-        let mut fetched = 0;
-        while let Err(error) = &read {
-            let Some(damaged) = damaged(error, volume).filter(|_| fetched < count) else { break };
-            fetched += 1;
-            Box::pin(self.fetch(damaged)).await?; // boxed: rare
-            read = Box::pin(self.shared.local.read(volume, address, count)).await;
+        mut mode: ReadMode,
+    ) -> Result<Fetched, StoreError> {
+        let (shared, mut repairs) = (&self.shared, 0);
+        let is_settled = || {
+            shared.chain.borrow().newest_in(address, count).is_none()
+                || read_plan::is(read_plan::Mutant::WriteInFlight)
+        };
+        loop {
+            shared.check_open()?;
+            match shared.local.fetch(volume, address, count, mode).await {
+                Ok(data @ Fetched::Data(_)) => {
+                    return shared.until_settled(address, count).await.map(|()| data);
+                }
+                Ok(plan) if is_settled() && !self.is_closed() => return Ok(plan),
+                // A plan must not wait for an append, which may need the segments that it pins.
+                Ok(_) => mode = ReadMode::Cached,
+                // Fetch locally unreadable blocks from the replica, each at most once.
+                Err(error) => {
+                    let block = damaged(&error, volume).filter(|_| repairs < count).ok_or(error)?;
+                    Box::pin(self.fetch_current(block)).await?; // boxed: rare
+                    (mode, repairs) = (ReadMode::Stored, repairs + 1);
+                }
+            }
         }
-        let data = read?;
-        self.shared.until_settled(address, count).await?;
-        Ok(data)
-    }
-
-    async fn read_cached(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        self.shared.check_open()?;
-        match self.shared.local.read_cached(volume, address, count).await {
-            Ok(data) => self.shared.until_settled(address, count).await.map(|()| data),
-            Err(StoreError::Medium { .. }) => Box::pin(self.read(volume, address, count)).await,
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn plan_read(&self, volume: VolumeId, address: BlockAddress, count: u64) -> Option<ReadPlan> {
-        let plan = self.shared.local.plan_read(volume, address, count).await?;
-        let is_settled = self.shared.chain.borrow().newest_in(address, count).is_none()
-            || read_plan::is(read_plan::Mutant::WriteInFlight);
-        (is_settled && !self.is_closed()).then_some(plan)
     }
 
     async fn allocation(
@@ -468,7 +435,7 @@ impl<S> Shared<S> {
             let Some(sent) = self.chain.borrow_mut().take_unsent() else { break };
             self.window.borrow_mut().sent(sent.version, sent.bytes, sent.since, self.runtime.now());
             let (version, previous, writes) = (sent.version, sent.previous, sent.writes);
-            link.carry(Carried::write(ChainLink { volume: self.volume, stream, version, previous }, writes));
+            link.send(ToReplica::Write { volume: self.volume, stream, version, previous, writes });
             has_sent = true;
         }
         if has_sent {

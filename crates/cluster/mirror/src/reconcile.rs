@@ -24,9 +24,7 @@ use super::message::{FromReplica, ReplicaFailure};
 use super::mutant::{self, Mutant};
 use super::replica::{Chain, MAX_REPORTED_RUNS, Shared};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_store_api::{
-    BlockWrite, ChangeLog, Changes, SnapshotEntry, SnapshotStore, StoreError, rollback_of,
-};
+use gemel_store_api::{BlockWrite, Changes, LocalStore, SnapshotEntry, StoreError, rollback_of};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// A stream's record of the replica's snapshots that are not in the source's list.
@@ -46,7 +44,7 @@ pub(super) struct PreResyncSnapshots {
     pub(super) suspects: RefCell<Vec<std::ops::Range<u64>>>,
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
+impl<S: LocalStore + 'static> Shared<S> {
     /// Takes the pre-resync snapshot if the replica's metadata still says that it is complete. After an interrupted
     /// resync, looks for that state among the source's snapshots, in case it was one of them.
     pub(super) async fn take_pre_resync_snapshot(&self, chain: &Chain) {

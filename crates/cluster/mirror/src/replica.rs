@@ -23,19 +23,16 @@ use std::rc::Rc;
 
 use futures::lock::Mutex;
 
-use super::carried::{self, Carried, ChainLink};
 use super::coverage::{Coverage, StoredVersions};
 use super::healing::block_at;
-use super::message::{FromReplica, Repair, RepairAt, ReplicaFailure, StreamId, ToReplica, size_of_writes};
+use super::message::{FromReplica, ReplicaFailure, StreamId, ToReplica, size_of_writes};
 use super::mutant::{self, Mutant};
 use super::reconcile::PreResyncSnapshots;
 use gemel_base::buffer::AlignedBuf;
-use gemel_base::checksum::Crc32;
 use gemel_base::runtime::{LocalBoxFuture, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_store_api::extent::Writes;
-use gemel_store_api::{BlockWrite, ChangeLog, Prepared, SnapshotEntry, SnapshotStore, StoreError};
+use gemel_store_api::{BlockWrite, LocalStore, Prepared, SnapshotEntry, StoreError};
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// Epoch fencing: enforces the epochs that a node has promised.
@@ -144,7 +141,7 @@ impl<S> Clone for Replicas<S> {
     }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
+impl<S: LocalStore + 'static> Replicas<S> {
     /// Creates a node's replicas, for any primaries that connect.
     pub fn new(
         store: Rc<S>,
@@ -223,7 +220,6 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
 
     /// Ends the stream of a complete replica whose map is damaged. The resync that follows repairs it. Returns
     /// whether there was such a stream.
-    #[doc(hidden)]
     #[must_use]
     pub fn resync_damaged_map(&self, volume: VolumeId) -> bool {
         let chain = self.shared.volumes.borrow().get(&volume).and_then(|replica| replica.chain.clone());
@@ -240,7 +236,6 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
 
     /// Discards the damaged rows of a replica that is out of sync. Its resync would do that too, but not if appends already wait
     /// for the merges that those rows block.
-    #[doc(hidden)]
     pub fn discard_damaged_map(&self, volume: VolumeId) {
         let (shared, suspect) = (self.shared.clone(), self.shared.store.suspect_blocks(volume));
         let chain = shared.volumes.borrow().get(&volume).and_then(|replica| replica.chain.clone());
@@ -263,7 +258,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
     }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
+impl<S: LocalStore + 'static> ReplicaStream<S> {
     /// Calls `track` with the size of each write, and drops the result when the write is durable or has failed.
     #[must_use]
     pub fn track_load(self, track: LoadTracker) -> Self {
@@ -289,7 +284,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
             ToReplica::Begin { .. } => {}
             ToReplica::Join { .. } => self.shared.join(&chain).await,
             ToReplica::Write { version, previous, writes, .. } => {
-                self.write(&chain, version, previous, writes.into());
+                self.write(&chain, version, previous, writes);
                 self.wait_for_capacity().await;
             }
             ToReplica::Copy { number, version, writes, .. } => {
@@ -298,11 +293,11 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
             }
             ToReplica::Fetch { number, address, .. } => self.fetch(&chain, number, None, address),
             ToReplica::FetchAt { number, at, address, .. } => self.fetch(&chain, number, Some(at), address),
-            Repair { version, writes, .. } => {
+            ToReplica::Repair { version, writes, .. } => {
                 self.repair(&chain, version, writes);
                 self.wait_for_capacity().await;
             }
-            RepairAt { at, writes, .. } => {
+            ToReplica::RepairAt { at, writes, .. } => {
                 self.repair_at(&chain, at, writes);
                 self.wait_for_capacity().await;
             }
@@ -314,6 +309,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
                 self.wait_for_capacity().await;
             }
             ToReplica::Report { since, at, from, .. } => self.shared.report(&chain, since, at, from).await,
+            ToReplica::Hash(request) => self.answer_hashes(chain, request),
             ToReplica::Passed { cursor, .. } => self.shared.passed(&chain, cursor),
             ToReplica::Finish { .. } => self.shared.finish(&chain).await,
             ToReplica::Settled { version, .. } => {
@@ -322,26 +318,6 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
                 }
             }
         }
-    }
-
-    /// Like [`Self::receive`], and keeps an extent whole.
-    #[doc(hidden)]
-    pub async fn receive_carried(&self, message: Carried) {
-        let (ChainLink { volume, stream, version, previous }, writes) = match message {
-            Carried::Message(message) => return self.receive(message).await,
-            Carried::Extent(link, extent) => (link, Writes::Extent(extent)),
-            Carried::Hash(request) => {
-                let Some(chain) = self.shared.chain(request.volume, request.stream) else { return };
-                return self.answer_hashes(chain, request);
-            }
-        };
-        let _prepared = match mutant::is(Mutant::ReplicaUnprepared) {
-            true => Prepared::NOTHING,
-            false => self.shared.store.prepare_writes(volume, &writes).await,
-        };
-        let Some(chain) = self.shared.chain(volume, stream) else { return };
-        self.write(&chain, version, previous, writes);
-        self.wait_for_capacity().await;
     }
 
     async fn begin(&self, volume: VolumeId, stream: StreamId) {
@@ -389,20 +365,16 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         answer(FromReplica::Ready { volume, stream, durable, coverage });
     }
 
-    fn write(&self, chain: &Rc<Chain>, version: Version, previous: Version, writes: Writes) {
+    fn write(&self, chain: &Rc<Chain>, version: Version, previous: Version, writes: Vec<BlockWrite>) {
         let last = chain.last.get();
         if version <= last && version.sequence <= last.sequence {
             return; // a duplicate
         }
         let is_next = version > last && version.sequence > previous.sequence;
-        let is_empty = writes.blocks().is_some_and(<[_]>::is_empty);
-        if previous != last || !is_next || version.epoch > chain.stream.epoch || is_empty {
+        if previous != last || !is_next || version.epoch > chain.stream.epoch || writes.is_empty() {
             return chain.fail(ReplicaFailure::Gap { expected: previous, found: last });
         }
-        let writes = match writes {
-            Writes::Blocks(writes) => self.shared.preserve_pre_resync_snapshot(chain, writes).into(),
-            extent => extent,
-        };
+        let writes = self.shared.preserve_pre_resync_snapshot(chain, writes);
         let on_durable = move |chain: &Chain| chain.answer_durable(version);
         self.append(chain, version, writes, on_durable);
     }
@@ -430,10 +402,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         &self,
         chain: &Rc<Chain>,
         version: Version,
-        writes: impl Into<Writes>,
+        writes: Vec<BlockWrite>,
         on_durable: impl Fn(&Chain) + 'static,
     ) {
-        let (shared, writes) = (&self.shared, writes.into());
+        let shared = &self.shared;
         let note_taken = || {
             chain.last.set(version);
             shared.note_taken(chain.volume, version);
@@ -441,8 +413,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         if mutant::is(Mutant::RefusedCountsAsTaken) {
             note_taken();
         }
-        let bytes = carried::size_of(&writes);
-        let durable = match shared.store.start_writes(chain.volume, version, writes) {
+        let bytes = size_of_writes(&writes);
+        let durable = match shared.store.start_append(chain.volume, version, writes) {
             Ok(durable) => durable,
             Err(error) => return shared.fail(chain, error.into()),
         };
@@ -481,7 +453,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
     }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
+impl<S: LocalStore + 'static> Shared<S> {
     /// Replaces blocks that the primary cannot read with the local data, if its checksum matches.
     async fn substitute_unreadable(&self, mut message: ToReplica) -> ToReplica {
         let (volume, at, writes) = match &mut message {
@@ -497,7 +469,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
             let block = block_at(&*self.store, volume, at, address).await;
             if let Some(block) = block.filter(|block| self.store.is_peer_block(block, checksum)) {
                 let data = AlignedBuf::copy_of(&block).freeze();
-                *write = BlockWrite::Data { address, checksum: Crc32::of(&data), data };
+                *write = BlockWrite::block(address, data);
             }
         }
         message

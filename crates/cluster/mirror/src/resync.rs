@@ -51,7 +51,7 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
-    BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, SnapshotStore, StoreError, overlay_of,
+    BlockStore, BlockWrite, ChangedRun, Changes, LocalStore, SnapshotStore, StoreError, overlay_of,
 };
 use gemel_volume::{HOLE_BLOCKS, Volume};
 
@@ -119,7 +119,7 @@ impl ToMessage for ResyncError {
     }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<S, V> {
+impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Resync<S, V> {
     /// Creates the resync of `volume`, which is open on a mirror backed by `local`. By default there is no rate limit,
     /// because restoring redundancy takes priority over performance.
     pub fn new(local: Rc<S>, volume: Volume<V>, runtime: RuntimeHandle) -> Self {
@@ -335,7 +335,7 @@ struct Plan {
     until: u64,
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
+impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
     /// Resyncs a range in which both nodes are identical through `common`.
     async fn sweep(&mut self, blocks: Range<u64>, common: Version) -> Result<(), ResyncError> {
         let (mut at, mut restarts) = (blocks.start, 0);
@@ -543,7 +543,9 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
                 continue;
             }
             // A hole of any size costs the link and the disks no more than one block.
-            let cost_bytes = (writes.len() * BLOCK_SIZE) as u64;
+            let cost =
+                |write: &BlockWrite| write.extent().map_or(BLOCK_SIZE, |extent| extent.data().len()) as u64;
+            let cost_bytes: u64 = writes.iter().map(cost).sum();
             let copied = match at {
                 None => self.joiner.copy(writes, place)?.boxed_local(),
                 Some(at) => self.joiner.copy_history(at, writes, place)?.boxed_local(),

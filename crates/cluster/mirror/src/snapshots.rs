@@ -1,8 +1,6 @@
 //! The snapshots of a mirrored volume, which are the local store's snapshots that have settled, and the list that is
 //! sent to a joining replica.
 
-use std::future::Future;
-
 use bytes::Bytes;
 
 use super::healing::damaged;
@@ -10,9 +8,9 @@ use super::message::{StreamId, ToReplica};
 use super::primary::{Mirror, ReplicaLink, Shared};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_store_api::{BlockRun, BlockWrite, Changes, SnapshotEntry, SnapshotStore, StoreError};
+use gemel_store_api::{BlockRun, BlockWrite, Changes, Restore, SnapshotEntry, SnapshotStore, StoreError};
 
-impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
+impl<S: SnapshotStore + Restore + 'static> SnapshotStore for Mirror<S> {
     /// A snapshot that is being deleted may already be missing. A caller that needs certainty must wait for that
     /// append.
     fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError> {
@@ -103,16 +101,6 @@ impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
         }
         Ok(changes)
     }
-
-    /// History is not part of the chain. Only a resync appends it, and only on the replica.
-    fn start_append_at(
-        &self,
-        _: VolumeId,
-        _: Version,
-        _: Vec<BlockWrite>,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        Err::<std::future::Ready<_>, _>(StoreError::Offline)
-    }
 }
 
 impl<S: SnapshotStore + 'static> Shared<S> {
@@ -131,7 +119,7 @@ impl<S: SnapshotStore + 'static> Shared<S> {
                 BlockWrite::SnapshotDropped { snapshot } => {
                     entries.retain(|entry| entry.version != *snapshot);
                 }
-                BlockWrite::Data { .. }
+                BlockWrite::Data(_)
                 | BlockWrite::Hole { .. }
                 | BlockWrite::Shared { .. }
                 | BlockWrite::Unreadable { .. } => {}

@@ -75,7 +75,7 @@ pub trait ClusterContext {
 }
 
 /// Exports volumes to hosts.
-pub trait Hosts<S: gemel_store_api::SnapshotStore + 'static> {
+pub trait Hosts<S: gemel_store_api::Restore + 'static> {
     /// Gives hosts access to the volume. The error is a message for administrators.
     fn attach(
         &self,

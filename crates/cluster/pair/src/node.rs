@@ -22,10 +22,10 @@ use gemel_mirror::verify::Verified;
 use gemel_mirror::{
     Fence, FromReplica, ReplicaLink, ReplicaMetadata, ReplicaStream, Replicas, ResyncThrottle, StoredVersions,
 };
-use gemel_store_api::{ChangeLog, SnapshotStore};
+use gemel_store_api::{LocalStore, Restore};
 
 /// Services shared by the replicas of a node.
-pub struct NodeServices<S: SnapshotStore + 'static> {
+pub struct NodeServices<S: Restore + 'static> {
     /// Name of the node.
     pub own: NodeName,
     /// Name of the peer node.
@@ -50,7 +50,7 @@ pub struct NodeServices<S: SnapshotStore + 'static> {
     pub patience: Timeouts,
 }
 
-impl<S: SnapshotStore + 'static> NodeServices<S> {
+impl<S: Restore + 'static> NodeServices<S> {
     pub(super) fn incarnation(&self) -> u64 {
         self.life
     }
@@ -65,11 +65,11 @@ impl<S: SnapshotStore + 'static> NodeServices<S> {
 }
 
 /// A node's replicas of all mirrored volumes. Clones are handles to the same node.
-pub struct Node<S: SnapshotStore + 'static> {
+pub struct Node<S: Restore + 'static> {
     shared: Rc<Shared<S>>,
 }
 
-pub(super) struct Shared<S: SnapshotStore + 'static> {
+pub(super) struct Shared<S: Restore + 'static> {
     pub(super) services: NodeServices<S>,
     local_replicas: RefCell<BTreeMap<VolumeId, Rc<LocalReplica<S>>>>,
     /// Volumes whose number belongs to a different volume in the store.
@@ -106,13 +106,13 @@ struct Conditions {
     stopping_until: Instant,
 }
 
-impl<S: SnapshotStore + 'static> Clone for Node<S> {
+impl<S: Restore + 'static> Clone for Node<S> {
     fn clone(&self) -> Self {
         Self { shared: self.shared.clone() }
     }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
+impl<S: LocalStore + 'static> Node<S> {
     /// A node that has just started: it has no control state and serves nothing.
     #[must_use]
     pub fn new(services: NodeServices<S>) -> Self {
@@ -345,7 +345,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
+impl<S: LocalStore + 'static> Shared<S> {
     /// A copy that is newer than the record is left alone until the record has caught up or was recovered from it.
     fn may_replicate(&self, record: &VolumeRecord) -> bool {
         let is_current = || {
@@ -369,7 +369,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     }
 }
 
-impl<S: SnapshotStore + 'static> Shared<S> {
+impl<S: Restore + 'static> Shared<S> {
     pub(super) fn link(&self) -> Option<Rc<dyn ReplicaLink>> {
         self.link.borrow().clone()
     }
@@ -419,17 +419,17 @@ const STREAMS_PER_TIMEOUT: u32 = 64;
 const MAX_POLLS: usize = 20;
 
 /// Implements the fence for incoming streams with the promises of the node's replicas.
-struct Promises<S: SnapshotStore + 'static> {
+struct Promises<S: Restore + 'static> {
     shared: Weak<Shared<S>>,
 }
 
-impl<S: SnapshotStore + 'static> Promises<S> {
+impl<S: Restore + 'static> Promises<S> {
     fn replica(&self, volume: VolumeId) -> Option<Rc<LocalReplica<S>>> {
         self.shared.upgrade()?.local_replicas.borrow().get(&volume).cloned()
     }
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> Fence for Promises<S> {
+impl<S: LocalStore + 'static> Fence for Promises<S> {
     fn promised(&self, volume: VolumeId) -> u32 {
         self.replica(volume).map_or(0, |replica| replica.promised())
     }

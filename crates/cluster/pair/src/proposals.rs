@@ -18,9 +18,9 @@ use gemel_cluster::state::history::CommonPoint;
 use gemel_cluster::state::volume::{Transition, VolumeRecord, Watermark};
 use gemel_message::{Message, message};
 use gemel_mirror::{Coverage, ReplicaFailure, Requirement, ResyncError};
-use gemel_store_api::{ChangeLog, SnapshotStore};
+use gemel_store_api::LocalStore;
 
-impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
+impl<S: LocalStore + 'static> LocalReplica<S> {
     pub(super) async fn decide(self: &Rc<Self>, node: &Rc<Shared<S>>) {
         let now = self.runtime.now();
         let timeouts = node.services.timeouts();

@@ -29,14 +29,14 @@ use gemel_mirror::{
     Coverage, FromReplica, Mirror, MirrorEvent, ReplicaFailure, ReplicaLink, Requirement, Resync,
     ResyncProgress, StoredVersions,
 };
-use gemel_store_api::{ChangeLog, SnapshotStore, StoreError};
+use gemel_store_api::{LocalStore, Restore, StoreError};
 use gemel_volume::device::DeviceGeometry;
 use gemel_volume::mutant as volume_mutant;
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{Volume, VolumeParameters, VolumeServices};
 
 /// A node's replica of a volume.
-pub(super) struct LocalReplica<S: SnapshotStore + 'static> {
+pub(super) struct LocalReplica<S: Restore + 'static> {
     pub(super) id: VolumeId,
     pub(super) node: Weak<Shared<S>>,
     pub(super) runtime: RuntimeHandle,
@@ -66,7 +66,7 @@ pub(super) struct LocalReplica<S: SnapshotStore + 'static> {
 }
 
 /// State that exists while this node is the volume's primary.
-pub(super) struct Serving<S: SnapshotStore + 'static> {
+pub(super) struct Serving<S: Restore + 'static> {
     pub(super) mirror: Mirror<S>,
     pub(super) permit: Rc<Permit>,
     pub(super) volume: Volume<ServedStore<S>>,
@@ -168,7 +168,7 @@ pub enum ReplicaState {
     Behind,
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
+impl<S: LocalStore + 'static> LocalReplica<S> {
     /// Creates the replica and starts its task.
     pub(super) fn start(node: &Rc<Shared<S>>, record: &Arc<VolumeRecord>) -> Rc<Self> {
         let services = &node.services;

@@ -9,19 +9,18 @@ use futures::future::Either;
 
 use super::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
-use gemel_base::read_plan::{self, ReadPlan};
+use gemel_base::read_plan::{self, Fetched, ReadMode};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_mirror::Mirror;
-use gemel_store_api::extent::Writes;
 use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, Changes, Prepared, SharedBlocks, SnapshotEntry, SnapshotStore,
+    BlockRun, BlockStore, BlockWrite, Changes, Prepared, Restore, SharedBlocks, SnapshotEntry, SnapshotStore,
     StoreError, WriteScope,
 };
 
 /// Where the blocks of a served volume are stored.
-pub enum ServedStore<S: BlockStore> {
+pub enum ServedStore<S> {
     /// On this node only.
     Local(Rc<S>),
     /// On both nodes. A read is valid only if this node had the right to serve when it completed. A write needs no such
@@ -80,7 +79,7 @@ impl Permit {
     }
 }
 
-impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
+impl<S: Restore + 'static> BlockStore for ServedStore<S> {
     fn start_append(
         &self,
         volume: VolumeId,
@@ -93,29 +92,10 @@ impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
         })
     }
 
-    fn start_writes(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Writes,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        Ok(match self {
-            Self::Local(store) => Either::Left(store.start_writes(volume, version, writes)?),
-            Self::Mirrored(mirror, _) => Either::Right(mirror.start_writes(volume, version, writes)?),
-        })
-    }
-
     async fn pace_copy(&self, volume: VolumeId, blocks: u64, target: CopyTarget) {
         match self {
             Self::Local(store) => store.pace_copy(volume, blocks, target).await,
             Self::Mirrored(mirror, _) => mirror.pace_copy(volume, blocks, target).await,
-        }
-    }
-
-    async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {
-        match self {
-            Self::Local(store) => store.prepare_writes(volume, writes).await,
-            Self::Mirrored(mirror, _) => mirror.prepare_writes(volume, writes).await,
         }
     }
 
@@ -154,40 +134,25 @@ impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
         }
     }
 
-    async fn read(
+    async fn fetch(
         &self,
         volume: VolumeId,
         address: BlockAddress,
         count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        match self {
-            Self::Local(store) => store.read(volume, address, count).await,
-            Self::Mirrored(mirror, permit) => {
-                permit.once_permitted(mirror.read(volume, address, count).await?).await
-            }
-        }
-    }
-
-    async fn read_cached(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        match self {
-            Self::Local(store) => store.read_cached(volume, address, count).await,
-            Self::Mirrored(mirror, permit) => {
-                permit.once_permitted(mirror.read_cached(volume, address, count).await?).await
-            }
-        }
-    }
-
-    async fn plan_read(&self, volume: VolumeId, address: BlockAddress, count: u64) -> Option<ReadPlan> {
-        match self {
-            Self::Local(store) => store.plan_read(volume, address, count).await,
-            Self::Mirrored(mirror, permit) => {
-                let plan = mirror.plan_read(volume, address, count).await?;
-                (permit.is_given() || read_plan::is(read_plan::Mutant::WithoutPermit)).then_some(plan)
+        mut mode: ReadMode,
+    ) -> Result<Fetched, StoreError> {
+        let (mirror, permit) = match self {
+            Self::Local(store) => return store.fetch(volume, address, count, mode).await,
+            Self::Mirrored(mirror, permit) => (mirror, permit),
+        };
+        loop {
+            match mirror.fetch(volume, address, count, mode).await? {
+                data @ Fetched::Data(_) => return permit.once_permitted(data).await,
+                plan if permit.is_given() || read_plan::is(read_plan::Mutant::WithoutPermit) => {
+                    return Ok(plan);
+                }
+                // A plan must not keep its segments pinned while it waits.
+                Fetched::Plan(_) => mode = ReadMode::Cached,
             }
         }
     }
@@ -215,7 +180,7 @@ impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
     }
 }
 
-impl<S: SnapshotStore + 'static> SnapshotStore for ServedStore<S> {
+impl<S: SnapshotStore + Restore + 'static> SnapshotStore for ServedStore<S> {
     fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError> {
         match self {
             Self::Local(store) => store.snapshots(volume),
@@ -297,17 +262,5 @@ impl<S: SnapshotStore + 'static> SnapshotStore for ServedStore<S> {
                 permit.once_permitted(mirror.changed_between(volume, since, at, from, limit).await?).await
             }
         }
-    }
-
-    fn start_append_at(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Vec<BlockWrite>,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        Ok(match self {
-            Self::Local(store) => Either::Left(store.start_append_at(volume, version, writes)?),
-            Self::Mirrored(mirror, _) => Either::Right(mirror.start_append_at(volume, version, writes)?),
-        })
     }
 }

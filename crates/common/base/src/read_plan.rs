@@ -3,8 +3,8 @@
 //! A plan is made at one instant, at which the map is current, no unacknowledged write touches the blocks (I9), and the
 //! node may serve (I5). The read takes effect at that instant. Its locations stay pinned until the plan is finished.
 //!
-//! A [`Transfer`] returns only verified data, and handles no fault. After any [`Failure`], the caller reads in the
-//! ordinary way, which reconstructs and repairs.
+//! A [`Transfer`] returns only verified data, and handles no fault. After any [`Failure`], the caller reads again
+//! with [`ReadMode::Cached`], so that the store fetches the data itself, and reconstructs and repairs it.
 
 use std::time::Duration;
 
@@ -15,6 +15,34 @@ use super::block_key::BlockKey;
 use super::buffer::{AlignedBuf, BufferPool};
 use super::checksum::Crc32;
 use super::units::BLOCK_SIZE;
+
+/// Where a read may take its data from, and who fetches it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadMode {
+    /// From the disks. Repairs depend on such a read to find damage.
+    Stored,
+    /// From the cache where possible.
+    Cached,
+    /// The same, and the disk reads may be left to the caller.
+    Planned,
+}
+
+/// The result of a read.
+pub enum Fetched {
+    /// Verified data, in one or more pieces.
+    Data(Vec<Bytes>),
+    /// The disk reads that remain. Only for [`ReadMode::Planned`].
+    Plan(ReadPlan),
+}
+
+impl Fetched {
+    /// The data of a read that was not [`ReadMode::Planned`].
+    #[must_use]
+    pub fn into_data(self) -> Vec<Bytes> {
+        let Self::Data(data) = self else { unreachable!("only a planned read returns a plan") };
+        data
+    }
+}
 
 /// A read that has been decided.
 pub struct ReadPlan {
@@ -88,18 +116,6 @@ impl ReadPlan {
 }
 
 impl Transfer {
-    /// The data, if all of it is in memory.
-    ///
-    /// # Errors
-    /// The transfer itself, if it needs a disk.
-    pub fn into_data(self) -> Result<Vec<Bytes>, Self> {
-        if self.parts.iter().any(|part| !matches!(part, Part::InMemory(_))) {
-            return Err(self);
-        }
-        let data = |part| if let Part::InMemory(data) = part { Some(data) } else { None };
-        Ok(self.parts.into_iter().filter_map(data).collect())
-    }
-
     /// Reads and verifies the data of each part.
     pub async fn run(mut self, buffers: BufferPool) -> Result<Vec<Bytes>, Failure> {
         if self.parts.len() == 1 {
@@ -126,7 +142,7 @@ impl Part {
     }
 }
 
-/// How long a transfer may take. The ordinary read that follows notices a slow disk, and goes around it.
+/// How long a transfer may take. The store's own read that follows notices a slow disk, and goes around it.
 pub const TIMEOUT: Duration = Duration::from_millis(50);
 
 crate::seeded_bugs! {
@@ -158,7 +174,7 @@ mod tests {
     #[test]
     fn a_transfer_returns_only_verified_data() {
         let run = |parts| {
-            let transfer = Transfer { parts, keeps_data: false }.into_data().unwrap_err();
+            let transfer = Transfer { parts, keeps_data: false };
             transfer.run(BufferPool::new(0)).now_or_never().unwrap().map(|pieces| pieces.concat())
         };
         let cached = || Part::InMemory(Bytes::from_static(&[1]));

@@ -161,7 +161,8 @@ pub mod data {
     }
 
     pub mod disk_pool {
-        pub use gemel_data_plane::data::disk_pool::{DiskPool, PoolOpenError};
+        pub use crate::stores::pool::DiskPool;
+        pub use gemel_data_plane::data::disk_pool::PoolOpenError;
 
         /// Formats the oldest version, because the pool's cluster is unknown.
         pub fn format(
@@ -187,7 +188,7 @@ pub mod data {
     }
 
     pub mod healing {
-        pub use gemel_data_plane::data::healing::heal_from_peer;
+        pub use crate::stores::data_plane::heal_from_peer;
     }
 
     #[cfg(feature = "memory-pool")]
@@ -196,11 +197,13 @@ pub mod data {
     }
 
     pub mod mirrored {
-        pub use gemel_data_plane::data::mirrored::{Mirrored, PairSetup, RefuseAt};
+        pub use crate::stores::data_plane::Mirrored;
+        pub use gemel_data_plane::data::mirrored::{PairSetup, RefuseAt};
     }
 
     pub mod pool {
-        pub use gemel_data_plane::data::pool::{Pool, PoolError};
+        pub use crate::stores::pool::Pool;
+        pub use gemel_data_plane::data::pool::PoolError;
     }
 
     pub mod reservations {
@@ -220,7 +223,8 @@ pub mod data {
     }
 
     pub mod volumes {
-        pub use gemel_data_plane::data::volumes::{ServedVolume, Unit, Volumes, target_port};
+        pub use crate::stores::data_plane::{ServedVolume, Unit, Volumes};
+        pub use gemel_data_plane::data::volumes::target_port;
     }
 }
 
@@ -272,7 +276,8 @@ pub mod history {
 }
 
 pub mod iscsi_server {
-    pub use gemel_data_plane::server::{OtherNode, Server as IscsiServer};
+    pub use crate::stores::data_plane::Server as IscsiServer;
+    pub use gemel_data_plane::server::OtherNode;
 }
 
 pub mod listen {

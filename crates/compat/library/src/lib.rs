@@ -25,5 +25,6 @@ mod runtime;
 pub mod scsi;
 pub mod sim;
 pub mod store;
+mod stores;
 pub mod volume;
 pub mod witness;

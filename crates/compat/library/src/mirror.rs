@@ -1,10 +1,11 @@
 //! Both ends of a mirrored volume's write stream.
 
+pub use crate::stores::messages::{ReplicaLink, ToReplica, size_of_writes};
+pub use crate::stores::mirror::{Mirror, ReplicaStream, Replicas, Resync, ResyncTarget};
 pub use gemel_mirror::{
-    CopyPermit, Coverage, CoverageStep, Fence, FromReplica, MAX_IN_FLIGHT_BYTES, MAX_STEPS, Mirror,
-    MirrorEvent, ReplicaFailure, ReplicaLink, ReplicaMetadata, ReplicaStream, Replicas, Requirement, Resync,
-    ResyncError, ResyncProgress, ResyncTarget, ResyncThrottle, StoredVersions, StreamEnded, StreamId,
-    ToReplica, VOLUME_END, WindowLimits, WireError, size_of_writes,
+    CopyPermit, Coverage, CoverageStep, Fence, FromReplica, MAX_IN_FLIGHT_BYTES, MAX_STEPS, MirrorEvent,
+    ReplicaFailure, ReplicaMetadata, Requirement, ResyncError, ResyncProgress, ResyncThrottle,
+    StoredVersions, StreamEnded, StreamId, VOLUME_END, WindowLimits, WireError,
 };
 
 #[deprecated(note = "renamed to `VOLUME_END`")]

@@ -1,9 +1,7 @@
 //! Failover, resync and planned moves of a node's mirrored volumes.
 
-pub use gemel_pair::{
-    ClusterContext, ForceRefused, Hosts, Node, NodeServices, Permit, ReplicaReport, ReplicaState,
-    ServedStore, Timeouts,
-};
+pub use crate::stores::pair::{Hosts, Node, NodeServices, ServedStore};
+pub use gemel_pair::{ClusterContext, ForceRefused, Permit, ReplicaReport, ReplicaState, Timeouts};
 
 #[deprecated(note = "renamed to `ReplicaReport`")]
 pub type PartReport = ReplicaReport;

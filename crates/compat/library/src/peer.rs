@@ -183,9 +183,10 @@ pub mod mirror_message {
 }
 
 pub mod mirror_stream {
+    pub use crate::stores::messages::{Incoming, MirrorConnections, MirrorHandler};
     pub use gemel_mirror_stream::{
-        DirectionStatus, ForwardHandler, ForwardIncoming, Incoming, MirrorConnections, MirrorHandler,
-        MirrorSetup, MirrorSetupError, MirrorStatus, RejectionCallback,
+        DirectionStatus, ForwardHandler, ForwardIncoming, MirrorSetup, MirrorSetupError, MirrorStatus,
+        RejectionCallback,
     };
     pub use gemel_peer::mirror_message::MirrorMessage;
 

@@ -26,12 +26,13 @@ pub mod fuzzing {
 }
 
 pub mod interface {
+    pub use crate::stores::traits::{BlockStore, ChangeLog, SnapshotStore};
+    pub use crate::stores::writes::BlockWrite;
     pub use gemel_store_api::{
-        BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, INHERITED, MAX_ANCESTORS,
-        MAX_RECOVERY_POINTS, MAX_SHARED_BLOCKS, MAX_SNAPSHOT_RECORD_BYTES, MAX_SNAPSHOTS, Prepared,
-        RecoveryPointTimes, SharedBlocks, SnapshotEntry, SnapshotStore, SnapshotSummary, StoreError,
-        WriteScope, is_shown, kept_since, recovery_point_of, recovery_point_record, rollback_of,
-        rollback_record, set_aside_of, set_aside_record,
+        BlockRun, ChangedRun, Changes, INHERITED, MAX_ANCESTORS, MAX_RECOVERY_POINTS, MAX_SHARED_BLOCKS,
+        MAX_SNAPSHOT_RECORD_BYTES, MAX_SNAPSHOTS, Prepared, RecoveryPointTimes, SharedBlocks, SnapshotEntry,
+        SnapshotSummary, StoreError, WriteScope, is_shown, kept_since, recovery_point_of,
+        recovery_point_record, rollback_of, rollback_record, set_aside_of, set_aside_record,
     };
 
     #[deprecated(note = "renamed to `MAX_RECOVERY_POINTS`")]

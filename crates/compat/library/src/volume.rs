@@ -1,10 +1,11 @@
 //! Block devices on a store, and their snapshots.
 
+pub use crate::stores::adapter::{Volume, VolumeServices, take_group_snapshot};
 pub use gemel_volume::{
     Freeze, GroupCoordinator, GroupParticipant, HOLE_BLOCKS, PruneRule, QuiescedBlocks, RecoveryPoint,
-    ResizeError, Rollback, Shrinking, SnapshotError, SnapshotListGuard, Volume, VolumeParameters,
-    VolumeServices, ambiguous_recovery_point, coordinate_group, group_barrier, newer_half_since,
-    recovery_point_at, recovery_point_interval_seconds, take_group_snapshot,
+    ResizeError, Rollback, Shrinking, SnapshotError, SnapshotListGuard, VolumeParameters,
+    ambiguous_recovery_point, coordinate_group, group_barrier, newer_half_since, recovery_point_at,
+    recovery_point_interval_seconds,
 };
 
 #[deprecated(note = "renamed to `QuiescedBlocks`")]

@@ -9,7 +9,7 @@ use gemel_data_plane::data::volume_records::Record;
 use gemel_mirror::Coverage;
 use gemel_store::Store;
 use gemel_store_api::{
-    MAX_ANCESTORS, SnapshotEntry, SnapshotStore, overlay_of, recovery_point_of, rollback_of,
+    LocalStore, MAX_ANCESTORS, SnapshotEntry, SnapshotStore, overlay_of, recovery_point_of, rollback_of,
 };
 use gemel_volume::RecoveryPoint;
 use gemel_volume::snapshot::SnapshotRecord;

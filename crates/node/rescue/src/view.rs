@@ -12,7 +12,7 @@ use crate::runtime::complete;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_cluster::state::volume::{MAX_VOLUME_BYTES, MIN_VOLUME_BYTES};
 use gemel_store::Store;
-use gemel_store_api::{BlockRun, BlockStore, Changes, SnapshotStore, StoreError};
+use gemel_store_api::{BlockRun, BlockStore, Changes, LocalStore, SnapshotStore, StoreError};
 
 /// The current contents of a volume, or one of its snapshots.
 pub struct View<'p> {

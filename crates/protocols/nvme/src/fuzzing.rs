@@ -173,6 +173,12 @@ impl<D> Inventory<D> for Luns<D> {
         let unit = self.0.borrow().get(&lun).cloned();
         unit.map_or(Presence::Missing, |unit| Presence::Online(VolumeId(lun.into()), unit))
     }
+
+    fn open_path(&self) -> bool {
+        true
+    }
+
+    fn close_path(&self) {}
 }
 
 impl<D: BlockDevice + 'static> Link<D> {

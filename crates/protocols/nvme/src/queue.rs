@@ -53,14 +53,10 @@ pub trait Node<D> {
     fn keys(&self, host: &str, subsystem: &str) -> Result<Option<Keys>, Refusal>;
 
     /// Earlier keys that a host may still use instead, newest first.
-    fn former_keys(&self, _host: &str) -> Vec<Keys> {
-        Vec::new()
-    }
+    fn former_keys(&self, host: &str) -> Vec<Keys>;
 
     /// Whether the node may have missed a change of keys.
-    fn may_be_outdated(&self) -> bool {
-        false
-    }
+    fn may_be_outdated(&self) -> bool;
 
     /// Starts a controller's session, unless the host has lost access. The admin queue must close when it does.
     fn attach(&self, host: &str, subsystem: &str, nexus: Nexus) -> Option<Rc<Session<D>>>;

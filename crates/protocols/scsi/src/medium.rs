@@ -9,6 +9,7 @@ use super::execution::Context;
 use super::limits;
 use super::logical_unit::LogicalUnit;
 use super::sense::{AdditionalSense, Sense, SenseKey};
+use gemel_base::read_plan::ReadMode;
 use gemel_base::runtime::yield_now;
 use gemel_volume::device::{BlockDevice, CompareOutcome};
 
@@ -138,13 +139,12 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         // Read no more than the initiator expects, because no memory is budgeted for the rest.
         let block_bytes = self.block_bytes() as usize;
         let wanted = (expected_in.div_ceil(block_bytes) as u64).min(extent.count);
+        // DPO or FUA.
+        let mode =
+            if cdb.opcode() != 0x08 && cdb.byte(1) & 0x18 != 0 { ReadMode::Stored } else { ReadMode::Cached };
         let data_in = match wanted {
             0 => Vec::new(),
-            // DPO or FUA. Boxed, because that is rare.
-            count if cdb.opcode() != 0x08 && cdb.byte(1) & 0x18 != 0 => {
-                Box::pin(self.medium()?.read(extent.address, count)).await?
-            }
-            count => self.medium()?.read_cached(extent.address, count).await?,
+            count => self.medium()?.fetch(extent.address, count, mode).await?.into_data(),
         };
         self.statistics().count_read(total_length(&data_in));
         Ok(Reply { data_in, whole_length: Some(bytes as u64) })

@@ -3,13 +3,15 @@
 //! The task counts as executing until the read is finished or dropped, so aborts and reservation changes wait for it.
 //! The transport responds as soon as it has the data. To an abort, that is a command which had already completed.
 
+use bytes::Bytes;
+
 use super::cdb::Cdb;
 use super::command::{Command, Response};
 use super::execution::Context;
 use super::medium::{Extent, addressed};
 use super::session::Admitted;
-use gemel_base::read_plan::{Finish, Outcome, Transfer};
-use gemel_volume::device::BlockDevice;
+use gemel_base::read_plan::{Fetched, Finish, Outcome, ReadMode, Transfer};
+use gemel_volume::device::{BlockDevice, DeviceError};
 
 /// A read that has started.
 pub struct PlainRead<D> {
@@ -18,6 +20,15 @@ pub struct PlainRead<D> {
     admitted: Admitted<D>,
     cdb: Cdb,
     bytes: usize,
+    error: Option<DeviceError>,
+}
+
+/// The data of a response with status GOOD.
+pub enum DataIn {
+    /// The device has fetched it.
+    Ready(Vec<Bytes>),
+    /// The transport fetches it.
+    Transfer(Transfer),
 }
 
 impl<D: BlockDevice + 'static> PlainRead<D> {
@@ -28,7 +39,7 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
     pub fn start(admitted: Admitted<D>, command: &Command) -> Result<Self, Admitted<D>> {
         let Some(bytes) = plain_bytes(&admitted, command) else { return Err(admitted) };
         admitted.task.set_executing();
-        Ok(Self { finish: None, admitted, cdb: command.cdb, bytes })
+        Ok(Self { finish: None, admitted, cdb: command.cdb, bytes, error: None })
     }
 
     /// The length of its data.
@@ -37,13 +48,22 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
         self.bytes
     }
 
-    /// The transfer whose data is the response, with status GOOD. After `None`, call [`Self::execute`].
-    pub async fn plan(&mut self) -> Option<Transfer> {
+    /// Passes the read to the device. After `None`, call [`Self::execute`].
+    pub async fn plan(&mut self) -> Option<DataIn> {
         let (Extent { address, count }, task) = (addressed(&self.cdb), &self.admitted.task);
         let device = self.admitted.unit().device().filter(|_| !task.is_stopped())?;
-        let plan = device.plan_read(address, count).await.filter(|_| !task.is_stopped())?;
-        self.finish = Some(plan.finish);
-        Some(plan.transfer)
+        match device.fetch(address, count, ReadMode::Planned).await {
+            _ if task.is_stopped() => None,
+            Ok(Fetched::Data(data)) => Some(DataIn::Ready(data)),
+            Ok(Fetched::Plan(plan)) => {
+                self.finish = Some(plan.finish);
+                Some(DataIn::Transfer(plan.transfer))
+            }
+            Err(error) => {
+                self.error = Some(error);
+                None
+            }
+        }
     }
 
     /// Records the outcome of the transfer. After a failure, call [`Self::execute`].
@@ -54,10 +74,13 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
         }
     }
 
-    /// Reads in the ordinary way. See [`Admitted::execute`].
+    /// Reports the device's error, or reads again without a transfer. See [`Admitted::execute`].
     pub async fn execute(self) -> Option<Response> {
-        let Self { finish, admitted, cdb, bytes } = self;
+        let Self { finish, admitted, cdb, bytes, error } = self;
         drop(finish);
+        if let Some(error) = error {
+            return admitted.respond(&Context::new(&admitted.task), Err(error.into()));
+        }
         admitted.resume(Command { cdb, data_out: Vec::new(), expected_in: bytes }).await
     }
 }

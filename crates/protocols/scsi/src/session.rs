@@ -55,12 +55,10 @@ pub trait Inventory<D> {
     fn find(&self, lun: u16) -> Presence<D>;
 
     /// Counts a new path to a logical unit. Returns false if the node's limit is reached.
-    fn open_path(&self) -> bool {
-        true
-    }
+    fn open_path(&self) -> bool;
 
     /// Counts the end of a path.
-    fn close_path(&self) {}
+    fn close_path(&self);
 }
 
 /// What is behind a LUN.

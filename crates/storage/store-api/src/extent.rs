@@ -1,120 +1,120 @@
-//! Extents: a write of consecutive blocks as one value, which every layer from the volume to the log shares.
+//! Extents: the data of a write, in the one form that every layer from the volume to the log passes on.
 
-use std::ops::Range;
-use std::sync::Arc;
+use std::ops::{Deref, Range};
 
 use bytes::Bytes;
 
-use super::BlockWrite;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress};
 
-/// The changes of one append.
+/// The data and checksums of consecutive blocks. Making or cloning one allocates nothing, so a single block is as cheap
+/// in this form as in any other. A longer write is several extents, which the log joins.
 #[derive(Clone, Debug)]
-pub enum Writes {
-    /// Any changes.
-    Blocks(Vec<BlockWrite>),
-    /// The same as a [`BlockWrite::Data`] for each of its blocks.
-    Extent(Extent),
-}
-
-/// The data and checksums of consecutive blocks. Clones share them.
-#[derive(Clone, Debug)]
-pub struct Extent(Arc<Blocks>);
-
-#[derive(Debug)]
-struct Blocks {
+pub struct Extent {
     address: BlockAddress,
-    pieces: Vec<Bytes>,
-    checksums: Vec<Crc32>,
+    data: Bytes,
+    checksums: Checksums,
 }
 
-impl Writes {
-    /// One change for each block.
-    #[must_use]
-    pub fn into_blocks(self) -> Vec<BlockWrite> {
-        let extent = match self {
-            Self::Blocks(writes) => return writes,
-            Self::Extent(extent) => extent,
-        };
-        let data = extent
-            .pieces()
-            .iter()
-            .flat_map(|piece| piece.chunks(BLOCK_SIZE).map(|block| piece.slice_ref(block)));
-        let write = |((address, data), checksum): ((u64, Bytes), &Crc32)| BlockWrite::Data {
-            address: BlockAddress(address),
-            data,
-            checksum: *checksum,
-        };
-        extent.blocks().zip(data).zip(extent.checksums()).map(write).collect()
-    }
-
-    /// The changes, unless they are an extent.
-    #[must_use]
-    pub fn blocks(&self) -> Option<&[BlockWrite]> {
-        if let Self::Blocks(writes) = self { Some(writes) } else { None }
-    }
-
-    /// See [`BlockWrite::touches`].
-    #[must_use]
-    pub fn touches(&self, blocks: &Range<u64>) -> bool {
-        match self {
-            Self::Blocks(writes) => writes.iter().any(|write| write.touches(blocks)),
-            Self::Extent(extent) => extent.blocks().start < blocks.end && blocks.start < extent.blocks().end,
-        }
-    }
-}
-
-impl From<Vec<BlockWrite>> for Writes {
-    fn from(writes: Vec<BlockWrite>) -> Self {
-        Self::Blocks(writes)
-    }
+/// Up to [`Extent::MAX_BLOCKS`] checksums, without an allocation.
+#[derive(Clone, Copy, Debug)]
+pub struct Checksums {
+    count: u8,
+    all: [Crc32; Extent::MAX_BLOCKS],
 }
 
 impl Extent {
-    /// A write of fewer blocks is cheaper as a [`BlockWrite`].
-    pub const MIN_BLOCKS: usize = 2;
+    /// The maximum length: 64 KiB.
+    pub const MAX_BLOCKS: usize = 16;
 
-    /// Computes the checksums of `pieces`, which are the blocks from `address` on.
+    /// Computes the checksums of `data`. The store copies data that is not block-aligned in memory.
     ///
     /// # Panics
-    /// Unless there are pieces, and each has whole blocks.
+    /// Unless it is from 1 to [`Self::MAX_BLOCKS`] whole blocks.
     #[must_use]
-    pub fn new(address: BlockAddress, pieces: Vec<Bytes>) -> Self {
-        let is_whole = |piece: &Bytes| !piece.is_empty() && piece.len().is_multiple_of(BLOCK_SIZE);
-        assert!(!pieces.is_empty() && pieces.iter().all(is_whole), "an extent has whole blocks");
-        let mut checksums = Vec::with_capacity(pieces.iter().map(Bytes::len).sum::<usize>() / BLOCK_SIZE);
-        pieces.iter().for_each(|piece| checksums.extend(piece.chunks(BLOCK_SIZE).map(Crc32::of)));
-        Self(Arc::new(Blocks { address, pieces, checksums }))
+    pub fn new(address: BlockAddress, data: Bytes) -> Self {
+        assert!(!data.is_empty() && data.len().is_multiple_of(BLOCK_SIZE), "an extent has whole blocks");
+        Self { address, checksums: data.chunks(BLOCK_SIZE).map(Crc32::of).collect(), data }
+    }
+
+    /// Like [`Self::new`], with checksums that are known.
+    #[must_use]
+    pub fn with_checksums(address: BlockAddress, data: Bytes, known: &[Crc32]) -> Self {
+        assert!(!known.is_empty(), "an extent has blocks");
+        Self { address, data, checksums: known.iter().copied().collect() }
+    }
+
+    /// The extents for `pieces` of whole blocks, which are the data from `address` on.
+    pub fn covering(mut address: BlockAddress, pieces: &[Bytes]) -> impl Iterator<Item = Self> {
+        let parts = pieces
+            .iter()
+            .flat_map(|piece| piece.chunks(Self::MAX_BLOCKS * BLOCK_SIZE).map(|part| piece.slice_ref(part)));
+        parts.map(move |data| {
+            let extent = Self::new(address, data);
+            address = BlockAddress(extent.blocks().end);
+            extent
+        })
+    }
+
+    /// Its first block.
+    #[must_use]
+    pub fn address(&self) -> BlockAddress {
+        self.address
     }
 
     /// The addresses of its blocks.
     #[must_use]
     pub fn blocks(&self) -> Range<u64> {
-        self.0.address.0..self.0.address.0 + self.0.checksums.len() as u64
+        self.address.0..self.address.0.saturating_add(self.checksums.len() as u64)
     }
 
-    /// `Crc32::of` each block.
+    /// `Crc32::of` each block, not yet bound to an identity.
     #[must_use]
     pub fn checksums(&self) -> &[Crc32] {
-        &self.0.checksums
+        &self.checksums
     }
 
     /// Its data.
     #[must_use]
-    pub fn pieces(&self) -> &[Bytes] {
-        &self.0.pieces
+    pub fn data(&self) -> &Bytes {
+        &self.data
     }
 
-    /// The data of the blocks with these indexes.
-    pub fn slices(&self, blocks: Range<usize>) -> impl Iterator<Item = Bytes> {
-        let mut start = 0;
-        self.pieces().iter().filter_map(move |piece| {
-            let within = |block: usize| (block * BLOCK_SIZE).saturating_sub(start).min(piece.len());
-            let bytes = within(blocks.start)..within(blocks.end);
-            start += piece.len();
-            (!bytes.is_empty()).then(|| piece.slice(bytes))
-        })
+    /// The blocks with these indexes.
+    #[must_use]
+    pub fn slice(&self, blocks: Range<usize>) -> Self {
+        let data = self.data.slice(blocks.start * BLOCK_SIZE..blocks.end * BLOCK_SIZE);
+        Self::with_checksums(self.address.offset(blocks.start as u64), data, &self.checksums()[blocks])
+    }
+
+    /// Each block as an extent of its own.
+    pub fn each_block(&self) -> impl Iterator<Item = Self> {
+        (0..self.checksums.len()).map(|index| self.slice(index..index + 1))
+    }
+}
+
+impl Checksums {
+    /// No checksums.
+    pub const NONE: Self = Self { count: 0, all: [Crc32(0); Extent::MAX_BLOCKS] };
+}
+
+impl FromIterator<Crc32> for Checksums {
+    fn from_iter<I: IntoIterator<Item = Crc32>>(checksums: I) -> Self {
+        let mut list = Self::NONE;
+        for checksum in checksums {
+            list.all[usize::from(list.count)] = checksum;
+            list.count += 1;
+        }
+        list
+    }
+}
+
+impl Deref for Checksums {
+    type Target = [Crc32];
+
+    #[inline]
+    fn deref(&self) -> &[Crc32] {
+        &self.all[..usize::from(self.count)]
     }
 }
 
@@ -123,25 +123,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_extent_is_its_blocks() {
-        let data = Bytes::from_iter((0..5u8).flat_map(|number| [number; BLOCK_SIZE]));
-        let extent =
-            Extent::new(BlockAddress(10), vec![data.slice(..2 * BLOCK_SIZE), data.slice(2 * BLOCK_SIZE..)]);
-        for (start, end) in [(0, 5), (1, 2), (1, 4), (2, 3), (3, 3)] {
-            assert_eq!(
-                Vec::from_iter(extent.slices(start..end)).concat(),
-                data[start * BLOCK_SIZE..end * BLOCK_SIZE]
-            );
-        }
-        let writes = Writes::Extent(extent);
-        assert_eq!(
-            [0..10, 9..11, 14..15, 15..16].map(|blocks| writes.touches(&blocks)),
-            [false, true, true, false]
+    fn extents_are_their_blocks() {
+        let data = Bytes::from_iter((0..21u8).flat_map(|number| [number; BLOCK_SIZE]));
+        let pieces = [data.slice(..2 * BLOCK_SIZE), data.slice(2 * BLOCK_SIZE..)];
+        let extents = Vec::from_iter(Extent::covering(BlockAddress(10), &pieces));
+        assert_eq!(Vec::from_iter(extents.iter().map(Extent::blocks)), [10..12, 12..28, 28..31]);
+        let found = extents
+            .iter()
+            .flat_map(Extent::each_block)
+            .map(|block| (block.address().0, (block.data().as_ptr(), block.checksums()[0])));
+        assert!(
+            found.eq((10..).zip(data.chunks(BLOCK_SIZE).map(|block| (block.as_ptr(), Crc32::of(block)))))
         );
-        let is_block = |(number, write): (u8, &BlockWrite)| {
-            matches!(write, BlockWrite::Data { address, data, checksum }
-                if address.0 == 10 + u64::from(number) && data[..] == [number; BLOCK_SIZE] && *checksum == Crc32::of(data))
-        };
-        assert_eq!((0..).zip(&writes.into_blocks()).filter(|block| is_block(*block)).count(), 5);
     }
 }

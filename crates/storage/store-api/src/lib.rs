@@ -19,340 +19,26 @@
 //! that it counts every entry up to R as mapped. If that record is the metadata of a rollback record, the snapshot is a *renewed
 //! marker*: it stands for R, which can be dropped.
 
-#[doc(hidden)]
-pub mod extent;
-#[doc(hidden)]
+mod extent;
 pub mod outlook;
 pub mod pool;
 pub mod space;
+mod traits;
 
 use std::any::Any;
-use std::future::Future;
 use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
 
-use extent::Writes;
+pub use extent::{Checksums, Extent};
+pub use traits::{BlockStore, ChangeLog, LocalStore, Restore, SnapshotStore};
+
 use gemel_base::checksum::Crc32;
-use gemel_base::read_plan::ReadPlan;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::{Message, ToMessage, message};
 
 gemel_message::catalog!("store-api");
-
-/// A store of versioned 4 KiB blocks.
-#[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
-pub trait BlockStore {
-    /// Appends `writes` under `version`, which must not be older than the volume's previous append. It may be equal
-    /// only for a copy of the data that this version wrote to these blocks. The position in the log is assigned by the
-    /// call, not by the first poll. Dropping the future does not cancel the append.
-    ///
-    /// Taking and dropping a snapshot count as writes: each is the only change in its append and uses the volume's next
-    /// version. A snapshot is identified by the version under which it was taken.
-    ///
-    /// # Errors
-    /// Fails immediately if the store rejects the append, in which case nothing is written. An accepted append fails
-    /// only if the whole store fails ([`StoreError::Offline`]).
-    fn start_append(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Vec<BlockWrite>,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError>;
-    /// Await this before appending `writes`, while nothing else changes these blocks. When space is short, it looks up
-    /// which blocks are already allocated, so that the store need not reject overwrites. It also resolves the source of
-    /// a [`BlockWrite::Shared`]. Keep the result until the append has been accepted.
-    async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared;
-    /// [`BlockStore::start_append`] that keeps an extent whole.
-    #[doc(hidden)]
-    fn start_writes(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Writes,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        self.start_append(volume, version, writes.into_blocks())
-    }
-    /// The same for [`BlockStore::prepare`].
-    #[doc(hidden)]
-    async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {
-        self.prepare(volume, &writes.clone().into_blocks()).await
-    }
-    /// Describes blocks of `source` so that other blocks can share their data, in this store or in both stores of a
-    /// mirror. Use the description in a [`BlockWrite::Shared`], and keep the [`Prepared`] until that append has been
-    /// accepted. Returns `None` if the blocks must be copied instead. The source blocks must not be written from before
-    /// this call until the append has settled.
-    ///
-    /// # Errors
-    /// As for a read.
-    async fn share(
-        &self,
-        source: VolumeId,
-        from: BlockAddress,
-        count: u64,
-    ) -> Result<Option<(SharedBlocks, Prepared)>, StoreError> {
-        let _ = (source, from, count);
-        Ok(None)
-    }
-    /// Counts `blocks` that long work copies, after waiting a bounded time for compression to catch up with the earlier ones.
-    /// Hold no lock meanwhile.
-    #[doc(hidden)]
-    async fn pace_copy(&self, _volume: VolumeId, _blocks: u64, _target: outlook::CopyTarget) {}
-    /// Which stores receive the appends to the served volume.
-    fn reach(&self) -> WriteScope {
-        WriteScope::Here
-    }
-    /// Whether another node may have a copy of data that is unreadable here.
-    fn may_be_elsewhere(&self) -> bool {
-        false
-    }
-    /// [`BlockStore::start_append`] for callers that need not distinguish a rejection from a later failure.
-    fn append(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Vec<BlockWrite>,
-    ) -> impl Future<Output = Result<(), StoreError>> + 'static {
-        let started = self.start_append(volume, version, writes);
-        async move { started?.await }
-    }
-    /// Reads `count` blocks starting at `address`. Holes read as zeros. Every block is verified against its checksum.
-    async fn read(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<Bytes>, StoreError>;
-    /// The same for hosts. It may return verified data from memory, and so does not find damage on the disks.
-    #[doc(hidden)]
-    async fn read_cached(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        self.read(volume, address, count).await
-    }
-    /// Plans [`BlockStore::read_cached`], as of the instant at which it completes. `None` if the read has to be done in
-    /// the ordinary way.
-    #[doc(hidden)]
-    async fn plan_read(&self, _volume: VolumeId, _address: BlockAddress, _count: u64) -> Option<ReadPlan> {
-        None
-    }
-    /// Runs of mapped and unmapped blocks starting at `address`: at most `count` blocks and `limit` runs.
-    async fn allocation(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-        limit: usize,
-    ) -> Result<Vec<BlockRun>, StoreError>;
-    /// Waits until all earlier appends are on stable media.
-    async fn flush(&self) -> Result<(), StoreError>;
-}
-
-/// A store that can list the changes since a version. An outdated replica is resynced from this list.
-#[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
-pub trait ChangeLog {
-    /// Up to `limit` runs of blocks, in address order starting at `from`, whose newest settled version is not covered
-    /// by `since` ([`Version::is_covered_by`]). Holes are included while the store still tracks them. Each call scans a
-    /// bounded part of the volume. For a clone, only its own writes are listed, because its origin does not change.
-    ///
-    /// # Errors
-    /// When the store is offline or has no such volume.
-    async fn changed_since(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        from: BlockAddress,
-        limit: usize,
-    ) -> Result<Changes, StoreError>;
-    /// The history of up to `count` blocks (at least one) starting at `from`. For each block, lists the retained,
-    /// settled entries in version order, starting with the first that `since` does not cover, each as a run of one
-    /// block. Also returns the address after the last block scanned, because a long scan stops early.
-    ///
-    /// # Errors
-    /// As [`ChangeLog::changed_since`].
-    async fn history_since(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        from: BlockAddress,
-        count: u64,
-    ) -> Result<(Vec<ChangedRun>, BlockAddress), StoreError>;
-}
-
-/// A store that supports snapshots.
-#[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
-pub trait SnapshotStore: BlockStore {
-    /// The settled snapshots of a volume, ascending.
-    ///
-    /// # Errors
-    /// When there is no such volume.
-    fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError>;
-    /// The versions of [`SnapshotStore::snapshots`]. Comparing the result with an earlier one is cheap, even with many
-    /// snapshots.
-    ///
-    /// # Errors
-    /// As [`SnapshotStore::snapshots`].
-    fn snapshot_versions(&self, volume: VolumeId) -> Result<Rc<Vec<Version>>, StoreError> {
-        Ok(Rc::new(self.snapshots(volume)?.iter().map(|entry| entry.version).collect()))
-    }
-    /// [`BlockStore::read`] in the view at the snapshot `at`.
-    ///
-    /// # Errors
-    /// [`StoreError::NoSuchSnapshot`] if the snapshot does not exist.
-    async fn read_at(
-        &self,
-        volume: VolumeId,
-        at: Version,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<Bytes>, StoreError>;
-    /// [`BlockStore::allocation`] in the view at the snapshot `at`.
-    ///
-    /// # Errors
-    /// As [`SnapshotStore::read_at`].
-    async fn allocation_at(
-        &self,
-        volume: VolumeId,
-        at: Version,
-        address: BlockAddress,
-        count: u64,
-        limit: usize,
-    ) -> Result<Vec<BlockRun>, StoreError>;
-    /// [`ChangeLog::changed_since`] in the view at the snapshot `at`: runs of blocks whose entry in that view is not
-    /// covered by `since`, with the versions in that view. Holes are included while the store still tracks them. If
-    /// `since` is an older snapshot, the result is the difference between the two. If `at` is [`Version::GREATEST`],
-    /// the current state of the volume is used.
-    ///
-    /// # Errors
-    /// As [`SnapshotStore::read_at`].
-    async fn changed_between(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        at: Version,
-        from: BlockAddress,
-        limit: usize,
-    ) -> Result<Changes, StoreError>;
-    /// `Crc32::of` each block in a range, at a snapshot or in the current state. Holes may be omitted. Equal CRCs
-    /// do not prove that the data is equal.
-    ///
-    /// # Errors
-    /// As [`SnapshotStore::read_at`].
-    async fn checksums(
-        &self,
-        volume: VolumeId,
-        at: Option<Version>,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
-        let mut all = Vec::new();
-        for first in (address.0..address.0 + count).step_by(256) {
-            let part = (address.0 + count - first).min(256);
-            let pieces = match at {
-                Some(at) => self.read_at(volume, at, BlockAddress(first), part).await?,
-                None => self.read(volume, BlockAddress(first), part).await?,
-            };
-            let blocks = pieces.iter().flat_map(|piece| piece.chunks(gemel_base::units::BLOCK_SIZE));
-            all.extend((first..).map(BlockAddress).zip(blocks.map(Crc32::of)));
-        }
-        Ok(all)
-    }
-    /// The checksum of a block's data, at a snapshot or in the current state, even if the data itself is unreadable. `None`
-    /// for a hole, or if the checksum is no longer known. It is `Crc32::of` the data unless the pool has keyed checksums.
-    ///
-    /// # Errors
-    /// As [`SnapshotStore::read_at`], except that an unreadable block is not an error.
-    async fn checksum(
-        &self,
-        volume: VolumeId,
-        at: Option<Version>,
-        address: BlockAddress,
-    ) -> Result<Option<Crc32>, StoreError> {
-        let _ = (volume, at, address);
-        Ok(None)
-    }
-    /// Whether `block` is the data for which the other node's store has returned this [`SnapshotStore::checksum`].
-    #[doc(hidden)]
-    fn is_peer_block(&self, block: &[u8], checksum: Crc32) -> bool {
-        Crc32::of(block) == checksum
-    }
-    /// Repairs a lost block in the view at a snapshot. The data keeps its version, so every view that includes this
-    /// version is repaired and nothing else changes. Data that does not match the block's checksum is rejected. If the
-    /// checksum is no longer known, the caller must supply the data of an identical replica. Returns whether the block
-    /// was repaired and is on stable media.
-    ///
-    /// # Errors
-    /// As [`SnapshotStore::read_at`], except that an unreadable block is not an error.
-    async fn restore(
-        &self,
-        volume: VolumeId,
-        at: Version,
-        address: BlockAddress,
-        data: Bytes,
-    ) -> Result<bool, StoreError> {
-        let _ = (volume, at, address, data);
-        Ok(false)
-    }
-    /// Snapshots that are *set aside* ([`set_aside_record`]), ascending. They are readable, but appear in no other
-    /// list.
-    fn set_aside(&self, _volume: VolumeId) -> Vec<SnapshotEntry> {
-        Vec::new()
-    }
-    /// Whether the store accepts a snapshot that is older than the volume's newest version. If not, the store is
-    /// preparing for it, and the caller retries later.
-    fn takes_late_snapshots(&self, _volume: VolumeId) -> bool {
-        true
-    }
-    /// The blocks for which part of the volume's map is unreadable, or was discarded. A resync must compare all of them.
-    #[doc(hidden)]
-    fn suspect_blocks(&self, _volume: VolumeId) -> Vec<std::ops::Range<u64>> {
-        Vec::new()
-    }
-    /// Fails with a medium error if changes to `blocks` after `since` were discarded with part of the map. Lists of changes omit
-    /// those, which only the replica's report to a resync may accept.
-    #[doc(hidden)]
-    fn check_changes(
-        &self,
-        _volume: VolumeId,
-        _since: Version,
-        _blocks: std::ops::Range<u64>,
-    ) -> Result<(), StoreError> {
-        Ok(())
-    }
-    /// Discards the unreadable parts of the map for blocks that [`Self::suspect_blocks`] has returned. Reading them fails
-    /// until [`Self::trust_map`]. If it returns false, the store is still working on it, and the caller retries later.
-    #[doc(hidden)]
-    async fn discard_damaged_map(&self, _volume: VolumeId, _blocks: Vec<std::ops::Range<u64>>) -> bool {
-        true
-    }
-    /// Records durably that a resync has corrected the blocks whose map was discarded.
-    #[doc(hidden)]
-    async fn trust_map(&self, _volume: VolumeId) -> Result<(), StoreError> {
-        Ok(())
-    }
-    /// [`BlockStore::start_append`] for history: `version` may be older than earlier appends. Data and holes are
-    /// inserted in version order. They appear in the view at `version` and in later views up to the block's next entry.
-    /// Newer entries do not change. An entry is discarded unless a snapshot or the current view shows it, so take a
-    /// snapshot (with this method, at its exact version) before appending its data.
-    ///
-    /// A hole over a block that was never written is not recorded. A hole is also forgotten once all replicas have it
-    /// and it hides no older entry. Older data appended later would then become visible. So append the history of
-    /// blocks snapshot by snapshot, oldest first, with their contents in each snapshot, and finish with their current
-    /// contents under the newest version.
-    ///
-    /// # Errors
-    /// As [`BlockStore::start_append`].
-    fn start_append_at(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Vec<BlockWrite>,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError>;
-}
 
 /// A snapshot of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -379,14 +65,12 @@ pub fn rollback_of(record: &[u8]) -> Option<(Version, &[u8])> {
 const ROLLBACK: u8 = 2;
 
 /// The record of a snapshot that is taken during the rollback to `to` with the marker `mark`.
-#[doc(hidden)]
 #[must_use]
 pub fn overlay_record(to: Version, mark: Version, about: &[u8]) -> Vec<u8> {
     [&[OVERLAY][..], &version_bytes(to), &version_bytes(mark), about].concat()
 }
 
 /// The rollback's target and marker, and the metadata, of an [`overlay_record`] or a renewed marker. `None` for any other record.
-#[doc(hidden)]
 #[must_use]
 pub fn overlay_of(record: &[u8]) -> Option<(Version, Version, &[u8])> {
     let record = rollback_of(record).map_or(record, |(_, about)| about);
@@ -623,15 +307,8 @@ pub const MAX_SHARED_BLOCKS: u64 = 4096;
 /// One change of an append.
 #[derive(Clone, Debug)]
 pub enum BlockWrite {
-    /// New contents of one block.
-    Data {
-        /// The block.
-        address: BlockAddress,
-        /// 4096 bytes, block-aligned in memory (else the store copies them).
-        data: Bytes,
-        /// `Crc32::of(data)`, not yet bound to an identity.
-        checksum: Crc32,
-    },
+    /// New contents of consecutive blocks.
+    Data(Extent),
     /// A range that reads as zeros from now on and takes no space.
     Hole {
         /// First block.
@@ -651,7 +328,7 @@ pub enum BlockWrite {
     Unreadable {
         /// The block.
         address: BlockAddress,
-        /// Its [`SnapshotStore::checksum`], if known: a replica that has matching data keeps it. Stores ignore this field.
+        /// Its [`LocalStore::checksum`], if known: a replica that has matching data keeps it. Stores ignore this field.
         checksum: Option<Crc32>,
     },
     /// Takes a snapshot: the view at the append's version is retained.
@@ -667,12 +344,25 @@ pub enum BlockWrite {
 }
 
 impl BlockWrite {
+    /// New contents of one block.
+    #[must_use]
+    pub fn block(address: BlockAddress, data: Bytes) -> Self {
+        Self::Data(Extent::new(address, data))
+    }
+
+    /// Its data, if it has any.
+    #[must_use]
+    pub fn extent(&self) -> Option<&Extent> {
+        if let Self::Data(extent) = self { Some(extent) } else { None }
+    }
+
     /// The blocks whose visible contents this changes: all blocks for a rollback, none for taking or dropping a
     /// snapshot.
     #[must_use]
     pub fn blocks(&self) -> Range<u64> {
         let (first, count) = match self {
-            Self::Data { address, .. } | Self::Unreadable { address, .. } => (address.0, 1),
+            Self::Data(extent) => return extent.blocks(),
+            Self::Unreadable { address, .. } => (address.0, 1),
             Self::Hole { address, count } => (address.0, *count),
             Self::Shared { address, blocks } => (address.0, blocks.count),
             Self::Snapshot { record } if rollback_of(record).is_some() => (0, u64::MAX),

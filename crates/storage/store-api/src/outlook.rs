@@ -1,5 +1,4 @@
-//! Figures about a pool's space that the crates of the programs pass to each other. They are no part of the `gemel`
-//! library's interface.
+//! Figures about a pool's space that the crates of the programs pass to each other.
 
 use std::collections::BTreeMap;
 

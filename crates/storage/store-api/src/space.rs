@@ -39,14 +39,7 @@ impl Headroom {
     /// Whether free space is so low that host writes are rejected, or soon will be.
     #[must_use]
     pub fn is_nearly_full(self) -> bool {
-        self.free_bytes <= self.nearly_full_bytes()
-    }
-
-    /// The most free space that counts as nearly full.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn nearly_full_bytes(self) -> u64 {
-        self.margin_bytes() / 2 * 3
+        self.free_bytes <= nearly_full_bytes(self)
     }
 }
 
@@ -55,6 +48,12 @@ impl SpaceLimits {
     pub fn all(&self) -> impl Iterator<Item = Headroom> + use<> {
         [Some(self.pool), self.peer, self.quota].into_iter().flatten()
     }
+}
+
+/// The most free space that counts as nearly full.
+#[must_use]
+pub fn nearly_full_bytes(room: Headroom) -> u64 {
+    room.margin_bytes() / 2 * 3
 }
 
 /// More than both nodes can write while a space report is in transit.

@@ -1,4 +1,4 @@
-//! Converts byte ranges and memory pieces into the 4 KiB blocks of an append.
+//! Converts byte ranges and memory pieces into the extents and holes of an append.
 //!
 //! Guarantees: each block's checksum is computed here, once, over the memory that the store receives. A block of zeros
 //! becomes a hole. Block-aligned memory is passed through; all other memory is copied exactly once, into a pooled
@@ -11,8 +11,7 @@ use bytes::Bytes;
 use gemel_base::buffer::{BufferPool, is_block_aligned};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress};
-use gemel_store_api::BlockWrite;
-use gemel_store_api::extent::{Extent, Writes};
+use gemel_store_api::{BlockWrite, Extent};
 
 /// [`BLOCK_SIZE`] in the type of byte offsets.
 pub(super) const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;
@@ -145,11 +144,17 @@ impl<'a> Cursor<'a> {
         slices
     }
 
-    /// The next block, which must be aligned, as a slice of its piece.
-    fn take_block(&mut self) -> Bytes {
-        let block = self.pieces[0].slice(self.offset..self.offset + BLOCK_SIZE);
-        self.advance(BLOCK_SIZE);
-        block
+    /// The next blocks, at most `limit`: a slice of their piece if they are aligned, or else a copy.
+    fn take_blocks(&mut self, limit: usize, pool: &BufferPool) -> Bytes {
+        if !self.is_direct() {
+            let mut copy = pool.get(self.indirect_run(limit) * BLOCK_SIZE);
+            self.copy_to(&mut copy);
+            return copy.freeze();
+        }
+        let length = limit.min(self.rest().len() / BLOCK_SIZE) * BLOCK_SIZE;
+        let blocks = self.pieces[0].slice(self.offset..self.offset + length);
+        self.advance(length);
+        blocks
     }
 
     /// The rest of the current piece; empty only after the last piece.
@@ -204,25 +209,6 @@ impl Source<'_> {
     }
 }
 
-/// The changes that set whole `blocks` to `data`: an extent, unless some are zeros or only some have to be copied.
-pub(super) fn whole_blocks(blocks: Range<u64>, mut data: Vec<Bytes>, pool: &BufferPool) -> Writes {
-    let count = (blocks.end - blocks.start) as usize;
-    if Cursor::new(&data).indirect_run(count) == count {
-        let mut copy = pool.get(count * BLOCK_SIZE);
-        Cursor::new(&data).copy_to(&mut copy);
-        data = vec![copy.freeze()];
-    }
-    let is_data = |piece: &Bytes| {
-        !piece.is_empty() && is_block_aligned(piece) && !piece.chunks(BLOCK_SIZE).any(is_zero)
-    };
-    if data.iter().all(is_data) {
-        return Writes::Extent(Extent::new(BlockAddress(blocks.start), data));
-    }
-    let mut builder = AppendBuilder::new(count);
-    builder.push_data(blocks.start, count, &mut Cursor::new(&data), pool);
-    builder.finish().into()
-}
-
 /// Collects the changes of one append, in address order.
 pub(super) struct AppendBuilder {
     writes: Vec<BlockWrite>,
@@ -234,15 +220,24 @@ impl AppendBuilder {
         Self { writes: Vec::with_capacity(block_count) }
     }
 
-    /// Sets the block at `address` to `data`.
-    pub(super) fn push(&mut self, address: u64, data: Bytes) {
-        assert_eq!(data.len(), BLOCK_SIZE);
-        if is_zero(&data) {
-            self.push_hole(address, 1);
-        } else {
-            let checksum = Crc32::of(&data);
-            self.writes.push(BlockWrite::Data { address: BlockAddress(address), data, checksum });
+    /// Sets the whole blocks from `address` on to `data`. Returns the address after them.
+    pub(super) fn push(&mut self, mut address: u64, mut data: Bytes) -> u64 {
+        while !data.is_empty() {
+            let blocks = data.chunks(BLOCK_SIZE).take(Extent::MAX_BLOCKS);
+            let count = blocks.take_while(|block| !is_zero(block)).count();
+            let part = data.split_to(count.max(1) * BLOCK_SIZE);
+            match count {
+                0 => self.push_hole(address, 1),
+                _ => self.writes.push(BlockWrite::Data(Extent::new(BlockAddress(address), part))),
+            }
+            address += count.max(1) as u64;
         }
+        address
+    }
+
+    /// The same for several pieces.
+    pub(super) fn push_pieces(&mut self, address: u64, pieces: Vec<Bytes>) {
+        pieces.into_iter().fold(address, |next, data| self.push(next, data));
     }
 
     /// Marks the block at `address` as unreadable.
@@ -253,15 +248,18 @@ impl AppendBuilder {
     /// Sets `count` whole blocks starting at `address` to the next data of `source`.
     pub(super) fn push_blocks(&mut self, address: u64, count: u64, source: &mut Source, pool: &BufferPool) {
         match source {
-            Source::Data(cursor) => self.push_data(address, count as usize, cursor, pool),
+            Source::Data(cursor) => {
+                let (mut next, end) = (address, address + count);
+                while next < end {
+                    next = self.push(next, cursor.take_blocks((end - next) as usize, pool));
+                }
+            }
             Source::Zeros => self.push_hole(address, count),
             Source::Pattern(block) => {
-                let checksum = Crc32::of(block);
-                self.writes.extend((address..address + count).map(|address| BlockWrite::Data {
-                    address: BlockAddress(address),
-                    data: Bytes::clone(block),
-                    checksum,
-                }));
+                let checksum = [Crc32::of(block)];
+                let extent =
+                    |address| Extent::with_checksums(BlockAddress(address), Bytes::clone(block), &checksum);
+                self.writes.extend((address..address + count).map(extent).map(BlockWrite::Data));
             }
         }
     }
@@ -269,26 +267,6 @@ impl AppendBuilder {
     /// The changes.
     pub(super) fn finish(self) -> Vec<BlockWrite> {
         self.writes
-    }
-
-    fn push_data(&mut self, mut address: u64, count: usize, cursor: &mut Cursor, pool: &BufferPool) {
-        let mut left = count;
-        while left > 0 {
-            let run = cursor.indirect_run(left);
-            if run > 0 {
-                let mut copy = pool.get(run * BLOCK_SIZE);
-                cursor.copy_to(&mut copy);
-                let copy = copy.freeze();
-                for index in 0..run {
-                    self.push(address, copy.slice(index * BLOCK_SIZE..(index + 1) * BLOCK_SIZE));
-                    address += 1;
-                }
-            } else {
-                self.push(address, cursor.take_block());
-                address += 1;
-            }
-            left -= run.max(1);
-        }
     }
 
     fn push_hole(&mut self, address: u64, count: u64) {
@@ -329,9 +307,10 @@ mod tests {
         let mut all = Vec::new();
         for write in writes {
             match write {
-                BlockWrite::Data { address, data, checksum } => {
+                BlockWrite::Data(extent) => {
+                    let (address, data) = (extent.address(), extent.data());
                     assert_eq!(address.0 as usize * BLOCK_SIZE, all.len());
-                    assert_eq!(*checksum, Crc32::of(data));
+                    assert_eq!(extent.checksums(), Vec::from_iter(data.chunks(BLOCK_SIZE).map(Crc32::of)));
                     assert!(is_block_aligned(data));
                     all.extend_from_slice(data);
                 }
@@ -359,10 +338,8 @@ mod tests {
         let data = AlignedBuf::copy_of(&pattern(3 * BLOCK_SIZE, 1)).freeze();
         let writes = build(std::slice::from_ref(&data));
         assert_eq!(contents(&writes), data);
-        for (index, write) in writes.iter().enumerate() {
-            let BlockWrite::Data { data: block, .. } = write else { panic!("{write:?}") };
-            assert_eq!(block.as_ptr(), data[index * BLOCK_SIZE..].as_ptr());
-        }
+        let [BlockWrite::Data(extent)] = &writes[..] else { panic!("{writes:?}") };
+        assert_eq!(extent.data().as_ptr(), data.as_ptr());
     }
 
     #[test]

@@ -17,7 +17,7 @@ use futures::FutureExt;
 use super::gate::Gate;
 use super::range_lock::LockMode;
 use super::recovery_line::{Candidate, CutNumbers, newest_of};
-use super::{Freeze, SnapshotError, Volume};
+use super::{Freeze, SnapshotError, Volume, VolumeControl};
 use gemel_base::codec::{Reader, Writer};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{RecoveryPointTimes, SnapshotEntry, SnapshotStore, StoreError, recovery_point_of};
@@ -106,9 +106,8 @@ impl<S: SnapshotStore + 'static> Cut<S> {
     }
 }
 
-impl<S: SnapshotStore + 'static> Volume<S> {
+impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
     /// From now on, recovery points record their order. Releases before control state format 22 cannot read such points.
-    #[doc(hidden)]
     pub fn join_cuts(&self, clock: &Rc<CutClock>) {
         if self.shared.cuts.has_joined() {
             return;
@@ -131,7 +130,6 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     ///
     /// # Errors
     /// If the volume is closed, or the store fails.
-    #[doc(hidden)]
     pub async fn candidates(&self, newest: Version, count: usize) -> Result<Vec<Candidate>, SnapshotError> {
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
         self.recover_horizon().await?;
@@ -165,7 +163,9 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         candidates.reverse();
         Ok(candidates)
     }
+}
 
+impl<S: SnapshotStore + 'static> Volume<S> {
     /// Begins the gap of a rollback now, which makes the horizon of the last point durable.
     pub(super) async fn save_horizon(&self, now_unix_ms: u64, lock: impl Sized + 'static) {
         let last = self

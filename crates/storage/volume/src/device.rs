@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::watch::Watch;
-use gemel_base::read_plan::ReadPlan;
+use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_message::{Message, ToMessage, message};
 
 /// A thin block device with atomic compare-and-write.
@@ -18,15 +18,10 @@ pub trait BlockDevice {
     fn geometry(&self) -> DeviceGeometry;
     /// Reads `count` logical blocks starting at `address`, in one or more pieces.
     async fn read(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError>;
-    /// The same, from a cache where possible.
+    /// The same, for a device with a cache or with disks that other threads can read.
     #[doc(hidden)]
-    async fn read_cached(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError> {
-        self.read(address, count).await
-    }
-    /// Plans [`BlockDevice::read_cached`]. `None` if the read has to be done in the ordinary way.
-    #[doc(hidden)]
-    async fn plan_read(&self, _address: u64, _count: u64) -> Option<ReadPlan> {
-        None
+    async fn fetch(&self, address: u64, count: u64, _mode: ReadMode) -> Result<Fetched, DeviceError> {
+        self.read(address, count).await.map(Fetched::Data)
     }
     /// Writes `data` starting at `address`. Its length is a multiple of the logical block size.
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError>;

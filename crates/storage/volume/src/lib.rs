@@ -58,7 +58,6 @@ pub use self::recovery_points::{
 };
 pub use self::resize::{ResizeError, Shrinking};
 pub use self::rollback::Rollback;
-#[doc(hidden)]
 pub use self::rollback_cursor::RollbackStatus;
 
 use self::blocks::BLOCK_BYTES;
@@ -76,7 +75,7 @@ gemel_message::catalog!("volume");
 
 /// A thin volume on a store. Cloning gives another handle to the same volume. Open each volume only once, because all
 /// handles must share its locks and sequence numbers.
-pub struct Volume<S: BlockStore> {
+pub struct Volume<S> {
     shared: Rc<Shared<S>>,
 }
 
@@ -86,7 +85,7 @@ impl<S: BlockStore + 'static> Volume<S> {
     /// # Panics
     /// When the logical block is neither 512 nor 4096 bytes, or the size is not whole 4 KiB blocks.
     #[must_use]
-    pub fn open(parameters: VolumeParameters, services: VolumeServices<S>) -> Self {
+    pub fn open(parameters: VolumeParameters, services: impl Into<VolumeServices<S>>) -> Self {
         let VolumeParameters { id, epoch, next_sequence, geometry } = parameters;
         let logical_block_bytes = u64::from(geometry.logical_block_bytes);
         assert!(matches!(logical_block_bytes, 512 | BLOCK_BYTES), "logical block of {logical_block_bytes}");
@@ -99,7 +98,7 @@ impl<S: BlockStore + 'static> Volume<S> {
                 id,
                 logical_block_bytes,
                 epoch: Cell::new(epoch),
-                services,
+                services: services.into(),
                 size_bytes: Cell::new(size_bytes),
                 stale_end_block: Cell::new(size_bytes / BLOCK_BYTES),
                 next_sequence: Cell::new(next_sequence),
@@ -186,15 +185,26 @@ impl<S: BlockStore + 'static> Volume<S> {
     }
 }
 
-impl<S: BlockStore> Clone for Volume<S> {
+impl<S> Clone for Volume<S> {
     fn clone(&self) -> Self {
         Self { shared: self.shared.clone() }
     }
 }
 
-impl<S: BlockStore> fmt::Debug for Volume<S> {
+impl<S> fmt::Debug for Volume<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Volume({}, {} bytes)", self.shared.id.0, self.shared.size_bytes.get())
+    }
+}
+
+/// What the node's own services do to a volume: they enable features, coordinate groups and measure space.
+pub struct VolumeControl<'a, S>(pub &'a Volume<S>);
+
+impl<S> std::ops::Deref for VolumeControl<'_, S> {
+    type Target = Volume<S>;
+
+    fn deref(&self) -> &Volume<S> {
+        self.0
     }
 }
 

@@ -9,16 +9,15 @@ use bytes::Bytes;
 use futures::future::{LocalBoxFuture, try_join};
 
 use super::Volume;
-use super::blocks::{AppendBuilder, BLOCK_BYTES, ByteRange, Cursor, Source, is_zero, whole_blocks};
+use super::blocks::{AppendBuilder, BLOCK_BYTES, ByteRange, Cursor, Source, is_zero};
 use super::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 use super::range_lock::{LockMode, RangeGuard};
 use super::statistics::OperationKind;
 use super::watch::Watch;
-use gemel_base::buffer::AlignedBuf;
-use gemel_base::read_plan::ReadPlan;
+use gemel_base::buffer::{AlignedBuf, BufferPool};
+use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::runtime::{RuntimeHandle, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
-use gemel_store_api::extent::{Extent, Writes};
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, StoreError};
 
 impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
@@ -28,47 +27,37 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
     }
 
     async fn read(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError> {
-        self.run(OperationKind::Read, address, count, async |range| self.read_range(range, false).await).await
+        self.fetch(address, count, ReadMode::Stored).await.map(Fetched::into_data)
     }
 
-    async fn read_cached(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError> {
-        self.run(OperationKind::Read, address, count, async |range| self.read_range(range, true).await).await
-    }
-
-    async fn plan_read(&self, address: u64, count: u64) -> Option<ReadPlan> {
+    async fn fetch(&self, address: u64, count: u64, mode: ReadMode) -> Result<Fetched, DeviceError> {
         let (shared, runtime) = (self.shared.clone(), &self.shared.services.runtime);
-        let operation = shared.gate.enter()?;
-        let is_current = || self.shared.pin.borrow().is_none();
-        let range = self.range(address, count).ok()?.filter(|range| range.is_whole() && is_current())?;
-        let (started, blocks) = (runtime.now(), range.blocks());
-        let plan = self.shared.services.store.plan_read(
-            shared.id,
-            BlockAddress(blocks.start),
-            blocks.end - blocks.start,
-        );
-        let plan = plan.await.filter(|_| is_current() && !shared.gate.is_frozen())?;
-        let planning = runtime.now().since(started);
-        Some(plan.and_then(move |outcome| {
-            if let Ok(read) = outcome {
-                shared.statistics.borrow_mut().record(
-                    OperationKind::Read,
-                    range.length(),
-                    planning + read.elapsed,
-                    false,
-                );
-            }
+        let (operation, started) = (shared.gate.enter().ok_or(DeviceError::Gone)?, runtime.now());
+        let fetched = self.read_range(address, count, mode).await;
+        shared.gate.thawed().await;
+        let (bytes, latency) =
+            (count.saturating_mul(shared.logical_block_bytes), runtime.now().since(started));
+        let record = move |latency, has_failed| {
+            shared.statistics.borrow_mut().record(OperationKind::Read, bytes, latency, has_failed);
             drop(operation);
-        }))
+        };
+        let Ok(Fetched::Plan(plan)) = fetched else {
+            record(latency, fetched.is_err());
+            return fetched;
+        };
+        // A transfer that fails is counted when the read is repeated.
+        Ok(Fetched::Plan(plan.and_then(move |outcome| {
+            if let Ok(read) = outcome {
+                record(latency + read.elapsed, false);
+            }
+        })))
     }
 
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError> {
         let length: u64 = data.iter().map(|piece| piece.len() as u64).sum();
         let count = self.whole_logical_blocks(length);
         self.run(OperationKind::Write, address, count, async |range| {
-            match range.is_whole() && length >= Extent::MIN_BLOCKS as u64 * BLOCK_BYTES {
-                true => Box::pin(self.put_extent(range, data.clone())).await,
-                false => self.put(range, Source::Data(Cursor::new(&data))).await,
-            }
+            self.put(range, Source::Data(Cursor::new(&data))).await
         })
         .await
     }
@@ -193,14 +182,16 @@ impl<S: BlockStore + 'static> Volume<S> {
         result
     }
 
-    async fn read_range(&self, range: ByteRange, is_cached: bool) -> Result<Vec<Bytes>, DeviceError> {
-        let pieces = self.read_blocks(range, is_cached).await?;
-        if range.is_whole() {
-            return Ok(pieces);
+    async fn read_range(&self, address: u64, count: u64, mode: ReadMode) -> Result<Fetched, DeviceError> {
+        let Some(range) = self.range(address, count)? else { return Ok(Fetched::Data(Vec::new())) };
+        match self.read_blocks(range, mode).await? {
+            Fetched::Data(pieces) if !range.is_whole() => {
+                let mut cursor = Cursor::new(&pieces);
+                cursor.skip(range.head_offset());
+                Ok(Fetched::Data(cursor.slices(range.length() as usize)))
+            }
+            fetched => Ok(fetched),
         }
-        let mut cursor = Cursor::new(&pieces);
-        cursor.skip(range.head_offset());
-        Ok(cursor.slices(range.length() as usize))
     }
 
     /// Writes `source` to `range`. Whole blocks are appended under a shared lock. Partial blocks are merged with the
@@ -230,16 +221,6 @@ impl<S: BlockStore + 'static> Volume<S> {
         Ok(())
     }
 
-    /// Like `put` for several whole blocks. An I/O thread may compute their checksums.
-    async fn put_extent(&self, range: ByteRange, data: Vec<Bytes>) -> Result<(), DeviceError> {
-        let (services, pool) = (&self.shared.services, self.shared.services.pool.clone());
-        let guard = self.shared.locks.acquire(range.blocks(), LockMode::Shared).await;
-        let writes = compute(&*services.runtime, range.length() as usize, move || {
-            whole_blocks(range.blocks(), data, &pool)
-        });
-        self.append_writes(range, writes.await, guard).await
-    }
-
     async fn compare_and_put(
         &self,
         range: ByteRange,
@@ -247,7 +228,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         data: &Bytes,
     ) -> Result<CompareOutcome, DeviceError> {
         let guard = self.shared.locks.acquire(range.blocks(), LockMode::Exclusive).await;
-        let present = self.read_blocks(range, true).await?;
+        let present = self.read_blocks(range, ReadMode::Cached).await?.into_data();
         let mut cursor = Cursor::new(&present);
         cursor.skip(range.head_offset());
         if let Some(offset) = cursor.first_difference(compare) {
@@ -276,16 +257,19 @@ impl<S: BlockStore + 'static> Volume<S> {
         mut source: Source<'_>,
         guard: RangeGuard,
     ) -> Result<(), DeviceError> {
-        self.append_writes(range, self.block_writes(range, edges, &mut source).into(), guard).await
-    }
-
-    async fn append_writes(
-        &self,
-        range: ByteRange,
-        writes: Writes,
-        guard: RangeGuard,
-    ) -> Result<(), DeviceError> {
-        let _prepared = self.shared.services.store.prepare_writes(self.shared.id, &writes).await;
+        let (services, bytes) = (&self.shared.services, range.length() as usize);
+        let writes = match &mut source {
+            // An I/O thread computes the checksums of a large write.
+            Source::Data(cursor)
+                if bytes > BLOCK_SIZE && range.is_whole() && services.runtime.offloads(bytes) =>
+            {
+                let (data, pool) = (cursor.slices(bytes), services.pool.clone());
+                let work = move || changes(range, edges, &mut Source::Data(Cursor::new(&data)), &pool);
+                compute(&*services.runtime, bytes, work).await
+            }
+            source => changes(range, edges, source, &services.pool),
+        };
+        let _prepared = services.store.prepare(self.shared.id, &writes).await;
         self.settle(writes, guard).await.map_err(|error| self.device_error(error, range.start()))
     }
 
@@ -293,21 +277,21 @@ impl<S: BlockStore + 'static> Volume<S> {
     /// holds `guard` until then, and continues in the background if it is dropped.
     pub(super) fn settle(
         &self,
-        writes: impl Into<Writes> + 'static,
+        writes: Vec<BlockWrite>,
         guard: impl Sized + 'static,
     ) -> impl Future<Output = Result<(), StoreError>> + 'static {
-        let (shared, writes) = (&self.shared, writes.into());
+        let shared = &self.shared;
         let version = Version { epoch: shared.epoch.get(), sequence: shared.next_sequence.get() };
         shared.next_sequence.set(version.sequence + 1);
         let is_change = |write: &BlockWrite| {
-            matches!(write, BlockWrite::Data { .. } | BlockWrite::Hole { .. } | BlockWrite::Shared { .. })
+            matches!(write, BlockWrite::Data(_) | BlockWrite::Hole { .. } | BlockWrite::Shared { .. })
         };
-        if writes.blocks().is_none_or(|writes| writes.first().is_some_and(is_change)) {
+        if writes.first().is_some_and(is_change) {
             shared.last_change.set(version);
             shared.cuts.note_write(&shared.gate);
         }
         shared.watches.note(&writes);
-        let append = shared.services.store.start_writes(shared.id, version, writes);
+        let append = shared.services.store.start_append(shared.id, version, writes);
         let operation = shared.gate.extend();
         Settling {
             work: Some(Box::pin(async move {
@@ -322,39 +306,25 @@ impl<S: BlockStore + 'static> Volume<S> {
         }
     }
 
-    fn block_writes(&self, range: ByteRange, edges: Edges, source: &mut Source<'_>) -> Vec<BlockWrite> {
-        let mut whole = range.blocks();
-        // A hole is a single change of any length, while data is already in memory, so this is bounded.
-        let expected = match source {
-            Source::Zeros => 3,
-            Source::Data(_) | Source::Pattern(_) => (whole.end - whole.start) as usize,
-        };
-        let mut builder = AppendBuilder::new(expected);
-        if let (Some(mut head), Some(covered)) = (edges.head, range.partial_head()) {
-            source.copy_to(&mut head[covered]);
-            builder.push(whole.start, head.freeze());
-            whole.start += 1;
-        }
-        whole.end -= u64::from(edges.tail.is_some());
-        builder.push_blocks(whole.start, whole.end - whole.start, source, &self.shared.services.pool);
-        if let (Some(mut tail), Some(covered)) = (edges.tail, range.partial_tail()) {
-            source.copy_to(&mut tail[covered]);
-            builder.push(whole.end, tail.freeze());
-        }
-        builder.finish()
-    }
-
     /// All blocks that `range` touches.
-    async fn read_blocks(&self, range: ByteRange, is_cached: bool) -> Result<Vec<Bytes>, DeviceError> {
-        let blocks = range.blocks();
+    async fn read_blocks(&self, range: ByteRange, mut mode: ReadMode) -> Result<Fetched, DeviceError> {
+        let (shared, blocks) = (&self.shared, range.blocks());
         let (first, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
-        let pin = self.shared.pin.borrow().clone();
-        let read = match pin {
-            Some(pin) => pin.read(first, count).await,
-            None if is_cached => self.shared.services.store.read_cached(self.shared.id, first, count).await,
-            None => self.shared.services.store.read(self.shared.id, first, count).await,
-        };
-        read.map_err(|error| self.device_error(error, range.start()))
+        // The data of a plan goes to the host as it is, and without waiting for a thaw.
+        let may_plan = || range.is_whole() && shared.pin.borrow().is_none() && !shared.gate.is_frozen();
+        loop {
+            if mode == ReadMode::Planned && !may_plan() {
+                mode = ReadMode::Cached;
+            }
+            let pin = shared.pin.borrow().clone();
+            let read = match pin {
+                Some(pin) => pin.read(first, count).await.map(Fetched::Data),
+                None => shared.services.store.fetch(shared.id, first, count, mode).await,
+            };
+            if !matches!(read, Ok(Fetched::Plan(_))) || may_plan() {
+                return read.map_err(|error| self.device_error(error, range.start()));
+            }
+        }
     }
 
     /// The blocks at the edges of `range` that it covers in part.
@@ -373,8 +343,8 @@ impl<S: BlockStore + 'static> Volume<S> {
     /// A writable copy of one block at an edge of `range`.
     async fn read_edge(&self, range: ByteRange, block: u64) -> Result<AlignedBuf, DeviceError> {
         let services = &self.shared.services;
-        let read = services.store.read_cached(self.shared.id, BlockAddress(block), 1).await;
-        let pieces = read.map_err(|error| self.device_error(error, range.start()))?;
+        let read = services.store.fetch(self.shared.id, BlockAddress(block), 1, ReadMode::Cached).await;
+        let pieces = read.map_err(|error| self.device_error(error, range.start()))?.into_data();
         let mut edge = services.pool.get(BLOCK_SIZE);
         Cursor::new(&pieces).copy_to(&mut edge);
         Ok(edge)
@@ -466,6 +436,29 @@ impl Drop for Settling {
             }));
         }
     }
+}
+
+/// The extents and holes that set `range` to the data of `source`.
+fn changes(range: ByteRange, edges: Edges, source: &mut Source<'_>, pool: &BufferPool) -> Vec<BlockWrite> {
+    let mut whole = range.blocks();
+    // A hole is a single change of any length, while data is already in memory, so this is bounded.
+    let expected = match source {
+        Source::Zeros => 3,
+        Source::Data(_) | Source::Pattern(_) => (whole.end - whole.start) as usize,
+    };
+    let mut builder = AppendBuilder::new(expected);
+    if let (Some(mut head), Some(covered)) = (edges.head, range.partial_head()) {
+        source.copy_to(&mut head[covered]);
+        builder.push(whole.start, head.freeze());
+        whole.start += 1;
+    }
+    whole.end -= u64::from(edges.tail.is_some());
+    builder.push_blocks(whole.start, whole.end - whole.start, source, pool);
+    if let (Some(mut tail), Some(covered)) = (edges.tail, range.partial_tail()) {
+        source.copy_to(&mut tail[covered]);
+        builder.push(whole.end, tail.freeze());
+    }
+    builder.finish()
 }
 
 /// `range` in pieces that end at multiples of `piece_blocks` blocks.

@@ -35,8 +35,8 @@ use super::history::SnapshotError;
 use super::mutant::{self, Mutant};
 use super::range_lock::LockMode;
 use super::snapshot::{SnapshotKind, SnapshotRecord};
-use super::{HOLE_BLOCKS, Shared, Volume};
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
+use super::{HOLE_BLOCKS, Shared, Volume, VolumeControl};
+use gemel_base::units::{BlockAddress, Version};
 use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
     BlockWrite, SnapshotEntry, SnapshotStore, StoreError, WriteScope, overlay_of, rollback_of,
@@ -49,6 +49,13 @@ pub struct Rollback {
     pub to: Version,
     /// The rollback marker.
     pub mark: Version,
+}
+
+impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
+    /// Allows snapshots and further rollbacks during a rollback, which releases before control state format 21 misread.
+    pub fn allow_snapshots_during_rollback(&self) {
+        self.shared.allows_overlays.set(true);
+    }
 }
 
 impl<S: SnapshotStore + 'static> Volume<S> {
@@ -136,12 +143,6 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     /// If the store fails.
     pub fn rollback(&self) -> Result<Option<Rollback>, StoreError> {
         Ok(self.rollbacks()?.pop().map(|(_, rollback)| rollback))
-    }
-
-    /// Allows snapshots and further rollbacks during a rollback, which releases before control state format 21 misread.
-    #[doc(hidden)]
-    pub fn allow_snapshots_during_rollback(&self) {
-        self.shared.allows_overlays.set(true);
     }
 
     /// The rollback in progress and those that it has superseded, oldest first, with the versions of their markers.
@@ -337,12 +338,13 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let alone = shared.locks.acquire(blocks.clone(), mode).await;
         let mut outcome = Ok(());
         let mut builder = AppendBuilder::new((blocks.end - blocks.start) as usize);
-        match self.read_blocks_of(blocks.clone()).await {
-            Ok(data) => (blocks.start..).zip(data).for_each(|(block, data)| builder.push(block, data)),
+        let read = |first, count| shared.services.store.read(shared.id, BlockAddress(first), count);
+        match read(blocks.start, blocks.end - blocks.start).await {
+            Ok(data) => builder.push_pieces(blocks.start, data),
             Err(StoreError::Medium { .. }) => {
                 for block in blocks {
-                    match self.read_blocks_of(block..block + 1).await {
-                        Ok(data) => data.into_iter().for_each(|data| builder.push(block, data)),
+                    match read(block, 1).await {
+                        Ok(data) => builder.push_pieces(block, data),
                         Err(StoreError::Medium { .. })
                             if marks_unreadable && !shared.services.store.may_be_elsewhere() =>
                         {
@@ -366,16 +368,6 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         outcome
     }
 
-    async fn read_blocks_of(&self, blocks: Range<u64>) -> Result<Vec<bytes::Bytes>, StoreError> {
-        let (first, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
-        let pieces = self.shared.services.store.read(self.shared.id, first, count).await?;
-        let block = |piece: bytes::Bytes| {
-            let parts = (0..piece.len()).step_by(BLOCK_SIZE);
-            parts.map(|at| piece.slice(at..at + BLOCK_SIZE)).collect::<Vec<_>>()
-        };
-        Ok(pieces.into_iter().flat_map(block).collect())
-    }
-
     /// Seeded bug: treats entries newer than the marker as already rewritten.
     async fn without_newer(
         &self,
@@ -384,14 +376,12 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     ) -> Result<Vec<BlockWrite>, StoreError> {
         let (store, id) = (&self.shared.services.store, self.shared.id);
         let mut left = Vec::new();
-        for write in writes {
-            let address = match &write {
-                BlockWrite::Data { address, .. }
-                | BlockWrite::Hole { address, .. }
-                | BlockWrite::Shared { address, .. }
-                | BlockWrite::Unreadable { address, .. } => *address,
-                BlockWrite::Snapshot { .. } | BlockWrite::SnapshotDropped { .. } => continue,
-            };
+        let singly = |write| match write {
+            BlockWrite::Data(extent) => extent.each_block().map(BlockWrite::Data).collect(),
+            other => vec![other],
+        };
+        for write in writes.into_iter().flat_map(singly) {
+            let address = BlockAddress(write.blocks().start);
             let newer = store.changed_between(id, mark, Version::GREATEST, address, 1).await?;
             if newer.runs.first().is_none_or(|run| run.address != address) {
                 left.push(write);

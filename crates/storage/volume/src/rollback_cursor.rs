@@ -7,7 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 
-use super::{SnapshotError, Volume};
+use super::{SnapshotError, Volume, VolumeControl};
 use gemel_base::units::{BlockAddress, Version};
 use gemel_store_api::{SnapshotStore, StoreError};
 
@@ -50,8 +50,7 @@ impl RollbackCursor {
     }
 }
 
-#[doc(hidden)]
-impl<S: SnapshotStore + 'static> Volume<S> {
+impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
     /// The state of the rollback in progress, if any.
     #[must_use]
     pub fn rollback_status(&self) -> Option<RollbackStatus> {
@@ -65,7 +64,9 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     pub fn resume_rollback(&self, mark: Version, cursor: u64) {
         self.shared.rollback_cursor.saved.set((mark, cursor));
     }
+}
 
+impl<S: SnapshotStore + 'static> Volume<S> {
     /// Whether an earlier primary has rewritten `blocks`.
     pub(super) async fn was_rewritten(&self, mark: Version, blocks: &Range<u64>) -> Result<bool, StoreError> {
         let (saved_mark, cursor) = self.shared.rollback_cursor.saved.get();

@@ -2,12 +2,11 @@
 //! from the check until the whole group is done, so a rollback that was checked succeeds, and may be repeated.
 
 use super::snapshot::{SnapshotKind, SnapshotRecord};
-use super::{SnapshotError, Volume};
+use super::{SnapshotError, VolumeControl};
 use gemel_base::units::Version;
 use gemel_store_api::{MAX_SNAPSHOTS, SnapshotStore, StoreError};
 
-#[doc(hidden)]
-impl<S: SnapshotStore + 'static> Volume<S> {
+impl<S: SnapshotStore + 'static> VolumeControl<'_, S> {
     /// Checks everything for which [`Self::roll_back_once`] could be refused. It needs no free space.
     ///
     /// # Errors
@@ -22,7 +21,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(self.check_target(to).await?)
     }
 
-    /// Like [`Self::roll_back`], but completes an earlier attempt with the same `before.id`, also of another primary. Once it
+    /// Like [`super::Volume::roll_back`], but completes an earlier attempt with the same `before.id`, also of another primary. Once it
     /// has succeeded it does nothing, because hosts may be writing again.
     ///
     /// # Errors

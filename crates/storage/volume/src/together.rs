@@ -10,7 +10,6 @@ use super::blocks::{AppendBuilder, ByteRange, Cursor, Source};
 use super::device::DeviceError;
 use super::range_lock::LockMode;
 use super::statistics::OperationKind;
-use gemel_store_api::extent::Writes;
 use gemel_store_api::{BlockStore, StoreError};
 
 impl<S: BlockStore + 'static> Volume<S> {
@@ -25,8 +24,8 @@ impl<S: BlockStore + 'static> Volume<S> {
             builder.push_blocks(blocks.start, blocks.end - blocks.start, &mut source, &services.pool);
             guards.push(shared.locks.acquire(blocks, LockMode::Shared).now_or_never()?);
         }
-        let changes = Writes::from(builder.finish());
-        let _prepared = services.store.prepare_writes(shared.id, &changes).now_or_never()?;
+        let changes = builder.finish();
+        let _prepared = services.store.prepare(shared.id, &changes).now_or_never()?;
         let result = match self.settle(changes, guards).await {
             Err(StoreError::OutOfSpace) => return None,
             result => result.map_err(|error| self.device_error(error, 0)),

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::{Rc, Weak};
 
-use gemel_store_api::extent::Writes;
+use gemel_store_api::BlockWrite;
 
 /// Tracks whether some blocks have changed since the watch was created.
 #[derive(Clone, Debug, Default)]
@@ -47,15 +47,9 @@ impl Watches {
     }
 
     /// Call this before appending `writes`.
-    pub(super) fn note(&self, writes: &Writes) {
-        match writes {
-            Writes::Extent(extent) => self.changes(&extent.blocks()),
-            Writes::Blocks(_) if self.0.borrow().is_empty() => {}
-            Writes::Blocks(writes) => {
-                for run in writes.chunk_by(|one, next| one.blocks().end == next.blocks().start) {
-                    self.changes(&(run[0].blocks().start..run[run.len() - 1].blocks().end));
-                }
-            }
+    pub(super) fn note(&self, writes: &[BlockWrite]) {
+        for run in writes.chunk_by(|one, next| one.blocks().end == next.blocks().start) {
+            self.changes(&(run[0].blocks().start..run[run.len() - 1].blocks().end));
         }
     }
 }

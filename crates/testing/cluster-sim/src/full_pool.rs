@@ -13,7 +13,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store_api::space::Headroom;
-use gemel_store_api::{BlockStore, BlockWrite, StoreError};
+use gemel_store_api::{BlockStore, BlockWrite, Extent, StoreError};
 
 /// The local volume, which the control state does not know.
 pub(super) const FILLER: VolumeId = VolumeId(1000);
@@ -80,7 +80,8 @@ impl DataPlane {
     pub(super) async fn write_filler(&self, blocks: Range<u64>) -> Result<(), StoreError> {
         let data = AlignedBuf::copy_of(&FILLER_BLOCK).freeze();
         let checksum = Crc32::of(&data);
-        let write = |block| BlockWrite::Data { address: BlockAddress(block), data: data.clone(), checksum };
+        let write =
+            |block| BlockWrite::Data(Extent::with_checksums(BlockAddress(block), data.clone(), &[checksum]));
         self.append_to_filler(blocks.map(write).collect()).await
     }
 

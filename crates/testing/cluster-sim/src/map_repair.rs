@@ -11,7 +11,7 @@ use gemel_mirror::Coverage;
 use gemel_store::Store;
 use gemel_store::abandon_lost_rows;
 use gemel_store::segments::SegmentState;
-use gemel_store_api::SnapshotStore;
+use gemel_store_api::{LocalStore, SnapshotStore};
 
 pub(super) async fn damage_and_repair(cluster: &Rc<Cluster>) -> Result<(), String> {
     let node = cluster.random.index(2);

@@ -15,12 +15,12 @@ use futures::{FutureExt, StreamExt};
 use super::member::Frame;
 use super::room::{DataPlane, Incarnation};
 use super::{Cluster, NAMES, VOLUMES, micros};
+use gemel_base::buffer::AlignedBuf;
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::format;
 use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY, Protocol, SupportedVersions};
-use gemel_mirror::carried::Carried;
 use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
 
 /// The state of the links, and the open connections.
@@ -219,7 +219,7 @@ async fn until_arrived(incarnation: &Incarnation, from: usize, at: Instant, is_o
 /// A mirror connection from one node to the other.
 pub(super) struct MirrorConnection {
     ends: [Rc<Incarnation>; 2],
-    to_replica: UnboundedSender<(Instant, Carried)>,
+    to_replica: UnboundedSender<(Instant, ToReplica)>,
     /// When the latest message that involves each volume arrives.
     arrivals: RefCell<BTreeMap<VolumeId, Instant>>,
     /// Nothing more is sent.
@@ -232,15 +232,11 @@ pub(super) struct MirrorConnection {
 
 impl ReplicaLink for MirrorConnection {
     fn send(&self, message: ToReplica) {
-        self.carry(message.into());
-    }
-
-    fn carry(&self, message: Carried) {
-        if let Carried::Message(ToReplica::Begin { volume, stream }) = message {
+        if let ToReplica::Begin { volume, stream } = message {
             self.ends[0].cluster.check_epoch(&self.ends[0], volume, stream.epoch);
         }
         if !self.is_broken.get() {
-            let (own, source) = message.volumes();
+            let (own, source) = (message.belongs_to().0, message.shares_from());
             let volumes = [own].into_iter().chain(source);
             let mut arrivals = self.arrivals.borrow_mut();
             let earlier = volumes.clone().filter_map(|volume| arrivals.get(&volume).copied());
@@ -339,7 +335,9 @@ fn connect(
             if carried.is_broken.get() {
                 at.cluster.count_event("late mirror messages");
             }
-            stream.receive_carried(Carried::from_pieces(&message.encode()).unwrap()).await;
+            let pieces = message.encode();
+            let blocks = AlignedBuf::copy_of(&pieces[1..].concat()).freeze();
+            stream.receive(ToReplica::decode_split(&pieces[0], blocks).unwrap()).await;
         }
     }));
     let (carried, at, data) = (wire.clone(), incarnation.clone(), data.clone());

@@ -128,6 +128,14 @@ impl Node<Device> for Subsystem {
     fn refused(&self, _: &str, _: &str, _: Refusal) {}
 
     fn fill_random(&self, _: &mut [u8]) {}
+
+    fn former_keys(&self, _: &str) -> Vec<Keys> {
+        Vec::new()
+    }
+
+    fn may_be_outdated(&self) -> bool {
+        false
+    }
 }
 
 /// The NVMe command for one of those in `command`.

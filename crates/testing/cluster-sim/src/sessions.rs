@@ -59,6 +59,12 @@ impl Inventory<Device> for Luns {
         let unit = data.and_then(|data| Some(data.luns.borrow().get(&volume)?.unit.clone()));
         unit.map_or(Presence::Offline, |unit| Presence::Online(volume, unit))
     }
+
+    fn open_path(&self) -> bool {
+        true
+    }
+
+    fn close_path(&self) {}
 }
 
 impl Session {

@@ -10,9 +10,10 @@ use futures::channel::oneshot;
 use super::oracle::Operation;
 use super::room::Incarnation;
 use super::unit::Device;
+use gemel_base::read_plan::Transferred;
 use gemel_base::runtime::Runtime;
 use gemel_scsi::command::{Command, Response, Status};
-use gemel_scsi::plain_read::PlainRead;
+use gemel_scsi::plain_read::{DataIn, PlainRead};
 use gemel_scsi::plain_write::{PlainWrite, WriteBatch, Written};
 use gemel_scsi::session::Admitted;
 use gemel_testkit::planned;
@@ -41,11 +42,16 @@ pub(super) async fn execute(
         Ok(read) => read,
         Err(admitted) => return admitted.execute(command).await,
     };
-    let Some(transfer) = read.plan().await else { return read.execute().await };
-    let outcome = planned::transfer(transfer, &*node.world, Duration::from_micros(30)).await;
+    let outcome = match read.plan().await {
+        None => return read.execute().await,
+        Some(DataIn::Ready(pieces)) => Ok(Transferred { pieces, elapsed: Duration::ZERO }),
+        Some(DataIn::Transfer(transfer)) => {
+            node.cluster.count_event("planned reads");
+            planned::transfer(transfer, &*node.world, Duration::from_micros(30)).await
+        }
+    };
     read.finish(&outcome);
     let Ok(done) = outcome else { return read.execute().await };
-    node.cluster.count_event("planned reads");
     Some(Response { data_in: done.pieces, data_in_length: read.bytes() as u64, ..Response::of(Status::Good) })
 }
 

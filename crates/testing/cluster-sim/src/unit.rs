@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::oracle::Operation;
 use super::room::{DataPlane, Incarnation};
 use super::{Cluster, NAMES, SIZE_BYTES, name};
-use gemel_base::read_plan::ReadPlan;
+use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::VolumeId;
 use gemel_cluster::quorum::ProposalError;
@@ -377,12 +377,8 @@ impl BlockDevice for Device {
         self.volume.read(address, count).await
     }
 
-    async fn read_cached(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError> {
-        self.volume.read_cached(address, count).await
-    }
-
-    async fn plan_read(&self, address: u64, count: u64) -> Option<ReadPlan> {
-        self.volume.plan_read(address, count).await
+    async fn fetch(&self, address: u64, count: u64, mode: ReadMode) -> Result<Fetched, DeviceError> {
+        self.volume.fetch(address, count, mode).await
     }
 
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError> {

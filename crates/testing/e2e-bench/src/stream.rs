@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use gemel_base::checksum::Crc32;
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::quorum::SeatKind;
@@ -164,7 +163,7 @@ impl Sender {
         self.sent.set(number);
         let version = |sequence| Version { epoch: 1, sequence };
         let data = Bytes::from(vec![number as u8; 4096]);
-        let write = BlockWrite::Data { address: BlockAddress(number), checksum: Crc32::of(&data), data };
+        let write = BlockWrite::block(BlockAddress(number), data);
         self.sent_at.set(Some(Instant::now()));
         if let Some(link) = &*self.link.borrow() {
             link.send(ToReplica::Write {

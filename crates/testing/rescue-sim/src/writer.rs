@@ -10,7 +10,6 @@ use gemel_array::owner::Owner;
 use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{Array, FormatOptions, NewDisks, Slot, Tier};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
-use gemel_base::checksum::Crc32;
 use gemel_base::event;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -93,11 +92,7 @@ impl Writer {
         let (number, mut writes) = (self.sequence + 1, Vec::new());
         for address in blocks {
             let data = AlignedBuf::copy_of(&block(address, number)).freeze();
-            writes.push(BlockWrite::Data {
-                address: BlockAddress(address),
-                checksum: Crc32::of(&data),
-                data,
-            });
+            writes.push(BlockWrite::block(BlockAddress(address), data));
             self.contents(volume).insert(address, number);
         }
         self.append(volume, writes);

@@ -10,11 +10,10 @@ use super::oracle::{Extent, Oracle, VolumeState};
 use super::plan::Theme;
 use gemel_array::MemberSet;
 use gemel_base::buffer::AlignedBuf;
-use gemel_base::checksum::Crc32;
+use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store::Store;
-use gemel_store_api::extent::{self, Writes};
 use gemel_store_api::{BlockStore, BlockWrite, StoreError};
 use gemel_testkit::planned;
 use gemel_testkit::random::Random;
@@ -295,8 +294,7 @@ impl Client {
 
     pub(super) async fn write(&self, extent: Extent) -> Result<(), End> {
         let address = |n| self.site.block_address(extent.address + n);
-        let (data, checksum) = (Bytes::new(), Crc32(0));
-        let blank = |n| BlockWrite::Data { address: address(n), data: data.clone(), checksum };
+        let blank = |n| BlockWrite::Unreadable { address: address(n), checksum: None };
         let blanks: Vec<BlockWrite> = (0..extent.count).map(blank).collect();
         // A write that races with the deletion of a snapshot may count as the earlier of the two.
         let newest_snapshot = || self.site.oracle.borrow_mut().past(extent.volume).newest();
@@ -309,7 +307,7 @@ impl Client {
         let block = |n: u64| {
             let data = self.page(extent.volume, extent.address + n, sequence);
             let address = self.site.block_address(extent.address + n);
-            BlockWrite::Data { address, checksum: Crc32::of(&data), data }
+            BlockWrite::block(address, data)
         };
         let writes = (0..extent.count).map(block).collect();
         let pending = self.site.pending_blocks.get();
@@ -354,7 +352,7 @@ impl Client {
         let pending = &self.site.pending_blocks;
         pending.set(pending.get() + extent.count);
         let done = async {
-            self.store.start_writes(VolumeId(extent.volume), version, joined(writes, sequence))?.await
+            self.store.start_append(VolumeId(extent.volume), version, joined(writes, sequence))?.await
         }
         .await;
         pending.set(pending.get() - extent.count);
@@ -383,9 +381,11 @@ impl Client {
         address: BlockAddress,
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError> {
-        if address.0.is_multiple_of(2)
-            && let Some(plan) = self.store.plan_read(volume, address, count).await
-        {
+        if address.0.is_multiple_of(2) {
+            let plan = match self.store.fetch(volume, address, count, ReadMode::Planned).await? {
+                Fetched::Data(data) => return Ok(data),
+                Fetched::Plan(plan) => plan,
+            };
             let delay = Duration::from_micros(if address.0.is_multiple_of(64) { 20_000 } else { 20 });
             let outcome = planned::transfer(plan.transfer, &*self.runtime, delay).await;
             (plan.finish)(&outcome);
@@ -393,7 +393,7 @@ impl Client {
                 return Ok(read.pieces);
             }
         }
-        self.store.read_cached(volume, address, count).await
+        self.store.fetch(volume, address, count, ReadMode::Cached).await.map(Fetched::into_data)
     }
 
     async fn read_consecutive(&self, extent: Extent) -> Result<(), End> {
@@ -433,19 +433,21 @@ pub(super) fn blocks_of(pieces: &[Bytes], count: u64) -> impl Iterator<Item = &[
     pieces.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE))
 }
 
-/// Most writes of consecutive blocks as an extent, in pieces of one or three blocks.
-fn joined(writes: Vec<BlockWrite>, sequence: u64) -> Writes {
+/// Most writes of consecutive blocks as longer extents, from pieces of three or twenty blocks.
+fn joined(writes: Vec<BlockWrite>, sequence: u64) -> Vec<BlockWrite> {
     let first = writes.first().map_or(0, |write| write.blocks().start);
     let data_at = |(write, expected): (&BlockWrite, u64)| match write {
-        BlockWrite::Data { address, data, .. } if address.0 == expected => Some(data.clone()),
+        BlockWrite::Data(block) if block.address().0 == expected => Some(block.data().clone()),
         _ => None,
     };
     match writes.iter().zip(first..).map(data_at).collect::<Option<Vec<_>>>() {
-        Some(blocks) if blocks.len() >= extent::Extent::MIN_BLOCKS && !sequence.is_multiple_of(4) => {
-            let pieces = blocks.chunks(if sequence.is_multiple_of(2) { 1 } else { 3 });
+        Some(blocks) if !sequence.is_multiple_of(4) => {
+            let pieces = blocks.chunks(if sequence.is_multiple_of(2) { 20 } else { 3 });
             let pieces = pieces.map(|blocks| AlignedBuf::copy_of(&blocks.concat()).freeze());
-            Writes::Extent(extent::Extent::new(BlockAddress(first), pieces.collect()))
+            gemel_store_api::Extent::covering(BlockAddress(first), &Vec::from_iter(pieces))
+                .map(BlockWrite::Data)
+                .collect()
         }
-        _ => writes.into(),
+        _ => writes,
     }
 }

@@ -37,11 +37,8 @@ pub(super) async fn forge(site: Rc<SharedState>, store: Store, random: Random, e
         };
         let (count, data) = ((data.len() / BLOCK_SIZE) as u64, AlignedBuf::copy_of(&data).freeze());
         let first = FIRST_BLOCK + random.below(BLOCKS - count + 1);
-        let write = |(address, block): (u64, &[u8])| BlockWrite::Data {
-            address: BlockAddress(address),
-            data: data.slice_ref(block),
-            checksum: Crc32::of(block),
-        };
+        let write =
+            |(address, block): (u64, &[u8])| BlockWrite::block(BlockAddress(address), data.slice_ref(block));
         let writes = (first..).zip(data.chunks(BLOCK_SIZE)).map(write).collect();
         site.pending_blocks.set(site.pending_blocks.get() + count);
         let done = store.append(VolumeId(VOLUME), Version { epoch, sequence }, writes).await;

@@ -10,7 +10,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_store::Store;
-use gemel_store_api::{BlockStore, SnapshotStore};
+use gemel_store_api::{BlockStore, LocalStore};
 use gemel_testkit::executor::{Executor, World};
 
 impl PoolUnderTest {

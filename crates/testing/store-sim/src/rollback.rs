@@ -7,7 +7,6 @@ use super::client::{Client, End};
 use super::oracle::Extent;
 use super::snapshot_oracle::{self, SnapshotState};
 use gemel_base::buffer::AlignedBuf;
-use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
 
@@ -122,7 +121,7 @@ impl Client {
                 let mut copy = AlignedBuf::zeroed(BLOCK_SIZE);
                 copy.copy_from_slice(&data);
                 let data: Bytes = copy.freeze();
-                BlockWrite::Data { address: block, checksum: Crc32::of(&data), data }
+                BlockWrite::block(block, data)
             }
         };
         let done = self.append(extent, sequence, vec![write]).await;

@@ -6,9 +6,8 @@ use super::client::{Client, End, blocks_of};
 use super::oracle::{Extent, Link};
 use super::snapshot_oracle::{self, SnapshotState};
 
-use gemel_base::checksum::Crc32;
 use gemel_base::units::{Version, VolumeId};
-use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
+use gemel_store_api::{BlockStore, BlockWrite, LocalStore, SnapshotStore, StoreError};
 
 impl Client {
     /// Runs a random number of snapshot operations on the permanent volumes.
@@ -153,7 +152,7 @@ impl Client {
             BlockWrite::Hole { address: block, count: 1 }
         } else {
             let data = self.page(volume, address, stamp);
-            BlockWrite::Data { address: block, checksum: Crc32::of(&data), data }
+            BlockWrite::block(block, data)
         };
         let pending = &self.site.pending_blocks;
         pending.set(pending.get() + 1);

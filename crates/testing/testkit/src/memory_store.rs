@@ -8,6 +8,7 @@
 //! This file implements reads. `appends` implements writes, and `sharing` implements shared blocks.
 
 mod appends;
+mod local;
 mod sharing;
 
 use std::cell::{Cell, RefCell};
@@ -21,11 +22,14 @@ use self::appends::Entry;
 use self::sharing::FoundBlocks;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
+use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, MAX_RECOVERY_POINTS, MAX_SNAPSHOTS,
-    Prepared, SharedBlocks, SnapshotEntry, SnapshotStore, StoreError, WriteScope, overlay_of, set_aside_of,
+    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Extent, MAX_RECOVERY_POINTS,
+    MAX_SNAPSHOTS, Prepared, SharedBlocks, SnapshotEntry, SnapshotStore, StoreError, WriteScope, overlay_of,
+    set_aside_of,
 };
 
 /// An in-memory store. Every volume exists in it, initially empty, until it is removed.
@@ -59,6 +63,7 @@ impl MemoryStore {
                 is_prepared: Cell::new(false),
                 reach: Cell::new(WriteScope::Here),
                 remembers_all_holes: Cell::new(false),
+                is_basic: Cell::new(false),
                 look_count: Cell::new(0),
                 append_count: Cell::new(0),
                 read_count: Cell::new(0),
@@ -212,6 +217,13 @@ impl MemoryStore {
     }
 }
 
+/// Makes `store` share no blocks and list no differences. A volume then rejects rollbacks, which it does not implement.
+#[must_use]
+pub fn basic(store: MemoryStore) -> MemoryStore {
+    store.shared.is_basic.set(true);
+    store
+}
+
 impl BlockStore for MemoryStore {
     fn start_append(
         &self,
@@ -242,19 +254,29 @@ impl BlockStore for MemoryStore {
     ) -> Result<Option<(SharedBlocks, Prepared)>, StoreError> {
         self.shared.delay().await;
         self.shared.check(source)?;
+        if self.shared.is_basic.get() {
+            return Ok(None);
+        }
         let through = self.shared.latest.borrow().get(&source).copied().unwrap_or_default();
         let digest = self.shared.digest(source, from, count);
         let blocks = SharedBlocks { source, from, count, through, digest };
         Ok(self.shared.find(&blocks).map(|found| (blocks, Prepared::holding(found))))
     }
 
-    async fn read(
+    async fn fetch(
         &self,
         volume: VolumeId,
         address: BlockAddress,
         count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        self.shared.read(volume, None, address, count).await
+        _mode: ReadMode,
+    ) -> Result<Fetched, StoreError> {
+        self.shared.read(volume, None, address, count).await.map(Fetched::Data)
+    }
+
+    async fn pace_copy(&self, _: VolumeId, _: u64, _: CopyTarget) {}
+
+    fn may_be_elsewhere(&self) -> bool {
+        false
     }
 
     async fn allocation(
@@ -317,12 +339,6 @@ impl SnapshotStore for MemoryStore {
         Ok(all.filter(|entry| set_aside_of(&entry.record).is_none()).collect())
     }
 
-    fn set_aside(&self, volume: VolumeId) -> Vec<SnapshotEntry> {
-        let snapshots = self.shared.snapshots.borrow();
-        let all = snapshots.get(&volume).into_iter().flatten().map(entry);
-        all.filter(|entry| set_aside_of(&entry.record).is_some()).collect()
-    }
-
     async fn read_at(
         &self,
         volume: VolumeId,
@@ -354,6 +370,9 @@ impl SnapshotStore for MemoryStore {
         from: BlockAddress,
         limit: usize,
     ) -> Result<Changes, StoreError> {
+        if self.shared.is_basic.get() {
+            return Err(StoreError::NoSuchVolume(volume));
+        }
         let at = self.shared.view(volume, Some(at).filter(|at| *at != Version::GREATEST))?;
         let mut changes = self.shared.changes(volume, since, at, from, limit);
         let mark =
@@ -362,54 +381,21 @@ impl SnapshotStore for MemoryStore {
         Ok(changes)
     }
 
-    async fn checksum(
+    async fn checksums(
         &self,
         volume: VolumeId,
         at: Option<Version>,
         address: BlockAddress,
-    ) -> Result<Option<Crc32>, StoreError> {
-        let at = self.shared.view(volume, at)?;
-        let blocks = self.shared.blocks.borrow();
-        let shown = blocks.get(&(volume, address)).and_then(|block| shown_at(block, at));
-        let is_known =
-            |version| self.shared.unreadable.borrow().get(&(volume, address, version)) != Some(&false);
-        let known = shown.filter(|(version, _)| is_known(*version));
-        Ok(known.and_then(|(_, data)| data.as_ref()).map(|data| Crc32::of(data)))
+        count: u64,
+    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
+        let pieces = self.shared.read(volume, at, address, count).await?;
+        let checksums = pieces.iter().flat_map(|piece| piece.chunks(BLOCK_SIZE)).map(Crc32::of);
+        Ok((address.0..).map(BlockAddress).zip(checksums).collect())
     }
 
-    async fn restore(
-        &self,
-        volume: VolumeId,
-        at: Version,
-        address: BlockAddress,
-        data: Bytes,
-    ) -> Result<bool, StoreError> {
-        self.shared.delay().await;
-        let at = self.shared.view(volume, Some(at))?;
-        let mut blocks = self.shared.blocks.borrow_mut();
-        let shown = blocks.get_mut(&(volume, address)).and_then(|block| block.range_mut(..=at).next_back());
-        let Some((version, Some(held))) = shown else { return Ok(false) };
-        let (mut unreadable, entry) = (self.shared.unreadable.borrow_mut(), (volume, address, *version));
-        if unreadable.get(&entry) != Some(&false) && *held != data {
-            return Ok(false);
-        }
-        *held = AlignedBuf::copy_of(&data).freeze();
-        unreadable.remove(&entry);
-        Ok(true)
-    }
-
-    /// True on every second call.
-    fn takes_late_snapshots(&self, _: VolumeId) -> bool {
-        self.shared.is_prepared.replace(!self.shared.is_prepared.get())
-    }
-
-    fn start_append_at(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Vec<BlockWrite>,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        self.shared.start_append(volume, version, writes)
+    /// Its map is never damaged.
+    fn check_changes(&self, _: VolumeId, _: Version, _: std::ops::Range<u64>) -> Result<(), StoreError> {
+        Ok(())
     }
 }
 
@@ -458,6 +444,7 @@ struct Shared {
     is_prepared: Cell<bool>,
     reach: Cell<WriteScope>,
     remembers_all_holes: Cell<bool>,
+    is_basic: Cell<bool>,
     look_count: Cell<u64>,
     append_count: Cell<u64>,
     read_count: Cell<u64>,
@@ -473,7 +460,8 @@ impl Shared {
 
     /// Looks up which blocks of an append are already allocated, if space is short.
     async fn learn(&self, volume: VolumeId, writes: &[BlockWrite]) {
-        if self.data_count.get() + writes.len() as u64 <= self.capacity_blocks.get() {
+        let count = |write: &BlockWrite| write.extent().map_or(1, |extent| extent.checksums().len() as u64);
+        if self.data_count.get() + writes.iter().map(count).sum::<u64>() <= self.capacity_blocks.get() {
             return;
         }
         self.delay().await;
@@ -484,10 +472,8 @@ impl Shared {
         let has_data = |address: &BlockAddress| {
             blocks.get(&(volume, *address)).is_some_and(|block| data_count(block) > 0)
         };
-        let data = writes.iter().filter_map(|write| match write {
-            BlockWrite::Data { address, .. } if has_data(address) => Some((volume, *address)),
-            _ => None,
-        });
+        let written = writes.iter().filter_map(BlockWrite::extent).flat_map(Extent::blocks).map(BlockAddress);
+        let data = written.filter(has_data).map(|address| (volume, address));
         self.learned.borrow_mut().extend(data);
     }
 
@@ -599,6 +585,7 @@ impl Shared {
 mod tests {
     use super::*;
     use crate::executor::Executor;
+    use gemel_store_api::LocalStore;
 
     const VOLUME: VolumeId = VolumeId(1);
 
@@ -608,7 +595,7 @@ mod tests {
 
     fn data(address: u64, fill: u8) -> Vec<BlockWrite> {
         let data = AlignedBuf::copy_of(&[fill; BLOCK_SIZE]).freeze();
-        vec![BlockWrite::Data { address: BlockAddress(address), checksum: Crc32::of(&data), data }]
+        vec![BlockWrite::block(BlockAddress(address), data)]
     }
 
     fn hole(address: u64) -> Vec<BlockWrite> {

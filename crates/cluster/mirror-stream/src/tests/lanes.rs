@@ -48,7 +48,7 @@ async fn use_two_links_and_lose_one(room: &Room) {
         assert!(
             writes
                 .iter()
-                .all(|write| matches!(write, BlockWrite::Data { data, .. } if is_block_aligned(data)))
+                .all(|write| matches!(write, BlockWrite::Data(extent) if is_block_aligned(extent.data())))
         );
     }
 }

@@ -9,6 +9,7 @@ use super::*;
 use crate::dispatch::{Dispatcher, LaneKind};
 use crate::frame::{Outbox, Outgoing};
 use crate::merge::{Inbox, Merger};
+use gemel_base::checksum::Crc32;
 use gemel_store_api::SharedBlocks;
 
 /// Both ends of a session. Connection 0 is the main one, and the others are lanes with their index as number.
@@ -48,11 +49,7 @@ impl Session {
             inbox.push((item.message.clone(), item.positions.clone()), item.message.size_bytes() as usize);
         }
         while let Poll::Ready(message) = self.merger.poll_next(&Context::from_waker(Waker::noop())) {
-            let Some(ToReplica::Write { volume, previous, .. }) =
-                message.and_then(|message| message.into_message())
-            else {
-                unreachable!()
-            };
+            let Some(ToReplica::Write { volume, previous, .. }) = message else { unreachable!() };
             self.delivered.push((volume.0, previous.sequence));
         }
         for outgoing in self.receipts.take(usize::MAX).now_or_never().unwrap_or_default() {

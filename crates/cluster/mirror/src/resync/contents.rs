@@ -2,14 +2,13 @@
 
 use std::ops::Range;
 
-use gemel_base::checksum::Crc32;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
-use gemel_store_api::{BlockRun, BlockWrite, ChangeLog, SnapshotStore, StoreError, WriteScope};
+use gemel_base::units::{BlockAddress, Version};
+use gemel_store_api::{BlockRun, BlockWrite, Extent, LocalStore, SnapshotStore, StoreError, WriteScope};
 
 use super::{ResyncError, Run};
 use crate::mutant::{self, Mutant};
 
-impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
+impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
     /// Reads the content of blocks, current or in a snapshot.
     pub(super) async fn contents(
         &mut self,
@@ -65,12 +64,12 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             Some(at) => local.read_at(volume, at, address, count).await,
         };
         match read(address, count).await {
-            Ok(pieces) => push_blocks(address, &pieces, writes),
+            Ok(pieces) => writes.extend(Extent::covering(address, &pieces).map(BlockWrite::Data)),
             Err(StoreError::Medium { .. }) if count > 1 => {
                 for block in address.0..address.0 + count {
                     let block = BlockAddress(block);
                     match read(block, 1).await {
-                        Ok(pieces) => push_blocks(block, &pieces, writes),
+                        Ok(pieces) => writes.extend(Extent::covering(block, &pieces).map(BlockWrite::Data)),
                         Err(StoreError::Medium { .. }) => {
                             writes.extend(self.mark_unreadable(snapshot, block).await?)
                         }
@@ -102,17 +101,5 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         let volume = self.resync.volume.id();
         let checksum = self.resync.local.checksum(volume, snapshot, address).await?;
         Ok(Some(BlockWrite::Unreadable { address, checksum }))
-    }
-}
-
-fn push_blocks(address: BlockAddress, pieces: &[bytes::Bytes], writes: &mut Vec<BlockWrite>) {
-    let mut block = address;
-    for piece in pieces {
-        for offset in (0..piece.len()).step_by(BLOCK_SIZE) {
-            let data = piece.slice(offset..offset + BLOCK_SIZE);
-            let checksum = Crc32::of(&data);
-            writes.push(BlockWrite::Data { address: block, data, checksum });
-            block = block.offset(1);
-        }
     }
 }

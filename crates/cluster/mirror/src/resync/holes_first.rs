@@ -14,10 +14,10 @@ use super::{CHUNK_BLOCKS, MAX_COPIES, ResyncError, Run};
 use crate::stages::Stages;
 use gemel_base::runtime::yield_now;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
-use gemel_store_api::{BlockWrite, ChangeLog, Changes, SnapshotStore, StoreError};
+use gemel_store_api::{BlockWrite, Changes, LocalStore, SnapshotStore, StoreError};
 use gemel_volume::HOLE_BLOCKS;
 
-impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
+impl<S: LocalStore + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
     /// Sends the holes that each part has got since its common point, and waits until the replica has them.
     pub(super) async fn send_holes_first(
         &mut self,

@@ -11,7 +11,6 @@ use futures::future::{Either, join_all, poll_immediate, select};
 
 use super::super::*;
 use gemel_base::buffer::{AlignedBuf, BufferPool};
-use gemel_base::checksum::Crc32;
 use gemel_base::runtime::{LocalBoxFuture, Runtime};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockStore, BlockWrite, StoreError};
@@ -216,7 +215,7 @@ pub(super) fn block(address: u64, fill: u8) -> BlockWrite {
     let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
     data.fill(fill);
     let data: Bytes = data.freeze();
-    BlockWrite::Data { address: BlockAddress(address), checksum: Crc32::of(&data), data }
+    BlockWrite::block(BlockAddress(address), data)
 }
 
 #[test]

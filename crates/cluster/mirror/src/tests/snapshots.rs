@@ -11,7 +11,7 @@ use super::pair::{EPOCH, Pair, VOLUME, block};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
-use gemel_store_api::{BlockStore, BlockWrite, SnapshotEntry, SnapshotStore};
+use gemel_store_api::{BlockStore, BlockWrite, LocalStore, SnapshotEntry, SnapshotStore};
 use gemel_testkit::memory_store::MemoryStore;
 use gemel_volume::device::BlockDevice;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};

@@ -8,7 +8,7 @@ use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 
 use gemel_base::runtime::{Runtime, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
-use gemel_store_api::{ChangeLog, SnapshotEntry, SnapshotStore, StoreError, recovery_point_of};
+use gemel_store_api::{LocalStore, SnapshotEntry, StoreError, recovery_point_of};
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// What to hash.
@@ -47,7 +47,7 @@ pub(super) struct LocalCopy<'a, S> {
     pub(super) volume: VolumeId,
 }
 
-impl<S: SnapshotStore + ChangeLog> LocalCopy<'_, S> {
+impl<S: LocalStore> LocalCopy<'_, S> {
     /// The snapshots and recovery points that are verified, ascending.
     pub(super) fn snapshots(&self) -> Result<Vec<SnapshotEntry>, StoreError> {
         let mut all = self.store.snapshots(self.volume)?;

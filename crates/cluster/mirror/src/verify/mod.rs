@@ -19,15 +19,14 @@ use futures::channel::oneshot;
 use futures::future::try_join_all;
 
 use self::hashes::{CHUNK_BLOCKS, END, Hashes, LocalCopy, Query, ZEROS, is_point, mask};
-use super::carried::Carried;
 use super::healing::Watch;
-use super::message::{FromReplica, StreamId};
+use super::message::{FromReplica, StreamId, ToReplica};
 use super::primary::{Mirror, Shared};
 use super::replica::{Chain, ReplicaStream};
 use super::wire;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_store_api::{ChangeLog, SnapshotEntry, SnapshotStore, overlay_of, rollback_of};
+use gemel_store_api::{LocalStore, SnapshotEntry, overlay_of, rollback_of};
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// The result of a step.
@@ -68,9 +67,8 @@ pub struct HashRequest {
     pub(super) query: Query,
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> Mirror<S> {
+impl<S: LocalStore + 'static> Mirror<S> {
     /// Verifies the next 2 MiB. `None` unless the replica is complete and both stores work throughout.
-    #[doc(hidden)]
     pub async fn verify(&self, from: BlockAddress) -> Option<Verified> {
         let shared = &*self.shared;
         let local = LocalCopy { store: &*shared.local, runtime: &*shared.runtime, volume: shared.volume };
@@ -79,7 +77,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Mirror<S> {
 }
 
 /// The same for a volume with one copy, which is only read.
-pub async fn read_through<S: SnapshotStore + ChangeLog>(
+pub async fn read_through<S: LocalStore>(
     store: &S,
     runtime: &dyn Runtime,
     volume: VolumeId,
@@ -88,7 +86,7 @@ pub async fn read_through<S: SnapshotStore + ChangeLog>(
     Step { local: LocalCopy { store, runtime, volume }, mirror: None }.run(from).await
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
+impl<S: LocalStore + 'static> ReplicaStream<S> {
     pub(super) fn answer_hashes(
         &self,
         chain: Rc<Chain>,
@@ -124,7 +122,7 @@ struct Comparison {
     next_data: u64,
 }
 
-impl<S: SnapshotStore + ChangeLog> Step<'_, S> {
+impl<S: LocalStore> Step<'_, S> {
     async fn run(&self, from: BlockAddress) -> Option<Verified> {
         let snapshots = self.local.snapshots().ok()?;
         let is_rolling_back = self
@@ -252,7 +250,7 @@ impl<S: SnapshotStore + ChangeLog> Step<'_, S> {
         if !mirror.chain.borrow().is_replica_whole() {
             return None;
         }
-        link.carry(Carried::Hash(HashRequest { volume, stream, number: watch.number, query }));
+        link.send(ToReplica::Hash(HashRequest { volume, stream, number: watch.number, query }));
         let here = self.local.hash(query).await.ok()?;
         let there = wire::hashes::decode(&answer.await.ok()??).ok()?;
         let overwritten = if query.at.is_none() { watch.changed() } else { 0 };

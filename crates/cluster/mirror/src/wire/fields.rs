@@ -9,7 +9,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store_api::{
-    BlockWrite, ChangedRun, Changes, MAX_SHARED_BLOCKS, MAX_SNAPSHOT_RECORD_BYTES, SharedBlocks,
+    BlockWrite, ChangedRun, Changes, Extent, MAX_SHARED_BLOCKS, MAX_SNAPSHOT_RECORD_BYTES, SharedBlocks,
     SnapshotEntry, StoreError,
 };
 
@@ -66,16 +66,18 @@ pub(super) fn read_snapshots(fields: &mut Reader<'_>) -> Result<SnapshotList, Wi
     Ok((after, through, list))
 }
 
-/// Appends the writes to the header, and returns their data.
-pub(super) fn put_writes(header: &mut Vec<u8>, writes: &[BlockWrite]) -> Vec<Bytes> {
-    let mut pieces = Vec::with_capacity(writes.len());
+/// Appends the writes to the header. An extent is listed block by block.
+pub(super) fn put_writes(header: &mut Vec<u8>, writes: &[BlockWrite]) {
+    let blocks = writes.iter().filter_map(BlockWrite::extent).map(|extent| extent.checksums().len());
+    header.reserve(blocks.sum::<usize>() * MIN_CHANGE_BYTES);
     for write in writes {
         match write {
-            BlockWrite::Data { address, data, checksum } => {
-                header.put_u8(DATA);
-                header.put_u64(address.0);
-                header.put_u32(checksum.0);
-                pieces.push(data.clone());
+            BlockWrite::Data(extent) => {
+                for (address, checksum) in extent.blocks().zip(extent.checksums()) {
+                    header.put_u8(DATA);
+                    header.put_u64(address);
+                    header.put_u32(checksum.0);
+                }
             }
             BlockWrite::Hole { address, count } => {
                 header.put_u8(HOLE);
@@ -107,7 +109,6 @@ pub(super) fn put_writes(header: &mut Vec<u8>, writes: &[BlockWrite]) -> Vec<Byt
             }
         }
     }
-    pieces
 }
 
 /// Decodes writes, which must use up the rest of the header and all of the data.
@@ -125,17 +126,10 @@ pub(super) fn read_writes(fields: &mut Reader<'_>, mut data: Bytes) -> Result<Ve
             return Err(WireError::Malformed);
         }
         let (write, count) = match tag {
-            DATA => {
-                let checksum = Crc32(fields.u32()?);
-                if data.len() < BLOCK_SIZE {
-                    return Err(CutShort.into());
-                }
-                let block = data.split_to(BLOCK_SIZE);
-                let address = BlockAddress(address);
-                if Crc32::of(&block) != checksum {
-                    return Err(WireError::Damaged(address));
-                }
-                (BlockWrite::Data { address, data: block, checksum }, 1)
+            DATA if address < MAX_BLOCKS => {
+                let extent = read_extent(address, fields, &mut data)?;
+                let count = extent.checksums().len() as u64;
+                (BlockWrite::Data(extent), count)
             }
             HOLE => {
                 let count = fields.u64()?;
@@ -166,6 +160,28 @@ pub(super) fn read_writes(fields: &mut Reader<'_>, mut data: Bytes) -> Result<Ve
         return Err(WireError::Malformed);
     }
     Ok(writes)
+}
+
+/// Decodes and verifies the block at `address`, whose checksum is the next field, and the blocks that continue it.
+fn read_extent(address: u64, fields: &mut Reader<'_>, data: &mut Bytes) -> Result<Extent, WireError> {
+    let (mut listed, mut count) = ([Crc32(fields.u32()?); Extent::MAX_BLOCKS], 1);
+    let rest = fields.bytes(fields.remaining())?;
+    for mut change in rest.chunks_exact(MIN_CHANGE_BYTES).take(Extent::MAX_BLOCKS - 1).map(Reader::new) {
+        if (change.u8()?, change.u64()?) != (DATA, address + count as u64) {
+            break;
+        }
+        listed[count] = Crc32(change.u32()?);
+        count += 1;
+    }
+    *fields = Reader::new(&rest[(count - 1) * MIN_CHANGE_BYTES..]);
+    if data.len() < count * BLOCK_SIZE {
+        return Err(CutShort.into());
+    }
+    let extent = Extent::new(BlockAddress(address), data.split_to(count * BLOCK_SIZE));
+    match extent.checksums().iter().zip(&listed).position(|(found, listed)| found != listed) {
+        Some(index) => Err(WireError::Damaged(BlockAddress(address + index as u64))),
+        None => Ok(extent),
+    }
 }
 
 /// Decodes a snapshot creation or deletion, if the tag is one of those.
@@ -317,7 +333,7 @@ pub(super) fn read_failure(fields: &mut Reader<'_>) -> Result<ReplicaFailure, Wi
     })
 }
 
-pub(super) const DATA: u8 = 0;
+const DATA: u8 = 0;
 const HOLE: u8 = 1;
 const SNAPSHOT: u8 = 2;
 const SNAPSHOT_DROPPED: u8 = 3;
@@ -327,4 +343,4 @@ const UNREADABLE: u8 = 5;
 const UNKNOWN: u8 = 6;
 const MIN_CHANGE_BYTES: usize = 1 + 8 + 4;
 /// Larger than any volume.
-pub(super) const MAX_BLOCKS: u64 = 1 << 48;
+const MAX_BLOCKS: u64 = 1 << 48;

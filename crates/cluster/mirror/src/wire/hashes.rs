@@ -2,32 +2,25 @@
 
 use bytes::Bytes;
 
+use super::WireError;
 use super::fields::{put_optional_version, put_version, read_flag, read_optional_version, read_version};
-use super::{Opened, WireError, begin, close, finish, open};
 use crate::verify::HashRequest;
 use crate::verify::hashes::{CHUNK_BLOCKS, Digest, END, Hashes, Query};
 use gemel_base::codec::{Reader, Writer};
 use gemel_base::units::BLOCK_SIZE;
 
-pub(crate) fn encode_request(HashRequest { volume, stream, number, query }: HashRequest) -> Bytes {
-    let mut header = begin(KIND, volume, stream);
+pub(super) fn put_request(header: &mut Vec<u8>, HashRequest { number, query, .. }: HashRequest) {
     [number, query.first, query.blocks].into_iter().for_each(|field| header.put_u64(field));
-    put_optional_version(&mut header, query.at);
-    put_version(&mut header, query.changed_through);
+    put_optional_version(header, query.at);
+    put_version(header, query.changed_through);
     header.put_u8(query.seeks_data.into());
-    finish(header)
 }
 
-pub(crate) fn is_request(header: &[u8]) -> bool {
-    header.get(1) == Some(&KIND)
-}
-
-pub(crate) fn decode_request(header: &Bytes) -> Result<HashRequest, WireError> {
-    let Opened { volume, stream, mut fields, data, .. } = open(header)?;
-    let (number, first, blocks) = (fields.u64()?, fields.u64()?, fields.u64()?);
-    let (at, changed_through) = (read_optional_version(&mut fields)?, read_version(&mut fields)?);
-    let query = Query { first, at, blocks, changed_through, seeks_data: read_flag(&mut fields)? };
-    close(&fields, data.is_empty() && first < END, HashRequest { volume, stream, number, query })
+pub(super) fn read_query(fields: &mut Reader<'_>) -> Result<Query, WireError> {
+    let (first, blocks) = (fields.u64()?, fields.u64()?);
+    let (at, changed_through) = (read_optional_version(fields)?, read_version(fields)?);
+    let query = Query { first, at, blocks, changed_through, seeks_data: read_flag(fields)? };
+    (first < END).then_some(query).ok_or(WireError::Malformed)
 }
 
 pub(crate) fn encode(hashes: &Hashes) -> Bytes {
@@ -54,6 +47,5 @@ pub(crate) fn decode(block: &[u8]) -> Result<Hashes, WireError> {
     })
 }
 
-const KIND: u8 = 32;
 const DIGESTS_BYTES: usize = CHUNK_BLOCKS as usize * size_of::<Digest>();
 const _: () = assert!(DIGESTS_BYTES <= BLOCK_SIZE / 2);

@@ -9,7 +9,6 @@
 //! Decoding never panics, allocates at most a small multiple of the input size, and accepts only messages that are
 //! valid for the mirror: writes are ascending and disjoint, and coverage is well formed.
 
-pub(super) mod extent;
 mod fields;
 pub(super) mod hashes;
 #[cfg(test)]
@@ -18,7 +17,8 @@ mod tests;
 use bytes::Bytes;
 
 use self::fields::*;
-use super::message::{FromReplica, Repair, RepairAt, StreamId, ToReplica};
+use super::message::{FromReplica, StreamId, ToReplica};
+use super::verify::HashRequest;
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BlockAddress, VolumeId};
@@ -67,32 +67,29 @@ impl ToReplica {
             Self::Snapshots { .. } => 9,
             Self::History { .. } => 10,
             Self::Fetch { .. } => 11,
-            Repair { .. } => 12,
+            Self::Repair { .. } => 12,
             Self::FetchAt { .. } => 13,
-            RepairAt { .. } => 14,
+            Self::RepairAt { .. } => 14,
+            Self::Hash(_) => 32,
         };
         let mut header = begin(kind, volume, stream);
-        let mut data = Vec::new();
+        let mut changes = &[][..];
         match self {
             Self::Begin { .. } | Self::Join { .. } | Self::Finish { .. } => {}
             Self::Write { version, previous, writes, .. } => {
                 put_version(&mut header, *version);
                 put_version(&mut header, *previous);
-                data = put_writes(&mut header, writes);
+                changes = writes;
             }
-            Self::Copy { number, version, writes, .. } => {
+            Self::Copy { number, version, writes, .. } | Self::History { number, version, writes, .. } => {
                 header.put_u64(*number);
                 put_version(&mut header, *version);
-                data = put_writes(&mut header, writes);
+                changes = writes;
             }
             Self::Snapshots { after, through, list, .. } => {
                 put_snapshots(&mut header, *after, *through, list)
             }
-            Self::History { number, version, writes, .. } => {
-                header.put_u64(*number);
-                put_version(&mut header, *version);
-                data = put_writes(&mut header, writes);
-            }
+            Self::Hash(request) => hashes::put_request(&mut header, *request),
             Self::Report { since, at, from, .. } => {
                 put_version(&mut header, *since);
                 put_optional_version(&mut header, *at);
@@ -109,13 +106,15 @@ impl ToReplica {
                 put_version(&mut header, *at);
                 header.put_u64(address.0);
             }
-            Repair { version, writes, .. } | RepairAt { at: version, writes, .. } => {
+            Self::Repair { version, writes, .. } | Self::RepairAt { at: version, writes, .. } => {
                 put_version(&mut header, *version);
-                data = put_writes(&mut header, writes);
+                changes = writes;
             }
         }
-        let mut pieces = vec![finish(header)];
-        pieces.append(&mut data);
+        put_writes(&mut header, changes);
+        let mut pieces = Vec::with_capacity(1 + changes.len());
+        pieces.push(finish(header));
+        pieces.extend(changes.iter().filter_map(|write| Some(write.extent()?.data().clone())));
         pieces
     }
 
@@ -174,7 +173,7 @@ impl ToReplica {
             12 => {
                 let version = read_version(fields)?;
                 let writes = read_writes(fields, data.clone())?;
-                Repair { volume, stream, version, writes }
+                Self::Repair { volume, stream, version, writes }
             }
             13 => {
                 let (number, at) = (fields.u64()?, read_version(fields)?);
@@ -182,8 +181,14 @@ impl ToReplica {
             }
             14 => {
                 let at = read_version(fields)?;
-                RepairAt { volume, stream, at, writes: read_writes(fields, data.clone())? }
+                Self::RepairAt { volume, stream, at, writes: read_writes(fields, data.clone())? }
             }
+            32 => Self::Hash(HashRequest {
+                volume,
+                stream,
+                number: fields.u64()?,
+                query: hashes::read_query(fields)?,
+            }),
             _ => return Err(WireError::Malformed),
         };
         let has_data = matches!(kind, 3 | 4 | 10 | 12 | 14);
@@ -285,7 +290,8 @@ struct Opened<'a> {
 }
 
 fn begin(kind: u8, volume: VolumeId, stream: StreamId) -> Vec<u8> {
-    let mut header = vec![FORMAT, kind];
+    let mut header = Vec::with_capacity(TYPICAL_HEADER_BYTES);
+    header.put(&[FORMAT, kind]);
     header.put_u32(0); // the length, once it is known
     header.put_u32(volume.0);
     header.put_u32(stream.epoch);
@@ -320,3 +326,5 @@ fn close<T>(fields: &Reader<'_>, is_data_used: bool, message: T) -> Result<T, Wi
 
 const FORMAT: u8 = 2;
 const LENGTH_AT: usize = 2;
+/// Enough for a write of 64 KiB.
+const TYPICAL_HEADER_BYTES: usize = 256;

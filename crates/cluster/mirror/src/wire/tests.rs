@@ -9,7 +9,7 @@ use crate::message::ReplicaFailure;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, Version};
 use gemel_store_api::{
-    BlockWrite, ChangedRun, Changes, MAX_SNAPSHOT_RECORD_BYTES, SnapshotEntry, StoreError,
+    BlockWrite, ChangedRun, Changes, Extent, MAX_SNAPSHOT_RECORD_BYTES, SnapshotEntry, StoreError,
 };
 
 fn version(random: &mut ChaCha8Rng) -> Version {
@@ -29,11 +29,13 @@ fn writes(random: &mut ChaCha8Rng) -> Vec<BlockWrite> {
     let mut next = |random: &mut ChaCha8Rng| {
         let (first, count) = (BlockAddress(address), random.random_range(1..50u64));
         if random.random() {
-            address += 1 + random.random_range(0..3u64);
-            let mut data = vec![0; BLOCK_SIZE];
+            // Adjacent extents would be decoded as one.
+            let blocks = 1 + count % 2;
+            address += blocks + random.random_range(1..3u64);
+            let mut data = vec![0; blocks as usize * BLOCK_SIZE];
             random.fill_bytes(&mut data);
             let data = Bytes::from(data);
-            return BlockWrite::Data { address: first, checksum: Crc32::of(&data), data };
+            return BlockWrite::Data(Extent::new(first, data));
         }
         if random.random_ratio(1, 8) {
             address += 1;
@@ -69,8 +71,8 @@ fn to_replica(random: &mut ChaCha8Rng) -> ToReplica {
         }
         10 => ToReplica::Fetch { volume, stream, number: random.random(), address },
         12 => ToReplica::FetchAt { volume, stream, number: random.random(), at: version(random), address },
-        13 => RepairAt { volume, stream, at: version(random), writes: writes(random) },
-        11 => Repair { volume, stream, version: version(random), writes: writes(random) },
+        13 => ToReplica::RepairAt { volume, stream, at: version(random), writes: writes(random) },
+        11 => ToReplica::Repair { volume, stream, version: version(random), writes: writes(random) },
         0 => ToReplica::Begin { volume, stream },
         1 => ToReplica::Join { volume, stream },
         2 => {
@@ -159,7 +161,7 @@ fn what_is_encoded_is_decoded_again() {
         if let ToReplica::Write { writes, .. } = &decoded {
             let within = bytes.as_ptr_range();
             let is_slice = |write: &BlockWrite| match write {
-                BlockWrite::Data { data, .. } => within.contains(&data.as_ptr()),
+                BlockWrite::Data(extent) => within.contains(&extent.data().as_ptr()),
                 _ => true,
             };
             assert!(writes.iter().all(is_slice), "no copy");
@@ -185,8 +187,8 @@ fn nothing_that_is_damaged_panics_or_passes_for_data() {
         ) = ToReplica::decode(&Bytes::from(bytes.clone()))
         {
             for write in writes {
-                if let BlockWrite::Data { data, checksum, .. } = write {
-                    assert_eq!(Crc32::of(&data), checksum);
+                if let BlockWrite::Data(extent) = write {
+                    assert!(extent.each_block().all(|block| block.checksums() == [Crc32::of(block.data())]));
                 }
             }
         }
@@ -202,5 +204,29 @@ fn nothing_that_is_damaged_panics_or_passes_for_data() {
     for other in [1, 3] {
         let message = Bytes::copy_from_slice(&[other, 1, 0, 0]);
         assert_eq!(ToReplica::decode(&message).err(), Some(WireError::UnknownFormat(other)));
+    }
+}
+
+#[test]
+fn an_extent_is_carried_exactly_as_its_blocks_are() {
+    let data = [Bytes::from_iter((1..=18u8).flat_map(|number| [number; BLOCK_SIZE]))];
+    let extents = Vec::from_iter(Extent::covering(BlockAddress(7), &data));
+    let message = |extents: Vec<Extent>| ToReplica::Repair {
+        volume: VolumeId(5),
+        stream: StreamId { epoch: 2, number: 1 },
+        version: Version::default(),
+        writes: extents.into_iter().map(BlockWrite::Data).collect(),
+    };
+    let (blocks, whole) = (message(extents.iter().flat_map(Extent::each_block).collect()), message(extents));
+    let mut bytes = blocks.encode().concat();
+    assert_eq!((&whole.encode().concat(), whole.size_bytes()), (&bytes, blocks.size_bytes()));
+    let decoded = ToReplica::decode(&bytes.clone().into()).unwrap();
+    assert_eq!(Vec::from_iter(decoded.newest_writes().iter().map(BlockWrite::blocks)), [7..23, 23..25]);
+    for block in (0..18).rev() {
+        bytes[whole.encode()[0].len() + block * BLOCK_SIZE] ^= 1;
+        assert_eq!(
+            ToReplica::decode(&bytes.clone().into()).unwrap_err(),
+            WireError::Damaged(BlockAddress(7 + block as u64))
+        );
     }
 }

@@ -17,6 +17,7 @@ use gemel_node::engine::{
 };
 use gemel_node::internal_requests::{ChapSource, InternalRequest, PoolOutlook};
 use gemel_node::volume_access::{VolumeAccess, volume_access};
+use gemel_store_api::space::nearly_full_bytes;
 
 /// The link to the data plane.
 pub struct DataPlane {
@@ -177,7 +178,7 @@ impl DataPlane {
     pub(super) async fn excess_bytes(&self) -> u64 {
         let Ok(Some(room)) = self.ask(Request::FreeSpace).await else { return 0 };
         let (_, percent) = self.core.look(|state| state.settings().space_thresholds_percent());
-        let least_free = (room.capacity_bytes / 100 * u64::from(100 - percent)).max(room.nearly_full_bytes());
+        let least_free = (room.capacity_bytes / 100 * u64::from(100 - percent)).max(nearly_full_bytes(room));
         if room.free_bytes > least_free { 0 } else { self.shortage_bytes(least_free + 1).await }
     }
 

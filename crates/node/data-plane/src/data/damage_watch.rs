@@ -20,7 +20,7 @@ use gemel_node::damage::{AffectedData, VolumeDamage};
 use gemel_peer::authority::write_secret;
 use gemel_store::Store;
 use gemel_store::damage::{DamageRecord, Unreadable};
-use gemel_store_api::{SnapshotStore, recovery_point_of};
+use gemel_store_api::{LocalStore, SnapshotStore, recovery_point_of};
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// Watches the damage of a pool.

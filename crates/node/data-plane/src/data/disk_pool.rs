@@ -1,6 +1,5 @@
 //! The pool on real disks: opens it, and implements [`Pool`] for its store.
 
-mod blocks;
 mod expansion;
 mod report;
 
@@ -27,7 +26,7 @@ use super::pool_format;
 use super::scrubber::Scrubber;
 use super::volume_records::VolumeRecords;
 use crate::memory;
-use gemel_array::superblock::KEYED_FORMAT;
+use gemel_array::superblock::{KEYED_FORMAT, SHARING_FORMAT};
 use gemel_array::{Array, Tier};
 use gemel_base::block_key::BlockSecret;
 use gemel_base::buffer::BufferPool;
@@ -55,7 +54,7 @@ use gemel_store_api::{SnapshotSummary, StoreError};
 
 /// A store on disks.
 pub struct DiskPool {
-    pub(super) store: Store,
+    pub(super) store: Rc<Store>,
     pub(super) discovery: Discovery,
     pub(super) events: EventReporter,
     /// The disks in the configuration. Others are in the disk registry.
@@ -170,6 +169,7 @@ impl DiskPool {
             discarded_batches = report.discarded_batches,
             "the pool is open"
         );
+        store.allow_sharing(store.array().allows(SHARING_FORMAT));
         store.set_rebuild_priority(known.rebuild_priority.into());
         let available_bytes = memory::available_bytes();
         store.set_cache_bytes(memory::cache_bytes(node, available_bytes).min(available_bytes));
@@ -205,7 +205,7 @@ impl DiskPool {
             records: VolumeRecords::new(store.clone()),
             is_rolled_back: verified.staleness.is_some(),
             is_rotational: paths.any(|path| gemel_disk::is_rotational(Path::new(&path))),
-            store,
+            store: Rc::new(store),
         };
         pool.claim(verified, node, state).await.map_err(|error| message!("pool-cannot-be-opened", error))?;
         pool.departures.save(pool.store.array()).await;
@@ -247,7 +247,7 @@ impl DiskPool {
             events.clone(),
         ));
         tokio::task::spawn_local(self.discovery.clone().await_returns(
-            store.clone(),
+            Store::clone(store),
             registry.clone(),
             configured.clone(),
         ));
@@ -351,6 +351,12 @@ async fn prepare_block_key(store: &Store, node: &Config) -> Result<Option<BlockS
 }
 
 impl Pool for DiskPool {
+    type Store = Store;
+
+    fn store(&self) -> &Rc<Store> {
+        &self.store
+    }
+
     fn report(&self) -> PoolReport {
         self.pool_report()
     }
@@ -481,6 +487,7 @@ impl Pool for DiskPool {
 
     fn allow_format(&self, format: u32) {
         self.store.array().allow_format(pool_format::of_control_format(format));
+        self.store.allow_sharing(self.store.array().allows(SHARING_FORMAT));
         if self.store.array().allows(KEYED_FORMAT)
             && let Some(secret) = self.block_secret.take()
         {

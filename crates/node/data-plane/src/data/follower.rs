@@ -29,7 +29,7 @@ use gemel_node::internal_requests::ChapSource;
 use gemel_node::volume_spec::volume_spec;
 use gemel_store_api::SnapshotStore;
 use gemel_store_api::outlook::Compression;
-use gemel_volume::Volume;
+use gemel_volume::{Volume, VolumeControl};
 
 /// Follows the control state.
 pub(super) struct Follower<P: Pool> {
@@ -140,13 +140,13 @@ impl<P: Pool> Follower<P> {
     /// Tells a volume which snapshot names are free, and what the members' releases allow.
     pub(super) fn prepare_snapshot(&self, volume: &Volume<impl SnapshotStore + 'static>) {
         let Some(state) = self.newest.borrow().clone() else { return };
-        volume.set_deleted_snapshots(state.deleted_snapshots(volume.id()));
+        VolumeControl(volume).set_deleted_snapshots(state.deleted_snapshots(volume.id()));
         if state.format() >= SITE_FORMAT {
-            volume.allow_snapshots_during_rollback();
+            VolumeControl(volume).allow_snapshots_during_rollback();
         }
         if state.format() >= INTEGRITY_FORMAT {
             // After each sixty-fourth of the volume, but between 2 MiB and 1 GiB.
-            volume
+            VolumeControl(volume)
                 .allow_marker_renewal((volume.size_bytes() / 64).clamp(2 << 20, 1 << 30) / BLOCK_SIZE as u64);
         }
     }

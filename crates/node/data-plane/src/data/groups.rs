@@ -18,7 +18,7 @@ use gemel_pair::ServedStore;
 use gemel_pair::group_rollback::carry_out_phase;
 use gemel_volume::cuts::MAX_HOLD;
 use gemel_volume::recovery_line::CutNumbers;
-use gemel_volume::{SnapshotError, Volume};
+use gemel_volume::{SnapshotError, Volume, VolumeControl};
 
 impl<P: Pool> DataThread<P> {
     pub(super) fn handle_group(self: &Rc<Self>, request: GroupRequest) {
@@ -27,7 +27,7 @@ impl<P: Pool> DataThread<P> {
             GroupRequest::Cut(cut, reply) => answer(reply, Ok(self.cut(cut))),
             GroupRequest::Candidates(id, newest, count, reply) => self.spawn_request(reply, async move {
                 let volume = thread.with_window(id)?;
-                with_snapshot_timeout(volume.candidates(newest, count)).await
+                with_snapshot_timeout(VolumeControl(&volume).candidates(newest, count)).await
             }),
             GroupRequest::RollBack(id, now_unix_ms, reply) => {
                 self.spawn_request(reply, async move { Ok(thread.advance_rollback(id, now_unix_ms).await) })
@@ -42,7 +42,7 @@ impl<P: Pool> DataThread<P> {
     }
 
     /// A volume whose snapshots may change. During a group rollback, a new one could show the group half rolled back.
-    pub(super) fn unsuspended(&self, id: VolumeId) -> Result<Volume<ServedStore<P>>, EngineError> {
+    pub(super) fn unsuspended(&self, id: VolumeId) -> Result<Volume<ServedStore<P::Store>>, EngineError> {
         match self.volumes.rollback_target(id).and(self.volumes.get(id)) {
             Some(served) => Err(EngineError::NotServedHere(served.name())),
             None => self.device(id),
@@ -50,10 +50,10 @@ impl<P: Pool> DataThread<P> {
     }
 
     /// A volume that is ready to take a recovery point.
-    pub(super) fn with_window(&self, id: VolumeId) -> Result<Volume<ServedStore<P>>, EngineError> {
+    pub(super) fn with_window(&self, id: VolumeId) -> Result<Volume<ServedStore<P::Store>>, EngineError> {
         let volume = self.unsuspended(id)?;
         if self.follower.state().is_some_and(|state| state.format() >= INTEGRITY_FORMAT) {
-            volume.join_cuts(&self.cut_clock);
+            VolumeControl(&volume).join_cuts(&self.cut_clock);
         }
         Ok(volume)
     }

@@ -8,6 +8,7 @@ use super::DataThread;
 use super::pool::Pool;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_node::engine::{EngineError, FillData, RangeQuery, RangeQueryResult};
+use gemel_store_api::BlockStore;
 use gemel_store_api::outlook::CopyTarget;
 use gemel_volume::device::BlockDevice;
 
@@ -47,7 +48,7 @@ impl<P: Pool> DataThread<P> {
         let address = block * per_block;
         match filling {
             FillData::Data(data) => {
-                self.pool.pace_copy(id, (data.len() / BLOCK_SIZE) as u64, CopyTarget::Volume).await;
+                self.pool.store().pace_copy(id, (data.len() / BLOCK_SIZE) as u64, CopyTarget::Volume).await;
                 // The volume may have moved meanwhile.
                 self.device(id)?;
                 volume.write(address, vec![data]).await?;

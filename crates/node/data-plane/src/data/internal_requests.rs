@@ -10,6 +10,7 @@ use super::pool::Pool;
 use super::{DataThread, answer};
 use gemel_message::message;
 use gemel_node::internal_requests::InternalRequest;
+use gemel_volume::VolumeControl;
 
 impl<P: Pool> DataThread<P> {
     pub(super) fn handle_internal(self: &Rc<Self>, request: InternalRequest) {
@@ -42,7 +43,8 @@ impl<P: Pool> DataThread<P> {
             InternalRequest::SnapshotSpace(id, snapshot, timeout, reply) => match self.device(id) {
                 Ok(volume) => {
                     self.follower.prepare_snapshot(&volume);
-                    let dropped = volume.dropped_with(snapshot).unwrap_or_else(|_| vec![snapshot]);
+                    let dropped =
+                        VolumeControl(&volume).dropped_with(snapshot).unwrap_or_else(|_| vec![snapshot]);
                     let each =
                         dropped.into_iter().map(|own| self.snapshot_space.measure(volume.clone(), own));
                     let measured = tokio::time::timeout(timeout, futures::future::join_all(each));
@@ -74,9 +76,9 @@ impl<P: Pool> DataThread<P> {
                 let rollback = |id| {
                     let volume = self.volumes.get(id)?.unit.device()?;
                     if let Some((mark, cursor)) = state.saved_rollback(id) {
-                        volume.resume_rollback(mark.into(), cursor);
+                        VolumeControl(&volume).resume_rollback(mark.into(), cursor);
                     }
-                    let status = volume.rollback_status()?;
+                    let status = VolumeControl(&volume).rollback_status()?;
                     // The rollback may have begun on the other node, or before a restart.
                     self.follower.prepare_snapshot(&volume);
                     Some((id, status))
@@ -116,7 +118,7 @@ impl<P: Pool> DataThread<P> {
                 self.spawn_request(reply, self.verify(id, from).map(Ok))
             }
             InternalRequest::PollStarved(id, reply) => {
-                answer(reply, self.device(id).map(|volume| volume.poll_starved()))
+                answer(reply, self.device(id).map(|volume| VolumeControl(&volume).poll_starved()))
             }
         }
     }

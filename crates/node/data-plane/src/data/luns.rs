@@ -32,7 +32,7 @@ pub(super) struct ExportedLuns<P: Pool> {
     pub(super) own: NodeName,
     pub(super) known: RefCell<BTreeMap<VolumeId, ExportedLun<P>>>,
     pub(super) front: Forwarder,
-    pub(super) service: Service<Volume<ServedStore<P>>>,
+    pub(super) service: Service<Volume<ServedStore<P::Store>>>,
     runtime: RuntimeHandle,
     /// Whether this node has been without a lease for so long that the other node may have taken over.
     pub(super) is_isolated: Cell<bool>,
@@ -154,7 +154,7 @@ impl<P: Pool> HostAccess<P> {
         known.get(&volume).map(|lun| (lun.unit.clone(), lun.record.clone()))
     }
 
-    fn attach_volume(&self, id: VolumeId, volume: Volume<ServedStore<P>>) -> Result<(), Message> {
+    fn attach_volume(&self, id: VolumeId, volume: Volume<ServedStore<P::Store>>) -> Result<(), Message> {
         let (unit, record) = self.lun(id).ok_or_else(|| message!("lun-not-exported"))?;
         let unreadable = |error: &dyn std::fmt::Display| message!("lun-reservations-unreadable", error);
         let saved = reservations(&record).map_err(|error| unreadable(&error))?;
@@ -169,11 +169,11 @@ impl<P: Pool> HostAccess<P> {
     }
 }
 
-impl<P: Pool> Hosts<P> for HostAccess<P> {
+impl<P: Pool> Hosts<P::Store> for HostAccess<P> {
     fn attach(
         &self,
         record: &VolumeRecord,
-        volume: Volume<ServedStore<P>>,
+        volume: Volume<ServedStore<P::Store>>,
     ) -> LocalBoxFuture<'static, Result<(), String>> {
         let presented =
             Self { luns: self.luns.clone(), pool: self.pool.clone(), access: self.access.clone() };

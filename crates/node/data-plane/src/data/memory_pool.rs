@@ -3,7 +3,7 @@
 //! Nothing survives the process. It supports snapshots and clones, but no mirrors, rollbacks or quotas.
 
 use std::collections::BTreeSet;
-use std::future::Future;
+use std::rc::Rc;
 
 use bytes::Bytes;
 
@@ -11,18 +11,18 @@ use super::pool::{Pool, PoolError};
 use super::runtime::TokioRuntime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
+use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
+use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::ToMessage;
 use gemel_node::engine::{DiskChange, PoolReport};
+use gemel_node::internal_requests::PoolOutlook;
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
-use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, SnapshotEntry, SnapshotStore,
-    SnapshotSummary, StoreError, kept_since, recovery_point_of,
-};
-use gemel_testkit::memory_store::MemoryStore;
+use gemel_store_api::{SnapshotStore, SnapshotSummary, kept_since, recovery_point_of};
+use gemel_testkit::memory_store::{MemoryStore, basic};
 
 /// A pool that keeps its blocks in memory.
 pub struct MemoryPool {
-    store: MemoryStore,
+    store: Rc<MemoryStore>,
     capacity_bytes: u64,
 }
 
@@ -33,7 +33,7 @@ impl MemoryPool {
         let capacity_blocks = capacity_bytes / BLOCK_BYTES;
         let store = MemoryStore::for_benchmarks(TokioRuntime::start().handle());
         store.limit_space(capacity_blocks);
-        Self { store, capacity_bytes: capacity_blocks * BLOCK_BYTES }
+        Self { store: Rc::new(basic(store)), capacity_bytes: capacity_blocks * BLOCK_BYTES }
     }
 
     fn free_bytes(&self) -> u64 {
@@ -41,115 +41,13 @@ impl MemoryPool {
     }
 }
 
-impl BlockStore for MemoryPool {
-    fn start_append(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Vec<BlockWrite>,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        self.store.start_append(volume, version, writes)
-    }
-
-    async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
-        self.store.prepare(volume, writes).await
-    }
-
-    async fn read(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        self.store.read(volume, address, count).await
-    }
-
-    async fn allocation(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-        limit: usize,
-    ) -> Result<Vec<BlockRun>, StoreError> {
-        self.store.allocation(volume, address, count, limit).await
-    }
-
-    async fn flush(&self) -> Result<(), StoreError> {
-        self.store.flush().await
-    }
-}
-
-impl ChangeLog for MemoryPool {
-    async fn changed_since(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        from: BlockAddress,
-        limit: usize,
-    ) -> Result<Changes, StoreError> {
-        self.store.changed_since(volume, since, from, limit).await
-    }
-
-    async fn history_since(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        from: BlockAddress,
-        count: u64,
-    ) -> Result<(Vec<ChangedRun>, BlockAddress), StoreError> {
-        self.store.history_since(volume, since, from, count).await
-    }
-}
-
-impl SnapshotStore for MemoryPool {
-    fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError> {
-        self.store.snapshots(volume)
-    }
-
-    async fn read_at(
-        &self,
-        volume: VolumeId,
-        at: Version,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        self.store.read_at(volume, at, address, count).await
-    }
-
-    async fn allocation_at(
-        &self,
-        volume: VolumeId,
-        at: Version,
-        address: BlockAddress,
-        count: u64,
-        limit: usize,
-    ) -> Result<Vec<BlockRun>, StoreError> {
-        self.store.allocation_at(volume, at, address, count, limit).await
-    }
-
-    /// Always fails, which makes a volume reject rollbacks: [`MemoryStore`] does not implement them.
-    async fn changed_between(
-        &self,
-        volume: VolumeId,
-        _: Version,
-        _: Version,
-        _: BlockAddress,
-        _: usize,
-    ) -> Result<Changes, StoreError> {
-        Err(StoreError::NoSuchVolume(volume))
-    }
-
-    fn start_append_at(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Vec<BlockWrite>,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        self.store.start_append_at(volume, version, writes)
-    }
-}
-
 impl Pool for MemoryPool {
+    type Store = MemoryStore;
+
+    fn store(&self) -> &Rc<MemoryStore> {
+        &self.store
+    }
+
     fn report(&self) -> PoolReport {
         PoolReport {
             capacity_bytes: self.capacity_bytes,
@@ -224,6 +122,53 @@ impl Pool for MemoryPool {
         Err(not_mirrored())
     }
 
+    async fn recount(&self) -> Result<(), PoolError> {
+        Ok(())
+    }
+
+    async fn unblock_merges(&self, _: VolumeId) -> Result<(), PoolError> {
+        Ok(())
+    }
+
+    fn is_linked(&self, _: VolumeId) -> bool {
+        false
+    }
+
+    fn label(&self, _: VolumeId) -> Option<VolumeLabel> {
+        None
+    }
+
+    async fn set_label(&self, _: VolumeId, _: VolumeLabel) -> Result<(), PoolError> {
+        Ok(())
+    }
+
+    fn inventory(&self) -> Option<Inventory> {
+        None
+    }
+
+    fn settings(&self, _: VolumeId) -> VolumeSettings {
+        VolumeSettings::default()
+    }
+
+    async fn set_settings(
+        &self,
+        volume: VolumeId,
+        label: VolumeLabel,
+        _: VolumeSettings,
+    ) -> Result<(), PoolError> {
+        self.set_label(volume, label).await
+    }
+
+    fn set_peer_capacity(&self, _: Option<u64>, _: bool) {}
+
+    fn set_peer_deleted(&self, _: u64) {}
+
+    fn set_deleted(&self, _: BTreeSet<VolumeId>) {}
+
+    fn outlook(&self) -> PoolOutlook {
+        PoolOutlook::default()
+    }
+
     fn keep_holes_after(&self, _: VolumeId, _: Version) {}
 
     fn allow_format(&self, _: u32) {}
@@ -281,13 +226,13 @@ const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;
 mod tests {
     use super::*;
     use gemel_base::buffer::AlignedBuf;
-    use gemel_base::checksum::Crc32;
+    use gemel_store_api::{BlockStore, BlockWrite, StoreError};
 
     fn data(address: u64, byte: u8) -> BlockWrite {
         let mut block = AlignedBuf::zeroed(BLOCK_SIZE);
         block.fill(byte);
         let data = block.freeze();
-        BlockWrite::Data { address: BlockAddress(address), checksum: Crc32::of(&data), data }
+        BlockWrite::block(BlockAddress(address), data)
     }
 
     #[tokio::test]
@@ -295,30 +240,30 @@ mod tests {
         let pool = MemoryPool::new(3 * BLOCK_SIZE as u64);
         let (volume, version) = (VolumeId(1), Version::default());
         pool.open_volume(volume, true, None).await.unwrap();
-        pool.append(volume, version, vec![data(1, 1), data(2, 2), data(5, 5)]).await.unwrap();
-        assert_eq!(pool.append(volume, version, vec![data(9, 9)]).await, Err(StoreError::OutOfSpace));
+        pool.store.append(volume, version, vec![data(1, 1), data(2, 2), data(5, 5)]).await.unwrap();
+        assert_eq!(pool.store.append(volume, version, vec![data(9, 9)]).await, Err(StoreError::OutOfSpace));
         let overwrite = vec![data(2, 7)];
-        let _prepared = pool.prepare(volume, &overwrite).await;
-        pool.append(volume, version, overwrite).await.unwrap();
+        let _prepared = pool.store.prepare(volume, &overwrite).await;
+        pool.store.append(volume, version, overwrite).await.unwrap();
         let hole = BlockWrite::Hole { address: BlockAddress(5), count: 1 };
-        pool.append(volume, version, vec![hole]).await.unwrap();
-        let read = pool.read(volume, BlockAddress(0), 6).await.unwrap();
+        pool.store.append(volume, version, vec![hole]).await.unwrap();
+        let read = pool.store.read(volume, BlockAddress(0), 6).await.unwrap();
         assert_eq!(read.iter().map(|block| block[0]).collect::<Vec<_>>(), [0, 1, 7, 0, 0, 0]);
-        let runs = pool.allocation(volume, BlockAddress(0), 6, 10).await.unwrap();
+        let runs = pool.store.allocation(volume, BlockAddress(0), 6, 10).await.unwrap();
         let runs: Vec<_> = runs.iter().map(|run| (run.address.0, run.count, run.mapped)).collect();
         assert_eq!(runs, [(0, 1, false), (1, 2, true), (3, 3, false)]);
         assert_eq!(pool.used_bytes(volume), 2 * BLOCK_SIZE as u64);
         let taken = Version { epoch: 1, sequence: 9 };
         let snapshot = BlockWrite::Snapshot { record: Bytes::from_static(b"monday") };
-        pool.append(volume, taken, vec![snapshot]).await.unwrap();
-        pool.append(volume, Version { sequence: 10, ..taken }, vec![data(2, 9)]).await.unwrap();
-        assert_eq!(pool.read(volume, BlockAddress(2), 1).await.unwrap()[0][0], 9);
-        assert_eq!(pool.read_at(volume, taken, BlockAddress(2), 1).await.unwrap()[0][0], 7);
-        assert_eq!(pool.snapshots(volume).unwrap()[0].version, taken);
+        pool.store.append(volume, taken, vec![snapshot]).await.unwrap();
+        pool.store.append(volume, Version { sequence: 10, ..taken }, vec![data(2, 9)]).await.unwrap();
+        assert_eq!(pool.store.read(volume, BlockAddress(2), 1).await.unwrap()[0][0], 9);
+        assert_eq!(pool.store.read_at(volume, taken, BlockAddress(2), 1).await.unwrap()[0][0], 7);
+        assert_eq!(pool.store.snapshots(volume).unwrap()[0].version, taken);
         let dropped = BlockWrite::SnapshotDropped { snapshot: taken };
-        pool.append(volume, Version { sequence: 11, ..taken }, vec![dropped]).await.unwrap();
+        pool.store.append(volume, Version { sequence: 11, ..taken }, vec![dropped]).await.unwrap();
         let gone = StoreError::NoSuchSnapshot { volume, snapshot: taken };
-        assert_eq!(pool.read_at(volume, taken, BlockAddress(2), 1).await, Err(gone));
+        assert_eq!(pool.store.read_at(volume, taken, BlockAddress(2), 1).await, Err(gone));
         pool.delete_volume(volume).await.unwrap();
         assert_eq!(pool.report().used_bytes, 0);
     }

@@ -76,7 +76,7 @@ pub struct Mirrored<P: Pool> {
     peer: NodeName,
     events: EventReporter,
     own_group: u16,
-    node: Node<P>,
+    node: Node<P::Store>,
     volumes: Rc<Volumes<P>>,
     pub(super) follower: Rc<Follower<P>>,
     pool: Rc<P>,
@@ -148,7 +148,7 @@ impl<P: Pool> Mirrored<P> {
             own: own.clone(),
             peer,
             life: quorum.incarnation(),
-            store: pool.clone(),
+            store: pool.store().clone(),
             records: Rc::new(kept),
             newest: Box::new(newest),
             runtime,
@@ -236,7 +236,7 @@ impl<P: Pool> Mirrored<P> {
 
     /// The node's replicas.
     #[must_use]
-    pub fn node(&self) -> &Node<P> {
+    pub fn node(&self) -> &Node<P::Store> {
         &self.node
     }
 

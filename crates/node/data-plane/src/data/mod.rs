@@ -581,7 +581,14 @@ impl<P: Pool> DataThread<P> {
                     answer(reply, self.pool.change_disks(change).await.map_err(EngineError::from));
                 }
                 Request::ExpandPool(request, reply) => {
-                    answer(reply, self.pool.expand(request).await.map_err(EngineError::from));
+                    answer(
+                        reply,
+                        self.pool
+                            .expand_with_parity(request, None)
+                            .await
+                            .map(|(plan, _)| plan)
+                            .map_err(EngineError::from),
+                    );
                 }
                 Request::Internal(InternalRequest::Expand(request, parity, reply)) => {
                     answer(

@@ -1,6 +1,7 @@
 //! The pool interface of the data plane beyond block I/O: volumes, disks, space and shutdown.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,11 +16,16 @@ use gemel_node::internal_requests::PoolOutlook;
 use gemel_store_api::outlook::Compression;
 use gemel_store_api::pool::TierPolicy;
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
-use gemel_store_api::{ChangeLog, SnapshotStore, SnapshotSummary};
+use gemel_store_api::{LocalStore, SnapshotSummary};
 
 /// A block store with the management operations that the daemon needs.
 #[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
-pub trait Pool: SnapshotStore + ChangeLog + 'static {
+pub trait Pool: 'static {
+    /// The type of its store.
+    type Store: LocalStore + 'static;
+
+    /// The store that holds its blocks.
+    fn store(&self) -> &Rc<Self::Store>;
     /// The status of the pool.
     fn report(&self) -> PoolReport;
     /// The pool's share of the performance counters: map cache, cleaner and flushes.
@@ -64,51 +70,35 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
         _clone: VolumeId,
         _from: BlockAddress,
     ) -> Result<Option<BlockAddress>, PoolError> {
-        Err(message!("pool-cannot-detach-clones").into())
+        Err(cannot_detach().into())
     }
     /// Copies whatever a clone still inherits, and durably removes its link to its origin.
     async fn unlink_clone(&self, _clone: VolumeId) -> Result<(), PoolError> {
-        Err(message!("pool-cannot-detach-clones").into())
+        Err(cannot_detach().into())
     }
     /// Makes the space counts exact.
-    #[doc(hidden)]
-    async fn recount(&self) -> Result<(), PoolError> {
-        Ok(())
-    }
+    async fn recount(&self) -> Result<(), PoolError>;
     /// Lets the map do without the unreadable rows of a local volume, if they block the merges that other volumes need.
-    #[doc(hidden)]
-    async fn unblock_merges(&self, _volume: VolumeId) -> Result<(), PoolError> {
-        Ok(())
-    }
+    async fn unblock_merges(&self, volume: VolumeId) -> Result<(), PoolError>;
     /// Whether a volume is a clone that is linked to its origin in this pool.
-    fn is_linked(&self, _volume: VolumeId) -> bool {
-        false
-    }
+    fn is_linked(&self, volume: VolumeId) -> bool;
     /// The record of a volume.
     fn volume_record(&self, volume: VolumeId) -> Option<Bytes>;
     /// Replaces the record durably.
     async fn save_volume_record(&self, volume: VolumeId, record: &[u8]) -> Result<(), PoolError>;
     /// The label of a volume.
-    fn label(&self, _volume: VolumeId) -> Option<VolumeLabel> {
-        None
-    }
+    fn label(&self, volume: VolumeId) -> Option<VolumeLabel>;
     /// Stores the label of a volume durably, if the pool has that volume and no newer label.
-    async fn set_label(&self, _volume: VolumeId, _label: VolumeLabel) -> Result<(), PoolError> {
-        Ok(())
-    }
+    async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), PoolError>;
     /// Fails if the pool holds a different volume with the same ID.
     fn check_label(&self, volume: VolumeId, label: Option<&VolumeLabel>) -> Result<(), PoolError> {
         match self.label(volume).zip(label) {
-            Some((stored, label)) if !stored.is_same_volume(label) => {
-                Err(message!("pool-volume-id-conflict", name = stored.name).into())
-            }
+            Some((stored, label)) if !stored.is_same_volume(label) => Err(id_conflict(&stored).into()),
             _ => Ok(()),
         }
     }
     /// The volumes in the pool; `None` if the pool is not persistent.
-    fn inventory(&self) -> Option<Inventory> {
-        None
-    }
+    fn inventory(&self) -> Option<Inventory>;
     /// Whether any of its disks is a hard disk.
     fn is_rotational(&self) -> bool {
         false
@@ -123,41 +113,29 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     /// Sets the tier on which a volume's data is kept. The policy is not stored: it is set whenever the volume is opened.
     fn set_tier_policy(&self, _volume: VolumeId, _policy: TierPolicy) {}
     /// Sets whether a volume's cold blocks are compressed. The setting is not stored.
-    #[doc(hidden)]
     fn set_compression(&self, _volume: VolumeId, _compression: Compression) {}
     /// Starts to compress all blocks that wait for it.
-    #[doc(hidden)]
     fn begin_compressing(&self) {}
     /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.
-    #[doc(hidden)]
     fn shortage_bytes(&self, free_bytes: u64) -> u64 {
         self.room().map_or(0, |room| free_bytes.saturating_sub(room.free_bytes))
     }
     /// Whether it is compressing data to free space.
-    #[doc(hidden)]
     fn is_freeing_space(&self) -> bool {
         false
     }
     /// Sets whether the other node is.
-    #[doc(hidden)]
     fn set_peer_freeing_space(&self, _is_freeing: bool) {}
     /// The settings that are stored with a volume's label.
-    #[doc(hidden)]
-    fn settings(&self, _volume: VolumeId) -> VolumeSettings {
-        VolumeSettings::default()
-    }
+    fn settings(&self, volume: VolumeId) -> VolumeSettings;
     /// Like [`Self::set_label`], and stores the settings with it.
-    #[doc(hidden)]
     async fn set_settings(
         &self,
         volume: VolumeId,
         label: VolumeLabel,
-        _settings: VolumeSettings,
-    ) -> Result<(), PoolError> {
-        self.set_label(volume, label).await
-    }
+        settings: VolumeSettings,
+    ) -> Result<(), PoolError>;
     /// The space that compression has freed of a volume and its snapshots.
-    #[doc(hidden)]
     fn saved_bytes(&self, _volume: VolumeId) -> u64 {
         0
     }
@@ -171,24 +149,17 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     fn set_peer_room(&self, room: Option<Headroom>);
     /// Sets what the other node's pool can hold of mirrored volumes, and whether that limits them while they are out of
     /// sync.
-    #[doc(hidden)]
-    fn set_peer_capacity(&self, _capacity_bytes: Option<u64>, _is_enforced: bool) {}
+    fn set_peer_capacity(&self, capacity_bytes: Option<u64>, is_enforced: bool);
     /// Sets the space that the other node could free by purging deleted volumes.
-    #[doc(hidden)]
-    fn set_peer_deleted(&self, _bytes: u64) {}
+    fn set_peer_deleted(&self, bytes: u64);
     /// Sets the cluster's deleted volumes. A write that needs their space waits for it.
-    #[doc(hidden)]
-    fn set_deleted(&self, _volumes: BTreeSet<VolumeId>) {}
+    fn set_deleted(&self, volumes: BTreeSet<VolumeId>);
     /// The space that purging the deleted volumes would free.
-    #[doc(hidden)]
     fn deleted_bytes(&self) -> u64 {
         0
     }
     /// What the next write or the next disk failure would meet.
-    #[doc(hidden)]
-    fn outlook(&self) -> PoolOutlook {
-        PoolOutlook::default()
-    }
+    fn outlook(&self) -> PoolOutlook;
     /// All limits on a volume's space.
     fn rooms(&self, volume: VolumeId) -> SpaceLimits;
     /// Frees all space of a volume that is no longer in use. An unknown volume is not an error.
@@ -201,12 +172,8 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), String>;
     /// Applies a change to the disks.
     async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError>;
-    /// Adds disks, or takes the space of disks that have grown. A dry run only returns the plan.
-    async fn expand(&self, request: ExpandRequest) -> Result<ExpansionPlan, PoolError> {
-        Ok(self.expand_with_parity(request, None).await?.0)
-    }
-    /// The same with the parity that the tier is to have. Also returns its parity before and after.
-    #[doc(hidden)]
+    /// Adds disks, or takes the space of disks that have grown. A dry run only returns the plan. Also returns the tier's
+    /// parity before and after.
     async fn expand_with_parity(
         &self,
         _request: ExpandRequest,
@@ -216,6 +183,18 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     }
     /// Closes the pool cleanly, so that the next start needs no recovery.
     async fn close(&self) -> Result<(), PoolError>;
+}
+
+/// The error of a pool that cannot detach clones.
+#[must_use]
+pub fn cannot_detach() -> Message {
+    message!("pool-cannot-detach-clones")
+}
+
+/// The error for a volume whose ID belongs to the `stored` one.
+#[must_use]
+pub fn id_conflict(stored: &VolumeLabel) -> Message {
+    message!("pool-volume-id-conflict", name = stored.name)
 }
 
 /// Why a pool operation failed.

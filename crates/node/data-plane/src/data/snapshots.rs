@@ -12,7 +12,7 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_mirror::Coverage;
 use gemel_node::engine::{EngineError, InheritedCopy, VolumeSnapshot};
 use gemel_pair::ServedStore;
-use gemel_store_api::{BlockWrite, INHERITED, SnapshotEntry};
+use gemel_store_api::{BlockWrite, INHERITED, LocalStore, SnapshotEntry};
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{GroupParticipant, PruneRule, RecoveryPoint, SnapshotError, Volume, take_group_snapshot};
 
@@ -118,7 +118,7 @@ impl<P: Pool> DataThread<P> {
 
     /// The snapshots of a volume that the pool has set aside.
     pub(super) fn set_aside(&self, id: VolumeId) -> Vec<VolumeSnapshot> {
-        let aside = self.pool.set_aside(id).into_iter();
+        let aside = self.pool.store().set_aside(id).into_iter();
         let decoded = |SnapshotEntry { version, record }| {
             Some(VolumeSnapshot { volume: id, version, record: SnapshotRecord::decode_aside(&record)? })
         };
@@ -128,11 +128,11 @@ impl<P: Pool> DataThread<P> {
     /// Drops a snapshot that was set aside. The other node is not involved.
     pub(super) async fn drop_set_aside(&self, id: VolumeId, snapshot: Version) -> Result<(), EngineError> {
         // It may belong to the volume again.
-        if !self.pool.set_aside(id).iter().any(|kept| kept.version == snapshot) {
+        if !self.pool.store().set_aside(id).iter().any(|kept| kept.version == snapshot) {
             return Ok(());
         }
         let drop = vec![BlockWrite::SnapshotDropped { snapshot }];
-        let dropped = self.pool.start_append_at(id, self.pool.newest(id), drop);
+        let dropped = self.pool.store().start_append_at(id, self.pool.newest(id), drop);
         Ok(dropped.map_err(SnapshotError::from)?.await.map_err(SnapshotError::from)?)
     }
 
@@ -154,7 +154,7 @@ impl<P: Pool> DataThread<P> {
     }
 
     /// A volume that this node serves.
-    pub(super) fn device(&self, id: VolumeId) -> Result<Volume<ServedStore<P>>, EngineError> {
+    pub(super) fn device(&self, id: VolumeId) -> Result<Volume<ServedStore<P::Store>>, EngineError> {
         let served = self.volumes.get(id).ok_or(EngineError::NoSuchVolume(id))?;
         let device = served.unit.device();
         device.map(|device| (*device).clone()).ok_or_else(|| EngineError::NotServedHere(served.name()))

@@ -66,7 +66,7 @@ impl<P: Pool> DataThread<P> {
             while let Some(next) = part.next.filter(|next| *next == from || began.elapsed() < PART_DURATION) {
                 let step = match &mirrored {
                     Some(mirrored) => mirrored.node().verify(volume, BlockAddress(next)).await,
-                    None => read_through(&*pool, &*runtime, volume, BlockAddress(next)).await,
+                    None => read_through(&**pool.store(), &*runtime, volume, BlockAddress(next)).await,
                 };
                 let Some(step) = step else { break };
                 part.next = step.next.map(|next| next.0);

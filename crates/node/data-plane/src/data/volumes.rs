@@ -33,7 +33,7 @@ use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{Shrinking, Volume, VolumeParameters, VolumeServices};
 
 /// A logical unit as the daemon serves it.
-pub type Unit<P> = LogicalUnit<Volume<ServedStore<P>>>;
+pub type Unit<P> = LogicalUnit<Volume<ServedStore<<P as Pool>::Store>>>;
 
 /// A volume in service.
 pub struct ServedVolume<P: Pool> {
@@ -187,7 +187,7 @@ impl<P: Pool> Volumes<P> {
             geometry: DeviceGeometry::of_bytes(spec.size_bytes, spec.sector_bytes),
         };
         let services = VolumeServices {
-            store: Rc::new(ServedStore::Local(self.pool.clone())),
+            store: Rc::new(ServedStore::Local(self.pool.store().clone())),
             runtime: self.runtime.clone(),
             pool: self.buffers.clone(),
         };
@@ -226,7 +226,7 @@ impl<P: Pool> Volumes<P> {
         spec: &VolumeSpec,
         epoch: Rc<Cell<u32>>,
         access: Rc<dyn AccessAuthority>,
-    ) -> Services<Volume<ServedStore<P>>> {
+    ) -> Services<Volume<ServedStore<P::Store>>> {
         Services {
             runtime: self.runtime.clone(),
             reservations: Rc::new(ReservationSaver::new(spec.id, epoch, self.control.clone())),
@@ -476,7 +476,7 @@ struct Resolver<P: Pool> {
     volumes: Weak<Volumes<P>>,
 }
 
-impl<P: Pool> CopyResolver<Volume<ServedStore<P>>> for Resolver<P> {
+impl<P: Pool> CopyResolver<Volume<ServedStore<P::Store>>> for Resolver<P> {
     fn resolve(&self, initiator: &InitiatorPort, naa: &[u8; 16]) -> Option<Rc<Unit<P>>> {
         let volumes = self.volumes.upgrade()?;
         let found = volumes.all().into_iter().find(|served| served.unit.identity().naa() == *naa)?;

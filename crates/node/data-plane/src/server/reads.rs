@@ -1,5 +1,5 @@
 //! A connection's plain reads, on the ordering thread: plans each one, and leaves its transfer and its response to the
-//! transport half (`transfers`). A read that cannot be planned, or whose transfer fails, is executed like any command.
+//! transport half (`transfers`). A read whose transfer fails is executed like any command.
 
 use std::collections::HashMap;
 use std::task::{Context, Poll};
@@ -12,14 +12,14 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use super::placement::Placement;
 use super::ticket::{Arrived, Responder, Ticket};
 use super::transport::Machine;
-use gemel_base::read_plan::{Outcome, Transfer, Transferred};
-use gemel_scsi::plain_read::PlainRead;
+use gemel_base::read_plan::{Outcome, Transferred};
+use gemel_scsi::plain_read::{DataIn, PlainRead};
 use gemel_threads::InFlight;
 use gemel_volume::device::BlockDevice;
 
 /// The plain reads that have not ended.
 pub struct Reads<D, R: Responder> {
-    /// Those that wait for the map, or are executed in the ordinary way.
+    /// Those that wait for the device, or are executed again.
     waiting: FuturesUnordered<LocalBoxFuture<'static, Step<D, R>>>,
     transferring: HashMap<<R::Machine as Machine>::Task, Box<Read<D, R>>>,
     /// Reads from memory end at once. They count as load until the commands that arrived with them have started.
@@ -34,7 +34,7 @@ struct Read<D, R: Responder> {
 }
 
 enum Step<D, R: Responder> {
-    Planned(Box<Read<D, R>>, Option<Transfer>),
+    Planned(Box<Read<D, R>>, Option<DataIn>),
     Executed(<R::Machine as Machine>::Instruction),
 }
 
@@ -64,8 +64,8 @@ impl<D: BlockDevice + 'static, R: Responder> Reads<D, R> {
         };
         let mut read = Box::new(Read { ticket, plain, planning: Duration::ZERO });
         let mut planning = Box::pin(async move {
-            let transfer = read.plain.plan().await;
-            Step::Planned(read, transfer)
+            let data = read.plain.plan().await;
+            Step::Planned(read, data)
         });
         match planning.as_mut().now_or_never() {
             Some(step) => self.take_step(step, transport),
@@ -91,20 +91,20 @@ impl<D: BlockDevice + 'static, R: Responder> Reads<D, R> {
     }
 
     fn take_step(&mut self, step: Step<D, R>, transport: &mut Placement<R::Machine>) {
-        let (mut read, transfer) = match step {
+        let (mut read, data) = match step {
             Step::Executed(done) => return transport.apply(done),
             Step::Planned(read, None) => return self.execute(read),
-            Step::Planned(read, Some(transfer)) => (read, transfer),
+            Step::Planned(read, Some(data)) => (read, data),
         };
         let task = read.ticket.responder.task();
         read.planning = read.ticket.elapsed();
-        match transfer.into_data() {
-            Ok(data) => {
+        match data {
+            DataIn::Ready(data) => {
                 let load = self.finish(read, &Ok(Transferred::default()));
                 self.answered.extend(load);
                 transport.apply(R::Machine::read_done(task, data));
             }
-            Err(transfer) => {
+            DataIn::Transfer(transfer) => {
                 self.transferring.insert(task, read);
                 transport.transfer(task, transfer);
             }

@@ -18,7 +18,7 @@ use gemel_scsi::limits;
 use gemel_scsi::session::{Inventory, Presence, Session};
 use gemel_volume::Volume;
 
-pub type Device<P> = Volume<ServedStore<P>>;
+pub type Device<P> = Volume<ServedStore<<P as Pool>::Store>>;
 
 /// A session's attachment to its target.
 pub struct Attachment<P: Pool> {
@@ -136,6 +136,12 @@ impl<P: Pool> Inventory<Device<P>> for OneVolume<P> {
     fn find(&self, lun: u16) -> Presence<Device<P>> {
         if lun == 0 { Presence::Online(self.0.id, self.0.unit.clone()) } else { Presence::Missing }
     }
+
+    fn open_path(&self) -> bool {
+        true
+    }
+
+    fn close_path(&self) {}
 }
 
 /// A shared target, as one initiator sees it.

@@ -27,6 +27,12 @@ impl Inventory<MemoryDevice> for Luns {
             None => Presence::Missing,
         }
     }
+
+    fn open_path(&self) -> bool {
+        true
+    }
+
+    fn close_path(&self) {}
 }
 
 /// A session with LUNs 1 and 300, whose unit attentions have been taken.

@@ -16,9 +16,9 @@ pub(crate) fn record_block(record: &[u8]) -> Bytes {
     block.freeze()
 }
 
-/// The block, aligned for direct I/O. It is copied if it is not page-aligned.
+/// The blocks, aligned for direct I/O. They are copied if they are not page-aligned.
 pub(crate) fn aligned(array: &Array, data: Bytes) -> Bytes {
-    assert_eq!(data.len(), BLOCK_SIZE, "blocks are written whole");
+    assert!(data.len().is_multiple_of(BLOCK_SIZE), "blocks are written whole");
     if is_block_aligned(&data) { data } else { array.buffers().copy_of(&data).freeze() }
 }
 

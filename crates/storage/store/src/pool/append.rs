@@ -10,20 +10,18 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_base::buffer::is_block_aligned;
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_format::batch::{Content, Entry};
 use gemel_map::Map;
 use gemel_map::lsm::Effort;
-use gemel_store_api::extent::{Extent, Writes};
 use gemel_store_api::{BlockWrite, MAX_SNAPSHOT_RECORD_BYTES, StoreError};
 
 use super::Store;
 use crate::base::statistics::add;
 use crate::format::block::{Item, aligned, record_block};
-use crate::io::log::{DataRun, Records};
+use crate::io::log::Record;
 use crate::state::contents::{VolumeState, has_tree};
 use crate::state::copies::PinnedBlocks;
 
@@ -33,17 +31,9 @@ impl Store {
         &self,
         volume: VolumeId,
         version: Version,
-        writes: Writes,
+        writes: Vec<BlockWrite>,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + use<>, StoreError> {
-        let (records, pins) = match writes {
-            Writes::Extent(extent) if extent.pieces().iter().all(|piece| is_block_aligned(piece)) => {
-                (Records::Run(self.admit_extent(volume, version, extent)?), Vec::new())
-            }
-            writes => {
-                let (items, pins) = self.admit(volume, version, writes.into_blocks())?;
-                (Records::Items(items.into()), pins)
-            }
-        };
+        let (records, pins) = self.admit(volume, version, writes)?;
         Ok(self.parts().log.submit_holding(records, pins))
     }
 
@@ -154,27 +144,6 @@ impl Store {
         if blocks == 0 || self.parts().space.admits(volume, blocks + margin) { Vec::new() } else { unknown }
     }
 
-    /// Like [`Self::admit`].
-    fn admit_extent(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        extent: Extent,
-    ) -> Result<DataRun, StoreError> {
-        let mut demand = Demand::default();
-        {
-            let contents = self.parts().contents.borrow();
-            let state = contents.volumes.get(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
-            let newest = state.snapshots.newest();
-            contents.map.have_space(volume, extent.blocks(), newest, |address, has_space| {
-                demand.add(state, address, has_space && newest < Some(version));
-            });
-        }
-        self.reserve(volume, &demand)?;
-        add(&self.parts().env.statistics.written_blocks, extent.checksums().len() as u64);
-        Ok(DataRun::new(volume, version, extent, demand.reserved as u32))
-    }
-
     fn reserve(&self, volume: VolumeId, demand: &Demand) -> Result<(), StoreError> {
         let (space, compressor) = (&self.parts().space, &self.parts().compressor);
         let is_admitted = match compressor.may_have_compressed(volume) {
@@ -202,7 +171,7 @@ impl Store {
         volume: VolumeId,
         version: Version,
         writes: Vec<BlockWrite>,
-    ) -> Result<(Vec<Item>, Vec<Rc<PinnedBlocks>>), StoreError> {
+    ) -> Result<(Vec<Record>, Vec<Rc<PinnedBlocks>>), StoreError> {
         let mut borrowed = self.parts().contents.borrow_mut();
         let contents = &mut *borrowed;
         if let [BlockWrite::SnapshotDropped { snapshot }] = writes[..]
@@ -214,21 +183,29 @@ impl Store {
         let state = contents.volumes.get_mut(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
         let newest = state.snapshots.newest();
         let is_current = newest < Some(version);
-        let (mut items, mut pins) = (Vec::with_capacity(writes.len()), Vec::new());
-        let (mut demand, mut binder) = (Demand::default(), Binder::default());
+        let (mut records, mut pins) = (Vec::with_capacity(writes.len()), Vec::new());
+        let (mut demand, mut binder, mut written) = (Demand::default(), Binder::default(), 0);
+        let mut count_new = |state: &VolumeState, blocks: Range<u64>| {
+            let before = demand.reserved;
+            contents.map.have_space(volume, blocks, newest, |address, has_space| {
+                demand.add(state, address, is_current && has_space)
+            });
+            (demand.reserved - before) as u32
+        };
         for write in writes {
             let mut entry = Entry { volume, address: BlockAddress(0), version, content: Content::Lost };
-            let (mut payload, mut is_reserved) = (None, false);
-            if let BlockWrite::Data { address, .. } | BlockWrite::Unreadable { address, .. } = write {
-                is_reserved =
-                    demand.add(state, address, is_current && contents.map.has_space(volume, address, newest));
-            }
+            let (mut payload, mut new_blocks) = (None, 0);
             match write {
-                BlockWrite::Data { address, data, checksum } => {
-                    let identity = BlockIdentity { volume, address, version };
-                    (entry.address, entry.content) =
-                        (address, Content::Data { checksum: binder.bind(checksum, &identity) });
-                    payload = Some(aligned(self.array(), data));
+                BlockWrite::Data(extent) => {
+                    let bind = |(address, own): (_, &Crc32)| {
+                        binder.bind(*own, &BlockIdentity { volume, address, version })
+                    };
+                    let checksums =
+                        extent.blocks().map(BlockAddress).zip(extent.checksums()).map(bind).collect();
+                    let data = aligned(self.array(), extent.data().clone());
+                    (entry.address, written) = (extent.address(), written + extent.checksums().len() as u64);
+                    records.push(Record::extent(entry, data, checksums, count_new(state, extent.blocks())));
+                    continue;
                 }
                 BlockWrite::Hole { address, count } => {
                     (entry.address, entry.content) = (address, Content::Hole { count });
@@ -236,23 +213,23 @@ impl Store {
                 BlockWrite::Unreadable { address, .. } => {
                     self.parts().damage.note(volume, address);
                     (entry.address, entry.content) = (address, Content::Unreadable);
+                    new_blocks = count_new(state, write.blocks());
                 }
                 BlockWrite::Shared { address, blocks } => {
                     let found = self.parts().sharing.found(&blocks);
                     let found = found.ok_or(StoreError::NotShared(blocks.source))?;
                     for (entry, payload) in found.log_entries(volume, address, version) {
-                        let mut of_entry = 0;
-                        if let Content::Shared { blocks, .. } = entry.content {
-                            let blocks = entry.address.0..entry.address.0 + u64::from(blocks);
-                            contents.map.have_space(volume, blocks, newest, |address, has_space| {
-                                of_entry += u32::from(demand.add(state, address, is_current && has_space));
-                            });
-                        }
+                        let count = if let Content::Shared { blocks, .. } = entry.content {
+                            u64::from(blocks)
+                        } else {
+                            0
+                        };
+                        let new_blocks = count_new(state, entry.address.0..entry.address.0 + count);
                         // Recovery needs a separate read for each record.
                         if entry.has_record() {
                             self.parts().log.add_log_bytes(RECORD_COST_BYTES);
                         }
-                        items.push(Item { entry, payload, new_blocks: of_entry });
+                        records.push(Item { entry, payload, new_blocks }.into());
                     }
                     pins.push(found);
                     continue;
@@ -273,14 +250,16 @@ impl Store {
                     entry.content = Content::SnapshotDropped { snapshot };
                 }
             }
-            items.push(Item { entry, payload, new_blocks: u32::from(is_reserved) });
+            records.push(Item { entry, payload, new_blocks }.into());
         }
         drop(borrowed);
         self.reserve(volume, &demand)?;
-        self.parts().contents.borrow_mut().announce_holes(volume, items.iter().map(|item| &item.entry));
-        let written = items.iter().filter(|item| matches!(item.entry.content, Content::Data { .. }));
-        add(&self.parts().env.statistics.written_blocks, written.count() as u64);
-        Ok((items, pins))
+        self.parts()
+            .contents
+            .borrow_mut()
+            .announce_holes(volume, records.iter().map(|record| &record.item.entry));
+        add(&self.parts().env.statistics.written_blocks, written);
+        Ok((records, pins))
     }
 }
 
@@ -293,23 +272,22 @@ struct Demand {
 }
 
 impl Demand {
-    /// Counts a block, and returns whether space must be reserved for it. `has_space` means that it replaces data which
+    /// Counts a block. `has_space` means that it replaces data which
     /// nothing keeps. A write into history never does.
-    fn add(&mut self, state: &VolumeState, address: BlockAddress, has_space: bool) -> bool {
+    fn add(&mut self, state: &VolumeState, address: BlockAddress, has_space: bool) {
         let is_new = !has_space || mutant::is(Mutant::OverwriteNeedsSpace);
         // The block's space counts as used until the hole settles, and must then pass to this write.
         let is_reserved = is_new || state.is_becoming_hole(address);
         self.blocks += 1;
         self.new_blocks += u64::from(is_new);
         self.reserved += u64::from(is_reserved);
-        is_reserved
     }
 }
 
 /// The blocks of a write that take space.
 pub(crate) fn blocks_with_data(write: &BlockWrite) -> Range<u64> {
     match write {
-        BlockWrite::Data { .. } | BlockWrite::Unreadable { .. } | BlockWrite::Shared { .. } => write.blocks(),
+        BlockWrite::Data(_) | BlockWrite::Unreadable { .. } | BlockWrite::Shared { .. } => write.blocks(),
         BlockWrite::Hole { .. } | BlockWrite::Snapshot { .. } | BlockWrite::SnapshotDropped { .. } => 0..0,
     }
 }

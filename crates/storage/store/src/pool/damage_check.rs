@@ -6,7 +6,6 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockStore, ChangeLog, StoreError};
 
 use super::Store;
-use crate::io::read::View;
 use crate::state::damage::{BlockRanges, Unreadable};
 use crate::state::runs::Source;
 
@@ -134,7 +133,7 @@ impl Store {
         address: BlockAddress,
     ) -> Result<bool, StoreError> {
         let (parts, bad_places) = (self.parts(), &self.parts().damage.bad_places);
-        let runs = match parts.reader.plan(volume, at, address, 1).await {
+        let runs = match parts.reader.look_up(volume, at, address, 1).await {
             Err(StoreError::Medium { .. }) => return Ok(true),
             runs => runs?,
         };
@@ -146,7 +145,7 @@ impl Store {
         if is_lost || place.is_some_and(|place| bad_places.borrow().contains(&place)) {
             return Ok(true);
         }
-        match parts.reader.read(volume, View::Stored(at), address, 1).await {
+        match parts.reader.read_stored(volume, at, address, 1).await {
             Err(StoreError::Medium { .. }) => {
                 let has_room = bad_places.borrow().len() < MAX_BAD_PLACES;
                 bad_places.borrow_mut().extend(place.filter(|_| has_room));

@@ -9,11 +9,10 @@
 use std::ops::Range;
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_base::checksum::Crc32;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::batch::MAX_ADDRESS;
 use gemel_store_api::outlook::CopyTarget;
-use gemel_store_api::{BlockStore, BlockWrite, INHERITED, SnapshotStore, StoreError};
+use gemel_store_api::{BlockStore, BlockWrite, Extent, INHERITED, SnapshotStore, StoreError};
 
 use super::Store;
 
@@ -45,14 +44,7 @@ impl Store {
             let count = run.len() as u64;
             if run[0] {
                 let pieces = self.read_at(origin, at, first, count).await?;
-                let blocks = pieces
-                    .iter()
-                    .flat_map(|piece| piece.chunks(BLOCK_SIZE).map(|block| piece.slice_ref(block)));
-                writes.extend((first.0..).zip(blocks).map(|(address, data)| BlockWrite::Data {
-                    address: BlockAddress(address),
-                    checksum: Crc32::of(&data),
-                    data,
-                }));
+                writes.extend(Extent::covering(first, &pieces).map(BlockWrite::Data));
             }
             first = first.offset(count);
         }

@@ -14,7 +14,7 @@ mod restore;
 pub(crate) mod space;
 mod views;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::rc::Rc;
 
@@ -24,22 +24,21 @@ use futures::lock::{Mutex, MutexLockFuture};
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, OpenError};
 use gemel_base::checksum::Crc32;
-use gemel_base::read_plan::ReadPlan;
+use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_format::batch::{Content, Entry};
 use gemel_map::Map;
 use gemel_map::lsm::TreeUsage;
 use gemel_message::{Message, ToMessage};
 use gemel_read_cache::ReadCache;
-use gemel_store_api::extent::Writes;
 use gemel_store_api::outlook::{CacheUsage, CopyTarget};
-use gemel_store_api::{BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, StoreError};
+use gemel_store_api::{BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, StoreError, WriteScope};
 
 use crate::base::env::Env;
 use crate::base::statistics::Statistics;
 use crate::format::block::{Item, record_block};
 use crate::io::log::Log;
-use crate::io::read::{BlockReader, View};
+use crate::io::read::BlockReader;
 use crate::io::unkeyed::UnkeyedReads;
 use crate::policies::cleaner::Cleaner;
 use crate::policies::compression::Compressor;
@@ -70,6 +69,7 @@ use append::blocks_with_data;
 pub struct Store {
     parts: Rc<Parts>,
     salvage: Salvage,
+    may_share: Rc<Cell<bool>>,
     // Serializes expansions: each is planned on the result of the previous one.
     expanding: Rc<Mutex<()>>,
 }
@@ -128,6 +128,11 @@ impl Store {
     #[must_use]
     pub fn salvage(&self) -> Salvage {
         self.salvage
+    }
+
+    /// Sets whether volumes may share blocks and mark unreadable ones, as they may at first. An older member may support neither.
+    pub fn allow_sharing(&self, is_allowed: bool) {
+        self.may_share.set(is_allowed);
     }
 
     /// Replaces the read cache by an empty one that takes at most `bytes` of memory. A store opens without one.
@@ -307,30 +312,11 @@ impl BlockStore for Store {
         version: Version,
         writes: Vec<BlockWrite>,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        self.start(volume, version, writes.into())
-    }
-
-    fn start_writes(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Writes,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
         self.start(volume, version, writes)
     }
 
     async fn pace_copy(&self, volume: VolumeId, blocks: u64, target: CopyTarget) {
         self.parts.compressor.pace_copy(volume, blocks, target).await;
-    }
-
-    async fn prepare_writes(&self, volume: VolumeId, writes: &Writes) -> Prepared {
-        let blocks = match writes {
-            Writes::Blocks(writes) => return self.prepare(volume, writes).await,
-            Writes::Extent(extent) => std::iter::once(extent.blocks()),
-        };
-        self.learn_space(volume, blocks.clone()).await;
-        self.wait_for_space(volume, blocks).await;
-        Prepared::NOTHING
     }
 
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
@@ -354,6 +340,9 @@ impl BlockStore for Store {
         from: BlockAddress,
         count: u64,
     ) -> Result<Option<(SharedBlocks, Prepared)>, StoreError> {
+        if !self.may_share.get() {
+            return Ok(None);
+        }
         let found = self
             .parts
             .sharing
@@ -362,26 +351,22 @@ impl BlockStore for Store {
         Ok(found.map(|found| (found.blocks, Prepared::holding(found))))
     }
 
-    async fn read(
+    fn reach(&self) -> WriteScope {
+        if self.may_share.get() { WriteScope::Here } else { WriteScope::Unequal }
+    }
+
+    fn may_be_elsewhere(&self) -> bool {
+        false
+    }
+
+    async fn fetch(
         &self,
         volume: VolumeId,
         address: BlockAddress,
         count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        self.parts.reader.read(volume, View::Stored(None), address, count).await
-    }
-
-    async fn read_cached(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        self.parts.reader.read(volume, View::Cached, address, count).await
-    }
-
-    async fn plan_read(&self, volume: VolumeId, address: BlockAddress, count: u64) -> Option<ReadPlan> {
-        self.parts.reader.plan_transfer(volume, address, count).await
+        mode: ReadMode,
+    ) -> Result<Fetched, StoreError> {
+        self.parts.reader.read((volume, None), address, count, mode).await
     }
 
     async fn allocation(

@@ -87,7 +87,12 @@ impl Store {
         let parts = Rc::new(Parts::connect(env, recovered.contents, recovered.segments, chain, replay_from));
         // The replayed log counts, because the next recovery would replay it again.
         parts.log.add_log_bytes(due_bytes.max(replayed_blocks * BLOCK_SIZE as u64));
-        let store = Self { parts: parts.clone(), salvage: recovered.salvage, expanding: Rc::default() };
+        let store = Self {
+            parts: parts.clone(),
+            salvage: recovered.salvage,
+            may_share: Rc::new(true.into()),
+            expanding: Rc::default(),
+        };
         if let Some(map) = parts.contents.borrow().tree() {
             map.tables().attach(&parts.compaction);
         }

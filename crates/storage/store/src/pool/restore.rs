@@ -25,7 +25,7 @@ use crate::state::contents;
 use crate::state::map::StoreMap;
 
 impl Store {
-    /// Implements [`SnapshotStore::restore`](gemel_store_api::SnapshotStore::restore).
+    /// Implements [`Restore::restore`](gemel_store_api::Restore::restore).
     pub(crate) async fn restore_block(
         &self,
         volume: VolumeId,

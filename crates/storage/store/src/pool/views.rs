@@ -12,8 +12,8 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::batch::Content;
 use gemel_map::{Lineage, Map};
 use gemel_store_api::{
-    BlockRun, BlockWrite, ChangeLog, ChangedRun, Changes, MAX_ANCESTORS, SnapshotEntry, SnapshotStore,
-    SnapshotSummary, StoreError, set_aside_of,
+    BlockRun, BlockWrite, ChangeLog, ChangedRun, Changes, LocalStore, MAX_ANCESTORS, Restore, SnapshotEntry,
+    SnapshotStore, SnapshotSummary, StoreError, set_aside_of,
 };
 
 use super::Store;
@@ -24,11 +24,6 @@ impl SnapshotStore for Store {
         let contents = self.parts().contents.borrow();
         let state = contents.volumes.get(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
         Ok(state.snapshots.entries().filter(|entry| set_aside_of(&entry.record).is_none()).collect())
-    }
-
-    fn set_aside(&self, volume: VolumeId) -> Vec<SnapshotEntry> {
-        let contents = self.parts().contents.borrow();
-        contents.volumes.get(&volume).map(|state| state.snapshots.set_aside()).unwrap_or_default()
     }
 
     fn snapshot_versions(&self, volume: VolumeId) -> Result<Rc<Vec<Version>>, StoreError> {
@@ -44,7 +39,7 @@ impl SnapshotStore for Store {
         address: BlockAddress,
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError> {
-        self.parts().reader.read(volume, crate::io::read::View::Stored(Some(at)), address, count).await
+        self.parts().reader.read_stored(volume, Some(at), address, count).await
     }
 
     async fn allocation_at(
@@ -80,6 +75,38 @@ impl SnapshotStore for Store {
         self.parts().reader.checksums(volume, at, address, count).await
     }
 
+    fn check_changes(
+        &self,
+        volume: VolumeId,
+        since: Version,
+        blocks: std::ops::Range<u64>,
+    ) -> Result<(), StoreError> {
+        self.parts().map_repair.check_changes(volume, since, blocks)
+    }
+}
+
+impl Restore for Store {
+    fn newest_snapshot(&self, volume: VolumeId) -> Result<Option<Version>, StoreError> {
+        Ok(self.snapshot_versions(volume)?.last().copied())
+    }
+
+    async fn restore(
+        &self,
+        volume: VolumeId,
+        at: Version,
+        address: BlockAddress,
+        data: Bytes,
+    ) -> Result<bool, StoreError> {
+        self.restore_block(volume, at, address, data).await
+    }
+}
+
+impl LocalStore for Store {
+    fn set_aside(&self, volume: VolumeId) -> Vec<SnapshotEntry> {
+        let contents = self.parts().contents.borrow();
+        contents.volumes.get(&volume).map(|state| state.snapshots.set_aside()).unwrap_or_default()
+    }
+
     fn is_peer_block(&self, block: &[u8], checksum: Crc32) -> bool {
         self.parts().sharing.has_peer_checksum(block, checksum)
     }
@@ -93,31 +120,12 @@ impl SnapshotStore for Store {
         self.parts().reader.checksum(volume, at, address).await
     }
 
-    async fn restore(
-        &self,
-        volume: VolumeId,
-        at: Version,
-        address: BlockAddress,
-        data: Bytes,
-    ) -> Result<bool, StoreError> {
-        self.restore_block(volume, at, address, data).await
-    }
-
     fn takes_late_snapshots(&self, volume: VolumeId) -> bool {
         self.parts().compaction.takes_late_snapshots(volume)
     }
 
     fn suspect_blocks(&self, volume: VolumeId) -> Vec<std::ops::Range<u64>> {
         self.parts().map_repair.suspect_blocks(volume)
-    }
-
-    fn check_changes(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        blocks: std::ops::Range<u64>,
-    ) -> Result<(), StoreError> {
-        self.parts().map_repair.check_changes(volume, since, blocks)
     }
 
     async fn discard_damaged_map(&self, volume: VolumeId, blocks: Vec<std::ops::Range<u64>>) -> bool {
@@ -134,7 +142,7 @@ impl SnapshotStore for Store {
         version: Version,
         writes: Vec<BlockWrite>,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        self.start(volume, version, writes.into())
+        self.start(volume, version, writes)
     }
 }
 

@@ -164,7 +164,7 @@ impl MapRepair {
         self.lost.replace(others);
     }
 
-    /// Implements [`SnapshotStore::suspect_blocks`](gemel_store_api::SnapshotStore::suspect_blocks).
+    /// Implements [`LocalStore::suspect_blocks`](gemel_store_api::LocalStore::suspect_blocks).
     pub(crate) fn suspect_blocks(&self, volume: VolumeId) -> Vec<Range<u64>> {
         let mut all =
             self.contents.borrow().tree().map_or(Vec::new(), |map| map.tree().suspect_blocks(volume));
@@ -188,7 +188,7 @@ impl MapRepair {
         first.map_or(Ok(()), |first| Err(StoreError::Medium { volume, address: BlockAddress(first) }))
     }
 
-    /// Implements [`SnapshotStore::discard_damaged_map`](gemel_store_api::SnapshotStore::discard_damaged_map).
+    /// Implements [`LocalStore::discard_damaged_map`](gemel_store_api::LocalStore::discard_damaged_map).
     pub(crate) async fn discard(self: &Rc<Self>, volume: VolumeId, blocks: Vec<Range<u64>>) -> bool {
         let prepared = &self.prepared;
         let state = || prepared.borrow().get(&volume).copied();
@@ -256,7 +256,7 @@ impl MapRepair {
         self.checkpoints.write_changes().await
     }
 
-    /// Implements [`SnapshotStore::trust_map`](gemel_store_api::SnapshotStore::trust_map).
+    /// Implements [`LocalStore::trust_map`](gemel_store_api::LocalStore::trust_map).
     pub(crate) async fn trust(self: &Rc<Self>, volume: VolumeId) -> Result<(), StoreError> {
         let Some(blocks) = self.contents.borrow().tree().map(|map| {
             let blocks = map.tree().suspect_blocks(volume);

@@ -8,12 +8,14 @@ use gemel_map::{MapEntry, MapExtent, MapValue};
 use crate::format::frames::Frames;
 
 /// Consecutive blocks that one operation reads.
+#[derive(Clone)]
 pub(crate) struct Run {
     pub(crate) first: BlockAddress,
     pub(crate) count: u32,
     pub(crate) source: Source,
 }
 
+#[derive(Clone)]
 pub(crate) enum Source {
     Zeros,
     Lost,

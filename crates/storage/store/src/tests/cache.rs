@@ -1,5 +1,6 @@
 //! The read cache in an open store.
 
+use gemel_base::read_plan::ReadMode;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_store_api::{BlockStore, BlockWrite, StoreError};
 
@@ -17,7 +18,11 @@ fn pool(options: StoreOptions) -> Pool {
 fn read(pool: &Pool, volume: VolumeId, first: u64, count: u64) -> (Vec<u8>, u64) {
     let reads = || pool.store.array().counters().reads.get();
     let before = reads();
-    let data = pool.block_on(pool.store.read_cached(volume, BlockAddress(first), count)).unwrap().concat();
+    let data = pool
+        .block_on(pool.store.fetch(volume, BlockAddress(first), count, ReadMode::Cached))
+        .unwrap()
+        .into_data()
+        .concat();
     (data, reads() - before)
 }
 
@@ -66,6 +71,6 @@ fn damage_is_neither_cached_nor_hidden_from_repairs() {
     assert!(read(&pool, VOLUME, 7, 1) == (data, 0));
     assert!(matches!(stored(&pool, 7, 1), Err(StoreError::Medium { .. })));
     for _ in 0..2 {
-        assert!(pool.block_on(pool.store.read_cached(VOLUME, BlockAddress(8), 1)).is_err());
+        assert!(pool.block_on(pool.store.fetch(VOLUME, BlockAddress(8), 1, ReadMode::Cached)).is_err());
     }
 }

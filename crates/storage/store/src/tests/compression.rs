@@ -13,7 +13,7 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_map::Lineage;
 use gemel_store_api::outlook::Compression;
 use gemel_store_api::space::SpaceRule;
-use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
+use gemel_store_api::{BlockStore, BlockWrite, Restore, SnapshotStore, StoreError};
 use gemel_testkit::random::Random;
 
 use super::dense::{headers, scrub};
@@ -346,7 +346,7 @@ pub(super) fn write(
     Vec::from_iter(blocks).chunks(256).try_for_each(|addresses| {
         let block = |address: &u64| {
             let data: Bytes = AlignedBuf::copy_of(&contents(*address..address + 1, sectors.clone())).freeze();
-            BlockWrite::Data { address: BlockAddress(*address), checksum: Crc32::of(&data), data }
+            BlockWrite::block(BlockAddress(*address), data)
         };
         pool.append(volume, addresses.iter().map(block).collect()).map(drop)
     })

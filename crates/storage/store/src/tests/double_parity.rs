@@ -194,11 +194,7 @@ pub(super) fn a_narrow_stripe_without_its_header_is_not_read_as_a_full_one() {
     let full = array.parity().stripe(segment, array.live(), 0);
     let (address, header) = (0..12)
         .find_map(|address| {
-            let write = BlockWrite::Data {
-                address: BlockAddress(address),
-                checksum: Crc32::of(&payload),
-                data: payload.clone(),
-            };
+            let write = BlockWrite::block(BlockAddress(address), payload.clone());
             pool.append(VOLUME, vec![write]).unwrap();
             let last = headers(&pool, segment).pop().unwrap();
             (last.members != full.members() && last.layout().q_slot() == full.q_slot())

@@ -470,7 +470,7 @@ pub(super) fn read(pool: &Pool, volume: VolumeId, blocks: Range<u64>) -> Vec<u8>
 
 pub(super) fn data(address: u64, block: &[u8]) -> BlockWrite {
     let data = AlignedBuf::copy_of(block).freeze();
-    BlockWrite::Data { address: BlockAddress(address), checksum: Crc32::of(block), data }
+    BlockWrite::block(BlockAddress(address), data)
 }
 
 pub(super) fn noise(seed: u64) -> Vec<u8> {

@@ -9,13 +9,14 @@ use gemel_array::superblock::{KEYED_FORMAT, Uuid};
 use gemel_array::{NewDisks, Slot, Tier};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
+use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_disk::Operation;
 use gemel_format::root::Root;
 use gemel_map::Lineage;
 use gemel_store_api::outlook::Compression;
-use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
+use gemel_store_api::{BlockStore, BlockWrite, LocalStore, Restore, StoreError};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
@@ -31,7 +32,8 @@ use crate::services::relocation::{self, Round};
 #[test]
 fn no_reader_or_mover_takes_an_old_page_for_the_right_one() {
     let plan = |pool: &Pool| {
-        let plan = pool.block_on(pool.store.plan_read(VOLUME, BlockAddress(5), 1)).unwrap();
+        let read = pool.block_on(pool.store.fetch(VOLUME, BlockAddress(5), 1, ReadMode::Planned));
+        let Ok(Fetched::Plan(plan)) = read else { panic!("no plan") };
         assert!(pool.block_on(plan.transfer.run(pool.store.array().buffers().clone())).is_err());
     };
     for work in [(|_| ()) as fn(&Pool), clean, compress, plan] {
@@ -206,8 +208,10 @@ fn two_old_pages_in_a_batch_cost_only_their_rows() {
 
 #[test]
 pub(super) fn without_a_key_no_reader_or_mover_takes_an_old_page_for_the_right_one() {
-    let plan =
-        |pool: &Pool| assert!(pool.block_on(pool.store.plan_read(VOLUME, BlockAddress(5), 1)).is_none());
+    let plan = |pool: &Pool| {
+        let read = pool.block_on(pool.store.fetch(VOLUME, BlockAddress(5), 1, ReadMode::Planned));
+        assert!(matches!(read, Ok(Fetched::Data(_))));
+    };
     for work in [clean as fn(&Pool), compress, plan] {
         for pool in confirming_pools() {
             drop_write(&pool, 5);
@@ -356,11 +360,7 @@ fn page(number: u64) -> Bytes {
 
 /// The pages from `first` on, for all blocks.
 fn writes(first: u64) -> Vec<BlockWrite> {
-    let write = |(address, data): (u64, Bytes)| BlockWrite::Data {
-        address: BlockAddress(address),
-        checksum: Crc32::of(&data),
-        data,
-    };
+    let write = |(address, data): (u64, Bytes)| BlockWrite::block(BlockAddress(address), data);
     (0..BLOCKS).zip((first..).map(page)).map(write).collect()
 }
 

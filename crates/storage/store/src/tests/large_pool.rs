@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use gemel_base::runtime::Runtime;
 use gemel_base::units::BlockAddress;
-use gemel_store_api::{BlockWrite, SnapshotStore};
+use gemel_store_api::{BlockWrite, LocalStore};
 
 use super::dense::headers;
 use super::pool::{OTHER, Pool, SCATTERED, VOLUME, options_with_tree};

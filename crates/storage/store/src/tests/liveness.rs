@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use gemel_array::SegmentIndex;
 use gemel_base::buffer::AlignedBuf;
-use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
-use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
+use gemel_store_api::{BlockStore, BlockWrite, LocalStore, StoreError};
 
 use super::pool::{Pool, options_with_tree};
 
@@ -83,7 +82,7 @@ pub(super) fn cleaning_does_not_replace_a_lost_block_with_earlier_data() {
     let (pool, address) = (Pool::new(4, 32, 200, options_with_tree()), BlockAddress(5000));
     pool.write(VOLUME, 0..1000).unwrap();
     let data = AlignedBuf::copy_of(&[7; BLOCK_SIZE]).freeze();
-    let version = pool.append(VOLUME, vec![BlockWrite::Data { address, checksum: Crc32::of(&data), data }]);
+    let version = pool.append(VOLUME, vec![BlockWrite::block(address, data)]);
     let segment = pool.store.parts().log.position().heads[0].current.unwrap().segment;
     pool.write(VOLUME, 1000..2000).unwrap();
     pool.block_on(pool.store.merge_map()).unwrap();

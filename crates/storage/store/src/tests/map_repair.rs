@@ -8,7 +8,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version};
 use gemel_disk::{DiskErrorKind, Operation};
 use gemel_map::lsm::{TableStorage, is_intact};
-use gemel_store_api::{BlockStore, ChangeLog, SnapshotStore, StoreError};
+use gemel_store_api::{BlockStore, ChangeLog, LocalStore, SnapshotStore, StoreError};
 use gemel_testkit::fault::{Effect, Fault};
 
 use super::hostile::overwrite;

@@ -11,7 +11,6 @@ use futures::future::{Either, join_all, select};
 use gemel_array::superblock::{EXPANSION_FORMAT, FORMAT_VERSION, KEYED_FORMAT, LogKey, MIN_FORMAT, Uuid};
 use gemel_array::{Array, FormatOptions, SegmentIndex};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
-use gemel_base::checksum::Crc32;
 use gemel_base::event::Event;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -276,5 +275,5 @@ pub(super) fn block(address: u64, version: Version) -> BlockWrite {
         words[8..].copy_from_slice(&version.sequence.to_le_bytes());
     }
     let data = data.freeze();
-    BlockWrite::Data { address: BlockAddress(address), checksum: Crc32::of(&data), data }
+    BlockWrite::block(BlockAddress(address), data)
 }

@@ -8,7 +8,7 @@ use futures::future::{join, join_all};
 use gemel_array::SegmentIndex;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
-use gemel_store_api::{BlockWrite, SnapshotStore, StoreError};
+use gemel_store_api::{BlockWrite, Restore, SnapshotStore, StoreError};
 
 use super::healing::{ROWS, fail, first_row, full_segments};
 use super::pool::{Pool, VOLUME, options_with_tree};

@@ -13,7 +13,7 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_disk::Operation;
 use gemel_format::batch::BatchHeader;
 use gemel_map::lsm::Effort;
-use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
+use gemel_store_api::{BlockStore, BlockWrite, LocalStore, SnapshotStore, StoreError};
 use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
 

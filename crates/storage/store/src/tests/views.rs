@@ -5,7 +5,7 @@ use std::pin::pin;
 use futures::FutureExt;
 
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_store_api::{BlockWrite, SnapshotStore, StoreError, overlay_record, rollback_record};
+use gemel_store_api::{BlockWrite, LocalStore, SnapshotStore, StoreError, overlay_record, rollback_record};
 
 use super::pool::{Pool, options_with_tree};
 use crate::base::options::StoreOptions;

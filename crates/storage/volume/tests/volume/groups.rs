@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use futures::future::{maybe_done, select};
 use gemel_volume::cuts::CutClock;
 use gemel_volume::recovery_line::recovery_line;
-use gemel_volume::{PruneRule, recovery_point_at};
+use gemel_volume::{PruneRule, VolumeControl, recovery_point_at};
 
 use super::*;
 
@@ -33,7 +33,7 @@ impl Site {
             pool: BufferPool::new(1 << 20),
         };
         let (volume, node) = (Volume::open(parameters, services), (id + epoch as usize) % 2);
-        volume.join_cuts(&self.clocks[node]);
+        VolumeControl(&volume).join_cuts(&self.clocks[node]);
         volume.take_recovery_point(now_ms, &[]).await.unwrap();
         (volume, node)
     }
@@ -96,7 +96,7 @@ impl Site {
             let mut all = Vec::new();
             for volume in (0..4).map(|id| self.volume(id)) {
                 let newest = recovery_point_at(&volume.window().unwrap(), at_ms).unwrap();
-                all.push(volume.candidates(newest.version, 100).await.unwrap());
+                all.push(VolumeControl(&volume).candidates(newest.version, 100).await.unwrap());
             }
             let is_consistent = async |line: &[usize]| {
                 let mut counters = Vec::new();
@@ -157,18 +157,18 @@ fn a_repeated_rollback_keeps_the_first_undo_snapshot_and_earlier_lines() {
             let (volume, before) =
                 (site.volume(id), SnapshotRecord { taken_unix_ms: 90_000, ..snapshot("before") });
             let to = volume.window().unwrap()[0].version;
-            volume.check_rollback(to, &before).await.unwrap();
-            volume.roll_back_once(to, &before).await.unwrap();
+            VolumeControl(&volume).check_rollback(to, &before).await.unwrap();
+            VolumeControl(&volume).roll_back_once(to, &before).await.unwrap();
             let undo = volume.snapshots().await.unwrap().remove(0);
             volume.close().await;
             let reopened = site.open(id, (2, volume.latest_version().sequence + 1), 91_000).await;
             site.volumes.borrow_mut()[id] = reopened;
             let volume = site.volume(id);
-            volume.roll_back_once(to, &before).await.unwrap();
+            VolumeControl(&volume).roll_back_once(to, &before).await.unwrap();
             site.runtime.sleep(Duration::from_secs(1)).await;
             assert_eq!(volume.snapshots().await.unwrap(), [undo]);
             let version = volume.latest_version();
-            volume.roll_back_once(to, &before).await.unwrap();
+            VolumeControl(&volume).roll_back_once(to, &before).await.unwrap();
             assert_eq!(volume.latest_version(), version, "hosts may have written since");
         }
         assert_eq!(site.check().await, (ROUNDS as usize, 0));
@@ -188,7 +188,7 @@ fn a_cut_delays_only_volumes_that_are_held_and_written() {
             assert_eq!(write.as_mut().output_mut().is_none(), is_held);
             cut.confirm([0, theirs]);
             write.await;
-            let newest = volume.candidates(volume.latest_version(), 1).await.unwrap()[0];
+            let newest = VolumeControl(&volume).candidates(volume.latest_version(), 1).await.unwrap()[0];
             assert_eq!(newest.horizon[1] == theirs, is_held);
         }
     });

@@ -12,7 +12,7 @@ use gemel_store_api::SnapshotStore;
 use gemel_store_api::space::SpaceRule;
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::medium::SimulatedMedium;
-use gemel_volume::{Shrinking, SnapshotError};
+use gemel_volume::{Shrinking, SnapshotError, VolumeControl};
 
 use super::*;
 
@@ -69,7 +69,7 @@ fn a_rollback_that_lacked_space_resumes_where_it_was() {
             set_quota(&store, 4096 + 3072);
             volume.roll_back(to, &record("before", 2)).await.unwrap();
             world.sleep(Duration::from_millis(3500)).await;
-            let status = volume.rollback_status().unwrap();
+            let status = VolumeControl(&volume).rollback_status().unwrap();
             assert_eq!(
                 (status.cursor, status.error),
                 (3072, Some(gemel_store_api::StoreError::OutOfSpace.into()))
@@ -78,7 +78,7 @@ fn a_rollback_that_lacked_space_resumes_where_it_was() {
                 volume.close().await;
                 volume = open_on(&store, &world, 2);
                 // Even a cursor that claims too much loses nothing.
-                volume.resume_rollback(status.mark, status.cursor + 512);
+                VolumeControl(&volume).resume_rollback(status.mark, status.cursor + 512);
                 volume.go_on_with_rollback();
             }
             set_quota(&store, 0);
@@ -108,18 +108,20 @@ fn a_rollback_that_discards_the_old_state_needs_little_more_than_its_result() {
             volume.write(3000 * 8, vec![vec![3; 4096].into()]).await.unwrap();
             expected[3000 * 4096..][..4096].fill(3);
             world.sleep(Duration::from_secs(60)).await;
-            let mut status = volume.rollback_status();
+            let mut status = VolumeControl(&volume).rollback_status();
             assert!(status.is_some(), "the first marker keeps the old state");
             for epoch in 2..200 {
                 volume.close().await;
                 volume = open_on(&store, &world, epoch);
-                volume.allow_marker_renewal(interval);
-                status.iter().for_each(|status| volume.resume_rollback(status.mark, status.cursor));
+                VolumeControl(&volume).allow_marker_renewal(interval);
+                status
+                    .iter()
+                    .for_each(|status| VolumeControl(&volume).resume_rollback(status.mark, status.cursor));
                 assert!(volume.read(0, 3072 * 8).await.unwrap().concat() == expected);
                 let Some(_) = volume.rollback().unwrap() else { break };
                 volume.go_on_with_rollback();
                 world.sleep(Duration::from_millis(u64::from(epoch * epoch))).await;
-                status = volume.rollback_status();
+                status = VolumeControl(&volume).rollback_status();
             }
             assert_eq!(*store.snapshot_versions(VOLUME).unwrap(), [to]);
         };
@@ -189,7 +191,7 @@ async fn random_operations(world: &Rc<World>, seed: u64) -> u32 {
     };
     let below = |limit: u64| world.random() % limit;
     let (volume, mut now, mut size) = (open(VOLUME), vec![0; MODEL_BLOCKS as usize], MODEL_BLOCKS);
-    volume.allow_snapshots_during_rollback();
+    VolumeControl(&volume).allow_snapshots_during_rollback();
     let (mut snapshots, mut overlays) = (Vec::<(Version, Contents)>::new(), 0);
     for step in 1..=70u8 {
         let record = record(&format!("s{step}"), step.into());

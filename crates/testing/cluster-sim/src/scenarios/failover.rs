@@ -3,6 +3,7 @@
 use futures::future::join;
 
 use super::*;
+use gemel_base::read_plan::ReadMode;
 use gemel_volume::device::BlockDevice;
 
 #[test]
@@ -464,7 +465,7 @@ pub(crate) async fn a_read_past_the_unit(cluster: Rc<Cluster>) {
     let slot = outcome.clone();
     let world = cluster.incarnation(P).unwrap().world.clone();
     world.spawn(Box::pin(async move {
-        let is_planned = served.volume.plan_read(0, 8).await.is_some();
+        let is_planned = served.volume.fetch(0, 8, ReadMode::Planned).await.is_ok();
         slot.set(Some(is_planned || served.volume.read(0, 8).await.is_ok()));
     }));
     pass(&cluster, 20).await;

@@ -6,7 +6,7 @@ use super::*;
 use crate::room::DataPlane;
 use gemel_base::units::Version;
 use gemel_store::segments::SegmentState;
-use gemel_store_api::{SnapshotStore, StoreError};
+use gemel_store_api::{LocalStore, SnapshotStore, StoreError};
 use gemel_store_sim::TREE_SEEDS;
 use gemel_volume::SnapshotError;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};

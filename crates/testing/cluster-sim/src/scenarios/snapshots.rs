@@ -4,7 +4,7 @@
 use super::rooms::force_stale_node;
 use super::*;
 use gemel_base::units::Version;
-use gemel_store_api::SnapshotStore;
+use gemel_store_api::{LocalStore, SnapshotStore};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// Starts taking a snapshot in the background.

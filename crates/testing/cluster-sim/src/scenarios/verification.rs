@@ -6,7 +6,7 @@ use crate::verification::verify;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, Version};
-use gemel_store_api::{BlockWrite, SnapshotStore};
+use gemel_store_api::{BlockWrite, LocalStore};
 use gemel_store_sim::TREE_SEEDS;
 use gemel_volume::PruneRule;
 
@@ -112,5 +112,5 @@ fn page(block: u64, fill: u8) -> BlockWrite {
     let (body, end) = data.split_at_mut(BLOCK_SIZE - 4);
     body.fill(fill);
     end.copy_from_slice(&Crc32::of(body).0.to_le_bytes());
-    BlockWrite::Data { address: BlockAddress(block), checksum: Crc32::of(&data), data: data.freeze() }
+    BlockWrite::block(BlockAddress(block), data.freeze())
 }

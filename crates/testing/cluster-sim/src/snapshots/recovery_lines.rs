@@ -16,6 +16,7 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_pair::ServedStore;
 use gemel_store::Store;
+use gemel_volume::VolumeControl;
 use gemel_volume::cuts::{Cut, MAX_HOLD};
 use gemel_volume::recovery_line::{Candidate, CutNumbers, recovery_line};
 
@@ -71,8 +72,9 @@ impl Cluster {
         let mut all: Vec<Vec<Candidate>> = Vec::new();
         for volume in VOLUMES {
             let served = self.served(volume)?;
-            let listing = self
-                .with_served(&served, |volume| async move { volume.candidates(Version::GREATEST, 16).await });
+            let listing = self.with_served(&served, |volume| async move {
+                VolumeControl(&volume).candidates(Version::GREATEST, 16).await
+            });
             let mut points = listing.await?.ok()?;
             points.truncate(points.len().saturating_sub(self.random.index(2)));
             all.push(points);
@@ -145,7 +147,7 @@ impl DataPlane {
             if let Some(device) =
                 self.unit(id).filter(|unit| !unit.is_suspended()).and_then(|unit| unit.device())
             {
-                device.volume().join_cuts(&self.cut_clock);
+                VolumeControl(device.volume()).join_cuts(&self.cut_clock);
                 let is_due = self.cluster.in_sync(id) == 2 || self.cluster.random.below(3) == 0;
                 members.push((device.volume().clone(), is_due));
             }

@@ -11,7 +11,6 @@ use futures::future::join_all;
 use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{Array, FormatOptions};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
-use gemel_base::checksum::Crc32;
 use gemel_base::event::discard;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -219,7 +218,7 @@ impl Load {
             data[..8].copy_from_slice(&stamp.to_le_bytes());
             data[8..16].copy_from_slice(&address.to_le_bytes());
             let data = data.freeze();
-            BlockWrite::Data { address: BlockAddress(address), checksum: Crc32::of(&data), data }
+            BlockWrite::block(BlockAddress(address), data)
         };
         let sequence = self.store.statistics().written_blocks.get() + 1;
         let version = Version { epoch: 1, sequence };

@@ -11,7 +11,6 @@ use futures::future::{join, join_all};
 use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{Array, FormatOptions, NewDisks, SegmentIndex, Slot, Tier};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
-use gemel_base::checksum::Crc32;
 use gemel_base::event::discard;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -380,7 +379,7 @@ impl Pool {
             let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
             data[..16].copy_from_slice(&[sequence, address].map(u64::to_le_bytes).concat());
             let data = data.freeze();
-            BlockWrite::Data { address: BlockAddress(address), checksum: Crc32::of(&data), data }
+            BlockWrite::block(BlockAddress(address), data)
         };
         let writes = (first..first + count).map(write).collect();
         self.store.append(VOLUME, Version { epoch: 1, sequence }, writes).await.unwrap();

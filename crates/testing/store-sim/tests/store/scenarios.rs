@@ -19,7 +19,6 @@ use std::time::Duration;
 use gemel_array::superblock::{COPY_OFFSETS, LogKey, SUPERBLOCK_BYTES, Uuid};
 use gemel_array::{Array, ArrayError, DiskState, FormatOptions, OpenError, SegmentIndex, Slot};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
-use gemel_base::checksum::Crc32;
 use gemel_base::event::Event;
 use gemel_base::runtime::{Runtime, yield_now};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};

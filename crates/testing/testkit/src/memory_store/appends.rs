@@ -50,19 +50,27 @@ impl Shared {
         let learned = self.learned.take();
         for write in writes {
             let (address, count) = match write {
-                BlockWrite::Data { address, data, checksum } => {
-                    assert_eq!(data.len(), BLOCK_SIZE);
-                    assert!(is_block_aligned(data), "block {} is not aligned in memory", address.0);
-                    if self.verifies_checksums.get() {
-                        assert_eq!(*checksum, Crc32::of(data), "checksum of block {}", address.0);
+                BlockWrite::Data(extent) => {
+                    assert_eq!(extent.data().len(), extent.checksums().len() * BLOCK_SIZE);
+                    for block in extent.each_block() {
+                        let (address, data) = (block.address(), block.data());
+                        assert!(is_block_aligned(data), "block {} is not aligned in memory", address.0);
+                        if self.verifies_checksums.get() {
+                            assert_eq!(
+                                block.checksums(),
+                                [Crc32::of(data)],
+                                "checksum of block {}",
+                                address.0
+                            );
+                        }
+                        data_count += u64::from(!learned.contains(&(volume, address)));
                     }
-                    data_count += u64::from(!learned.contains(&(volume, *address)));
-                    (address, 1)
+                    (extent.address(), extent.checksums().len() as u64)
                 }
-                BlockWrite::Hole { address, count } => (address, *count),
+                BlockWrite::Hole { address, count } => (*address, *count),
                 BlockWrite::Unreadable { address, .. } => {
                     data_count += u64::from(!learned.contains(&(volume, *address)));
-                    (address, 1)
+                    (*address, 1)
                 }
                 BlockWrite::Shared { blocks, .. } => return Err(StoreError::NotShared(blocks.source)),
                 BlockWrite::Snapshot { record } => {
@@ -131,13 +139,16 @@ impl Shared {
     /// no view shows are discarded.
     fn apply(&self, volume: VolumeId, version: Version, write: BlockWrite) {
         match write {
-            BlockWrite::Data { address, data, .. } => {
-                let mut blocks = self.blocks.borrow_mut();
-                // Copy the data, to expose a buffer that is reused too early.
-                let kept = AlignedBuf::copy_of(&data).freeze();
-                let block = blocks.entry((volume, address)).or_default();
-                self.unreadable.borrow_mut().remove(&(volume, address, version));
-                self.change(volume, block, |block| drop(block.insert(version, Some(kept))));
+            BlockWrite::Data(extent) => {
+                for (address, data) in extent.blocks().map(BlockAddress).zip(extent.data().chunks(BLOCK_SIZE))
+                {
+                    let mut blocks = self.blocks.borrow_mut();
+                    // Copy the data, to expose a buffer that is reused too early.
+                    let kept = AlignedBuf::copy_of(data).freeze();
+                    let block = blocks.entry((volume, address)).or_default();
+                    self.unreadable.borrow_mut().remove(&(volume, address, version));
+                    self.change(volume, block, |block| drop(block.insert(version, Some(kept))));
+                }
             }
             BlockWrite::Unreadable { address, .. } => {
                 let mut blocks = self.blocks.borrow_mut();

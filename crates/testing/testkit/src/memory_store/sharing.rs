@@ -53,11 +53,7 @@ impl Shared {
         let found = found.ok_or(StoreError::NotShared(blocks.source))?;
         let write = |(offset, data): (u64, &Bytes)| match data.iter().all(|byte| *byte == 0) {
             true => BlockWrite::Hole { address: address.offset(offset), count: 1 },
-            false => BlockWrite::Data {
-                address: address.offset(offset),
-                checksum: Crc32::of(data),
-                data: AlignedBuf::copy_of(data).freeze(),
-            },
+            false => BlockWrite::block(address.offset(offset), AlignedBuf::copy_of(data).freeze()),
         };
         Ok((0..).zip(&found.data).map(write).collect())
     }

@@ -2,6 +2,7 @@
 //! driver.
 
 use super::*;
+use gemel_base::buffer::AlignedBuf;
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// One incarnation of a node.
@@ -346,7 +347,9 @@ impl Primary {
                 if broken.drops.get() {
                     return;
                 }
-                stream.receive_carried(crate::carried::Carried::received(&message).unwrap()).await;
+                let pieces = message.encode();
+                let blocks = AlignedBuf::copy_of(&pieces[1..].concat()).freeze();
+                stream.receive(ToReplica::decode_split(&pieces[0], blocks).unwrap()).await;
             }
         }));
         let (broken, primary) = (wire.clone(), self.clone());

@@ -9,7 +9,7 @@
 use super::client::address_of;
 use super::node::Primary;
 use super::*;
-use gemel_store_api::SnapshotStore;
+use gemel_store_api::{LocalStore, SnapshotStore};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// The oracle's state for a snapshot.

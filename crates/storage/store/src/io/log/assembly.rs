@@ -5,13 +5,13 @@ use bytes::Bytes;
 use gemel_array::Location;
 use gemel_array::geometry::StripeLayout;
 use gemel_array::superblock::{LARGE_FORMAT, MIN_FORMAT};
-use gemel_base::checksum::{Binder, Crc32};
-use gemel_base::units::{BlockAddress, BlockIdentity};
+use gemel_base::checksum::Crc32;
 use gemel_format::batch::{
     BatchHeader, Content, Entry, block_place, header_blocks, is_directory, put_data_entries, put_entry,
 };
+use gemel_store_api::Checksums;
 
-use super::pending::DataRun;
+use super::pending::Record;
 use crate::format::block::{Block, Item};
 use crate::format::pack;
 
@@ -23,16 +23,16 @@ pub(super) struct Settling {
     pub(super) payload: Option<Bytes>,
     pub(super) new_blocks: u32,
     /// If it stands for the data records of an extent from `entry` on: their checksums.
-    pub(super) checksums: Vec<Crc32>,
+    pub(super) checksums: Checksums,
 }
 
 impl Settling {
     /// Adds the next of `tags` to the checksum of each data record that it stands for.
     pub(super) fn add_tags(&mut self, tags: &mut impl Iterator<Item = u32>) {
         let Content::Data { checksum } = &mut self.entry.content else { return };
-        let own =
-            if self.checksums.is_empty() { std::slice::from_mut(checksum) } else { &mut self.checksums };
-        own.iter_mut().for_each(|checksum| checksum.0 ^= tags.next().expect("each data record has a tag"));
+        let tagged = |own: &Crc32| Crc32(own.0 ^ tags.next().expect("each data record has a tag"));
+        self.checksums = self.checksums.iter().map(tagged).collect();
+        *checksum = self.checksums[0];
     }
 }
 
@@ -49,14 +49,13 @@ pub(super) struct Assembly<'a> {
 }
 
 impl<'a> Assembly<'a> {
-    /// Also returns `header`, encoded with `entries` entries (its own first one, `items` and `runs`), and its checksum.
+    /// Also returns `header`, encoded with `entries` entries (its own first one and `records`), and its checksum.
     pub(super) fn of(
         header: &'a BatchHeader,
         entries: usize,
-        items: Vec<Item>,
-        runs: Vec<(usize, DataRun)>,
+        records: Vec<Record>,
     ) -> (Self, (Vec<u8>, Crc32)) {
-        let (payload, settling) = (Vec::with_capacity(items.len()), Vec::with_capacity(items.len()));
+        let (payload, settling) = (Vec::with_capacity(records.len()), Vec::with_capacity(entries));
         let mut assembly = Self {
             header,
             layout: header.layout(),
@@ -67,13 +66,12 @@ impl<'a> Assembly<'a> {
         };
         let encoded = gemel_format::batch::encode_with(header, entries, |bytes| {
             put_entry(bytes, &header.entries[0]);
-            let (mut items, mut done) = (items.into_iter(), 0);
-            for (before, run) in runs {
-                items.by_ref().take(before - done).for_each(|item| assembly.add_item(item, bytes));
-                assembly.add_run(run, bytes);
-                done = before;
+            for record in records {
+                match record.checksums.is_empty() {
+                    true => assembly.add_item(record.item, bytes),
+                    false => assembly.add_extent(record, bytes),
+                }
             }
-            items.for_each(|item| assembly.add_item(item, bytes));
         });
         (assembly, encoded)
     }
@@ -90,7 +88,7 @@ impl<'a> Assembly<'a> {
                 place,
                 payload: record,
                 new_blocks,
-                checksums: Vec::new(),
+                checksums: Checksums::NONE,
             });
         };
         self.format = LARGE_FORMAT;
@@ -99,7 +97,7 @@ impl<'a> Assembly<'a> {
             place: Some(block.place),
             payload: None,
             new_blocks,
-            checksums: Vec::new(),
+            checksums: Checksums::NONE,
         };
         self.settling.extend(
             pack::listed(self.header, directory)
@@ -109,26 +107,27 @@ impl<'a> Assembly<'a> {
         );
     }
 
-    /// Adds a run as one extent in each column that it reaches.
-    fn add_run(&mut self, mut run: DataRun, bytes: &mut Vec<u8>) {
-        self.payload.extend(run.extent.slices(run.blocks.clone()));
-        let (height, mut binder) = (self.header.height as usize, Binder::default());
-        while !run.blocks.is_empty() {
-            let count = run.blocks.len().min(height - self.position % height);
-            let DataRun { volume, version, extent, blocks, new_blocks } =
-                run.split_off(if count < MIN_EXTENT_BLOCKS { 1 } else { count });
-            let address = BlockAddress(extent.blocks().start + blocks.start as u64);
-            let bind = |(checksum, offset): (&Crc32, u64)| {
-                binder.bind(*checksum, &BlockIdentity { volume, address: address.offset(offset), version })
-            };
-            let mut checksums = Vec::from_iter(extent.checksums()[blocks].iter().zip(0..).map(bind));
-            let entry = Entry { volume, address, version, content: Content::Data { checksum: checksums[0] } };
-            put_data_entries(bytes, &entry, &checksums);
-            let place = Some(self.place(checksums.len()));
-            if checksums.len() == 1 {
-                checksums.clear();
-            }
-            self.settling.push(Settling { entry, place, payload: None, new_blocks, checksums });
+    /// Adds an extent, which settles as one part in each column that it reaches.
+    fn add_extent(&mut self, Record { item, checksums }: Record, bytes: &mut Vec<u8>) {
+        let Item { mut entry, payload, new_blocks: mut reserved } = item;
+        put_data_entries(bytes, &entry, &checksums);
+        self.payload.extend(payload);
+        let (height, mut rest) = (self.header.height as usize, &checksums[..]);
+        while !rest.is_empty() {
+            let fitting = rest.len().min(height - self.position % height);
+            let (part, later) = rest.split_at(if fitting < MIN_EXTENT_BLOCKS { 1 } else { fitting });
+            let (place, new_blocks) =
+                (Some(self.place(part.len())), reserved.saturating_sub(later.len() as u32));
+            entry.content = Content::Data { checksum: part[0] };
+            self.settling.push(Settling {
+                entry: entry.clone(),
+                place,
+                payload: None,
+                new_blocks,
+                checksums: part.iter().copied().collect(),
+            });
+            (entry.address, reserved, rest) =
+                (entry.address.offset(part.len() as u64), reserved - new_blocks, later);
         }
     }
 

@@ -202,7 +202,7 @@ impl Chain {
 
     /// The number of moves that are in no batch yet.
     pub(super) fn queued_moves(&self) -> usize {
-        self.moves.iter().map(|pending| pending.records.len()).sum()
+        self.moves.iter().map(|pending| pending.entries).sum()
     }
 
     /// Whether nothing is queued or in flight.
@@ -381,7 +381,7 @@ impl Chain {
         self.in_flight.iter_mut().for_each(|batch| batch.is_alone = false);
         let entries = contents.entries();
         let batch_height = height(entries, contents.blocks(), columns) as u32;
-        let BatchContents { items, runs, trackers, .. } = contents;
+        let BatchContents { items, trackers, .. } = contents;
         let number = self.next_number;
 
         let header = BatchHeader {
@@ -399,7 +399,7 @@ impl Chain {
             heads: self.heads.records(),
             entries: vec![shape.entry()],
         };
-        let (assembly, (encoded, checksum)) = Assembly::of(&header, entries, items, runs);
+        let (assembly, (encoded, checksum)) = Assembly::of(&header, entries, items);
         let Assembly { payload, settling: items, format, .. } = assembly;
         let (format, layout) = (format.max(placement.format()), header.layout());
         let stripe = NewStripe::encoded(self.authenticator.clone(), &header, encoded, payload);

@@ -8,16 +8,13 @@ use gemel_format::batch::{MAX_ENTRIES, header_blocks, height};
 use gemel_format::mac::MAC_ENTRIES;
 
 use super::MAX_BATCH_BLOCKS;
-use super::pending::{DataRun, Pending, Records, Tracker};
-use crate::format::block::Item;
+use super::pending::{Pending, Record, Tracker};
 use crate::format::pack::{BatchSize, Packing, SECTORS};
 
 /// The contents of a batch that is being built.
 pub(crate) struct BatchContents {
-    pub(crate) items: Vec<Item>,
-    /// Each with the number of items before it.
-    pub(super) runs: Vec<(usize, DataRun)>,
-    /// The number of records in both, and how many of them have a payload.
+    pub(crate) items: Vec<Record>,
+    /// The number of their entries, and how many of those have a payload.
     records: usize,
     payloads: usize,
     pub(super) trackers: Vec<Rc<Tracker>>,
@@ -36,7 +33,6 @@ impl BatchContents {
     pub(crate) fn new(rows: usize, columns: usize) -> Self {
         Self {
             items: Vec::new(),
-            runs: Vec::new(),
             records: 0,
             payloads: 0,
             trackers: Vec::new(),
@@ -67,10 +63,8 @@ impl BatchContents {
     }
 
     /// Takes queued records while they fit, and while `may_go` accepts the remaining records of the first append.
-    pub(super) fn take(&mut self, queue: &mut VecDeque<Pending>, may_go: impl Fn(&VecDeque<Item>) -> bool) {
-        let may_begin =
-            |pending: &&mut Pending| !matches!(&pending.records, Records::Items(items) if !may_go(items));
-        while let Some(pending) = queue.front_mut().filter(may_begin)
+    pub(super) fn take(&mut self, queue: &mut VecDeque<Pending>, may_go: impl Fn(&VecDeque<Record>) -> bool) {
+        while let Some(pending) = queue.front_mut().filter(|pending| may_go(&pending.records))
             && self.take_append(pending, self.max_blocks, &may_go)
         {
             queue.pop_front();
@@ -88,7 +82,7 @@ impl BatchContents {
         if self.records > 0 {
             self.rows = height(self.entries(), self.payloads, self.columns);
             // They may overtake a staged batch, which a loss must not.
-            self.take(moves, |moves| is_isolated_move(moves) && moves[0].payload.is_some());
+            self.take(moves, |moves| is_isolated_move(moves) && moves[0].item.payload.is_some());
         }
     }
 
@@ -98,36 +92,33 @@ impl BatchContents {
         &mut self,
         pending: &mut Pending,
         max_blocks: usize,
-        may_go: impl Fn(&VecDeque<Item>) -> bool,
+        may_go: impl Fn(&VecDeque<Record>) -> bool,
     ) -> bool {
-        let before = self.records;
-        match &mut pending.records {
-            Records::Items(items) => {
-                self.items.reserve(items.len().min(MAX_BATCH_BLOCKS));
-                while let Some(item) = items.front().filter(|item| !item.is_compressed() && may_go(items))
-                    && self.count_in(1, usize::from(item.payload.is_some()), max_blocks)
-                {
-                    self.items.extend(items.pop_front());
-                }
-                if let Some(key) =
-                    self.key.filter(|_| !self.is_closed && items.front().is_some_and(Item::is_compressed))
-                {
-                    self.take_compressed(items, key, max_blocks);
-                }
-            }
-            Records::Run(run) => {
-                // The most that fit, bit by bit.
-                for step in (0..=MAX_ENTRIES.ilog2()).rev().map(|bit| 1 << bit) {
-                    if self.records - before + step <= run.blocks.len() {
-                        self.count_in(step, step, max_blocks);
-                    }
-                }
-                if self.records > before {
-                    self.runs.push((self.items.len(), run.split_off(self.records - before)));
-                }
-            }
+        let (before, records) = (self.records, &mut pending.records);
+        self.items.reserve(records.len().min(MAX_BATCH_BLOCKS));
+        while let Some(record) =
+            records.front().filter(|record| !record.item.is_compressed() && may_go(records))
+        {
+            let (entries, each) = (record.entries(), usize::from(record.item.payload.is_some()));
+            let Some(count) = (1..=entries).rfind(|count| self.count_in(*count, count * each, max_blocks))
+            else {
+                break;
+            };
+            self.items.extend(if count < entries {
+                Some(records[0].split_to(count))
+            } else {
+                records.pop_front()
+            });
+            pending.entries -= count;
         }
-        let is_complete = pending.records.len() == 0;
+        if let Some(key) = self
+            .key
+            .filter(|_| !self.is_closed && records.front().is_some_and(|record| record.item.is_compressed()))
+        {
+            self.take_compressed(records, key, max_blocks);
+            pending.entries = records.len();
+        }
+        let is_complete = records.is_empty();
         if is_complete || self.records > before {
             if !is_complete {
                 pending.tracker.split_part();
@@ -138,11 +129,12 @@ impl BatchContents {
     }
 
     /// Ends the batch with as many of these compressed blocks as fit.
-    fn take_compressed(&mut self, moves: &mut VecDeque<Item>, key: LogKey, max_blocks: usize) {
+    fn take_compressed(&mut self, moves: &mut VecDeque<Record>, key: LogKey, max_blocks: usize) {
         let before = BatchSize { entries: self.entries(), payloads: self.payloads };
-        let (all, mut best) = (&*moves.make_contiguous(), None);
+        let all = Vec::from_iter(moves.iter().take(max_blocks * SECTORS).map(|record| record.item.clone()));
+        let mut best = None;
         // The counts between these are undecided.
-        let (mut fitting, mut too_many) = (0, all.len().min(max_blocks * SECTORS) + 1);
+        let (mut fitting, mut too_many) = (0, all.len() + 1);
         let mut count = too_many - 1;
         while count > fitting {
             let packing = Packing::of(&all[..count], before, self.columns);
@@ -156,7 +148,7 @@ impl BatchContents {
         let items = packing.into_items(&all[..fitting], key);
         (self.records, self.payloads, self.is_closed) =
             (self.records + items.len(), self.payloads + items.len(), true);
-        self.items.extend(items);
+        self.items.extend(items.into_iter().map(Record::from));
         moves.drain(..fitting);
     }
 
@@ -181,8 +173,9 @@ impl BatchContents {
 
 /// Whether the first move is neither the last one nor followed by the adjacent block. Adjacent blocks must stay
 /// together.
-fn is_isolated_move(moves: &VecDeque<Item>) -> bool {
-    let name = |index: usize| moves.get(index).map(|item| (item.entry.volume, item.entry.address));
+fn is_isolated_move(moves: &VecDeque<Record>) -> bool {
+    let name =
+        |index: usize| moves.get(index).map(|Record { item, .. }| (item.entry.volume, item.entry.address));
     matches!((name(0), name(1)), (Some((volume, address)), Some(next)) if next != (volume, address.offset(1)))
 }
 
@@ -190,6 +183,7 @@ fn is_isolated_move(moves: &VecDeque<Item>) -> bool {
 mod tests {
     use super::*;
     use crate::batch::{Content, Entry};
+    use crate::format::block::Item;
     use crate::io::log::Completion;
     use gemel_base::checksum::Crc32;
     use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -202,7 +196,7 @@ mod tests {
             Item { entry, payload: Some(zero_block()), new_blocks: 0 }
         };
         let (tracker, done) = Tracker::new();
-        ([Pending { records: Records::Items(addresses.iter().map(item).collect()), tracker }].into(), done)
+        ([Pending::new(addresses.iter().map(item).map(Record::from).collect(), tracker)].into(), done)
     }
 
     #[test]

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use gemel_base::histogram::Histogram;
 use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
-use gemel_format::batch::{Content, HEADS};
+use gemel_format::batch::{Content, Entry, HEADS};
 use gemel_format::mac::{Authenticator, KeyRecord};
 use gemel_format::root::LogPosition;
 use gemel_space::{CLEANING, FOREGROUND};
@@ -48,7 +48,7 @@ use pending::{Pending, Tracker};
 
 pub(crate) use chain::Chain;
 pub(crate) use pacing::Meter;
-pub(crate) use pending::{Completion, DataRun, Records};
+pub(crate) use pending::{Completion, Record};
 #[cfg(test)]
 pub(crate) use queue::tests;
 
@@ -89,12 +89,12 @@ impl Log {
     pub(crate) fn append(
         &self,
         volume: Option<VolumeId>,
-        records: Records,
+        records: Vec<Record>,
         pins: Vec<Rc<PinnedBlocks>>,
     ) -> Completion {
         let (tracker, done) = Tracker::new();
         tracker.hold(pins);
-        self.chain.borrow_mut().enqueue_append(volume, Pending { records, tracker });
+        self.chain.borrow_mut().enqueue_append(volume, Pending::new(records, tracker));
         self.env.work.notify();
         done
     }
@@ -104,7 +104,9 @@ impl Log {
         // They end a batch, so they must not alternate with others.
         items.sort_by_key(Item::is_compressed);
         let (tracker, done) = Tracker::new();
-        self.chain.borrow_mut().enqueue(queue, Pending { records: Records::Items(items.into()), tracker });
+        self.chain
+            .borrow_mut()
+            .enqueue(queue, Pending::new(items.into_iter().map(Record::from).collect(), tracker));
         self.env.work.notify();
         done
     }
@@ -178,13 +180,13 @@ impl Log {
 
     /// Appends log records.
     pub(crate) fn submit(&self, items: Vec<Item>) -> impl Future<Output = Result<(), StoreError>> + use<> {
-        self.submit_holding(Records::Items(items.into()), Vec::new())
+        self.submit_holding(items.into_iter().map(Record::from).collect(), Vec::new())
     }
 
     /// Appends log records, and keeps the shared blocks that they reference pinned until they have settled.
     pub(crate) fn submit_holding(
         &self,
-        records: Records,
+        records: Vec<Record>,
         pins: Vec<Rc<PinnedBlocks>>,
     ) -> impl Future<Output = Result<(), StoreError>> + use<> {
         let done =
@@ -198,16 +200,12 @@ impl Log {
 
     /// The volume of an append that only changes that volume's current blocks. No other volume depends on such an
     /// append, whereas clones read their origin's history.
-    fn reorderable_volume(&self, records: &Records) -> Option<VolumeId> {
-        let is_write =
-            |item: &Item| matches!(item.entry.content, Content::Data { .. } | Content::Hole { .. });
-        let (volume, version) = match records {
-            Records::Run(run) => (run.volume, run.version),
-            Records::Items(items) => {
-                let first = &items.front().filter(|_| items.iter().all(is_write))?.entry;
-                (first.volume, first.version)
-            }
+    fn reorderable_volume(&self, records: &[Record]) -> Option<VolumeId> {
+        let is_write = |record: &Record| {
+            matches!(record.item.entry.content, Content::Data { .. } | Content::Hole { .. })
         };
+        let Entry { volume, version, .. } =
+            records.first().filter(|_| records.iter().all(is_write))?.item.entry;
         (self.contents.borrow().volumes.get(&volume)?.snapshots.newest() < Some(version)).then_some(volume)
     }
 

@@ -2,62 +2,71 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use futures::channel::oneshot;
 
-use gemel_base::units::{Version, VolumeId};
-use gemel_store_api::StoreError;
-use gemel_store_api::extent::Extent;
+use gemel_base::units::BLOCK_SIZE;
+use gemel_format::batch::{Content, Entry};
+use gemel_store_api::{Checksums, StoreError};
 
 use crate::format::block::Item;
 use crate::state::copies::PinnedBlocks;
 
 /// Queued log records that are acknowledged together.
 pub(crate) struct Pending {
-    pub(crate) records: Records,
+    pub(crate) records: VecDeque<Record>,
+    /// The number of their entries.
+    pub(super) entries: usize,
     pub(crate) tracker: Rc<Tracker>,
 }
 
-/// The log records of an append.
-pub(crate) enum Records {
-    Items(VecDeque<Item>),
-    Run(DataRun),
+/// A queued log record, or the data records of an extent.
+pub(crate) struct Record {
+    /// For an extent: its first entry, and the payload and reservation of all its blocks.
+    pub(crate) item: Item,
+    /// The checksums of an extent, each bound to its block's identity.
+    pub(super) checksums: Checksums,
 }
 
-/// The data records of consecutive blocks of an extent.
-pub(crate) struct DataRun {
-    pub(crate) volume: VolumeId,
-    pub(crate) version: Version,
-    pub(super) extent: Extent,
-    /// Their indexes in the extent.
-    pub(super) blocks: Range<usize>,
-    /// As in [`Item`].
-    pub(super) new_blocks: u32,
+impl Pending {
+    pub(super) fn new(records: Vec<Record>, tracker: Rc<Tracker>) -> Self {
+        Self { entries: records.iter().map(Record::entries).sum(), records: records.into(), tracker }
+    }
 }
 
-impl Records {
-    pub(crate) fn len(&self) -> usize {
-        match self {
-            Self::Items(items) => items.len(),
-            Self::Run(run) => run.blocks.len(),
+impl Record {
+    /// The extent that begins at the block of `entry`. `data` must be aligned.
+    pub(crate) fn extent(entry: Entry, data: Bytes, checksums: Checksums, new_blocks: u32) -> Self {
+        assert_eq!(data.len(), checksums.len() * BLOCK_SIZE, "blocks are written whole");
+        let entry = Entry { content: Content::Data { checksum: checksums[0] }, ..entry };
+        Self { item: Item { entry, payload: Some(data), new_blocks }, checksums }
+    }
+
+    /// The number of its entries in a header.
+    pub(crate) fn entries(&self) -> usize {
+        self.checksums.len().max(1)
+    }
+
+    /// Takes the first `count` blocks of a longer extent. The rest keeps as much of the reservation as it can need.
+    pub(super) fn split_to(&mut self, count: usize) -> Self {
+        let (entry, new_blocks, all) = (self.item.entry.clone(), self.item.new_blocks, self.checksums);
+        let (first, rest) = all.split_at(count);
+        let mut data = self.item.payload.take().expect("an extent has data");
+        let (taken, kept) = (data.split_to(count * BLOCK_SIZE), new_blocks.min(rest.len() as u32));
+        let next = Entry { address: entry.address.offset(count as u64), ..entry.clone() };
+        *self = Self::extent(next, data, rest.iter().copied().collect(), kept);
+        Self::extent(entry, taken, first.iter().copied().collect(), new_blocks - kept)
+    }
+}
+
+impl From<Item> for Record {
+    fn from(item: Item) -> Self {
+        match item.entry.content {
+            Content::Data { checksum } => Self { item, checksums: Checksums::from_iter([checksum]) },
+            _ => Self { item, checksums: Checksums::NONE },
         }
-    }
-}
-
-impl DataRun {
-    pub(crate) fn new(volume: VolumeId, version: Version, extent: Extent, new_blocks: u32) -> Self {
-        Self { volume, version, blocks: 0..extent.checksums().len(), extent, new_blocks }
-    }
-
-    /// Takes the first `count` blocks. The rest keeps as much of the reservation as it can need.
-    pub(super) fn split_off(&mut self, count: usize) -> Self {
-        let blocks = self.blocks.start..self.blocks.start + count;
-        self.blocks.start = blocks.end;
-        let new_blocks = self.new_blocks.saturating_sub(self.blocks.len() as u32);
-        self.new_blocks -= new_blocks;
-        Self { extent: self.extent.clone(), blocks, new_blocks, ..*self }
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct AppendQueue {
 impl AppendQueue {
     /// Queues a write to `volume`, or a barrier if that is `None`.
     pub(crate) fn push(&mut self, volume: Option<VolumeId>, append: Pending) {
-        self.records += append.records.len();
+        self.records += append.entries;
         volume.into_iter().for_each(|volume| self.window.note_append(volume, is_small(&append)));
         match volume {
             Some(volume) if self.behind.is_empty() || mutant::is(Mutant::WriteOvertakesBarrier) => {
@@ -150,7 +150,7 @@ impl AppendQueue {
 }
 
 fn is_small(append: &Pending) -> bool {
-    append.records.len() <= SMALL_BLOCKS
+    append.entries <= SMALL_BLOCKS
 }
 
 /// Limits the blocks of large writes in flight while another volume has small writes.
@@ -233,7 +233,7 @@ const RECENT_BATCHES: u64 = 32;
 pub(crate) mod tests {
     use super::*;
     use crate::batch::{Content, Entry};
-    use crate::io::log::{Item, Records, Tracker};
+    use crate::io::log::{Item, Record, Tracker};
     use gemel_base::checksum::Crc32;
     use gemel_base::units::{BlockAddress, Version};
     use gemel_format::stripe::zero_block;
@@ -249,7 +249,7 @@ pub(crate) mod tests {
         });
         queue.push(
             (!is_barrier).then_some(volume),
-            Pending { records: Records::Items(items.collect()), tracker: Tracker::new().0 },
+            Pending::new(items.map(Record::from).collect(), Tracker::new().0),
         );
     }
 
@@ -257,8 +257,8 @@ pub(crate) mod tests {
     fn next_batch(queue: &mut AppendQueue, bulk_in_flight: usize) -> Vec<(u32, usize)> {
         let mut batch = BatchContents::new(1000, 3);
         queue.fill(&mut batch, bulk_in_flight, &|_| true);
-        let runs = batch.items.chunk_by(|one, other| one.entry.volume == other.entry.volume);
-        runs.map(|run| (run[0].entry.volume.0, run.len())).collect()
+        let runs = batch.items.chunk_by(|one, other| one.item.entry.volume == other.item.entry.volume);
+        runs.map(|run| (run[0].item.entry.volume.0, run.len())).collect()
     }
 
     #[test]

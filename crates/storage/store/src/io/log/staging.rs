@@ -36,7 +36,7 @@ impl Staged {
         let (Placement { open, members, first_row, shape, .. }, contents) = (self.placement, &self.contents);
         let layout = shape.layout(members, 0);
         let (header, columns) = (header_blocks(contents.entries()), layout.data_columns());
-        let payload = contents.items.iter().filter_map(|item| item.payload.clone()).collect();
+        let payload = contents.items.iter().filter_map(|record| record.item.payload.clone()).collect();
         let rows = height(contents.entries(), contents.blocks(), columns);
         StagedPayload {
             place: (open.segment_use.segment, first_row),

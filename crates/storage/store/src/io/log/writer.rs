@@ -239,10 +239,10 @@ impl Log {
     /// been applied, so no checkpoint starts in the middle of one.
     async fn settle(&self, through: u64) {
         loop {
-            let Some(mut items) = self.chain.borrow_mut().begin_settling(through) else { break };
+            let Some(items) = self.chain.borrow_mut().begin_settling(through) else { break };
             let mut index = 0;
             while index < items.len() {
-                if let Some((extent, records)) = take_extent(&mut items[index..]) {
+                if let Some((extent, records)) = leading_extent(&items[index..]) {
                     let items = &items[index..][..records];
                     self.contents.borrow_mut().apply_extent(
                         &items[0].entry,
@@ -295,25 +295,22 @@ impl Log {
 }
 
 /// The extent that the first records form, if it is long enough to be worth applying as one, and their number.
-fn take_extent(items: &mut [Settling]) -> Option<(MapExtent, usize)> {
-    let (checksums, place) = (std::mem::take(&mut items[0].checksums), items[0].place?);
-    let (first, items) = (&items[0].entry, &*items);
-    if !checksums.is_empty() {
-        return Some((MapExtent { version: first.version, place, checksums }, 1));
-    }
-    let checksum_at = |(offset, item): (u32, &Settling)| {
-        let Entry { volume, address, version, content: Content::Data { checksum } } = item.entry else {
-            return None;
-        };
-        let is_next =
-            (volume, address, version) == (first.volume, first.address.offset(offset.into()), first.version);
-        (is_next && item.checksums.is_empty() && item.place == Some(place.down(offset))).then_some(checksum)
+fn leading_extent(items: &[Settling]) -> Option<(MapExtent, usize)> {
+    let (first, place, mut blocks) = (&items[0].entry, items[0].place?, 0u32);
+    let continues = |item: &&Settling| {
+        let Entry { volume, address, version, .. } = item.entry;
+        let is_next = !item.checksums.is_empty()
+            && (volume, address, version)
+                == (first.volume, first.address.offset(blocks.into()), first.version)
+            && item.place == Some(place.down(blocks));
+        blocks += if is_next { item.checksums.len() as u32 } else { 0 };
+        is_next
     };
-    let checksums = || (0..).zip(items).map_while(checksum_at);
-    checksums().nth(MIN_EXTENT_BLOCKS - 1)?;
-    let extent = MapExtent { version: first.version, place, checksums: checksums().collect() };
-    let records = extent.checksums.len();
-    Some((extent, records))
+    let records = items.iter().take_while(continues).count();
+    let mut checksums =
+        (blocks as usize >= MIN_EXTENT_BLOCKS).then(|| Vec::with_capacity(blocks as usize))?;
+    items[..records].iter().for_each(|item| checksums.extend_from_slice(&item.checksums));
+    Some((MapExtent { version: first.version, place, checksums }, records))
 }
 
 /// Releases the space that was reserved for records of one volume.

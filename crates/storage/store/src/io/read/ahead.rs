@@ -245,7 +245,7 @@ impl BlockReader {
     /// Looks up `blocks` for the stream that began at `began`, and starts to read them.
     async fn request_ahead(self: Rc<Self>, ((volume, at), began): (View, u64), blocks: Range<u64>) {
         let (array, count) = (&self.env.array, blocks.end - blocks.start);
-        let Ok(runs) = self.plan(volume, at, BlockAddress(blocks.start), count).await else { return };
+        let Ok(runs) = self.look_up(volume, at, BlockAddress(blocks.start), count).await else { return };
         let rows = |run: &Run| {
             let (place, rows) = run.source.rows()?;
             let is_useful = array.tier_of(place.segment()) == Tier::Capacity

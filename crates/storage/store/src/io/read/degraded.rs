@@ -21,13 +21,14 @@ use gemel_base::units::BLOCK_SIZE;
 use gemel_format::narrow;
 
 use super::BlockReader;
+use super::plan::{Part, RunData};
 use crate::base::statistics::add;
 use crate::state::runs::{Run, Source};
 
 /// Whether any of the runs is on a missing disk.
-pub(crate) fn is_needed(array: &Array, runs: &[Run]) -> bool {
-    let is_missing = |run: &Run| matches!(run.source, Source::Rows { place, .. } if lacks(array, place));
-    !array.is_whole() && runs.iter().any(is_missing)
+pub(super) fn is_needed(array: &Array, parts: &[Part]) -> bool {
+    let lacks_disk = |run: &Run| matches!(run.source, Source::Rows { place, .. } if lacks(array, place));
+    !array.is_whole() && parts.iter().any(|part| part.is_missing() && lacks_disk(&part.run))
 }
 
 fn lacks(array: &Array, place: Location) -> bool {
@@ -35,8 +36,8 @@ fn lacks(array: &Array, place: Location) -> bool {
 }
 
 impl BlockReader {
-    /// The verified data of each run. `None` for a run that has no rows, or that needs repair block by block.
-    pub(crate) async fn reconstruct_runs(&self, runs: &[Run]) -> Vec<Option<Bytes>> {
+    /// Fetches the missing parts, except those that are compressed or need repair block by block.
+    pub(super) async fn reconstruct_runs(&self, parts: &mut [Part]) {
         let array = &self.env.array;
         let plan = |run: &Run| {
             let Source::Rows { place, checksums } = &run.source else { return None };
@@ -51,25 +52,29 @@ impl BlockReader {
                 checksums: checksums.clone(),
             })
         };
-        let wanted: Vec<Option<Wanted>> = runs.iter().map(plan).collect();
+        let wanted: Vec<Option<Wanted>> =
+            parts.iter().map(|part| part.is_missing().then_some(&part.run).and_then(plan)).collect();
         let fetch = async |(column, rows): (Column, Range<u32>)| {
             let data = array.read_rows(column.0, column.1, rows.start, rows.len() as u32).await;
             ((column, rows.start), data.ok().map(|data| data.freeze()))
         };
         let fetched: Fetched = join_all(ranges(&wanted).into_iter().map(fetch)).await.into_iter().collect();
-        let reconstructed: Vec<bool> =
-            wanted.iter().map(|run| run.as_ref().is_some_and(Wanted::is_reconstructed)).collect();
         let (bytes, buffers) = (fetched.values().flatten().map(Bytes::len).sum(), array.buffers().clone());
         let key = array.block_key().clone();
-        let assemble =
-            move || Vec::from_iter(wanted.iter().map(|run| run.as_ref()?.assemble(&fetched, &key, &buffers)));
+        let assemble = move || {
+            Vec::from_iter(wanted.iter().map(|run| {
+                run.as_ref()
+                    .and_then(|run| Some((run.assemble(&fetched, &key, &buffers)?, run.is_reconstructed())))
+            }))
+        };
         let data = compute(&*self.env.runtime, bytes, assemble).await;
-        for (data, _) in data.iter().zip(reconstructed).filter(|(_, is_reconstructed)| *is_reconstructed) {
-            let blocks = data.as_ref().map_or(0, |data| (data.len() / BLOCK_SIZE) as u64);
+        for (part, found) in parts.iter_mut().zip(data) {
+            let Some((data, is_reconstructed)) = found else { continue };
+            part.data = Some(Ok(RunData::Slices(vec![data])));
+            let blocks = if is_reconstructed { part.run.count.into() } else { 0 };
             add(&self.env.statistics.rebuilt_blocks, blocks);
             add(&array.counters().reconstructed_rows, blocks);
         }
-        data
     }
 }
 

@@ -31,7 +31,7 @@ use deferred::DeferredSegments;
 pub(crate) use deferred::MAX_PAUSE;
 pub(crate) use generations::SegmentGenerations;
 pub(crate) use liveness::{Scan, Tracked};
-pub(crate) use pins::{CopyPin, SegmentPin};
+pub(crate) use pins::{CopyPin, OwnedPin};
 pub(crate) use sharers::SharedRange;
 pub(crate) use table::{CHUNK_SEGMENTS, Chunk};
 pub use table::{Segment, SegmentState, SegmentTable};

@@ -122,8 +122,13 @@ impl Tiers {
     }
 
     /// Counts a read, and has its region promoted once that is hot. A scan, such as a backup, heats nothing.
-    pub(crate) fn note_read(&self, volume: VolumeId, runs: &[Run], is_scan: bool) {
-        let Some(first) = runs.first().filter(|_| self.is_on()) else { return };
+    pub(crate) fn note_read<'a>(
+        &self,
+        volume: VolumeId,
+        runs: impl Iterator<Item = &'a Run> + Clone,
+        is_scan: bool,
+    ) {
+        let Some(first) = runs.clone().next().filter(|_| self.is_on()) else { return };
         let mut is_miss = false;
         for run in runs {
             if let Some((place, _)) = run.source.rows() {

@@ -167,7 +167,7 @@ fn host_data_never_passes_for_a_batch_header() {
                 ..newest.clone()
             };
             let data = AlignedBuf::copy_of(&forged.encode().0).freeze();
-            BlockWrite::Data { address: BlockAddress(address), checksum: Crc32::of(&data), data }
+            BlockWrite::block(BlockAddress(address), data)
         };
         rig.block_on(store.append(VOLUME, rig.version(), (0..8).map(forge).collect())).unwrap();
         rig.cut_power();

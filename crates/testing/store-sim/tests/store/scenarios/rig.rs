@@ -136,7 +136,7 @@ impl Rig {
             data[..8].copy_from_slice(&address.to_le_bytes());
             data[8..16].copy_from_slice(&round.to_le_bytes());
             let data = data.freeze();
-            BlockWrite::Data { address: BlockAddress(address), checksum: Crc32::of(&data), data }
+            BlockWrite::block(BlockAddress(address), data)
         };
         store.append(VOLUME, self.version(), (address..address + count).map(write).collect())
     }

@@ -118,7 +118,7 @@ fn quotas_and_reservations_limit_only_new_blocks() {
     let write = |volume, address: u64, count: u64| {
         let data = |block| {
             let data = AlignedBuf::copy_of(&[7; BLOCK_SIZE]).freeze();
-            BlockWrite::Data { address: BlockAddress(block), checksum: Crc32::of(&data), data }
+            BlockWrite::block(BlockAddress(block), data)
         };
         store.append(volume, rig.version(), (address..address + count).map(data).collect())
     };
