@@ -138,7 +138,6 @@ protected-snapshot-set-aside = volume { $volume } no longer has its protected sn
 
 move-reason-node-stopping = node { $node } is stopping
 move-reason-host = a host requested it
-move-reason-administrator = an administrator requested it
 activation-node-stopping = this node is stopping
 activation-not-primary = only the primary can move the volume: send the request through its ports
 activation-not-in-sync = the volume is not in sync on both nodes

@@ -122,3 +122,4 @@ snapshot-command-skipped = it was not run, because the commands of other snapsho
 pre-snapshot-command-failed = snapshot { $snapshot } of { $volumes } is only crash-consistent, as after a power failure, because the pre-snapshot command failed: { $reason }
 post-snapshot-command-failed = the post-snapshot command for snapshot { $snapshot } of { $volumes } failed: { $reason }. Hosts may still be quiesced: make sure that they resume
 import-unfinished = the import into volume { $volume } has not finished
+move-reason-administrator = an administrator requested it

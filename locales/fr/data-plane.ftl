@@ -138,7 +138,6 @@ protected-snapshot-set-aside = le volume { $volume } n’a plus son instantané 
 
 move-reason-node-stopping = le nœud { $node } s’arrête
 move-reason-host = un hôte l’a demandé
-move-reason-administrator = un administrateur l’a demandé
 activation-node-stopping = ce nœud est en cours d’arrêt
 activation-not-primary = seul le nœud primaire peut déplacer le volume : envoyer la demande par ses ports
 activation-not-in-sync = le volume n’est pas synchronisé sur les deux nœuds

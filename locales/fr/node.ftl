@@ -122,3 +122,4 @@ snapshot-command-skipped = elle n’a pas été exécutée, car les commandes d�
 pre-snapshot-command-failed = l’instantané { $snapshot } de { $volumes } n’est cohérent que comme après une coupure de courant, car la commande pré-instantané a échoué : { $reason }
 post-snapshot-command-failed = la commande post-instantané a échoué pour l’instantané { $snapshot } de { $volumes } : { $reason }. Des hôtes sont peut-être encore figés : s’assurer qu’ils reprennent leur activité
 import-unfinished = l’import dans le volume { $volume } n’est pas terminé
+move-reason-administrator = un administrateur l’a demandé

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::connection::{Call, Connection, Role, Running, spawn_lane};
 use super::dispatch::LANE_BYTES;
@@ -31,6 +31,7 @@ use gemel_message::{Message, message};
 use gemel_mirror::{FromReplica, ToReplica};
 use gemel_peer::incoming::ConnectionLimiter;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, MIN_REDIAL_DELAY, root_cause};
+use gemel_peer::status;
 use gemel_scsi::forward::message::ToServing;
 
 /// The connections of one listener that have not been admitted or rejected yet.
@@ -100,10 +101,12 @@ async fn listen(server: Rc<Server>, listener: tokio::net::TcpListener) {
 async fn answer(server: Weak<Server>, handshake: Arc<Handshake>, stream: TcpStream, address: SocketAddr) {
     let Some((call, greeting)) = Call::accept(&handshake, stream).await else { return };
     let admitted = greeting.and_then(|greeting| {
-        let server =
-            server.upgrade().ok_or_else(|| Status::unavailable(message!("mirror-link-node-stopping")))?;
+        let server = server
+            .upgrade()
+            .ok_or_else(|| status::new(Code::Unavailable, message!("mirror-link-node-stopping")))?;
         let index = server.services.iter().position(|(user, _)| user.handler.service() == greeting.service);
-        let index = index.ok_or_else(|| Status::unimplemented(message!("mirror-link-no-forwarding")))?;
+        let index =
+            index.ok_or_else(|| status::new(Code::Unimplemented, message!("mirror-link-no-forwarding")))?;
         let lane = match greeting.role {
             Role::Lane { session, lane } if greeting.service == Service::Mirrors => {
                 let newest = server.session.borrow().upgrade();
@@ -134,10 +137,10 @@ impl Server {
         status.borrow_mut().from_peer.address = Some(address.clone());
         let (role, version, outbox) = (connection.role, connection.version, Outbox::default());
         let note_end = move |ending: &Status| {
-            let reason = ending.message().to_owned();
-            tracing::warn!(address, reason, "connection from the peer closed");
+            let reason = status::message(&ending);
+            tracing::warn!(address, reason = reason.as_str(), "connection from the peer closed");
             let from_peer = &mut status.borrow_mut().from_peer;
-            from_peer.reason = message!("mirror-link-closed-at", address, reason).into();
+            from_peer.reason = message!("mirror-link-closed-at", address, reason);
             from_peer.address.take_if(|present| *present == address);
         };
         let timeout = self.greeting.timeout;
@@ -272,19 +275,19 @@ async fn execute_forwarded(
 }
 
 pub(super) fn replaced() -> Status {
-    Status::aborted(message!("mirror-link-replaced"))
+    status::new(Code::Aborted, message!("mirror-link-replaced"))
 }
 
 fn timed_out() -> Status {
-    Status::unavailable(message!("mirror-link-timed-out"))
+    status::new(Code::Unavailable, message!("mirror-link-timed-out"))
 }
 
 pub(super) fn second_hello() -> Status {
-    Status::invalid_argument(message!("mirror-link-second-hello"))
+    status::new(Code::InvalidArgument, message!("mirror-link-second-hello"))
 }
 
 pub(super) fn invalid(error: impl ToString) -> Status {
-    Status::invalid_argument(message!("mirror-link-invalid-message", error = error.to_string()))
+    status::new(Code::InvalidArgument, message!("mirror-link-invalid-message", error = error.to_string()))
 }
 
 /// No further message is delivered while more than this many bytes of responses are queued.

@@ -22,6 +22,7 @@ use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY};
 use gemel_message::message;
 use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
 use gemel_peer::link::{LinkFailure, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY};
+use gemel_peer::status;
 use gemel_scsi::forward::message::FromServing;
 use gemel_threads::IoThreads;
 
@@ -80,9 +81,9 @@ impl Dialer {
             if was_connected {
                 said.clear();
             }
-            if said.insert(reason.clone()) {
+            if said.insert(reason.to_string()) {
                 let (peer, service) = (&self.greeting.peer.name, self.handler.service().name());
-                tracing::warn!(%peer, service, reason, "no connection to the peer");
+                tracing::warn!(%peer, service, reason = reason.as_str(), "no connection to the peer");
                 if is_refusal {
                     (self.tell_refused)(service, &reason);
                 }
@@ -152,7 +153,7 @@ impl<'a> Connected<'a> {
     }
 
     async fn read(&self, handler: &dyn MirrorHandler, mut reader: Reader) -> Result<Infallible, LinkFailure> {
-        let invalid = |error| LinkFailure::refused(message!("mirror-link-invalid-response", error));
+        let invalid = |error: String| LinkFailure::refused(message!("mirror-link-invalid-response", error));
         loop {
             match reader.next().await? {
                 Inbound::Hello(_) => return Err(LinkFailure::refused(message!("mirror-link-second-hello"))),
@@ -256,7 +257,7 @@ async fn read_forwarded(
             Ok(answer) => handler.received(answer),
             Err(Ending::Silence) => return Ok(()),
             Err(Ending::Closed(status)) => return Err(status.into()),
-            Err(Ending::Invalid(status)) => return Err(LinkFailure::refused(status.message())),
+            Err(Ending::Invalid(status)) => return Err(LinkFailure::refused(status::message(&status))),
         }
     }
 }

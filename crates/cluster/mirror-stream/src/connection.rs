@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::frame::{self, Inbound, Outbox, Outgoing, Pieces, Reader, unavailable};
 use super::liveness::{self, Meter};
@@ -26,6 +26,7 @@ use super::{CONNECTION_WINDOW_BYTES, Handshake, STREAM_WINDOW_BYTES, Service, TR
 use gemel_message::message;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, LinkFailure};
 use gemel_peer::messages::Hello;
+use gemel_peer::status;
 use gemel_threads::IoThreads;
 
 /// A call whose hellos have been exchanged.
@@ -110,7 +111,7 @@ impl Connection {
         let mut reader = Reader::new(body);
         let hello = http.read_hello(&mut reader).await?;
         let peer_identity = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer));
-        let version = peer_identity.map_err(|status| LinkFailure::refused(status.message()))?.version;
+        let version = peer_identity.map_err(|status| LinkFailure::refused(status::message(&status)))?.version;
         let role = if Role::read(&head.headers) == role { role } else { Role::Single };
         Ok(Self { version, role, http, stream, reader })
     }
@@ -252,9 +253,11 @@ impl Http {
 
     async fn read_hello(&mut self, reader: &mut Reader) -> Result<Hello, Status> {
         let first = self.drive(reader.next()).await;
-        match first.ok_or_else(|| Status::deadline_exceeded(message!("mirror-link-hello-timeout")))?? {
+        match first
+            .ok_or_else(|| status::new(Code::DeadlineExceeded, message!("mirror-link-hello-timeout")))??
+        {
             Inbound::Hello(hello) => Ok(hello),
-            _ => Err(Status::invalid_argument(message!("mirror-link-hello-expected"))),
+            _ => Err(status::new(Code::InvalidArgument, message!("mirror-link-hello-expected"))),
         }
     }
 }

@@ -24,6 +24,7 @@ use gemel_message::message;
 use gemel_mirror::ToReplica;
 use gemel_peer::link::root_cause;
 use gemel_peer::messages::{Hello, MirrorPosition, MirrorReceipt};
+use gemel_peer::status;
 
 /// The send queue of a connection.
 pub(super) type Outbox = Queue<Outgoing>;
@@ -375,7 +376,9 @@ impl Body for RecvStream {
             let trailers = self.trailers().await.map_err(unavailable)?;
             let status = trailers.as_ref().and_then(Status::from_header_map);
             let failure = status.filter(|status| status.code() != Code::Ok);
-            return Err(failure.unwrap_or_else(|| Status::ok(message!("mirror-link-closed-by-peer"))));
+            return Err(
+                failure.unwrap_or_else(|| status::new(Code::Ok, message!("mirror-link-closed-by-peer")))
+            );
         };
         let chunk = chunk.map_err(unavailable)?;
         // If the stream has ended, the next read reports why.
@@ -390,7 +393,7 @@ pub(super) fn unavailable(error: impl std::error::Error) -> Status {
 }
 
 fn malformed() -> Status {
-    Status::internal(message!("mirror-link-invalid-frame"))
+    status::new(Code::Internal, message!("mirror-link-invalid-frame"))
 }
 
 const FRAME_HELLO: u32 = 1;

@@ -178,7 +178,7 @@ struct ServiceHandler {
 }
 
 /// A callback that receives the name of a service, and the reason why its connection was rejected.
-pub type RejectionCallback = Arc<dyn Fn(&'static str, &str) + Send + Sync>;
+pub type RejectionCallback = Arc<dyn Fn(&'static str, &Message) + Send + Sync>;
 
 /// The parameters for starting the connections.
 pub struct MirrorSetup {
@@ -220,7 +220,7 @@ pub struct DirectionStatus {
     /// The remote address, while connected.
     pub address: Option<String>,
     /// Why the last connection ended or failed.
-    pub reason: String,
+    pub reason: Message,
     /// Whether one node rejects the other for `reason`.
     pub is_refused: bool,
 }

@@ -48,6 +48,7 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::Message;
 use gemel_volume::Volume;
 
 gemel_message::catalog!("pair");
@@ -56,6 +57,8 @@ gemel_message::catalog!("pair");
 pub trait ClusterContext {
     /// Proposes a command. The outcome is visible only in the control state.
     fn propose(&self, command: Command);
+    /// Gives the reason for the epoch that is proposed next. The command has only its English text.
+    fn explain_epoch(&self, volume: VolumeId, reason: &Message);
     /// Whether this node holds its lease now, for the control state that it has been given.
     fn has_lease(&self) -> bool;
     /// Whether this node can expect to learn the outcome of its proposals: it has a lease, and its Raft log is working.
@@ -65,13 +68,13 @@ pub trait ClusterContext {
     /// The health of this node's store, and the last reported health of the peer's.
     fn stores(&self) -> (StoreHealth, StoreHealth);
     /// Describes the peer's problem, as the rest of a sentence that starts with the peer's name.
-    fn peer_trouble(&self) -> String;
+    fn peer_trouble(&self) -> Message;
     /// The newest epoch durably promised for a volume.
     fn promised(&self, volume: VolumeId) -> u32;
     /// Saves a promise durably. Returns whether that succeeded.
     fn save_promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool>;
     /// Adds an entry to the event log. New epochs are logged elsewhere.
-    fn event(&self, volume: &VolumeRecord, message: String);
+    fn event(&self, volume: &VolumeRecord, message: Message);
 }
 
 /// Exports volumes to hosts.
@@ -81,7 +84,7 @@ pub trait Hosts<S: gemel_store_api::Restore + 'static> {
         &self,
         record: &VolumeRecord,
         volume: Volume<ServedStore<S>>,
-    ) -> LocalBoxFuture<'static, Result<(), String>>;
+    ) -> LocalBoxFuture<'static, Result<(), Message>>;
     /// Ends host access. No command starts after the call, and the future completes when none is in progress. I/O that
     /// commands are waiting for in the volume is failed between the call and the first poll.
     fn detach(&self, volume: VolumeId) -> LocalBoxFuture<'static, ()>;

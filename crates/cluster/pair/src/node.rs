@@ -149,7 +149,6 @@ impl<S: LocalStore + 'static> Node<S> {
     }
 
     /// The same, if only these volumes have changed since the last state.
-    #[doc(hidden)]
     pub fn handle_changes(&self, state: &ControlState, changed: &BTreeSet<VolumeId>) {
         let services = &self.shared.services;
         let is_in_maintenance =
@@ -238,16 +237,11 @@ impl<S: LocalStore + 'static> Node<S> {
     /// Moves a volume that this node serves to the peer, for the given reason. The control state shows whether the move
     /// succeeded. Returns false if the volume cannot be moved now.
     #[must_use]
-    pub fn hand_over(&self, volume: VolumeId, reason: &str) -> bool {
-        self.shared
-            .local_replicas
-            .borrow()
-            .get(&volume)
-            .is_some_and(|replica| replica.hand_over(Message::from(reason)))
+    pub fn hand_over(&self, volume: VolumeId, reason: Message) -> bool {
+        self.shared.local_replicas.borrow().get(&volume).is_some_and(|replica| replica.hand_over(reason))
     }
 
     /// Starts or advances the resync that repairs this node's map of a volume. Returns false unless the other node serves it.
-    #[doc(hidden)]
     #[must_use]
     pub fn resync_damaged_map(&self, volume: VolumeId) -> bool {
         match self.report(volume).map(|own| own.state) {
@@ -311,7 +305,6 @@ impl<S: LocalStore + 'static> Node<S> {
 
     /// Compares the next part of a volume with the peer's copy. `None` unless this node serves it, and it is in sync throughout, as are
     /// the volumes that it inherits from. The caller ensures that the peer's release can verify.
-    #[doc(hidden)]
     pub async fn verify(&self, volume: VolumeId, from: BlockAddress) -> Option<Verified> {
         let replica = |id: VolumeId| self.shared.local_replicas.borrow().get(&id).cloned();
         let epochs_in_sync = || {

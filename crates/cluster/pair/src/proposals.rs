@@ -394,6 +394,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         let proposed = self.role.borrow_mut().propose(transition, &node.services.peer, preconditions);
         let Some(proposed) = proposed else { return };
         self.proposed_at.set(Some(self.runtime.now()));
+        node.services.cluster().explain_epoch(self.id, reason);
         node.services.cluster().propose(Command::BeginEpoch {
             volume: self.id,
             expected_epoch: proposed.expected_epoch,
@@ -401,7 +402,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             primary: proposed.primary,
             in_sync: proposed.in_sync,
             first_sequence,
-            reason: reason.clone().into(),
+            reason: reason.to_string(),
         });
         self.look_again();
     }
@@ -434,7 +435,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             resyncs.set(resyncs.get() - 1);
             let tell = |message: Message| {
                 if let Some(node) = local.node.upgrade() {
-                    node.services.cluster().event(&record, message.into());
+                    node.services.cluster().event(&record, message);
                 }
             };
             let refusal = local.replica_failure().filter(|_| outcome.is_err());

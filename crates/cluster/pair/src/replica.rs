@@ -123,11 +123,11 @@ pub struct ReplicaReport {
     /// snapshot record, which shows when the resync began.
     pub kept_state: Option<(Version, SnapshotRecord)>,
     /// Why this node cannot serve the volume, if so.
-    pub problem: Option<String>,
+    pub problem: Option<Message>,
     /// Whether the problem is that its disks lost writes that they had confirmed. No local repair brings those back.
     pub has_lost_writes: bool,
     /// For a volume that this node serves solo: why the replica is not accepting writes.
-    pub replica_trouble: Option<String>,
+    pub replica_trouble: Option<Message>,
 }
 
 /// Why a node cannot be forced to become primary.
@@ -374,14 +374,13 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
             epoch: record.epoch,
             resync: resync.map(|serving| serving.resync.progress()),
             kept_state: self.node.upgrade().and_then(|node| node.replicas.kept_state(self.id)),
-            problem: self.problem.borrow().clone().map(String::from),
+            problem: self.problem.borrow().clone(),
             has_lost_writes: self.has_lost_writes.get(),
             replica_trouble: self
                 .node
                 .upgrade()
                 .filter(|_| record.in_sync.len() == 1)
-                .and_then(|node| self.replica_trouble(&node))
-                .map(String::from),
+                .and_then(|node| self.replica_trouble(&node)),
         }
     }
 
@@ -548,7 +547,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
         if self.problem.replace(Some(why.clone())).as_ref() != Some(why) {
             let message =
                 message!("replica-cannot-serve", node = node.services.own, volume = record.name, why);
-            node.services.cluster().event(record, message.into());
+            node.services.cluster().event(record, message);
         }
     }
 
@@ -632,7 +631,7 @@ impl<S: LocalStore + 'static> LocalReplica<S> {
                 true
             }
             Err(why) => {
-                self.report_problem(node, &record, &Message::from(why));
+                self.report_problem(node, &record, &why);
                 false
             }
         };

@@ -12,7 +12,7 @@ use super::link::{HANDSHAKE_TIMEOUT, root_cause};
 use super::tls::Keys;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
-use gemel_message::message;
+use gemel_message::{Message, message};
 
 /// Connects to `member` at HOST:PORT. `set` configures the endpoint.
 ///
@@ -23,9 +23,10 @@ pub async fn dial(
     (member, kind): (&NodeName, SeatKind),
     address: &str,
     set: impl FnOnce(Endpoint) -> Endpoint,
-) -> Result<Channel, String> {
+) -> Result<Channel, Message> {
     // Only the authority of this URI is used, in requests. The connector below does the encryption.
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| root_cause(&error))?;
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))
+        .map_err(|error| Message::plain(root_cause(&error)))?;
     let (keys, member, address) = (keys.clone(), member.clone(), address.to_owned());
     let connector = tower::service_fn(move |_| {
         let (keys, member, address) = (keys.clone(), member.clone(), address.clone());
@@ -36,7 +37,9 @@ pub async fn dial(
         }
     });
     let connected = timeout(CONNECT_TIMEOUT, set(endpoint).connect_with_connector(connector)).await;
-    connected.map_err(|_| String::from(message!("peer-connect-timeout")))?.map_err(|error| root_cause(&error))
+    connected
+        .map_err(|_| message!("peer-connect-timeout"))?
+        .map_err(|error| Message::plain(root_cause(&error)))
 }
 
 const CONNECT_TIMEOUT: Duration = HANDSHAKE_TIMEOUT;

@@ -1,9 +1,10 @@
 //! The hello: the first frame in each direction of every stream between members. It identifies the sender.
 
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::messages::{Hello, SeatKind as WireKind};
 use super::settings::PeerAddress;
+use crate::status;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::raft::MemberId;
@@ -78,42 +79,51 @@ impl LocalIdentity {
         known: &[PeerAddress],
     ) -> Result<PeerIdentity, Status> {
         let (own, build) = (self.speaks.of(protocol), sanitize(&hello.build));
-        let supported =
-            versions_of(hello).ok_or_else(|| Status::invalid_argument(message!("hello-no-version")))?;
+        let supported = versions_of(hello)
+            .ok_or_else(|| status::new(Code::InvalidArgument, message!("hello-no-version")))?;
         let version = supported.agree(own).ok_or_else(|| {
-            Status::failed_precondition(message!(
-                "hello-version-mismatch",
-                peer = sanitize(&hello.name),
-                build,
-                supported,
-                protocol,
-                member = self.name,
-                own_build = env!("CARGO_PKG_VERSION"),
-                own,
-            ))
+            status::new(
+                Code::FailedPrecondition,
+                message!(
+                    "hello-version-mismatch",
+                    peer = sanitize(&hello.name),
+                    build,
+                    supported,
+                    protocol,
+                    member = self.name,
+                    own_build = env!("CARGO_PKG_VERSION"),
+                    own,
+                ),
+            )
         })?;
         if hello.cluster_uuid != self.cluster.to_string() {
-            return Err(Status::failed_precondition(message!(
-                "hello-other-cluster",
-                peer = hello.name,
-                peer_cluster = hello.cluster_uuid,
-                member = self.name,
-                cluster = self.cluster,
-            )));
+            return Err(status::new(
+                Code::FailedPrecondition,
+                message!(
+                    "hello-other-cluster",
+                    peer = hello.name,
+                    peer_cluster = hello.cluster_uuid,
+                    member = self.name,
+                    cluster = self.cluster,
+                ),
+            ));
         }
         let peer = known.iter().find(|peer| peer.name.as_str() == hello.name).ok_or_else(|| {
             let peer = sanitize(&hello.name);
-            Status::permission_denied(message!("hello-unknown-member", member = self.name, peer))
+            status::new(Code::PermissionDenied, message!("hello-unknown-member", member = self.name, peer))
         })?;
         let kind = match hello.kind() {
             WireKind::Node => SeatKind::Node,
             WireKind::Witness => SeatKind::Witness,
             WireKind::Unspecified => {
-                return Err(Status::invalid_argument(message!("member-kind-unspecified")));
+                return Err(status::new(Code::InvalidArgument, message!("member-kind-unspecified")));
             }
         };
         if kind != peer.kind() || hello.member_id == 0 {
-            return Err(Status::permission_denied(message!("hello-kind-mismatch", peer = hello.name)));
+            return Err(status::new(
+                Code::PermissionDenied,
+                message!("hello-kind-mismatch", peer = hello.name),
+            ));
         }
         let (name, member) = (peer.name.clone(), MemberId(hello.member_id));
         Ok(PeerIdentity { name, member, kind, build, speaks: supported, version, key: None })

@@ -24,6 +24,7 @@ pub mod quorum;
 pub mod remote;
 pub mod sealing;
 pub mod settings;
+pub mod status;
 #[cfg(test)]
 mod tests;
 pub mod tls;

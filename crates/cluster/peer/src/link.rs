@@ -28,6 +28,7 @@ use super::messages::peer_server::{Peer, PeerServer};
 use super::messages::{self, ControlFrame, Hello, Ping};
 use super::settings::{PEER_PORT, PeerAddress, with_port};
 use super::tls::Keys;
+use crate::status;
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::message::Message;
@@ -80,25 +81,25 @@ pub enum LinkEvent {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkFailure {
     /// The message for the administrator.
-    pub reason: String,
+    pub reason: gemel_message::Message,
     /// Whether the peer is reachable, but one side rejects the other.
     pub is_refusal: bool,
 }
 
 impl LinkFailure {
     /// The peer is unreachable.
-    pub fn unreachable(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), is_refusal: false }
+    pub fn unreachable(reason: gemel_message::Message) -> Self {
+        Self { reason, is_refusal: false }
     }
 
     /// The peer is reachable, but one side rejects the other.
-    pub fn refused(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), is_refusal: true }
+    pub fn refused(reason: gemel_message::Message) -> Self {
+        Self { reason, is_refusal: true }
     }
 
     /// Adds the address to the reason.
     pub fn at(self, address: &str) -> Self {
-        Self { reason: message!("link-failure-at", address, reason = self.reason).into(), ..self }
+        Self { reason: message!("link-failure-at", address, reason = self.reason), ..self }
     }
 }
 
@@ -109,8 +110,10 @@ impl From<Status> for LinkFailure {
             Code::PermissionDenied
             | Code::FailedPrecondition
             | Code::Unauthenticated
-            | Code::InvalidArgument => Self::refused(message!("link-rejected", reason = status.message())),
-            _ => Self::unreachable(status.message()),
+            | Code::InvalidArgument => {
+                Self::refused(message!("link-rejected", reason = status::message(&status)))
+            }
+            _ => Self::unreachable(status::message(&status)),
         }
     }
 }
@@ -269,7 +272,7 @@ impl Links {
         let peer_identity = self
             .introduction()
             .check(&hello, Protocol::Control, &self.peers)
-            .map_err(|status| LinkFailure::refused(status.message()))?;
+            .map_err(|status| LinkFailure::refused(status::message(&status)))?;
         if peer_identity.name != peer.name {
             let reason = message!("link-wrong-member", found = peer_identity.name, expected = peer.name);
             return Err(LinkFailure::refused(reason));
@@ -287,7 +290,7 @@ impl Links {
     ) {
         let Some(peer) = self.peers.iter().find(|peer| peer.name.as_str() == hello.name) else { return };
         if self.keys.check_caller(certificates, &peer.name, peer.kind()).is_ok() {
-            let trouble = LinkFailure::refused(status.message());
+            let trouble = LinkFailure::refused(status::message(&status));
             let _ = self.events.send(LinkEvent::Failed { name: peer.name.clone(), trouble }).await;
         }
     }
@@ -375,7 +378,9 @@ impl Peer for ControlService {
             .map_err(|error| Status::permission_denied(format!("{error}: {}", peer_identity.name)))?;
         let (frames, outgoing) = mpsc::channel(QUEUE);
         let hello = frame(Content::Hello(links.introduction().hello(Protocol::Control)));
-        frames.try_send(Ok(hello)).map_err(|_| Status::resource_exhausted(message!("link-queue-full")))?;
+        frames
+            .try_send(Ok(hello))
+            .map_err(|_| status::new(Code::ResourceExhausted, message!("link-queue-full")))?;
         let peer_identity = PeerIdentity { key: Some(key), ..peer_identity };
         tokio::spawn(async move { links.read(peer_identity, frames, incoming).await });
         Ok(Response::new(Box::pin(ReceiverStream::new(outgoing))))
@@ -384,9 +389,9 @@ impl Peer for ControlService {
 
 async fn next_hello(incoming: &mut Streaming<ControlFrame>) -> Result<Hello, Status> {
     let first = timeout(HANDSHAKE_TIMEOUT, incoming.message()).await;
-    match first.map_err(|_| Status::deadline_exceeded(message!("link-hello-timeout")))?? {
+    match first.map_err(|_| status::new(Code::DeadlineExceeded, message!("link-hello-timeout")))?? {
         Some(ControlFrame { content: Some(Content::Hello(hello)) }) => Ok(hello),
-        _ => Err(Status::invalid_argument(message!("link-hello-expected"))),
+        _ => Err(status::new(Code::InvalidArgument, message!("link-hello-expected"))),
     }
 }
 

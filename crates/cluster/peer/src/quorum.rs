@@ -8,10 +8,11 @@
 
 mod worker;
 
+use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::{mpsc, oneshot, watch};
@@ -22,6 +23,7 @@ use super::link::LinkEvent;
 use super::log_file::{LogCopy, LogFile, LogFileError};
 use super::settings::PeerSettings;
 use super::tls::KeysError;
+use gemel_base::units::VolumeId;
 use gemel_cluster::lease::{LeaseTerms, StoreHealth};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::{ProposalError, Quorum, SeatKind, Setup, View};
@@ -29,6 +31,7 @@ use gemel_cluster::raft::log::{Identity, LogError, Recovered, recover};
 use gemel_cluster::raft::member::{Member, Timing};
 use gemel_cluster::raft::{ConsensusError, MemberId};
 use gemel_cluster::state::format::NEWEST_FORMAT;
+use gemel_cluster::state::volume::{MAX_VOLUMES, VolumeRecord};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::outlook::UnmirroredUsage;
@@ -104,6 +107,9 @@ pub struct QuorumHandle {
     peer_usage: watch::Receiver<UnmirroredUsage>,
     lease: LeaseView,
     incarnation: u64,
+    /// The reason for the last epoch that this member proposed for each volume. The data thread writes it, and the control
+    /// thread reads it.
+    epoch_reasons: Arc<Mutex<BTreeMap<VolumeId, Message>>>,
 }
 
 /// The status of the quorum, as seen by this member.
@@ -131,7 +137,7 @@ pub struct PeerStatus {
     /// Its software version.
     pub build: String,
     /// Why it is unreachable, if known.
-    pub reason: String,
+    pub reason: Message,
     /// Whether it responds, but one side rejects the other for `reason`.
     pub is_refused: bool,
     /// The addresses that do not respond although others do. The witness does not probe.
@@ -249,11 +255,22 @@ impl QuorumHandle {
         self.incarnation
     }
 
-    /// The former name of [`Self::incarnation`].
-    #[deprecated(note = "renamed to `incarnation`")]
+    /// Keeps the reason for an epoch that this member proposes, for [`Self::epoch_reason`].
+    pub fn explain_epoch(&self, volume: VolumeId, reason: Message) {
+        let mut reasons = self.epoch_reasons.lock().unwrap_or_else(PoisonError::into_inner);
+        if reasons.len() >= 2 * MAX_VOLUMES {
+            let state = self.state();
+            reasons.retain(|id, _| state.volume_by_id(*id).is_some());
+        }
+        reasons.insert(volume, reason);
+    }
+
+    /// Why a volume's epoch began. The control state has only the English text, so only the proposer can translate it.
     #[must_use]
-    pub fn life(&self) -> u64 {
-        self.incarnation()
+    pub fn epoch_reason(&self, record: &VolumeRecord) -> Message {
+        let reasons = self.epoch_reasons.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = reasons.get(&record.id).filter(|own| own.as_str() == record.reason);
+        own.cloned().unwrap_or_else(|| record.reason_message())
     }
 
     /// Proposes a command and waits, with a timeout, until it has been committed and applied locally.
@@ -304,7 +321,6 @@ impl QuorumHandle {
     }
 
     /// The figures that came with the other node's last report of its free space.
-    #[doc(hidden)]
     #[must_use]
     pub fn peer_unmirrored_usage(&self) -> UnmirroredUsage {
         *self.peer_usage.borrow()
@@ -344,7 +360,6 @@ impl QuorumHandle {
 
     /// Repeats `request` until the status `is_wanted`, for at most `timeout`. Returns whether it is. A request to change
     /// the voters is lost if the leader changes.
-    #[doc(hidden)]
     pub async fn request_until<F: Future<Output = ()>>(
         &self,
         timeout: Duration,
@@ -431,7 +446,7 @@ pub fn saved_state(directory: &Path, node: &NodeName) -> Result<Option<Arc<Contr
     };
     let quorum = Quorum::new(Member::open(log, image, timing)?, setup, clock_ms());
     match quorum.view().failure {
-        Some(reason) => Err(QuorumError::System(reason)),
+        Some(reason) => Err(QuorumError::System(gemel_message::with_os_error(&reason))),
         None => Ok(Some(quorum.state().clone())),
     }
 }
@@ -461,7 +476,7 @@ pub fn start(setup: QuorumSetup) -> Result<(QuorumHandle, std::thread::JoinHandl
         });
     });
     let thread = thread.map_err(|error| QuorumError::System(error.to_string()))?;
-    let exited = |_| QuorumError::System(message!("quorum-thread-exited").into());
+    let exited = |_| QuorumError::System(message!("quorum-thread-exited").to_string());
     let handle = starting.recv().map_err(exited)??;
     Ok((handle, thread))
 }
@@ -492,7 +507,7 @@ enum Input {
 /// A random number that is not zero.
 fn random() -> Result<u64, QuorumError> {
     let number = getrandom::u64()
-        .map_err(|error| QuorumError::System(message!("peer-random-failed", error).into()))?;
+        .map_err(|error| QuorumError::System(message!("peer-random-failed", error).to_string()))?;
     Ok(number.max(1))
 }
 

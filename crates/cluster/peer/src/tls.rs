@@ -276,7 +276,7 @@ fn build_configs(authority: &str, certificate: &str, key: &str) -> Result<Config
     let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| text(&error));
     let (authority, own) = (parse(authority)?, parse(certificate)?);
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| text(&error))?;
-    let fingerprint = fingerprint(&own).ok_or_else(|| message!("peer-certificate-unreadable"))?;
+    let fingerprint = fingerprint(&own).ok_or_else(|| message!("peer-certificate-unreadable").to_string())?;
     let mut roots = RootCertStore::empty();
     roots.add(authority).map_err(|error| text(&error))?;
     let (provider, roots) = (Arc::new(provider()), Arc::new(roots));
@@ -429,7 +429,6 @@ const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
 ///
 /// # Errors
 /// [`KeysError`].
-#[doc(hidden)]
 pub fn check_own_certificate(
     directory: &Path,
     member: &NodeName,

@@ -121,7 +121,7 @@ async fn serve(arguments: &Arguments) -> Result<(), Failure> {
     let failure = tokio::select! {
         _ = terminate.recv() => None,
         _ = interrupt.recv() => None,
-        failure = ended => Some(failure.unwrap_or_else(|| "the quorum thread has exited".to_owned())),
+        failure = ended => Some(failure.unwrap_or_else(|| "the quorum thread has exited".into())),
     };
     notify::notify(notify::STOPPING);
     quorum.stop().await;

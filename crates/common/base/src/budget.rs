@@ -85,7 +85,6 @@ impl std::fmt::Debug for DataBudget {
 
 /// The kind of memory request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum ChargeKind {
     /// For a command that can wait and has not waited yet.
     New,
@@ -97,7 +96,6 @@ pub enum ChargeKind {
 
 /// One connection's part of a [`DataBudget`].
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct MemberBudget {
     member: Arc<Member>,
     waker: Waker,
@@ -123,7 +121,6 @@ impl std::fmt::Debug for Member {
 impl MemberBudget {
     /// Takes `bytes`, or returns `None` if they are not available. The caller then either queues ([`Self::wait`]) or
     /// does without.
-    #[doc(hidden)]
     pub fn try_charge(&self, bytes: u64, claim: ChargeKind) -> Option<Charge> {
         let member = &self.member;
         let held = member.held_bytes.load(Relaxed);
@@ -134,7 +131,6 @@ impl MemberBudget {
     }
 
     /// Joins the queue.
-    #[doc(hidden)]
     pub fn wait(&self) {
         let member = &self.member;
         if member.is_waiting.swap(true, Relaxed) {
@@ -151,7 +147,6 @@ impl MemberBudget {
     }
 
     /// Leaves the queue, and wakes the next connection if this one was first.
-    #[doc(hidden)]
     pub fn stop_waiting(&self) {
         let member = &self.member;
         if !member.is_waiting.swap(false, Relaxed) {
@@ -166,7 +161,6 @@ impl MemberBudget {
     }
 
     /// Replaces the waker, also in the queue.
-    #[doc(hidden)]
     pub fn set_waker(&mut self, waker: Waker) {
         let mut usage = self.member.shared.usage();
         if let Some((_, queued)) = usage.waiting.iter_mut().find(|(number, _)| *number == self.member.number)
@@ -177,7 +171,6 @@ impl MemberBudget {
     }
 
     /// Whether memory is so low that the connection should accept fewer commands.
-    #[doc(hidden)]
     pub fn is_short(&self) -> bool {
         self.member.shared.is_short.load(Relaxed)
     }
@@ -247,7 +240,6 @@ impl Usage {
 
 /// Bytes taken from a budget, until dropped.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Charge {
     member: Arc<Member>,
     bytes: u64,

@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use gemel_message::Message;
+
 /// How urgent an event is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
@@ -21,7 +23,7 @@ pub struct Event {
     /// Stable name of the kind of event, such as `disk-failed`.
     pub kind: &'static str,
     /// The message: what happened, what is safe, what to do.
-    pub message: String,
+    pub message: Message,
 }
 
 /// Receives the events of the layers below the daemon.

@@ -5,11 +5,11 @@
 //! `crates/testing/project-checks/tests/project/messages.rs` checks identifiers and arguments against the catalogues.
 
 mod catalog;
-#[doc(hidden)]
 pub mod macros;
-mod string_fields;
 #[cfg(test)]
 mod tests;
+#[cfg(not(clippy))]
+mod text;
 
 use std::fmt;
 use std::ops::Deref;
@@ -112,6 +112,15 @@ impl Message {
     }
 }
 
+/// The English text followed by its "(os error N)", for errors that only a terminal shows. [`Message::plain`] separates them again.
+#[must_use]
+pub fn with_os_error(message: &Message) -> String {
+    match message.os_error() {
+        Some(number) => format!("{message}{OS_ERROR_PREFIX}{number})"),
+        None => message.text.clone(),
+    }
+}
+
 impl fmt::Display for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.text)
@@ -119,6 +128,14 @@ impl fmt::Display for Message {
 }
 
 impl std::error::Error for Message {}
+
+/// The one conversion of `text.rs` that the workspace may use: a literal has no identifier to lose.
+#[cfg(clippy)]
+impl From<&'static str> for Message {
+    fn from(text: &'static str) -> Self {
+        Self::plain(text)
+    }
+}
 
 impl Deref for Message {
     type Target = str;

@@ -26,7 +26,7 @@ macro_rules! message {
     };
 }
 
-#[doc(hidden)]
+/// The message of a value that implements [`ToMessage`] or `Display`.
 #[macro_export]
 macro_rules! argument {
     ($name:ident) => {
@@ -42,7 +42,9 @@ macro_rules! argument {
 /// Method resolution on `&&Argument` tries [`ByMessage`] first, and falls back to [`ByDisplay`].
 pub struct Argument<'a, T: ?Sized>(pub &'a T);
 
+/// An argument that has a message.
 pub trait ByMessage {
+    /// That message.
     fn argument(&self) -> Message;
 }
 
@@ -52,7 +54,9 @@ impl<T: ToMessage + ?Sized> ByMessage for &Argument<'_, T> {
     }
 }
 
+/// Any other argument.
 pub trait ByDisplay {
+    /// Its plain text.
     fn argument(&self) -> Message;
 }
 

@@ -64,14 +64,14 @@ fn an_os_error_number_leaves_the_text() {
     let failed = message!("failed", disk = 1, reason = std::io::Error::from_raw_os_error(111));
     assert_eq!(failed, "disk 1 failed: Connection refused");
     assert_eq!(failed.os_error(), Some("111"));
+    assert_eq!(crate::with_os_error(&failed), "disk 1 failed: Connection refused (os error 111)");
     assert_eq!(Message::plain("a (os error x)"), "a (os error x)");
     let two = Message::plain("a (os error 1), b (os error 2)");
     assert_eq!((two.as_str(), two.os_error(), two.arguments().len()), ("a, b", Some("1"), 1));
 }
 
 #[test]
-fn a_message_survives_json_and_a_string_field() {
+fn a_message_survives_json() {
     let failed = message!("failed", disk = 2, reason = Timeout);
     assert_eq!(serde_json::from_str::<Message>(&serde_json::to_string(&failed).unwrap()).unwrap(), failed);
-    assert_eq!(Message::from(String::from(failed.clone())), failed);
 }

@@ -94,6 +94,19 @@ macro_rules! exists {
 
 /// A type implements these traits.
 macro_rules! implements {
+    // Clippy compiles `gemel-message` without its conversions to and from text, so only `cargo check` checks these three.
+    ($generics:tt String: $bounds:tt) => {
+        #[cfg(not(clippy))]
+        implements!($generics std::string::String: $bounds);
+    };
+    ($generics:tt str: $bounds:tt) => {
+        #[cfg(not(clippy))]
+        implements!($generics std::primitive::str: $bounds);
+    };
+    ($generics:tt MessageMessage: $bounds:tt) => {
+        #[cfg(not(clippy))]
+        implements!($generics gemel_message::Message: $bounds);
+    };
     ([$($generics:tt)*] $type:ty: [$($bounds:tt)*] $($clause:tt)*) => {
         const _: () = {
             fn check<$($generics)*>(value: *const $type) -> *const (impl ?Sized + $($bounds)*) $($clause)* { value }

@@ -3,8 +3,8 @@
 //! When such a type moves, is renamed or is replaced by an adapter, change its line.
 
 pub use gemel_console::words::Words;
-pub use gemel_control::control::StopProgress;
 pub use gemel_iscsi::initiator::Serials;
+pub use gemel_library::unnamed::StopProgress;
 pub use gemel_map::lsm::references::{Found, Scan};
 pub use gemel_node::sessions::{IoCounts, SessionReport, SessionsReport};
 pub use gemel_rescue::Common;

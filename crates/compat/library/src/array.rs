@@ -5,10 +5,12 @@ mod record;
 
 pub use self::open_array::{Array, FormatOptions};
 pub use self::record::{is_older_copy, read_superblock};
+pub use crate::adapters::array::{
+    DiskStatus, ExpandError, OpenError, OpenReport, ReplaceError, find_lost, refuse_unless_blank,
+};
 pub use gemel_array::{
-    ArrayError, DiskState, DiskStatus, ExpandError, Geometry, Location, MemberSet, NewDisks, OpenError,
-    OpenReport, ReplaceError, SegmentIndex, Slot, Tier, find_lost, is_complete, pool_of, read_hints,
-    refuse_unless_blank,
+    ArrayError, DiskState, Geometry, Location, MemberSet, NewDisks, SegmentIndex, Slot, Tier, is_complete,
+    pool_of, read_hints,
 };
 
 #[deprecated(note = "renamed to `Location`")]
@@ -16,11 +18,13 @@ pub use self::Location as Place;
 
 pub mod disks {
     pub use super::Array;
-    pub use gemel_array::disks::{ArrayError, Counters, DiskState, DiskStatus, STALL_LIMIT};
+    pub use crate::adapters::array::DiskStatus;
+    pub use gemel_array::disks::{ArrayError, Counters, DiskState, STALL_LIMIT};
 }
 
 pub mod expansion {
-    pub use gemel_array::expansion::{ExpandError, NewDisks};
+    pub use crate::adapters::array::ExpandError;
+    pub use gemel_array::expansion::NewDisks;
 }
 
 pub mod fuzzing {
@@ -52,7 +56,8 @@ pub mod mutant {
 }
 
 pub mod owner {
-    pub use gemel_array::owner::{Expected, Owner, Verdict};
+    pub use crate::adapters::array::Verdict;
+    pub use gemel_array::owner::{Expected, Owner};
 }
 
 pub mod parity {
@@ -66,7 +71,7 @@ pub mod parity {
 }
 
 pub mod replacement {
-    pub use gemel_array::replacement::ReplaceError;
+    pub use crate::adapters::array::ReplaceError;
 }
 
 pub mod superblock {

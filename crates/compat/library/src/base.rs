@@ -24,7 +24,8 @@ pub mod codec {
 }
 
 pub mod event {
-    pub use gemel_base::event::{Event, EventSink, Severity, discard};
+    pub use crate::adapters::events::{Event, EventSink, discard};
+    pub use gemel_base::event::Severity;
 }
 
 pub mod histogram {

@@ -22,9 +22,8 @@ pub mod name {
 }
 
 pub mod quorum {
-    pub use gemel_cluster::quorum::{
-        Effect, Lease, MAX_PROPOSALS, PeerInfo, ProposalError, Quorum, SeatKind, Setup, View,
-    };
+    pub use crate::adapters::quorum::{Effect, ProposalError, Quorum, View};
+    pub use gemel_cluster::quorum::{Lease, MAX_PROPOSALS, PeerInfo, SeatKind, Setup};
 
     #[deprecated(note = "renamed to `MAX_PROPOSALS`")]
     pub const MOST_PROPOSALS: usize = MAX_PROPOSALS;

@@ -3,9 +3,9 @@
 pub use gemel_daemon::run;
 
 pub mod accounts {
+    pub use crate::adapters::management::{Accounts, SignInError};
     pub use gemel_control::accounts::{
-        Accounts, MAX_LDAP_SESSION_AGE, MAX_SESSION_AGE, Notice, RefusedForm, SESSION_IDLE_TIMEOUT, Session,
-        SignInError, network,
+        MAX_LDAP_SESSION_AGE, MAX_SESSION_AGE, Notice, RefusedForm, SESSION_IDLE_TIMEOUT, Session, network,
     };
 
     #[deprecated(note = "renamed to `SESSION_IDLE_TIMEOUT`")]
@@ -32,11 +32,13 @@ pub mod accounts {
 }
 
 pub mod alerts {
-    pub use gemel_control::alerts::{Alerts, Delivery, severity};
+    pub use crate::adapters::monitors::{Alerts, Delivery};
+    pub use gemel_control::alerts::severity;
 }
 
 pub mod calls {
-    pub use gemel_api::calls::{Calls, role_of};
+    pub use crate::adapters::management::Calls;
+    pub use gemel_api::calls::role_of;
     pub use gemel_control::actor::{Actor, CallSource};
 
     #[deprecated(note = "renamed to `CallSource`")]
@@ -44,7 +46,7 @@ pub mod calls {
 }
 
 pub mod cluster_stop {
-    pub use gemel_control::cluster_stop::run;
+    pub use crate::adapters::monitors::stop_cluster as run;
 }
 
 pub mod config {
@@ -75,7 +77,8 @@ pub mod config {
 }
 
 pub mod console {
-    pub use gemel_console::{Console, Language, STYLE, router, with_security_headers};
+    pub use crate::adapters::console::{Console, router};
+    pub use gemel_console::{Language, STYLE, with_security_headers};
 
     #[deprecated(note = "renamed to `with_security_headers`")]
     pub use self::with_security_headers as protected;
@@ -85,9 +88,9 @@ pub mod console {
     }
 
     pub mod html {
+        pub use crate::adapters::console::{Form, View, check, localized, suggested, suggestions, table};
         pub use gemel_console::html::{
-            Form, View, cell, check, choice, confirmation_field, day, failed, head, hidden, localized,
-            secret, suggested, suggestions, table, text, time,
+            cell, choice, confirmation_field, day, failed, head, hidden, secret, text, time,
         };
 
         #[deprecated(note = "renamed to `confirmation_field`")]
@@ -101,8 +104,9 @@ pub mod console {
     }
 
     pub mod visitor {
+        pub use crate::adapters::console::guard;
         pub use gemel_console::visitor::{
-            FORM_KEY, Fields, SignedInUser, Visitor, answer, cookie, guard, is_cross_site, language_cookie,
+            FORM_KEY, Fields, SignedInUser, Visitor, answer, cookie, is_cross_site, language_cookie,
             language_of, session_cookie,
         };
 
@@ -114,30 +118,34 @@ pub mod console {
 }
 
 pub mod control {
-    pub use gemel_control::control::{Control, NextLoss, OwnPortals, Refusal, now_ms, volume_spec};
+    pub use crate::adapters::control::{Control, Refusal};
+    pub use gemel_control::control::{NextLoss, OwnPortals, now_ms, volume_spec};
 
     pub mod attention {
-        pub use gemel_control::control::attention::{Kind, safe};
+        pub use crate::adapters::monitors::Kind;
+        pub use gemel_control::control::attention::safe;
     }
 
     pub mod images {
-        pub use gemel_control::control::images::{ResponseStream, refuse_in_use};
+        pub use crate::adapters::control::refuse_in_use;
+        pub use gemel_control::control::images::ResponseStream;
 
         #[deprecated(note = "renamed to `ResponseStream`")]
         pub use self::ResponseStream as Sending;
     }
 
     pub mod quotas {
-        pub use gemel_control::control::quotas::{QuotaUse, WARNING_PERCENT};
+        pub use crate::adapters::monitors::QuotaUse;
+        pub use gemel_control::control::quotas::WARNING_PERCENT;
     }
 }
 
 pub mod control_requests {
-    pub use gemel_node::control_requests::{ControlHandle, ControlRequest, Decision};
+    pub use crate::adapters::requests::{ControlHandle, ControlRequest, Decision};
 }
 
 pub mod data {
-    pub use gemel_data_plane::data::{Setup, StartError, erase, format, spawn};
+    pub use crate::adapters::data_plane::{Setup, StartError, erase, format, spawn};
 
     pub mod access {
         pub use gemel_data_plane::data::access::{Access, EVERYONE};
@@ -145,7 +153,8 @@ pub mod data {
 
     #[deprecated(note = "renamed to `disk_registry`")]
     pub mod disk_book {
-        pub use gemel_data_plane::data::disk_registry::{DiskRegistry, PoolSeen, RegistryContents};
+        pub use crate::adapters::data_plane::DiskRegistry;
+        pub use gemel_data_plane::data::disk_registry::{PoolSeen, RegistryContents};
         pub use gemel_node::disks::{Priority, ScrubProgress};
 
         #[deprecated(note = "renamed to `DiskRegistry`")]
@@ -157,29 +166,20 @@ pub mod data {
     }
 
     pub mod disk_changes {
-        pub use gemel_node::disks::DiskChange;
+        pub use crate::adapters::requests::DiskChange;
     }
 
     pub mod disk_pool {
+        pub use crate::adapters::data_plane::{PoolOpenError, format_disks as format};
         pub use crate::stores::pool::DiskPool;
-        pub use gemel_data_plane::data::disk_pool::PoolOpenError;
-
-        /// Formats the oldest version, because the pool's cluster is unknown.
-        pub fn format(
-            engine: &gemel_disk::Engine,
-            config: &gemel_node::config::PoolConfig,
-            force: bool,
-        ) -> Result<(), String> {
-            let format = gemel_array::superblock::MIN_FORMAT;
-            gemel_data_plane::data::disk_pool::format(engine, config, format, force)
-        }
 
         #[deprecated(note = "renamed to `PoolOpenError`")]
         pub use self::PoolOpenError as Unopened;
     }
 
     pub mod disk_registry {
-        pub use gemel_data_plane::data::disk_registry::{DiskRegistry, PoolSeen, RegistryContents};
+        pub use crate::adapters::data_plane::DiskRegistry;
+        pub use gemel_data_plane::data::disk_registry::{PoolSeen, RegistryContents};
         pub use gemel_node::disks::{Priority, ScrubProgress};
     }
 
@@ -197,17 +197,18 @@ pub mod data {
     }
 
     pub mod mirrored {
+        pub use crate::adapters::data_plane::PairSetup;
         pub use crate::stores::data_plane::Mirrored;
-        pub use gemel_data_plane::data::mirrored::{PairSetup, RefuseAt};
+        pub use gemel_data_plane::data::mirrored::RefuseAt;
     }
 
     pub mod pool {
+        pub use crate::adapters::data_plane::PoolError;
         pub use crate::stores::pool::Pool;
-        pub use gemel_data_plane::data::pool::PoolError;
     }
 
     pub mod reservations {
-        pub use gemel_data_plane::data::reservations::ReservationSaver;
+        pub use crate::adapters::data_plane::ReservationSaver;
     }
 
     pub mod runtime {
@@ -215,7 +216,7 @@ pub mod data {
     }
 
     pub mod scrubber {
-        pub use gemel_data_plane::data::scrubber::Scrubber;
+        pub use crate::adapters::data_plane::Scrubber;
     }
 
     pub mod volume_records {
@@ -229,15 +230,16 @@ pub mod data {
 }
 
 pub mod disk_health {
-    pub use gemel_control::disk_health::{Health, HealthByPath, run};
+    pub use crate::adapters::monitors::{Health, HealthByPath, watch_disks as run};
 }
 
 pub mod engine {
+    pub use crate::adapters::reports::{DiskReport, EngineReport, PoolReport, VolumeReport};
+    pub use crate::adapters::requests::{DiskChange, EngineError, EngineHandle, Reply, Request};
     pub use gemel_node::engine::{
-        AccessRules, ChapRule, ChapSecrets, DiskChange, DiskReport, DiskState, EngineError, EngineHandle,
-        EngineReport, ExpandRequest, ExpansionPlan, FastTierReport, FillData, InheritedCopy,
-        PerformanceReport, PoolReport, QUEUE, RangeQuery, RangeQueryResult, RebuildReport, Reply, Request,
-        VolumeReport, VolumeSnapshot, VolumeSpec,
+        AccessRules, ChapRule, ChapSecrets, DiskState, ExpandRequest, ExpansionPlan, FastTierReport,
+        FillData, InheritedCopy, PerformanceReport, QUEUE, RangeQuery, RangeQueryResult, RebuildReport,
+        VolumeSnapshot, VolumeSpec,
     };
 
     #[deprecated(note = "renamed to `FillData`")]
@@ -249,7 +251,8 @@ pub mod engine {
 }
 
 pub mod event_log {
-    pub use gemel_node::event_log::{Event, EventLog, EventReporter, EventWriter, Report, Severity, open};
+    pub use crate::adapters::node::open_event_log as open;
+    pub use gemel_node::event_log::{Event, EventLog, EventReporter, EventWriter, Report, Severity};
 }
 
 pub mod floating {
@@ -269,15 +272,16 @@ pub mod gateway {
 }
 
 pub mod history {
-    pub use gemel_control::history::{Activity, History, SAMPLE_INTERVAL, Sample};
+    pub use crate::adapters::monitors::History;
+    pub use gemel_control::history::{Activity, SAMPLE_INTERVAL, Sample};
 
     #[deprecated(note = "renamed to `SAMPLE_INTERVAL`")]
     pub const LOOK: std::time::Duration = SAMPLE_INTERVAL;
 }
 
 pub mod iscsi_server {
+    pub use crate::adapters::data_plane::OtherNode;
     pub use crate::stores::data_plane::Server as IscsiServer;
-    pub use gemel_data_plane::server::OtherNode;
 }
 
 pub mod listen {
@@ -287,15 +291,17 @@ pub mod listen {
 }
 
 pub mod management {
-    pub use gemel_api::management::{ManagementService, PEER_QUERY_TIMEOUT};
+    pub use crate::adapters::management::ManagementService;
+    pub use gemel_api::management::PEER_QUERY_TIMEOUT;
 }
 
 pub mod memory {
-    pub use gemel_data_plane::memory::{available_bytes, conflict, most_bytes};
+    pub use crate::adapters::data_plane::conflict;
+    pub use gemel_data_plane::memory::{available_bytes, most_bytes};
 }
 
 pub mod metrics {
-    pub use gemel_console::metrics::page;
+    pub use crate::adapters::reports::page;
 }
 
 pub mod notify {
@@ -304,7 +310,8 @@ pub mod notify {
 
 #[deprecated(note = "renamed to `peer_clients`")]
 pub mod others {
-    pub use gemel_node::peer_clients::{PeerClients, clear_forwarded, forwarded, is_forwarded};
+    pub use crate::adapters::node::PeerClients;
+    pub use gemel_node::peer_clients::{clear_forwarded, forwarded, is_forwarded};
 
     #[deprecated(note = "renamed to `PeerClients`")]
     pub type Others = PeerClients;
@@ -324,7 +331,8 @@ pub mod own_addresses {
 }
 
 pub mod peer_clients {
-    pub use gemel_node::peer_clients::{PeerClients, clear_forwarded, forwarded, is_forwarded};
+    pub use crate::adapters::node::PeerClients;
+    pub use gemel_node::peer_clients::{clear_forwarded, forwarded, is_forwarded};
 }
 
 pub mod pool_keys {
@@ -336,14 +344,14 @@ pub mod pool_keys {
 }
 
 pub mod pool_recreation {
-    pub use gemel_control::recreation_watch::wait_until_needed;
-    pub use gemel_node::pool_recreation::{check_readable, check_scrubbed, report_postponed};
+    pub use crate::adapters::monitors::wait_until_needed;
+    pub use crate::adapters::node::{check_readable, check_scrubbed, report_postponed};
 }
 
 #[deprecated(note = "renamed to `pool_recreation`")]
 pub mod pool_renewal {
-    pub use gemel_control::recreation_watch::wait_until_needed;
-    pub use gemel_node::pool_recreation::{check_readable, check_scrubbed, report_postponed};
+    pub use crate::adapters::monitors::wait_until_needed;
+    pub use crate::adapters::node::{check_readable, check_scrubbed, report_postponed};
 
     #[deprecated(note = "renamed to `check_scrubbed`")]
     pub use self::check_scrubbed as check_proof;
@@ -354,13 +362,13 @@ pub mod pool_renewal {
 }
 
 pub mod pool_watch {
-    pub use gemel_control::pool_watch::{Forecast, run};
+    pub use crate::adapters::monitors::watch_pool as run;
+    pub use gemel_control::pool_watch::Forecast;
 }
 
 pub mod power {
-    pub use gemel_control::power::{
-        Power, PowerAlert, PowerReport, after_stop, remember_stop, wait_for_power,
-    };
+    pub use crate::adapters::monitors::{Power, PowerAlert, PowerReport};
+    pub use gemel_control::power::{after_stop, remember_stop, wait_for_power};
     pub use gemel_node::config::ups::UpsConfig;
     pub use gemel_node::upsd::UpsAddress;
 
@@ -369,15 +377,17 @@ pub mod power {
 }
 
 pub mod services {
-    pub use gemel_daemon::services::{Services, cluster_port_routes};
+    pub use crate::adapters::management::Services;
+    pub use gemel_daemon::services::cluster_port_routes;
 
     #[deprecated(note = "renamed to `cluster_port_routes`")]
     pub use self::cluster_port_routes as beside_the_quorum;
 }
 
 pub mod snapshot_commands {
+    pub use crate::adapters::node::SnapshotCommands;
     pub use gemel_node::config::snapshots::SnapshotsConfig;
-    pub use gemel_node::snapshot_commands::{SnapshotCommands, SnapshotContext};
+    pub use gemel_node::snapshot_commands::SnapshotContext;
 
     #[deprecated(note = "renamed to `SnapshotContext`")]
     pub type Occasion = SnapshotContext;
@@ -388,11 +398,12 @@ pub mod start {
 }
 
 pub mod state_directory {
-    pub use gemel_node::state_directory::{StateDirectory, StateError};
+    pub use crate::adapters::node::StateDirectory;
+    pub use gemel_node::state_directory::StateError;
 }
 
 pub mod steady_clock {
-    pub use gemel_node::steady_clock::SteadyClock;
+    pub use crate::adapters::node::SteadyClock;
 }
 
 pub mod syslog {

@@ -8,10 +8,12 @@
 
 #![allow(deprecated, missing_docs)]
 
+mod adapters;
 pub mod array;
 pub mod base;
 pub mod cli;
 pub mod cluster;
+mod convert;
 pub mod daemon;
 pub mod disk;
 pub mod iscsi;
@@ -28,3 +30,10 @@ pub mod store;
 mod stores;
 pub mod volume;
 pub mod witness;
+
+/// Adapters that released signatures mention, but that have no path in `gemel`.
+pub mod unnamed {
+    pub use crate::adapters::control::StopProgress;
+}
+
+gemel_message::catalog!("data-plane", "node", "peer", "services");

@@ -1,7 +1,8 @@
 //! Failover, resync and planned moves of a node's mirrored volumes.
 
+pub use crate::adapters::mirroring::{ClusterContext, ReplicaReport};
 pub use crate::stores::pair::{Hosts, Node, NodeServices, ServedStore};
-pub use gemel_pair::{ClusterContext, ForceRefused, Permit, ReplicaReport, ReplicaState, Timeouts};
+pub use gemel_pair::{ForceRefused, Permit, ReplicaState, Timeouts};
 
 #[deprecated(note = "renamed to `ReplicaReport`")]
 pub type PartReport = ReplicaReport;

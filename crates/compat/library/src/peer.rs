@@ -16,7 +16,7 @@ pub mod console_authority {
 }
 
 pub mod dial {
-    pub use gemel_peer::dial::dial;
+    pub use crate::adapters::links::dial;
 }
 
 pub mod hello {
@@ -48,9 +48,8 @@ pub mod joining {
 
     #[deprecated(note = "renamed to `token_store`")]
     pub mod book {
-        pub use gemel_peer::joining::token_store::{
-            DEFAULT_VALIDITY, Seat, TOKEN_STORE_NAME, TokenStore, TokenStoreError,
-        };
+        pub use crate::adapters::links::{TokenStore, TokenStoreError};
+        pub use gemel_peer::joining::token_store::{DEFAULT_VALIDITY, Seat, TOKEN_STORE_NAME};
 
         #[deprecated(note = "renamed to `TOKEN_STORE_NAME`")]
         pub const BOOK_NAME: &str = TOKEN_STORE_NAME;
@@ -66,10 +65,10 @@ pub mod joining {
 
     #[deprecated(note = "renamed to `service`")]
     pub mod desk {
-        pub use gemel_peer::joining::service::{
-            JoinEvent, JoinRpcService, JoinService, JoinServiceError, JoinServiceSetup, RecordKey,
-            RecordKeyFuture,
+        pub use crate::adapters::links::{
+            JoinEvent, JoinRpcService, JoinService, JoinServiceError, JoinServiceSetup,
         };
+        pub use gemel_peer::joining::service::{RecordKey, RecordKeyFuture};
 
         #[deprecated(note = "renamed to `JoinService`")]
         pub type Desk = JoinService;
@@ -100,10 +99,10 @@ pub mod joining {
     }
 
     pub mod service {
-        pub use gemel_peer::joining::service::{
-            JoinEvent, JoinRpcService, JoinService, JoinServiceError, JoinServiceSetup, RecordKey,
-            RecordKeyFuture,
+        pub use crate::adapters::links::{
+            JoinEvent, JoinRpcService, JoinService, JoinServiceError, JoinServiceSetup,
         };
+        pub use gemel_peer::joining::service::{RecordKey, RecordKeyFuture};
     }
 
     pub mod token {
@@ -111,16 +110,16 @@ pub mod joining {
     }
 
     pub mod token_store {
-        pub use gemel_peer::joining::token_store::{
-            DEFAULT_VALIDITY, Seat, TOKEN_STORE_NAME, TokenStore, TokenStoreError,
-        };
+        pub use crate::adapters::links::{TokenStore, TokenStoreError};
+        pub use gemel_peer::joining::token_store::{DEFAULT_VALIDITY, Seat, TOKEN_STORE_NAME};
     }
 }
 
 pub mod link {
+    pub use crate::adapters::links::{LinkEvent, LinkFailure, Links};
     pub use gemel_peer::link::{
-        ControlService, HANDSHAKE_TIMEOUT, IDLE_TIMEOUT, InboundMessage, Link, LinkEvent, LinkFailure, Links,
-        MAX_REDIAL_DELAY, MIN_REDIAL_DELAY, root_cause,
+        ControlService, HANDSHAKE_TIMEOUT, IDLE_TIMEOUT, InboundMessage, Link, MAX_REDIAL_DELAY,
+        MIN_REDIAL_DELAY, root_cause,
     };
 
     #[deprecated(note = "renamed to `InboundMessage`")]
@@ -183,11 +182,9 @@ pub mod mirror_message {
 }
 
 pub mod mirror_stream {
+    pub use crate::adapters::mirroring::{DirectionStatus, MirrorSetup, MirrorStatus, RejectionCallback};
     pub use crate::stores::messages::{Incoming, MirrorConnections, MirrorHandler};
-    pub use gemel_mirror_stream::{
-        DirectionStatus, ForwardHandler, ForwardIncoming, MirrorSetup, MirrorSetupError, MirrorStatus,
-        RejectionCallback,
-    };
+    pub use gemel_mirror_stream::{ForwardHandler, ForwardIncoming, MirrorSetupError};
     pub use gemel_peer::mirror_message::MirrorMessage;
 
     #[deprecated(note = "renamed to `RejectionCallback`")]
@@ -195,9 +192,9 @@ pub mod mirror_stream {
 }
 
 pub mod quorum {
+    pub use crate::adapters::quorum::{PeerStatus, QuorumHandle, QuorumStatus, start};
     pub use gemel_peer::quorum::{
-        LeaseView, NODE_DIRECTORY, PeerStatus, QuorumError, QuorumHandle, QuorumSetup, QuorumStatus,
-        clock_ms, found, saved_state, start, unix_ms,
+        LeaseView, NODE_DIRECTORY, QuorumError, QuorumSetup, clock_ms, found, saved_state, unix_ms,
     };
 }
 

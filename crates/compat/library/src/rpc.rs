@@ -68,10 +68,8 @@ pub mod pool {
 }
 
 pub mod schema {
-    pub use gemel_rpc::schema::{
-        CALLS, Call, Field, Kind, MESSAGES, Message, ReadError, call, list, message, pairs, read,
-        read_strings,
-    };
+    pub use crate::adapters::parsing::{ReadError, read, read_strings};
+    pub use gemel_rpc::schema::{CALLS, Call, Field, Kind, MESSAGES, Message, call, list, message, pairs};
 }
 
 pub mod size {
@@ -83,5 +81,6 @@ pub mod text {
 }
 
 pub mod time {
-    pub use gemel_rpc::time::{DefaultTime, parse, parse_duration, show, show_duration, show_seconds};
+    pub use crate::adapters::parsing::{parse, parse_duration};
+    pub use gemel_rpc::time::{DefaultTime, show, show_duration, show_seconds};
 }

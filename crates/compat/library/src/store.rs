@@ -5,8 +5,9 @@ mod options;
 
 pub use self::open_store::Store;
 pub use self::options::StoreOptions;
+pub use crate::adapters::array::PoolError;
 pub use gemel_store::{
-    Activity, Expansion, FastTierUsage, IdleThreshold, PoolError, PoolUsage, RebuildProgress, RecoveryError,
+    Activity, Expansion, FastTierUsage, IdleThreshold, PoolUsage, RebuildProgress, RecoveryError,
     RecoveryReport, RestripeProgress, Salvage, ScrubReport, Statistics,
 };
 pub use gemel_store_api::pool::{DEFAULT_MAP_MEMORY_BYTES, MapDamage, RebuildPriority};

@@ -5,207 +5,135 @@ use gemel_message::Message;
 use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::text::encode;
 
-/// A kind of active alert. Its name is stable, because notifications and the rules of monitoring systems rely on it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $kind:ident = $name:literal,)*) => {
+        /// A kind of active alert. Its name is stable, because notifications and the rules of monitoring systems rely on it.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Kind {
+            $($(#[$doc])* $kind,)*
+        }
+
+        impl Kind {
+            /// All kinds.
+            pub const ALL: [Self; [$($name),*].len()] = [$(Self::$kind),*];
+
+            /// The kind's name in the API and the runbook.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$kind => $name,)*
+                }
+            }
+        }
+    };
+}
+
+kinds! {
     /// A volume is offline.
-    NotServed,
+    NotServed = "not-served",
     /// A mirrored volume is in sync on only one node.
-    NotRedundant,
+    NotRedundant = "not-redundant",
     /// Another member is unreachable.
-    MemberUnreachable,
+    MemberUnreachable = "member-unreachable",
     /// Another member is unreachable at some of its addresses, but not at all of them.
-    LinkLost,
+    LinkLost = "link-lost",
     /// This node has no quorum.
-    NoMajority,
+    NoMajority = "no-majority",
     /// This node cannot vote.
-    NoVote,
+    NoVote = "no-vote",
     /// Another member has lost its Raft log, and with it its vote.
-    VoteLost,
+    VoteLost = "vote-lost",
     /// A node is in maintenance.
-    Maintenance,
+    Maintenance = "maintenance",
     /// A volume was started after a planned shutdown.
-    StartedAfterStop,
+    StartedAfterStop = "started-after-stop",
     /// A disk is out of service.
-    DiskOutOfService,
+    DiskOutOfService = "disk-out-of-service",
     /// A disk in service is failing.
-    DiskFailing,
+    DiskFailing = "disk-failing",
     /// Encryption is configured, but some disks are unencrypted.
-    DiskNotEncrypted,
+    DiskNotEncrypted = "disk-not-encrypted",
     /// A node cannot read some data, or reconstruct it from parity.
-    DataUnrecoverable,
+    DataUnrecoverable = "data-unrecoverable",
     /// The data plane is not responding.
-    DataServiceSilent,
+    DataServiceSilent = "data-service-silent",
     /// The pool is offline.
-    PoolOffline,
+    PoolOffline = "pool-offline",
     /// The pool is filling up.
-    PoolFilling,
+    PoolFilling = "pool-filling",
     /// A volume is near its quota or has reached it.
-    VolumeQuota,
+    VolumeQuota = "volume-quota",
     /// A node is running on its UPS battery.
-    OnBattery,
+    OnBattery = "on-battery",
     /// A UPS is not responding.
-    UpsSilent,
+    UpsSilent = "ups-silent",
     /// The post-snapshot command failed, so hosts may still be quiesced.
-    HostsMayHoldStill,
+    HostsMayHoldStill = "hosts-may-hold-still",
     /// The pool holds volumes that have no record.
-    VolumesFound,
+    VolumesFound = "volumes-found",
     /// A disk in service is not responding.
-    DiskSlow,
+    DiskSlow = "disk-slow",
     /// The state directory is not writable.
-    StateUnwritable,
+    StateUnwritable = "state-unwritable",
     /// A resync or a rebuild makes no progress.
-    RecoveryStalled,
+    RecoveryStalled = "recovery-stalled",
     /// A host reaches a mirrored volume through one node only.
-    SinglePath,
+    SinglePath = "single-path",
     /// The last recovery point is older than its objective.
-    ReplicationBehind,
+    ReplicationBehind = "replication-behind",
     /// Replication cannot continue without an administrator.
-    ReplicationFailed,
+    ReplicationFailed = "replication-failed",
     /// A replica was promoted while its source is running.
-    ReplicationDiverged,
+    ReplicationDiverged = "replication-diverged",
+    /// Something that is configured does not work.
+    FeatureUnavailable = "feature-unavailable",
+    /// A running node would not start again.
+    StartBlocked = "start-blocked",
+    /// A certificate expires soon, or is not valid.
+    CertificateExpires = "certificate-expires",
+    /// API tokens expire soon, or have just expired.
+    TokenExpires = "token-expires",
+    /// The nodes differ in something that matters after a failover.
+    NodesDiffer = "nodes-differ",
+    /// The two copies of a volume differ.
+    CopiesDiffer = "copies-differ",
+    /// A limit has turned a host away.
+    HostLimit = "host-limit",
+    /// A host has not moved to its present credentials.
+    HostKey = "host-key",
+    /// An NVMe host has a volume in two subsystems.
+    DuplicateNamespace = "duplicate-namespace",
+    /// A snapshot or the replication of a policy has failed.
+    PolicyFailed = "policy-failed",
+    /// Scheduled snapshots fail, are late, or are taken without quiescing the hosts.
+    SnapshotFailed = "snapshot-failed",
+    /// Hosts wait for the rollback of a group.
+    GroupRollback = "group-rollback",
+    /// A source has deleted volumes whose replicas are still here.
+    ReplicasOrphaned = "replicas-orphaned",
+    /// The clones of a recovery rehearsal exist.
+    Rehearsal = "rehearsal",
+    /// Long work other than a resync or a rebuild makes no progress.
+    WorkStalled = "work-stalled",
 }
 
 impl Kind {
-    /// All kinds.
-    pub const ALL: [Self; 28] = [
-        Self::NotServed,
-        Self::NotRedundant,
-        Self::MemberUnreachable,
-        Self::LinkLost,
-        Self::NoMajority,
-        Self::NoVote,
-        Self::VoteLost,
-        Self::Maintenance,
-        Self::StartedAfterStop,
-        Self::DiskOutOfService,
-        Self::DiskFailing,
-        Self::DiskNotEncrypted,
-        Self::DataUnrecoverable,
-        Self::DataServiceSilent,
-        Self::PoolOffline,
-        Self::PoolFilling,
-        Self::VolumeQuota,
-        Self::OnBattery,
-        Self::UpsSilent,
-        Self::HostsMayHoldStill,
-        Self::VolumesFound,
-        Self::DiskSlow,
-        Self::StateUnwritable,
-        Self::RecoveryStalled,
-        Self::SinglePath,
-        Self::ReplicationBehind,
-        Self::ReplicationFailed,
-        Self::ReplicationDiverged,
-    ];
-
-    /// The kind's stable name.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::NotServed => "not-served",
-            Self::NotRedundant => "not-redundant",
-            Self::MemberUnreachable => "member-unreachable",
-            Self::LinkLost => "link-lost",
-            Self::NoMajority => "no-majority",
-            Self::NoVote => "no-vote",
-            Self::VoteLost => "vote-lost",
-            Self::Maintenance => "maintenance",
-            Self::StartedAfterStop => "started-after-stop",
-            Self::DiskOutOfService => "disk-out-of-service",
-            Self::DiskFailing => "disk-failing",
-            Self::DiskNotEncrypted => "disk-not-encrypted",
-            Self::DataUnrecoverable => "data-unrecoverable",
-            Self::DataServiceSilent => "data-service-silent",
-            Self::PoolOffline => "pool-offline",
-            Self::PoolFilling => "pool-filling",
-            Self::VolumeQuota => "volume-quota",
-            Self::OnBattery => "on-battery",
-            Self::UpsSilent => "ups-silent",
-            Self::HostsMayHoldStill => "hosts-may-hold-still",
-            Self::VolumesFound => "volumes-found",
-            Self::DiskSlow => "disk-slow",
-            Self::StateUnwritable => "state-unwritable",
-            Self::RecoveryStalled => "recovery-stalled",
-            Self::SinglePath => "single-path",
-            Self::ReplicationBehind => "replication-behind",
-            Self::ReplicationFailed => "replication-failed",
-            Self::ReplicationDiverged => "replication-diverged",
-        }
-    }
-
     /// An active alert of this kind. `about` names the member, disk or volume if there can be several alerts of the
     /// kind. The alert concerns the whole cluster unless [`Attention::node`] is set.
-    #[doc(hidden)]
     pub fn item(self, severity: Severity, about: &str, message: Message, action: Message) -> Attention {
-        item(self.name(), severity, about, message, action)
-    }
-}
-
-/// Something that is configured does not work.
-pub const FEATURE_UNAVAILABLE: &str = "feature-unavailable";
-/// A running node would not start again.
-pub const START_BLOCKED: &str = "start-blocked";
-/// A certificate expires soon, or is not valid.
-pub const CERTIFICATE_EXPIRES: &str = "certificate-expires";
-/// API tokens expire soon, or have just expired.
-pub const TOKEN_EXPIRES: &str = "token-expires";
-/// The nodes differ in something that matters after a failover.
-pub const NODES_DIFFER: &str = "nodes-differ";
-/// The two copies of a volume differ.
-pub const COPIES_DIFFER: &str = "copies-differ";
-/// A limit has turned a host away.
-pub const HOST_LIMIT: &str = "host-limit";
-/// A host has not moved to its present credentials.
-pub const HOST_KEY: &str = "host-key";
-/// An NVMe host has a volume in two subsystems.
-pub const DUPLICATE_NAMESPACE: &str = "duplicate-namespace";
-/// A snapshot or the replication of a policy has failed.
-pub const POLICY_FAILED: &str = "policy-failed";
-/// Scheduled snapshots fail, are late, or are taken without quiescing the hosts.
-pub const SNAPSHOT_FAILED: &str = "snapshot-failed";
-/// Hosts wait for the rollback of a group.
-pub const GROUP_ROLLBACK: &str = "group-rollback";
-/// A source has deleted volumes whose replicas are still here.
-pub const REPLICAS_ORPHANED: &str = "replicas-orphaned";
-/// The clones of a recovery rehearsal exist.
-pub const REHEARSAL: &str = "rehearsal";
-/// Long work other than a resync or a rebuild makes no progress.
-pub const WORK_STALLED: &str = "work-stalled";
-
-/// The kinds that [`Kind`] lacks, because the library has frozen it.
-pub const OTHER_KINDS: [&str; 15] = [
-    REPLICAS_ORPHANED,
-    REHEARSAL,
-    WORK_STALLED,
-    COPIES_DIFFER,
-    GROUP_ROLLBACK,
-    HOST_LIMIT,
-    HOST_KEY,
-    DUPLICATE_NAMESPACE,
-    POLICY_FAILED,
-    SNAPSHOT_FAILED,
-    FEATURE_UNAVAILABLE,
-    START_BLOCKED,
-    CERTIFICATE_EXPIRES,
-    TOKEN_EXPIRES,
-    NODES_DIFFER,
-];
-
-/// See [`Kind::item`].
-pub fn item(kind: &str, severity: Severity, about: &str, message: Message, action: Message) -> Attention {
-    let ((message, message_text), (action, action_text)) = (encode(&message), encode(&action));
-    Attention {
-        severity: severity.into(),
-        message,
-        message_text,
-        action,
-        action_text,
-        node: String::new(),
-        kind: kind.to_owned(),
-        about: about.to_owned(),
-        why: Vec::new(),
-        safe: safe(kind),
+        let ((message, message_text), (action, action_text)) = (encode(&message), encode(&action));
+        Attention {
+            severity: severity.into(),
+            message,
+            message_text,
+            action,
+            action_text,
+            node: String::new(),
+            kind: self.name().to_owned(),
+            about: about.to_owned(),
+            why: Vec::new(),
+            safe: safe(self.name()),
+        }
     }
 }
 
@@ -218,13 +146,12 @@ pub fn safe(kind: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Kind, OTHER_KINDS, safe};
+    use super::{Kind, safe};
 
     #[test]
     fn each_kind_has_a_unique_name_and_says_what_is_safe() {
-        let names: std::collections::BTreeSet<_> =
-            Kind::ALL.map(Kind::name).into_iter().chain(OTHER_KINDS).collect();
-        assert_eq!(names.len(), Kind::ALL.len() + OTHER_KINDS.len());
+        let names: std::collections::BTreeSet<_> = Kind::ALL.map(Kind::name).into_iter().collect();
+        assert_eq!(names.len(), Kind::ALL.len());
         names.iter().for_each(|name| assert!(!safe(name).is_empty(), "{name}"));
     }
 }

@@ -4,7 +4,6 @@ use crate::attention::Kind;
 
 impl Kind {
     /// Whether events of kind `event` can cause an alert of this kind.
-    #[doc(hidden)]
     pub fn is_caused_by(self, event: &str) -> bool {
         self.events().0.contains(&event)
     }
@@ -17,7 +16,6 @@ impl Kind {
 
     /// The event kinds that cause an alert of this kind, and those that clear it. Events before a clearing event are
     /// unrelated.
-    #[doc(hidden)]
     pub fn events(self) -> (&'static [&'static str], &'static [&'static str]) {
         match self {
             Self::NotServed | Self::NotRedundant => (
@@ -65,6 +63,8 @@ impl Kind {
             Self::RecoveryStalled => {
                 (&["disk-slow", "member-lost", "member-refused"], &["volume-in-sync", "disk-rebuilt"])
             }
+            // The other alerts state their own cause.
+            _ => (&[], &[]),
         }
     }
 }

@@ -127,11 +127,7 @@ impl Calls {
     }
 
     /// Writes an audit event: who requested `act`, and the reason if it was refused.
-    pub fn note(&self, actor: &Actor, act: &str, refusal: Option<&str>) {
-        self.audit(actor, act, refusal.map(Message::from));
-    }
-
-    fn audit(&self, actor: &Actor, act: &str, refusal: Option<Message>) {
+    pub fn audit(&self, actor: &Actor, act: &str, refusal: Option<Message>) {
         if actor.way == CallSource::Member {
             return;
         }
@@ -168,7 +164,6 @@ impl Calls {
     ///
     /// # Errors
     /// If the token has a scope.
-    #[doc(hidden)]
     #[allow(clippy::result_large_err)] // the type that tonic requires
     pub fn check_unscoped(&self, actor: &Actor) -> Result<(), Status> {
         self.tenant(actor)?.map_or(Ok(()), |tenant| tenant.denied(message!("scope-call")))
@@ -178,13 +173,11 @@ impl Calls {
     ///
     /// # Errors
     /// Without quorum.
-    #[doc(hidden)]
     pub async fn refresh(&self) -> Result<(), Status> {
         self.service.control.core.refresh().await.map_err(status)
     }
 
     /// The name of the caller's volume with this WWID. Otherwise `wwid` itself.
-    #[doc(hidden)]
     #[must_use]
     pub fn volume_name(&self, actor: &Actor, wwid: &str) -> String {
         match self.tenant(actor) {
@@ -462,7 +455,7 @@ macro_rules! calls {
             ///
             /// # Errors
             /// Those of the service. A malformed request is an invalid argument.
-            pub async fn call(&self, actor: Actor, name: &str, mut request: Value) -> Result<Value, Status> {
+            pub async fn call(&self, actor: Actor, name: &str, mut request: Value) -> Result<JsonAnswer, Status> {
                 match name {
                     $($(stringify!($method) if !$Request::ROUTES.is_empty() => {
                         $Request::complete(&mut request, &self.service.control.core.state());
@@ -484,6 +477,14 @@ macro_rules! calls {
 
 gemel_rpc::with_unary_calls!(calls);
 
+/// The response of [`Calls::call`].
+pub struct JsonAnswer {
+    /// The response, including its warnings in English.
+    pub value: Value,
+    /// Its warnings.
+    pub warnings: Vec<Message>,
+}
+
 #[allow(clippy::result_large_err)] // the type that tonic requires
 fn parsed<T: DeserializeOwned>(message: Value, actor: Actor) -> Result<Request<T>, Status> {
     let message = serde_path_to_error::deserialize(message)
@@ -494,14 +495,14 @@ fn parsed<T: DeserializeOwned>(message: Value, actor: Actor) -> Result<Request<T
 }
 
 #[allow(clippy::result_large_err)] // the type that tonic requires
-fn json(response: Response<impl Serialize>) -> Result<Value, Status> {
+fn json(response: Response<impl Serialize>) -> Result<JsonAnswer, Status> {
     let mut answer = serde_json::to_value(response.get_ref())
         .map_err(|cause| error::status(Code::Internal, Message::plain(cause)))?;
-    let warnings = gemel_rpc::warnings::of(&response);
+    let warnings = gemel_rpc::warnings::messages(&response);
     if !warnings.is_empty() {
-        answer["warnings"] = warnings.into();
+        answer["warnings"] = warnings.iter().map(Message::as_str).collect();
     }
-    Ok(answer)
+    Ok(JsonAnswer { value: answer, warnings })
 }
 
 #[cfg(test)]

@@ -55,7 +55,8 @@ pub(crate) fn connection_error(status: &tonic::Status) -> Option<String> {
 
 impl From<tonic::Status> for CliError {
     fn from(status: tonic::Status) -> Self {
-        let message = gemel_service::terminal::line(&String::from(gemel_rpc::error::message(&status)));
+        let message =
+            gemel_service::terminal::line(&gemel_message::with_os_error(&gemel_rpc::error::message(&status)));
         let unreachable = |cause| {
             Self::Unreachable(format!("the node stopped responding: {cause}; is gemeld still running?"))
         };

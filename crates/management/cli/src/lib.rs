@@ -96,8 +96,7 @@ pub fn run(setup: RunSetup) -> ExitCode {
 /// Prints an error, with the operating system's error number on a line of its own.
 #[allow(clippy::print_stderr)] // the text is escaped here
 fn print_error(text: &str) {
-    // Unlike `Message::plain`, this also finds the number in an error that came from a node or from another crate.
-    let message = Message::from(text);
+    let message = Message::plain(text);
     eprintln!("gemel: {}", terminal::error(&message));
     if let Some(number) = message.os_error() {
         eprintln!("  os error: {number}");

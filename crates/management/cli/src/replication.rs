@@ -410,7 +410,7 @@ fn state(own: &Replication) -> String {
 }
 
 fn seconds(text: &str) -> Result<u64, String> {
-    parse_duration(text).map(|duration| duration.as_secs())
+    parse_duration(text).map(|duration| duration.as_secs()).map_err(|error| error.to_string())
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

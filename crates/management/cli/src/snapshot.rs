@@ -299,12 +299,12 @@ pub(super) fn point_in_time(text: &str) -> Result<SystemTime, String> {
 pub(super) fn window(text: &str) -> Result<Duration, String> {
     match text {
         "off" => Ok(Duration::ZERO),
-        text => gemel_rpc::time::parse_duration(text),
+        text => gemel_rpc::time::parse_duration(text).map_err(|error| error.to_string()),
     }
 }
 
 fn date(text: &str) -> Result<SystemTime, String> {
-    gemel_rpc::time::parse(text, gemel_rpc::time::DefaultTime::Start)
+    gemel_rpc::time::parse(text, gemel_rpc::time::DefaultTime::Start).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

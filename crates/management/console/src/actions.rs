@@ -13,6 +13,7 @@ use super::visitor::{EACH, EACH_FIELD, FORM_ID, Fields, SignedInUser};
 use super::words::Language;
 use super::{Console, confirmation, present, success};
 use gemel_api::calls::Calls;
+use gemel_api::calls::JsonAnswer;
 use gemel_control::accounts::{Notice, RefusedForm, Session};
 use gemel_message::{Message, ToMessage, message};
 use gemel_rpc::management::management_server::Management;
@@ -95,7 +96,7 @@ impl<'a> Submission<'a> {
     }
 
     /// Runs a call as the user.
-    pub async fn call(&self, call: &str, request: Value) -> Result<Value, Refusal> {
+    pub async fn call(&self, call: &str, request: Value) -> Result<JsonAnswer, Refusal> {
         Ok(self.console.calls.call(self.session.actor.clone(), call, request).await?)
     }
 
@@ -144,7 +145,7 @@ impl<'a> Submission<'a> {
         let request = Value::Object(request);
         let answer = self.call(call.name, request.clone()).await?;
         let notice = success::notice(call.name, &request, &answer, self.language);
-        let page = success::page(call.name, &request, &answer).unwrap_or_else(|| page.to_owned());
+        let page = success::page(call.name, &request, &answer.value).unwrap_or_else(|| page.to_owned());
         Ok(self.finish(true, notice, &page))
     }
 

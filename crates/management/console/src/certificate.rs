@@ -46,7 +46,7 @@ pub struct Certificate {
 /// Why the certificate cannot be loaded. The text says what to do.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.to_message())]
-pub struct CertificateError(pub(super) PathBuf, pub(super) String);
+pub struct CertificateError(pub(super) PathBuf, pub(super) Message);
 
 impl ToMessage for CertificateError {
     fn to_message(&self) -> Message {
@@ -85,7 +85,7 @@ impl Certificate {
     /// # Errors
     /// [`CertificateError`].
     pub fn server(self: &Arc<Self>) -> Result<Arc<ServerConfig>, CertificateError> {
-        server(self.clone()).map_err(|error| self.error(&error.to_string()))
+        server(self.clone()).map_err(|error| self.error(Message::plain(error)))
     }
 
     /// The CA certificate for clients to trust, if the cluster's CA issued this certificate.
@@ -150,8 +150,8 @@ impl Certificate {
         self.now.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn error(&self, reason: &str) -> CertificateError {
-        CertificateError(self.certificate.clone(), reason.to_owned())
+    fn error(&self, reason: Message) -> CertificateError {
+        CertificateError(self.certificate.clone(), reason)
     }
 }
 
@@ -219,12 +219,15 @@ pub fn temporary(address: &std::net::IpAddr) -> Result<(Arc<ServerConfig>, Strin
     let fingerprint: Vec<_> =
         Sha256::digest(&certified.cert[0]).iter().map(|byte| format!("{byte:02X}")).collect();
     let server = server(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
-    Ok((server.map_err(|error| CertificateError(PathBuf::new(), error.to_string()))?, fingerprint.join(":")))
+    Ok((
+        server.map_err(|error| CertificateError(PathBuf::new(), Message::plain(error)))?,
+        fingerprint.join(":"),
+    ))
 }
 
 /// A new self-signed certificate for this machine and `name`.
 fn unsaved(name: String) -> Result<Arc<CertifiedKey>, CertificateError> {
-    let failed = |error: &dyn std::error::Error| CertificateError(PathBuf::new(), error.to_string());
+    let failed = |error: &dyn std::error::Error| CertificateError(PathBuf::new(), Message::plain(error));
     let names = [host(), "localhost".to_owned(), name].into_iter().filter(|name| is_plain(name));
     let (certificate, key) =
         self_signed(&names.collect::<Vec<_>>(), last_day()).map_err(|error| failed(&error))?;
@@ -265,7 +268,7 @@ pub(super) fn is_current(certified: &CertifiedKey) -> bool {
 /// Loads a certificate chain and its key.
 pub(super) fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, CertificateError> {
     let failed =
-        |path: &Path, error: &dyn std::error::Error| CertificateError(path.to_owned(), error.to_string());
+        |path: &Path, error: &dyn std::error::Error| CertificateError(path.to_owned(), Message::plain(error));
     let pem = |path| gemel_service::small_file::read(path).map_err(|error| failed(path, &error));
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem(certificate)?).collect();
     let chain = chain.map_err(|error| failed(certificate, &error))?;
@@ -277,7 +280,7 @@ pub(super) fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, Certi
         Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => Ok(certified),
         Err(rustls::Error::InconsistentKeys(_)) => Err(CertificateError(
             certificate.to_owned(),
-            message!("console-certificate-other-key", key = key.display()).into(),
+            message!("console-certificate-other-key", key = key.display()),
         )),
         Err(error) => Err(failed(certificate, &error)),
     }

@@ -26,7 +26,7 @@ pub async fn missing(
 fn cluster(console: &Console) -> String {
     let name =
         |state: &gemel_cluster::state::ControlState| state.cluster().map(|cluster| cluster.name.to_string());
-    console.control.look(name).unwrap_or_default()
+    console.control.core.look(name).unwrap_or_default()
 }
 
 /// Whether a change that is often harmless would, in the current state, delete retained data or end sessions.
@@ -91,7 +91,7 @@ async fn is_loss(console: &Console, call: &str, request: &Map<String, Value>) ->
             listed.is_ok_and(|listed| listed.get_ref().hosts.iter().any(is_used))
         }
         "change_host_group" if request.contains_key("removed") => {
-            let (name, groups) = (text("name"), console.control.host_groups());
+            let (name, groups) = (text("name"), console.control.hosts.host_groups());
             groups.iter().any(|group| group.name == name && !group.volumes.is_empty())
         }
         _ => false,

@@ -55,7 +55,7 @@ pub fn unknown_pool(language: Language) -> Markup {
 
 /// The pool use, in percent, from which an alert is raised.
 pub fn warning_percent(console: &Console) -> u8 {
-    console.control.look(|state| state.settings().space_warning_percent)
+    console.control.core.look(|state| state.settings().space_warning_percent)
 }
 
 /// The pool with its node's unused disks, if that node responds in time.

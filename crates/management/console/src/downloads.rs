@@ -51,7 +51,9 @@ async fn support_bundle(form: &Submission<'_>) -> Result<Vec<u8>, Refusal> {
         let place = tempfile::tempdir()?;
         let file = place.path().join("bundle.tar.gz");
         let mut command = tokio::process::Command::new(std::env::current_exe()?.with_file_name("gemel"));
-        command.arg("--cluster").arg(format!("unix:{}", form.console.control.management_socket().display()));
+        command
+            .arg("--cluster")
+            .arg(format!("unix:{}", form.console.control.config.management.socket.as_path().display()));
         let output = command.args(["support", "bundle"]).arg(&file).kill_on_drop(true).output().await?;
         if !output.status.success() {
             return Err(std::io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
@@ -59,10 +61,6 @@ async fn support_bundle(form: &Submission<'_>) -> Result<Vec<u8>, Refusal> {
         tokio::task::spawn_blocking(move || std::fs::read(file)).await?
     };
     let made = made.await.map_err(|error| message!("console-bundle-failed", error = error.to_string()));
-    form.console.calls.note(
-        &form.session.actor,
-        "support bundle",
-        made.as_ref().err().map(|reason| reason.as_str()),
-    );
+    form.console.calls.audit(&form.session.actor, "support bundle", made.as_ref().err().cloned());
     made.map_err(|reason| Refusal::at("", reason))
 }

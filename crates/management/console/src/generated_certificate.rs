@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use super::certificate::{CertificateError, is_current, read};
 use gemel_cluster::name::ClusterName;
 use gemel_cluster::state::ClusterUuid;
+use gemel_message::Message;
 use gemel_node::config::Config;
 use gemel_node::own_addresses::expand_portals;
 use gemel_peer::authority::{AuthorityError, self_signed, write_public, write_secret};
@@ -70,7 +71,7 @@ impl GeneratedCertificate {
     /// If the certificate cannot be generated or written.
     pub fn keep(&self, certificate: &Path, key: &Path) -> Result<(), CertificateError> {
         let failed =
-            |error: &dyn std::error::Error| CertificateError(certificate.to_owned(), error.to_string());
+            |error: &dyn std::error::Error| CertificateError(certificate.to_owned(), Message::plain(error));
         let issuer = self.authority_pem().unwrap_or_default();
         let issuer_path = certificate.with_file_name(AUTHORITY_NAME);
         if !issuer.is_empty() && !std::fs::read_to_string(&issuer_path).is_ok_and(|text| text == issuer) {

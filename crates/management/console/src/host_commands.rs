@@ -35,7 +35,7 @@ pub fn dialog(page: &Page, volume: &Volume, access: &[AccessEntry], hosts: &[Hos
     let wanted = page.query.get("connect");
     let entry = access.iter().find(|entry| entry.initiator == page.query.get("host")).or(access.first());
     let (whom, target) = entry.map_or(("", &volume.target), |entry| (&entry.initiator, &entry.target));
-    let portals = page.console.control.look(|state| {
+    let portals = page.console.control.core.look(|state| {
         let members = whom
             .parse()
             .map(|entry| Vec::from_iter(state.members(&entry).into_iter().cloned()))

@@ -47,7 +47,7 @@ fn known_initiators(page: &Page, groups: &[HostGroup]) -> Vec<(String, String)> 
     let grouped = groups.iter().flat_map(|group| &group.initiators);
     let seen = page.status.nodes.iter().flat_map(|node| &node.initiators);
     let mut known: BTreeSet<String> = grouped.chain(seen).cloned().collect();
-    page.console.control.look(|state| {
+    page.console.control.core.look(|state| {
         let allowed = state.live_volumes().flat_map(|volume| &volume.access).collect::<BTreeSet<_>>();
         let names = allowed.into_iter().map(ToString::to_string);
         known.extend(
@@ -64,7 +64,7 @@ pub fn initiator_field(page: &Page) -> Field {
 
 /// The groups, the hosts and the known initiators.
 fn known_entries(page: &Page) -> Vec<(String, String)> {
-    let groups = page.console.control.host_groups();
+    let groups = page.console.control.hosts.host_groups();
     let names = groups.iter().map(|group| (format!("group:{}", group.name), String::new()));
     names.chain(known_hosts(page)).chain(known_initiators(page, &groups)).collect()
 }
@@ -72,6 +72,7 @@ fn known_entries(page: &Page) -> Vec<(String, String)> {
 fn known_hosts(page: &Page) -> Vec<(String, String)> {
     page.console
         .control
+        .core
         .look(|state| state.hosts().map(|(name, _)| (format!("host:{name}"), String::new())).collect())
 }
 
@@ -224,7 +225,7 @@ pub async fn groups(page: Page) -> Response {
         Ok(listed) => listed.into_inner().credentials,
         Err(refusal) => return failed(page.language, &refusal),
     };
-    let groups = page.console.control.host_groups();
+    let groups = page.console.control.hosts.host_groups();
     let known = known_initiators(&page, &groups);
     let hosts = match page.console.calls.look().list_named_hosts(Request::new(ListNamedHostsRequest {})).await
     {

@@ -6,12 +6,9 @@ use maud::{Markup, Render, html};
 
 use super::Console;
 use super::assets::address;
-use super::layout::{Content, frame};
-use super::visitor::FORM_KEY;
 use super::words::Language;
 use gemel_cluster::state::user::Role;
 use gemel_control::accounts::Session;
-use gemel_message::ToMessage;
 
 /// The context in which a page is rendered.
 #[derive(Clone, Copy)]
@@ -24,74 +21,15 @@ pub struct View<'a> {
     pub language: Language,
 }
 
-/// A form that runs a management call.
-pub struct Form<'a> {
-    /// The name of the call.
-    pub call: &'a str,
-    /// The button's label.
-    pub button: &'a str,
-    /// The page to return to.
-    pub back: &'a str,
-    /// The minimum role.
-    pub least: Role,
-    /// For a destructive action: the name that must be typed to confirm, and a warning of the consequences.
-    pub danger: Option<(&'a str, &'a str)>,
-    /// Its fields.
-    pub fields: Markup,
-}
-
 impl View<'_> {
-    /// See [`Language::say`].
-    pub fn say(&self, english: &'static str, french: &'static str) -> &'static str {
-        self.language.say(english, french)
-    }
-
     /// The label with this identifier, in the user's language.
-    pub(crate) fn label(&self, id: &'static str) -> &'static str {
+    pub fn label(&self, id: &'static str) -> &'static str {
         self.language.label(id)
     }
 
     /// Whether the user has at least this role.
     pub fn may(&self, least: Role) -> bool {
         self.session.actor.role >= least
-    }
-
-    /// A page.
-    pub fn page(&self, here: &str, title: &str, main: Markup) -> Markup {
-        frame(*self, here, &html! {}, true, "", &Content { title, main, ..Content::default() })
-    }
-
-    /// A page that refreshes itself.
-    pub fn live_page(&self, here: &str, title: &str, main: Markup) -> Markup {
-        let content = Content { title, main, is_live: true, ..Content::default() };
-        frame(*self, here, &html! {}, true, &format!("{here}?part=main"), &content)
-    }
-
-    /// A form, or nothing if the user's role does not allow its action.
-    pub fn form(&self, form: Form<'_>) -> Markup {
-        if !self.may(form.least) {
-            return html! {};
-        }
-        html! {
-            form.act method="post" action={ "/act/" (form.call) } {
-                input type="hidden" name=(FORM_KEY) value=(self.session.form_key);
-                input type="hidden" name="back" value=(form.back);
-                (form.fields)
-                @if let Some((name, consequence)) = form.danger {
-                    p.danger { (consequence) }
-                    (confirmation_field(self.label("console-type-to-confirm"), name, true))
-                }
-                button class=[form.danger.map(|_| "danger")] { (form.button) }
-            }
-        }
-    }
-
-    /// A form in a collapsed section.
-    pub fn folded(&self, title: &str, form: Form<'_>) -> Markup {
-        if !self.may(form.least) {
-            return html! {};
-        }
-        html! { details { summary { (title) } (self.form(form)) } }
     }
 }
 
@@ -133,21 +71,6 @@ pub fn text(name: &str, label: &str, value: &str, is_required: bool) -> Markup {
     }
 }
 
-/// A text field that offers the [`suggestions`] named `list`.
-pub fn suggested(name: &str, label: &str, list: &str, is_required: bool) -> Markup {
-    html! {
-        label {
-            (label)
-            input name=(name) list=(list) required[is_required] autocapitalize="none" spellcheck="false";
-        }
-    }
-}
-
-/// The suggestions for a field: values with their descriptions.
-pub fn suggestions(list: &str, values: impl Iterator<Item = (String, String)>) -> Markup {
-    html! { datalist id=(list) { @for (value, about) in values { option value=(value) { (about) } } } }
-}
-
 /// A password field.
 pub fn secret(name: &str, label: &str, is_required: bool, purpose: &str) -> Markup {
     html! { label { (label) input type="password" name=(name) required[is_required] autocomplete=(purpose); } }
@@ -163,11 +86,6 @@ pub fn choice(name: &str, label: &str, values: &[(&str, &str)], chosen: &str) ->
             }
         }
     }
-}
-
-/// A checkbox.
-pub fn check(name: &str, label: &str) -> Markup {
-    html! { label.check { input type="checkbox" name=(name) value="on"; (label) } }
 }
 
 /// A hidden field.
@@ -193,12 +111,6 @@ pub fn table(view: View<'_>, head: &[&str], rows: &[Vec<Markup>]) -> Markup {
 /// A cell with text.
 pub fn cell(text: impl AsRef<str>) -> Markup {
     html! { (text.as_ref()) }
-}
-
-/// The English text of a message, in the user's language if this process created the message. On a French page,
-/// untranslated text is marked as English.
-pub fn localized(language: Language, sentence: &str) -> Markup {
-    language.render(&sentence.to_message())
 }
 
 /// A time, to the second. The browser shows it in its own time zone if it runs scripts.

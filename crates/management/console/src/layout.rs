@@ -36,12 +36,15 @@ pub struct Page {
 /// What a page puts into the layout.
 #[derive(Default)]
 pub struct Content<'a> {
+    /// The page's title.
     pub title: &'a str,
     /// Buttons beside the title.
     pub actions: Markup,
+    /// The body below the title.
     pub main: Markup,
     /// Whether the browser refreshes `main` every few seconds.
     pub is_live: bool,
+    /// Whether it needs the script that draws charts.
     pub has_charts: bool,
 }
 
@@ -135,7 +138,7 @@ impl Page {
         let has_notice = !self.is_notice_shown.load(Ordering::Relaxed);
         let source = self.link(&[("part", "main")]);
         let others =
-            self.status.nodes.iter().filter(|node| node.name != self.console.control.node().as_str());
+            self.status.nodes.iter().filter(|node| node.name != self.console.control.core.node().as_str());
         let bar = html! {
             // Shown while this node does not respond.
             @for node in others {

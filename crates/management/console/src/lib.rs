@@ -60,6 +60,7 @@ use axum::routing::{any, get, post};
 
 use self::certificate::Certificate;
 use self::generated_certificate::AUTHORITY_NAME;
+pub use self::layout::{Content, frame};
 pub use self::words::Language;
 use gemel_api::calls::Calls;
 use gemel_control::accounts::Accounts;

@@ -26,7 +26,6 @@ pub fn page(report: &EngineReport, status: &Status) -> String {
 }
 
 /// The same for thousands of volumes: latency histograms are for the whole node, and a volume has only its reads and writes.
-#[doc(hidden)]
 #[must_use]
 pub fn compact_page(report: &EngineReport, status: &Status) -> String {
     render(report, status, true)

@@ -30,13 +30,13 @@ pub async fn metrics(
     let mut query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
     let is_compact =
         query.any(|(name, value)| name == "compact" && !["false", "0", "no", "off"].contains(&&*value));
-    match console.control.report_in_time().await {
+    match console.control.data_plane.report_in_time().await {
         Ok(report) if report.is_silent => {
             (StatusCode::SERVICE_UNAVAILABLE, "the data service is not responding").into_response()
         }
         Ok(report) => {
             let kind = "text/plain; version=0.0.4; charset=utf-8";
-            let status = console.control.status_by(&report);
+            let status = console.control.monitor.status_by(&report);
             let page = if is_compact { metrics::compact_page } else { metrics::page };
             ([(header::CONTENT_TYPE, kind)], page(&report, &status)).into_response()
         }

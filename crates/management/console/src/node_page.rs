@@ -17,7 +17,7 @@ pub async fn nodes(page: Page) -> Response {
     if let Some(error) = page.status_error() {
         return error;
     }
-    let (status, cluster) = (&page.status, page.console.control.cluster());
+    let (status, cluster) = (&page.status, page.console.control.members.cluster());
     let main = html! {
         div.columns {
             @for node in &status.nodes { (node_part(&page, node, &cluster)) }

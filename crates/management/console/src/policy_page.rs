@@ -55,7 +55,7 @@ fn rule_fields(page: &Page, policy: &Policy) -> [Field; 6] {
     let switch =
         [false, true].map(|is_on| (if is_on { "true" } else { "false" }, words.yes_or_no(Some(is_on))));
     let remotes: Vec<String> =
-        page.console.control.look(|state| state.remotes().map(|(name, _)| name.to_string()).collect());
+        page.console.control.core.look(|state| state.remotes().map(|(name, _)| name.to_string()).collect());
     let remotes = [("none", words.yes_or_no(Some(false)))]
         .into_iter()
         .chain(remotes.iter().map(|name| (name.as_str(), name.as_str())));

@@ -74,7 +74,7 @@ fn entry(form: &Submission<'_>) -> Result<AllowedInitiator, Refusal> {
     let typed = form.fields.get("initiator").trim().trim_start_matches("InitiatorName=");
     let entry =
         typed.parse::<AllowedInitiator>().map_err(|error| Refusal::at("initiator", error.to_message()))?;
-    form.console.control.look(|state| match &entry {
+    form.console.control.core.look(|state| match &entry {
         AllowedInitiator::Group(name) if state.host_group(name).is_none() => {
             Err(Refusal::at("initiator", message!("console-no-such-group", name)))
         }
@@ -91,7 +91,7 @@ async fn create_and_allow(form: &Submission<'_>, entry: AllowedInitiator) -> Res
         "CreateVolumeRequest",
         ["name", "size_bytes"].map(|name| (name, form.fields.get(name))),
     )?;
-    let created = form.call("create_volume", Value::Object(request)).await?;
+    let created = form.call("create_volume", Value::Object(request)).await?.value;
     let name = created["name"].as_str().unwrap_or_default();
     Ok(match allow(form, name, entry).await {
         Ok(initiator) => {
@@ -128,7 +128,7 @@ async fn access_request(
     mut entry: AllowedInitiator,
 ) -> Result<(AllowedInitiator, Map<String, Value>), Refusal> {
     let (control, is_set) = (&form.console.control, |name| !form.fields.get(name).is_empty());
-    let has_luns = control.look(ControlState::format) >= SITE_FORMAT;
+    let has_luns = control.core.look(ControlState::format) >= SITE_FORMAT;
     let lun = match form.fields.get("lun").trim() {
         "" if !has_luns || entry == AllowedInitiator::Everyone => "",
         "" if is_set("own_target") => "none",
@@ -138,7 +138,7 @@ async fn access_request(
     if let AllowedInitiator::Named(initiator) = &entry
         && !["", "none"].contains(&lun)
     {
-        let host = control.look(|state| host_for(state, initiator));
+        let host = control.core.look(|state| host_for(state, initiator));
         form.call("change_host", json!({ "name": host.as_str(), "added": [initiator.as_str()] })).await?;
         entry = AllowedInitiator::Host(host);
     }

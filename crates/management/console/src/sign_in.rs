@@ -30,10 +30,7 @@ pub async fn sign_in(State(console): State<Console>, visitor: Visitor, body: Byt
     let fields = Fields::parse(&body);
     let from = visitor.peer.address.ip();
     let next = fields.get("next");
-    match console
-        .accounts
-        .sign_in_with_code(fields.get("name"), fields.get("password"), fields.get("code"), from)
-        .await
+    match console.accounts.sign_in(fields.get("name"), fields.get("password"), fields.get("code"), from).await
     {
         Ok(key) => start_session(&console, &key, visitor.language, next),
         Err(error) => {
@@ -85,12 +82,13 @@ fn refused(error: &SignInError, page: Markup) -> Response {
             let wait = wait.as_secs().max(1).to_string();
             (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, wait)], page).into_response()
         }
-        SignInError::Directory(DirectoryError::Trouble(_)) => {
+        SignInError::Directory(DirectoryError::Trouble(_), _) => {
             (StatusCode::SERVICE_UNAVAILABLE, page).into_response()
         }
-        SignInError::Wrong | SignInError::Different | SignInError::Refused(_) | SignInError::Directory(_) => {
-            (StatusCode::FORBIDDEN, page).into_response()
-        }
+        SignInError::Wrong
+        | SignInError::Different
+        | SignInError::Refused(_)
+        | SignInError::Directory(..) => (StatusCode::FORBIDDEN, page).into_response(),
     }
 }
 

@@ -4,10 +4,12 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::words::Language;
+use gemel_api::calls::JsonAnswer;
 use gemel_message::{Message, message};
 
 /// Says what was done. It includes secrets that are shown only once.
-pub fn notice(call: &str, request: &Value, answer: &Value, language: Language) -> Markup {
+pub fn notice(call: &str, request: &Value, answer: &JsonAnswer, language: Language) -> Markup {
+    let JsonAnswer { value: answer, warnings } = answer;
     let answered = |field: &str| answer[field].as_str().unwrap_or_default();
     let once = |secret: String| html! { (language.label("console-shown-once")) " " (secret) };
     match call {
@@ -22,8 +24,8 @@ pub fn notice(call: &str, request: &Value, answer: &Value, language: Language) -
             @if request.get("tier").is_some() && !answered("tier_note").is_empty() {
                 " " (language.label("console-tier-no-effect"))
             }
-            @for warning in answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-                " " strong { (language.render(&message!("console-call-warning", warning = Message::from(warning)))) }
+            @for warning in warnings {
+                " " strong { (language.render(&message!("console-call-warning", warning))) }
             }
         },
     }

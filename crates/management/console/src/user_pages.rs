@@ -31,7 +31,7 @@ pub async fn users(page: Page) -> Response {
     if !page.may(Role::Administrator) {
         return StatusCode::FORBIDDEN.into_response();
     }
-    let rows: Vec<_> = page.console.control.users().iter().map(|user| user_row(&page, user)).collect();
+    let rows: Vec<_> = page.console.control.users.users().iter().map(|user| user_row(&page, user)).collect();
     let head = [
         page.label("console-name"),
         page.label("console-role"),
@@ -118,6 +118,7 @@ fn second_factor_part(page: &Page) -> Markup {
     let is_on = page
         .console
         .control
+        .users
         .users()
         .iter()
         .any(|user| user.name == page.session.actor.name && user.second_factor);
@@ -182,7 +183,7 @@ pub async fn change_second_factor(
 
 fn token_part(page: &Page) -> Markup {
     let actor = &page.session.actor;
-    let user = page.console.control.users().into_iter().find(|user| user.name == actor.name);
+    let user = page.console.control.users.users().into_iter().find(|user| user.name == actor.name);
     let tokens = user.map(|user| user.tokens).unwrap_or_default();
     let rows = tokens.iter().map(|token| {
         let until = token.until_ms.map_or_else(|| cell(page.label("console-never-expires")), time);

@@ -207,8 +207,11 @@ fn bulk_dialog(page: &Page) -> Markup {
             (dialog.field(Field::text("labels", "console-add-labels-field")), "name")
         }
         "protect" => {
-            let names: Vec<String> =
-                page.console.control.look(|state| state.policies().keys().map(ToString::to_string).collect());
+            let names: Vec<String> = page
+                .console
+                .control
+                .core
+                .look(|state| state.policies().keys().map(ToString::to_string).collect());
             let dialog = page
                 .dialog("attach_policy", "console-protect-title", "console-save")
                 .hidden("volumes", selected.join(","));

@@ -54,7 +54,7 @@ pub struct Delivery {
     /// Time of the last successful delivery, in Unix milliseconds, or 0 if there has been none.
     pub delivered_ms: u64,
     /// Why the last delivery failed. Empty if it succeeded.
-    pub trouble: String,
+    pub trouble: gemel_message::Message,
 }
 
 /// A recipient, with what it has been sent and what is queued for it.
@@ -115,7 +115,7 @@ impl Alerts {
                 Some(name) => message!("alert-recipient-not-found", name),
                 None => message!("alert-test-no-recipients"),
             };
-            return Err(Refusal::NotFound(reason.into()));
+            return Err(Refusal::NotFound(reason));
         }
         let mut tests = Vec::new();
         for (name, target) in targets {
@@ -169,7 +169,7 @@ impl Alerts {
         events: &[Event],
     ) {
         let speaks_for_all = self.control.members.is_first_of_the_reachable();
-        let own = self.control.node().as_str();
+        let own = self.control.core.node().as_str();
         let is_mine = |item: &gemel_rpc::management::Attention| {
             item.node == own || (item.node.is_empty() && speaks_for_all)
         };
@@ -235,8 +235,10 @@ impl Alerts {
         let delivery = deliveries.entry(name.clone()).or_default();
         let was_well = delivery.trouble.is_empty();
         match &error {
-            None => *delivery = Delivery { delivered_ms: now_ms(), trouble: String::new() },
-            Some(error) => delivery.trouble = error.clone().into(),
+            None => {
+                *delivery = Delivery { delivered_ms: now_ms(), trouble: gemel_message::Message::default() }
+            }
+            Some(error) => delivery.trouble = error.clone(),
         }
         drop(deliveries);
         match &error {
@@ -275,8 +277,9 @@ impl Alerts {
     fn sender(&self) -> Sender {
         let cluster = self
             .control
+            .core
             .look(|state| state.cluster().map_or_else(String::new, |cluster| cluster.name.to_string()));
-        let (node, console) = (self.control.node().to_string(), self.console.clone());
+        let (node, console) = (self.control.core.node().to_string(), self.console.clone());
         Sender { cluster, node, console, now_ms: now_ms() }
     }
 }

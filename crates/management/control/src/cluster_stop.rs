@@ -77,7 +77,7 @@ pub async fn run(
     let alone = |(volume, node): (String, NodeName)| AloneVolume { volume, node: node.to_string() };
     let own = ShutdownNodeRequest { node: String::new(), force: true, cluster: true, power };
     control.operation.shutdown(&own).map_err(control::status)?;
-    let nodes = other.iter().map(|other| &other.name).chain([control.node()]);
+    let nodes = other.iter().map(|other| &other.name).chain([control.core.node()]);
     Ok(ShutdownClusterResponse {
         on_both: progress.on_both,
         alone: progress.alone.into_iter().map(alone).collect(),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::control::Control;
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_node::disk_health::behaviour::DiskBehaviour;
 use gemel_node::disk_health::{POLL_INTERVAL, smart};
 use gemel_node::engine::{DiskReport, DiskState, PoolReport};
@@ -45,7 +45,7 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
             now.extend(failing.into_iter().map(|(path, reason)| (path, Health::Failing(reason))));
             for disk in disks {
                 if let Some(health) = now.get(&disk.path) {
-                    report_change(&events, control.node().as_str(), disk, known.get(&disk.path), health);
+                    report_change(&events, control.core.node().as_str(), disk, known.get(&disk.path), health);
                 }
             }
             known.clone_from(&now);
@@ -67,9 +67,9 @@ fn is_there(disk: &&DiskReport) -> bool {
 }
 
 /// The disk to retire and the reason, if exactly one disk is failing and it can be retired safely.
-fn to_be_retired<'a>(pool: &'a PoolReport, known: &'a HealthByPath) -> Option<(&'a DiskReport, &'a str)> {
+fn to_be_retired<'a>(pool: &'a PoolReport, known: &'a HealthByPath) -> Option<(&'a DiskReport, &'a Message)> {
     let failing = |disk: &'a DiskReport| match known.get(&disk.path) {
-        Some(Health::Failing(reason)) => Some((disk, reason.as_str())),
+        Some(Health::Failing(reason)) => Some((disk, reason)),
         _ => None,
     };
     let (spares, members): (Vec<_>, Vec<_>) =
@@ -92,7 +92,7 @@ fn report_change(
     now: &Health,
 ) {
     let evidence =
-        [("disk", disk.id.clone()), ("path", disk.path.clone()), ("detail", now.detail().to_owned())];
+        [("disk", disk.id.clone()), ("path", disk.path.clone()), ("detail", now.detail().to_string())];
     let was_failing = matches!(before, Some(Health::Failing(_)));
     match now {
         Health::Failing(detail) if !was_failing => {
@@ -125,14 +125,14 @@ mod tests {
             }
         };
         let known = |failing: &[&str]| -> HealthByPath {
-            failing.iter().map(|path| ((*path).to_owned(), Health::Failing("why".to_owned()))).collect()
+            failing.iter().map(|path| ((*path).to_owned(), Health::Failing("why".into()))).collect()
         };
         let (ok, spare) = (DiskState::Ok, DiskState::Spare);
         let whole = pool(&[ok, ok, ok, spare]);
         let found = |pool: &PoolReport, failing: &[&str]| {
             to_be_retired(pool, &known(failing)).map(|(disk, reason)| (disk.path.clone(), reason.to_owned()))
         };
-        assert_eq!(found(&whole, &["b"]), Some(("b".to_owned(), "why".to_owned())));
+        assert_eq!(found(&whole, &["b"]), Some(("b".to_owned(), "why".into())));
         assert_eq!(found(&whole, &[]), None);
         assert_eq!(found(&whole, &["a", "b"]), None, "two: the cause may be elsewhere");
         assert_eq!(found(&whole, &["b", "spare"]), None);

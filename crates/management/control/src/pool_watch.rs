@@ -63,9 +63,9 @@ pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporte
                 tracing::warn!(error, "cannot save the pool usage samples");
             }
             control.disks.set_forecast(growth.forecast(now_ms, used, capacity));
-            let thresholds = control.look(|state| state.settings().space_thresholds_percent());
+            let thresholds = control.core.look(|state| state.settings().space_thresholds_percent());
             let next = level.after(used, capacity, thresholds);
-            report_level(&events, control.node().as_str(), (level, next), (used, capacity));
+            report_level(&events, control.core.node().as_str(), (level, next), (used, capacity));
             level = next;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use super::control::Control;
 use gemel_base::units::VolumeId;
-use gemel_message::{ToMessage, message};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::engine::PoolReport;
 use gemel_node::event_log::EventReporter;
@@ -40,7 +40,7 @@ pub async fn wait_until_needed(
     let last = std::fs::metadata(&tried).and_then(|file| file.modified()).ok();
     let age = last.and_then(|at| at.elapsed().ok()).unwrap_or(RETRY_DELAY);
     let not_before = Instant::now() + RETRY_DELAY.saturating_sub(age);
-    let (mut reported, mut proof, mut stopped_since) = (String::new(), None, None);
+    let (mut reported, mut proof, mut stopped_since) = (Message::default(), None, None);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(report) = control.data_plane.report().await else { continue };
@@ -55,8 +55,11 @@ pub async fn wait_until_needed(
         if stopped_since.get_or_insert_with(Instant::now).elapsed() < delay || Instant::now() < not_before {
             continue;
         }
-        let node = control.node();
-        let note = || std::fs::write(&tried, "").map_err(|error| format!("{}: {error}", tried.display()));
+        let node = control.core.node();
+        let note = || {
+            std::fs::write(&tried, "")
+                .map_err(|error| Message::plain(format!("{}: {error}", tried.display())))
+        };
         let mut configured = config.pool.all_disks();
         configured.retain(|path| !report.pool.former_paths.contains(path));
         let dispensable = is_dispensable(control, others, &configured, &report.pool, &mut proof).await;
@@ -93,7 +96,8 @@ async fn repair(control: &Control, others: &PeerClients, volumes: &[VolumeId]) {
     // A resync cannot replace the rows of a snapshot that only this node has.
     let aside = control.snapshots.set_aside("").await.unwrap_or_default();
     for volume in volumes {
-        let name = control.look(|state| state.volume_by_id(*volume).map(|record| record.name.to_string()));
+        let name =
+            control.core.look(|state| state.volume_by_id(*volume).map(|record| record.name.to_string()));
         let Some(name) = name.filter(|name| aside.iter().all(|own| own.volume != *name)) else { continue };
         if !pool.map_damaged || has_intact_map(name).await == Some(true) {
             control.data_plane.repair_map(*volume).await;
@@ -109,7 +113,7 @@ async fn is_dispensable(
     configured: &[PathBuf],
     pool: &PoolReport,
     proof: &mut Option<(u64, Instant)>,
-) -> Result<(), String> {
+) -> Result<(), Message> {
     check_disks(pool, configured)?;
     let aside = control.snapshots.set_aside("").await.map_err(|refusal| refusal.to_message())?;
     if let Some(snapshot) = aside.first() {
@@ -117,13 +121,12 @@ async fn is_dispensable(
             "recreation-snapshot-only-here",
             volume = snapshot.volume,
             snapshot = snapshot.name
-        )
-        .into());
+        ));
     }
     let peer = others.names().next().ok_or_else(|| message!("recreation-no-other-node"))?;
     let mut theirs = others.status(peer).await?;
-    control.look(|state| discount_repaired(&mut theirs, state.format()));
-    control.look(|state| check_peer(state, control.node(), peer, &theirs))?;
+    control.core.look(|state| discount_repaired(&mut theirs, state.format()));
+    control.core.look(|state| check_peer(state, control.core.node(), peer, &theirs))?;
     // An older scrub says nothing about more recent damage.
     let since_ms = match *proof {
         Some((began_ms, asked)) if asked.elapsed() < SCRUB_RETRY_INTERVAL => began_ms,

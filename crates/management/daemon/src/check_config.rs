@@ -68,7 +68,7 @@ async fn check_features(config: &Config) -> Vec<String> {
     if let Some(ups) = &config.ups {
         warnings.extend(upsd::Reading::take(&ups.name).await.err().map(|error| format!("ups.name: {error}")));
     }
-    warnings.extend(memory::conflict(config, memory::available_bytes()));
+    warnings.extend(memory::conflict(config, memory::available_bytes()).map(|warning| warning.to_string()));
     warnings
 }
 

@@ -22,7 +22,7 @@ impl Joining for NodeJoining {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let mut answer = self.service.join(request).await?;
         // The pool may have got its second parity after it was formatted.
-        let parity = self.control.status().await.ok().and_then(|status| status.pools.first()?.parity);
+        let parity = self.control.monitor.status().await.ok().and_then(|status| status.pools.first()?.parity);
         let has_double_parity = parity.map_or(self.pool.has_double_parity(), |parity| parity == 2);
         PoolProtection { is_encrypted: self.pool.key_file.is_some(), has_double_parity }
             .write(answer.metadata_mut());

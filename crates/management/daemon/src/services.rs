@@ -31,7 +31,7 @@ use gemel_control::disk_health;
 use gemel_control::history::History;
 use gemel_control::pool_watch;
 use gemel_control::power::Power;
-use gemel_message::{ToMessage, message};
+use gemel_message::message;
 use gemel_node::config::Config;
 use gemel_node::event_log::{EventLog, EventReporter};
 use gemel_node::faults::Faults;
@@ -48,6 +48,15 @@ type Failure = Box<dyn std::error::Error>;
 
 /// Maximum size of a join request, which anyone may send.
 const MAX_JOIN_BYTES: usize = 4 << 10;
+
+/// Runs a service's background work on this thread.
+pub(crate) fn spawn_on<S: 'static>(
+    service: &Arc<S>,
+    work: impl AsyncFnOnce(Arc<S>) + 'static,
+) -> tokio::task::JoinHandle<()> {
+    let service = service.clone();
+    tokio::task::spawn_local(async move { work(service).await })
+}
 
 /// The services that share the cluster port with the quorum protocol.
 #[must_use]
@@ -79,7 +88,7 @@ impl Services {
         let keys = match &config.pair {
             Some(settings) => {
                 let keys = Keys::load(&settings.tls_dir, settings.cluster_uuid)?;
-                Some(match control.quorum() {
+                Some(match control.core.quorum() {
                     Some(quorum) => keys.knowing(quorum.watch()),
                     None => keys,
                 })
@@ -134,7 +143,7 @@ impl Services {
         let looking = tokio::task::spawn_local(history.run(control.clone()));
         let watching = pool_watch::run(control.clone(), config.state_dir.clone(), events.clone());
         let watching = tokio::task::spawn_local(watching);
-        let keeping = tokio::task::spawn_local(control.clone().keep_clock());
+        let keeping = spawn_on(&control.snapshots, async |own| own.keep_clock().await);
         let asking = tokio::task::spawn_local(disk_health::run(
             control.clone(),
             events.clone(),
@@ -162,7 +171,7 @@ impl Services {
         background.push(tokio::task::spawn_local(service.clone().rebalance_after_outages()));
         background.push(tokio::task::spawn_local(service.clone().copy_peer_events()));
         background.push(tokio::task::spawn_local(service.watch_hosts()));
-        background.push(tokio::task::spawn_local(control.clone().sample_load()));
+        background.push(spawn_on(&control.hosts, async |own| own.sample_load().await));
         background.extend(power.map(|power| tokio::task::spawn_local(power.run())));
         if !config.events.syslog.is_empty() {
             let sending =
@@ -265,7 +274,7 @@ fn key_recorder(control: &Arc<Control>) -> RecordKey {
     Arc::new(move |name, kind, key| {
         let control = control.clone();
         Box::pin(async move {
-            control.record_key(name, kind, key).await.map_err(|refusal| String::from(refusal.to_message()))
+            control.members.record_key(name, kind, key).await.map_err(|refusal| refusal.to_string())
         })
     })
 }

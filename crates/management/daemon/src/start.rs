@@ -21,6 +21,7 @@ use tokio::task::LocalSet;
 
 use super::gateway::DeferredRoutes;
 use super::services::{self, Services};
+use crate::services::spawn_on;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::versions::VersionOverride;
 use gemel_control::control::{Control, OwnPortals};
@@ -31,7 +32,7 @@ use gemel_data_plane::data::{self, Setup};
 use gemel_data_plane::formatting;
 use gemel_data_plane::memory;
 use gemel_data_plane::pool_keys::commands::{self, KeyTask};
-use gemel_message::{Message, message};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::{self, Config};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::EngineHandle;
@@ -174,7 +175,11 @@ pub fn run() -> ExitCode {
     runtime.shutdown_timeout(BLOCKING_TASKS_TIMEOUT);
     match result {
         Ok(code) => code,
-        Err(error) => failed(&error.to_string()),
+        Err(error) => {
+            let refusal = error.downcast_ref::<gemel_control::control::Refusal>().map(ToMessage::to_message);
+            let message = refusal.as_ref().or(error.downcast_ref::<Message>());
+            failed(&message.map_or_else(|| error.to_string(), gemel_message::with_os_error))
+        }
     }
 }
 
@@ -191,7 +196,7 @@ fn after_stop(status: &str, config: &Path) -> Result<ExitCode, Failure> {
 }
 
 fn failed(text: &str) -> ExitCode {
-    let message = Message::from(text);
+    let message = Message::plain(text);
     eprintln!("gemeld: {}", terminal::error(&message));
     if let Some(number) = message.os_error() {
         eprintln!("  os error: {number}");
@@ -248,23 +253,23 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     // A node of a pair opens its volumes once there is quorum, which may take a while.
     let is_single = quorum.is_none();
     let renewal = std::env::var(RECREATE_POOL_VARIABLE).ok();
-    let mut access = control.access_rules();
+    let mut access = control.data_plane.access_rules();
     if is_single {
         // Until the pool has confirmed that they are replicas, hosts could be shown outdated contents.
-        control.look(|state| access.allowed.retain(|(volume, _)| !state.is_replica(*volume)));
+        control.core.look(|state| access.allowed.retain(|(volume, _)| !state.is_replica(*volume)));
     }
     let setup = Setup {
         renewal,
-        state: control.look(Clone::clone),
-        volumes: if is_single { control.volume_specs() } else { Vec::new() },
-        purge: if is_single { control.volumes_to_purge() } else { Vec::new() },
-        portal_group_tag: control.portal_group_tag(),
+        state: control.core.look(Clone::clone),
+        volumes: if is_single { control.core.volume_specs() } else { Vec::new() },
+        purge: if is_single { control.core.volumes_to_purge() } else { Vec::new() },
+        portal_group_tag: control.core.portal_group_tag(),
         access,
         #[cfg(feature = "memory-pool")]
         memory_pool: arguments.volatile_memory_pool,
         events: events.clone(),
         control: control_handle,
-        pair: pair_setup(&config, quorum.as_ref(), &state, control.protection_clock()),
+        pair: pair_setup(&config, quorum.as_ref(), &state, control.snapshots.protection_clock()),
         requests,
         config: config.clone(),
     };
@@ -296,13 +301,13 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let tasks = [
         tokio::task::spawn_local(features),
         tokio::task::spawn_local(control.clone().follow(OwnPortals::new(&config))),
-        tokio::task::spawn_local(control.clone().keep_schedules()),
-        tokio::task::spawn_local(control.clone().keep_windows()),
-        tokio::task::spawn_local(control.clone().finish_abandoned_imports()),
-        tokio::task::spawn_local(control.clone().expire_export_snapshots()),
-        tokio::task::spawn_local(control.clone().expire_deleted_volumes()),
-        tokio::task::spawn_local(control.clone().detach_clones()),
-        tokio::task::spawn_local(control.clone().expire_clone_snapshots()),
+        spawn_on(&control.retention, async |own| own.keep_schedules().await),
+        spawn_on(&control.retention, async |own| own.keep_windows().await),
+        spawn_on(&control.imports, async |own| own.finish_abandoned_imports().await),
+        spawn_on(&control.imports, async |own| own.expire_export_snapshots().await),
+        spawn_on(&control.volumes, async |own| own.expire_deleted_volumes().await),
+        spawn_on(&control.volumes, async |own| own.detach_clones().await),
+        spawn_on(&control.snapshots, async |own| own.expire_clone_snapshots().await),
     ];
     let services = Services::start(&config, &control, log, &events, &late)?;
     let verifying = tokio::task::spawn_local(control.clone().verify_volumes(services.others.clone()));
@@ -321,20 +326,20 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let renewal = tokio::select! {
         _ = terminate.recv() => None,
         _ = interrupt.recv() => None,
-        () = control.stop_wanted() => None,
+        () = control.operation.stop_wanted() => None,
         () = ended => return Err("the data service has exited; see the log for the reason".into()),
         pool = renewal => Some(Some(pool)),
-        () = control.clone().watch() => Some(None),
+        () = control.monitor.watch() => Some(None),
     };
     if renewal.is_none() {
         notify::notify(notify::STOPPING);
     }
     tasks.iter().chain([&verifying, &grouping]).for_each(tokio::task::JoinHandle::abort);
-    control.begin_stop();
+    control.data_plane.begin_stop();
     let stopped = engine.ask(gemel_node::engine::Request::Stop).await;
     events.log_info("node-stopped", message!("node-service-stopping", node = config.node), &[]);
-    let is_for_power = control.is_stop_for_power();
-    let renewal = renewal.filter(|_| control.stop_wanted().now_or_never().is_none());
+    let is_for_power = control.operation.is_stop_for_power();
+    let renewal = renewal.filter(|_| control.operation.stop_wanted().now_or_never().is_none());
     if is_for_power {
         power::remember_stop(&config.state_dir);
     }

@@ -15,7 +15,7 @@ use gemel_array::superblock::{COPY_OFFSETS, SUPERBLOCK_BYTES, Superblock, Superb
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_disk::encrypted::record::RecordError;
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_node::config::{Config, PoolConfig};
 use gemel_node::parity;
 use gemel_node::state_directory::StateDirectory;
@@ -49,7 +49,7 @@ pub fn format(path: &Path, force: bool, confirm: &str) -> Result<String, Failure
         let log = config.state_dir.join(quorum::NODE_DIRECTORY);
         let only_here = match quorum::saved_state(&log, &config.node) {
             Ok(known) => known.and_then(|known| only_on(&known, &config.node)),
-            Err(error) => Some(message!("format-only-copies-unknown", node = config.node, error).into()),
+            Err(error) => Some(message!("format-only-copies-unknown", node = config.node, error)),
         };
         let name = format!("{}/{}", config.cluster, config.node);
         allow(&config.node, only_here, &name, confirm).map_err(|refusal| format!("{warning}{refusal}"))?;
@@ -105,7 +105,7 @@ pub fn accept_pool(path: &Path, confirm: &str) -> Result<String, Failure> {
 
 /// Checks that `confirm` allows destroying the pool of `node`, whose full name is `name`. `only_here` describes data
 /// that may have no other copy.
-fn allow(node: &NodeName, only_here: Option<String>, name: &str, confirm: &str) -> Result<(), String> {
+fn allow(node: &NodeName, only_here: Option<Message>, name: &str, confirm: &str) -> Result<(), String> {
     let (wanted, reason) = match only_here {
         None => (
             name.to_owned(),
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn destroying_the_only_copy_needs_explicit_confirmation() {
         let node: NodeName = "b".parse().unwrap();
-        let only_here = || Some("node b alone has all data of volume mail".to_owned());
+        let only_here = || Some("node b alone has all data of volume mail".into());
         let refused = allow(&node, only_here(), "demo/b", "demo/b").unwrap_err();
         assert!(refused.contains("volume mail") && refused.ends_with("demo/b/only-copy"), "{refused}");
         assert_eq!(allow(&node, only_here(), "demo/b", "demo/b/only-copy"), Ok(()));

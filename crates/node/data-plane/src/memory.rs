@@ -6,7 +6,7 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_mirror::MAX_IN_FLIGHT_BYTES;
 use gemel_node::config::{Config, PoolConfig};
 use gemel_rpc::size::show as size;
@@ -104,7 +104,7 @@ fn limit_of(root: &Path, group: &str) -> Option<u64> {
 
 /// A warning if the configured limits exceed `available_bytes`.
 #[must_use]
-pub fn conflict(config: &Config, available_bytes: u64) -> Option<String> {
+pub fn conflict(config: &Config, available_bytes: u64) -> Option<Message> {
     let wanted =
         map_and_command_bytes(config, available_bytes).saturating_add(cache_bytes(config, available_bytes));
     (wanted > available_bytes).then(|| {
@@ -114,7 +114,6 @@ pub fn conflict(config: &Config, available_bytes: u64) -> Option<String> {
             available = size(available_bytes),
             advised = size(available_bytes / 2)
         )
-        .into()
     })
 }
 

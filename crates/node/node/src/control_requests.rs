@@ -5,13 +5,13 @@ use tokio::sync::{mpsc, oneshot};
 use crate::engine::VolumeSpec;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::recovery::Inventory;
-use gemel_message::message;
+use gemel_message::{Message, message};
 
 /// Queue capacity. This many volumes can change their reservations at the same time.
 const QUEUE: usize = 256;
 
 /// The reply channel of a request. An error is a message for administrators.
-pub type Decision<T> = oneshot::Sender<Result<T, String>>;
+pub type Decision<T> = oneshot::Sender<Result<T, Message>>;
 
 /// A request to the control thread.
 pub enum ControlRequest {
@@ -52,8 +52,8 @@ impl ControlHandle {
     }
 
     /// Builds a request around a reply channel with `make`, sends it, and waits for the decision.
-    pub async fn ask<T>(&self, make: impl FnOnce(Decision<T>) -> ControlRequest) -> Result<T, String> {
-        let ended = || String::from(message!("control-thread-exited"));
+    pub async fn ask<T>(&self, make: impl FnOnce(Decision<T>) -> ControlRequest) -> Result<T, Message> {
+        let ended = || message!("control-thread-exited");
         let (reply, decided) = oneshot::channel();
         self.queue.send(make(reply)).await.map_err(|_| ended())?;
         decided.await.map_err(|_| ended())?

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use gemel_message::Message;
 use gemel_store_api::pool::RebuildPriority;
 
 /// An operation on the pool's disks.
@@ -21,7 +22,7 @@ pub enum DiskChange {
         /// The disk's ID.
         disk: String,
         /// The reason for retiring it.
-        reason: String,
+        reason: Message,
         /// Whether the disk still serves reads of data that the spare does not have yet.
         is_read: bool,
     },

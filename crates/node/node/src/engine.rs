@@ -3,22 +3,26 @@
 //! The data plane's thread owns the disks, store, volumes and sessions, and shares none of them. Requests go through
 //! one bounded queue and carry their reply channel. They are never on the I/O path.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::damage::VerifiedPart;
 pub use crate::disks::DiskChange;
 use crate::disks::{Priority, ScrubProgress};
 pub use crate::expansion::{ExpandRequest, ExpansionPlan, FastTierReport};
-use crate::internal_requests::InternalRequest;
+use crate::internal_requests::{ChapSource, GroupRequest, PoolOutlook};
 use crate::sessions::{LoadReport, SessionsReport};
 use gemel_base::histogram::Histogram;
 use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
+use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror_stream::DirectionStatus;
 use gemel_pair::ReplicaReport;
@@ -30,7 +34,7 @@ use gemel_store_api::space::{Headroom, SpaceRule};
 use gemel_volume::device::DeviceError;
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::statistics::VolumeStatistics;
-use gemel_volume::{GroupParticipant, PruneRule, RecoveryPoint, SnapshotError};
+use gemel_volume::{GroupParticipant, PruneRule, RecoveryPoint, RollbackStatus, SnapshotError};
 
 /// Capacity of the request queue.
 pub const QUEUE: usize = 64;
@@ -127,9 +131,9 @@ pub enum Request {
     DeleteVolume(VolumeId, Reply<()>),
     /// Replace the access rules, and close the sessions that they no longer allow.
     SetAccess(AccessRules, Reply<()>),
-    /// Move a mirrored volume from this node to the other node. Returns whether that is currently possible. The control
-    /// state shows when the move is complete.
-    HandOver(VolumeId, Reply<bool>),
+    /// Move a mirrored volume from this node to the other node, for this reason. Returns whether that is currently
+    /// possible. The control state shows when the move is complete.
+    HandOver(VolumeId, Message, Reply<bool>),
     /// Make this node the primary of a volume although it lacks acknowledged writes. The control state shows when this
     /// is complete.
     ForcePrimary(VolumeId, Reply<()>),
@@ -149,8 +153,9 @@ pub enum Request {
     FreeSpace(Reply<Option<Headroom>>),
     /// Change the pool's disks.
     ChangeDisks(DiskChange, Reply<()>),
-    /// Expand the pool, or only plan that.
-    ExpandPool(ExpandRequest, Reply<ExpansionPlan>),
+    /// Expand the pool, or only plan that, with the parity that the tier is to have. The answer includes the tier's parity
+    /// before and after.
+    ExpandPool(ExpandRequest, Option<u32>, Reply<(ExpansionPlan, (u32, u32))>),
     /// Snapshot these volumes, served by this node, at one consistent point in time. That point may be shared with
     /// volumes that the other node serves. The records are stored as given; their names must be new within their
     /// volumes.
@@ -161,11 +166,11 @@ pub enum Request {
     /// Take a recovery point of a volume that this node serves, at the given time if one is due, and if the volume was
     /// written since the last one. The versions are those that clones need. Returns true, and takes none, if there is
     /// no space for recovery points or a write has been refused for lack of space since the last request.
-    TakeMoment(VolumeId, Option<u64>, Vec<Version>, Reply<bool>),
+    TakeRecoveryPoint(VolumeId, Option<u64>, Vec<Version>, Reply<bool>),
     /// Delete surplus recovery points, except for the given versions. Returns how many were deleted.
-    DropMoments(VolumeId, PruneRule, Vec<Version>, Reply<usize>),
+    DropRecoveryPoints(VolumeId, PruneRule, Vec<Version>, Reply<usize>),
     /// List the recovery points in the retention window of a volume that this node serves, oldest first.
-    ListMoments(VolumeId, Reply<Vec<RecoveryPoint>>),
+    ListRecoveryPoints(VolumeId, Reply<Vec<RecoveryPoint>>),
     /// Roll a volume that this node serves back to a snapshot, identified by its version. The contents before the
     /// rollback are kept as a new snapshot with the given record.
     RollBack(VolumeId, Version, SnapshotRecord, Reply<VolumeSnapshot>),
@@ -202,17 +207,49 @@ pub enum Request {
     Inventory(Reply<Option<Inventory>>),
     /// Report the current state.
     Report(Reply<Box<EngineReport>>),
-    /// A request that is no part of the library's interface.
-    #[doc(hidden)]
-    Internal(InternalRequest),
+    /// Follow the control state up to this one at least, and wait until the pool has stored the labels of these volumes.
+    Follow(Arc<ControlState>, Vec<VolumeId>, Reply<()>),
+    /// Follow the control state up to this one at least, and wait until hosts that have lost access can change nothing. The
+    /// first such request must bring a source of credentials; from then on, the access rules follow the state.
+    CatchUp(Arc<ControlState>, Option<ChapSource>, Reply<()>),
+    /// Wait until this node executes or forwards the commands for a volume. Returns false after the timeout.
+    AwaitUsable(VolumeId, Duration, Reply<bool>),
+    /// Report with only this volume.
+    ReportVolume(VolumeId, Reply<Box<EngineReport>>),
+    /// Report the pool's outlook.
+    Outlook(Reply<PoolOutlook>),
+    /// Make the pool's space counts exact. This reads and writes a map that is on disk.
+    Recount(Reply<()>),
+    /// Start to compress all blocks that wait for it, cold or not.
+    Compress(Reply<()>),
+    /// Report what the pool lacks to have this many bytes free, beyond what compression is about to free.
+    Shortage(u64, Reply<u64>),
+    /// Report the rollbacks in progress, and pass them the cursors that this state has saved.
+    Rollbacks(Arc<ControlState>, Reply<BTreeMap<VolumeId, RollbackStatus>>),
+    /// A request for several volumes together.
+    Group(GroupRequest),
+    /// Report the settings that the pool has stored for a volume.
+    StoredSettings(VolumeId, Reply<VolumeSettings>),
+    /// Have the other node replace the damaged parts of this node's map of a volume, after moving the volume there. Returns
+    /// whether the resync has started.
+    RepairMap(VolumeId, Reply<bool>),
+    /// Verify a volume that this node serves, from this block on and for a moment. `None` if that is not possible now.
+    Verify(VolumeId, u64, Reply<Option<VerifiedPart>>),
+    /// Report whether a write to a volume that this node serves is waiting for space, or has failed for lack of it since
+    /// the last such request.
+    PollStarved(VolumeId, Reply<bool>),
+    /// Report the bytes that dropping a snapshot would free. If that takes longer than the timeout, the answer is `None`, and
+    /// a later request finds the result.
+    SnapshotSpace(VolumeId, Version, Duration, Reply<Option<u64>>),
     /// Shut down: log out initiators, drain commands and close the pool cleanly.
     Stop(Reply<()>),
 }
 
-// The library has released these variants under older names.
-pub use Request::{
-    DropMoments as DropRecoveryPoints, ListMoments as ListRecoveryPoints, TakeMoment as TakeRecoveryPoint,
-};
+/// The usual reason of a [`Request::HandOver`].
+#[must_use]
+pub fn moved_by_administrator() -> Message {
+    message!("move-reason-administrator")
+}
 
 /// The result of [`Request::CopyInherited`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -244,7 +281,7 @@ pub enum EngineError {
     #[error(transparent)]
     Device(#[from] DeviceError),
     /// The volume or the pool failed.
-    Failed(String),
+    Failed(Message),
 }
 
 impl ToMessage for EngineError {
@@ -342,7 +379,6 @@ pub struct EngineReport {
     /// Where initiators can connect.
     pub portals: Vec<SocketAddr>,
     /// Where NVMe hosts can connect.
-    #[doc(hidden)]
     pub nvme_portals: Vec<SocketAddr>,
     /// Number of normal (non-discovery) sessions.
     pub sessions: u64,
@@ -484,7 +520,7 @@ pub struct DiskReport {
     /// Whether the disk is encrypted. False if it is missing.
     pub is_encrypted: bool,
     /// Why it is not in service.
-    pub reason: String,
+    pub reason: Message,
     /// Counts since startup: failed or corrupt reads, failed writes, and blocks that were rebuilt and rewritten.
     pub errors: [u64; 3],
     /// Number of reads, writes and flushes since startup, and their total duration.

@@ -154,17 +154,17 @@ impl EventReporter {
 
     /// [`Self::log_info`] for plain text.
     pub fn info(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
-        self.log_info(kind, message, evidence);
+        self.log_info(kind, Message::plain(message), evidence);
     }
 
     /// [`Self::log_warning`] for plain text.
     pub fn warning(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
-        self.log_warning(kind, message, evidence);
+        self.log_warning(kind, Message::plain(message), evidence);
     }
 
     /// [`Self::log_error`] for plain text.
     pub fn error(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
-        self.log_error(kind, message, evidence);
+        self.log_error(kind, Message::plain(message), evidence);
     }
 
     fn report(&self, severity: Severity, kind: &'static str, message: Message, evidence: &[(&str, String)]) {
@@ -331,7 +331,7 @@ mod tests {
         let state = Arc::new(StateDirectory::open(directory).unwrap());
         let (reporter, log, writer) = open(state, keep).unwrap();
         for kind in kinds {
-            reporter.log_warning(kind, "it happened".to_owned(), &[("errno", "5".to_owned())]);
+            reporter.log_warning(kind, "it happened", &[("errno", "5".to_owned())]);
         }
         drop(reporter);
         block_on(writer.run());
@@ -361,7 +361,7 @@ mod tests {
     fn an_os_error_number_is_evidence() {
         let place = tempfile::tempdir().unwrap();
         let (reporter, log, writer) = open(Arc::new(StateDirectory::open(place.path()).unwrap()), 9).unwrap();
-        reporter.log_error("x", std::io::Error::from_raw_os_error(111).to_string(), &[]);
+        reporter.log_error("x", Message::plain(std::io::Error::from_raw_os_error(111)), &[]);
         drop(reporter);
         block_on(writer.run());
         let event = log.after(0, 1).remove(0);
@@ -390,7 +390,7 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let state = Arc::new(StateDirectory::open(place.path()).unwrap());
         let (reporter, log, writer) = open(state, 100).unwrap();
-        (0..5).for_each(|_| reporter.log_info("tick", String::new(), &[]));
+        (0..5).for_each(|_| reporter.log_info("tick", "", &[]));
         drop(reporter);
         block_on(writer.run());
         let numbers = |events: Vec<Event>| events.iter().map(|event| event.sequence).collect::<Vec<_>>();

@@ -1,67 +1,19 @@
-//! Requests to the data plane that are no part of the `gemel` library's interface, and may change with any release.
+//! Parameters and replies of requests to the data plane: groups of volumes, credentials and the pool's outlook.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use crate::damage::{VerifiedPart, VolumeDamage};
-use crate::engine::{
-    ChapRule, EngineError, EngineReport, ExpandRequest, ExpansionPlan, Reply, VolumeReport, VolumeSpec,
-};
+use crate::damage::VolumeDamage;
+use crate::engine::{ChapRule, EngineError, Reply, VolumeReport, VolumeSpec};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::Phase;
-use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::Message;
 use gemel_store_api::outlook::{CacheUsage, CompressionUsage, SpaceOutlook};
-use gemel_volume::RollbackStatus;
 use gemel_volume::recovery_line::{Candidate, CutNumbers};
 use tokio::sync::oneshot;
 
-/// A request within [`crate::engine::Request::Internal`].
-pub enum InternalRequest {
-    /// Follow the control state up to this one at least, and wait until the pool has stored the labels of these volumes.
-    Follow(Arc<ControlState>, Vec<VolumeId>, Reply<()>),
-    /// Follow the control state up to this one at least, and wait until hosts that have lost access can change nothing. The
-    /// first such request must bring a source of credentials; from then on, the access rules follow the state.
-    CatchUp(Arc<ControlState>, Option<ChapSource>, Reply<()>),
-    /// Wait until this node executes or forwards the commands for a volume. Returns false after the timeout.
-    AwaitUsable(VolumeId, Duration, Reply<bool>),
-    /// Report with only this volume.
-    ReportVolume(VolumeId, Reply<Box<EngineReport>>),
-    /// Start to move a volume to the other node, for this reason. Returns false if that is not possible now.
-    HandOver(VolumeId, String, Reply<bool>),
-    /// Report the pool's outlook.
-    Outlook(Reply<PoolOutlook>),
-    /// Like [`crate::engine::Request::ExpandPool`], with the parity that the tier is to have, if one is given. The answer
-    /// includes the tier's parity before and after.
-    Expand(ExpandRequest, Option<u32>, Reply<(ExpansionPlan, (u32, u32))>),
-    /// Make the pool's space counts exact. This reads and writes a map that is on disk.
-    Recount(Reply<()>),
-    /// Start to compress all blocks that wait for it, cold or not.
-    Compress(Reply<()>),
-    /// Report what the pool lacks to have this many bytes free, beyond what compression is about to free.
-    Shortage(u64, Reply<u64>),
-    /// Report the rollbacks in progress, and pass them the cursors that this state has saved.
-    Rollbacks(Arc<ControlState>, Reply<BTreeMap<VolumeId, RollbackStatus>>),
-    /// A request for several volumes together.
-    Group(GroupRequest),
-    /// Report the settings that the pool has stored for a volume.
-    StoredSettings(VolumeId, Reply<VolumeSettings>),
-    /// Have the other node replace the damaged parts of this node's map of a volume, after moving the volume there. Returns
-    /// whether the resync has started.
-    RepairMap(VolumeId, Reply<bool>),
-    /// Verify a volume that this node serves, from this block on and for a moment. `None` if that is not possible now.
-    Verify(VolumeId, u64, Reply<Option<VerifiedPart>>),
-    /// Report whether a write to a volume that this node serves is waiting for space, or has failed for lack of it since
-    /// the last such request.
-    PollStarved(VolumeId, Reply<bool>),
-    /// Report the bytes that dropping a snapshot would free. If that takes longer than the timeout, the answer is `None`, and
-    /// a later request finds the result.
-    SnapshotSpace(VolumeId, Version, Duration, Reply<Option<u64>>),
-}
-
-/// A request within [`InternalRequest::Group`].
+/// A request within [`crate::engine::Request::Group`].
 pub enum GroupRequest {
     /// Take a cut. Returns the cuts that this node knows, and the due volumes that have taken part.
     Cut(NewCut, Reply<(CutNumbers, BTreeSet<VolumeId>)>),

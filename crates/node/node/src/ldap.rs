@@ -105,6 +105,23 @@ impl ToMessage for DirectoryError {
     }
 }
 
+/// [`LdapConfig::sign_in`], with the error's whole message. The error itself has its reason only in English.
+///
+/// # Errors
+/// [`DirectoryError`].
+pub async fn sign_in(
+    config: &LdapConfig,
+    user: &str,
+    password: &str,
+) -> Result<Role, (DirectoryError, Message)> {
+    match config.ask(user, password).await {
+        Ok(verdict) => verdict.map_err(|error| (error.clone(), error.to_message())),
+        Err(reason) => {
+            Err((DirectoryError::Trouble(reason.to_string()), message!("ldap-unavailable", reason)))
+        }
+    }
+}
+
 impl LdapConfig {
     /// Authenticates a user and returns their role. `user` must be in lower case: RFC 2307 groups store names that way,
     /// and the rest of a directory is case-insensitive.
@@ -112,10 +129,15 @@ impl LdapConfig {
     /// # Errors
     /// [`DirectoryError`].
     pub async fn sign_in(&self, user: &str, password: &str) -> Result<Role, DirectoryError> {
+        sign_in(self, user, password).await.map_err(|(error, _)| error)
+    }
+
+    /// The directory's verdict, or why there is none.
+    async fn ask(&self, user: &str, password: &str) -> Result<Result<Role, DirectoryError>, Message> {
         if password.is_empty() || !is_name(user) {
-            return Err(DirectoryError::Wrong);
+            return Ok(Err(DirectoryError::Wrong));
         }
-        let tls = self.tls().map_err(|reason| DirectoryError::Trouble(reason.into()))?;
+        let tls = self.tls()?;
         let mut failures = Vec::new();
         for ServerUrl(url) in &self.servers {
             let asked = async {
@@ -128,15 +150,15 @@ impl LdapConfig {
                 role
             };
             match tokio::time::timeout(TIMEOUT * 2, asked).await {
-                Ok(Ok(role)) => return role.ok_or(DirectoryError::InNoGroup),
+                Ok(Ok(role)) => return Ok(role.ok_or(DirectoryError::InNoGroup)),
                 Ok(Err(LdapError::LdapResult { result })) if result.rc == INVALID_CREDENTIALS => {
-                    return Err(DirectoryError::Wrong);
+                    return Ok(Err(DirectoryError::Wrong));
                 }
                 Ok(Err(error)) => failures.push(message!("ldap-server-failed", url, error)),
                 Err(_) => failures.push(message!("ldap-server-timed-out", url)),
             }
         }
-        Err(DirectoryError::Trouble(Message::list(failures).into()))
+        Err(Message::list(failures))
     }
 
     async fn authenticate(

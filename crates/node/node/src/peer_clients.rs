@@ -57,21 +57,20 @@ impl PeerClients {
     }
 
     /// A node's status, as reported by that node.
-    pub async fn status(&self, name: &NodeName) -> Result<messages::Status, String> {
+    pub async fn status(&self, name: &NodeName) -> Result<messages::Status, Message> {
         let asked =
             async { self.client(name).await?.get_status(forwarded(messages::GetStatusRequest {})).await };
         match tokio::time::timeout(STATUS_TIMEOUT, asked).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => {
-                Err(message!("node-status-query-failed", node = name, error = rpc::error::message(&status))
-                    .into())
+                Err(message!("node-status-query-failed", node = name, error = rpc::error::message(&status)))
             }
-            Err(_) => Err(message!("node-status-query-timed-out", node = name).into()),
+            Err(_) => Err(message!("node-status-query-timed-out", node = name)),
         }
     }
 
     /// Starts a scrub on a node, unless one is already running.
-    pub async fn scrub(&self, name: &NodeName) -> Result<messages::Scrub, String> {
+    pub async fn scrub(&self, name: &NodeName) -> Result<messages::Scrub, Message> {
         let wanted = messages::ControlScrubRequest { action: "start".to_owned(), node: name.to_string() };
         let asked = async { self.client(name).await?.control_scrub(forwarded(wanted)).await };
         let answer = asked.await.map_err(|status| {
@@ -80,7 +79,7 @@ impl PeerClients {
         Ok(answer.into_inner())
     }
 
-    async fn connect(&self, name: &NodeName, address: &str) -> Result<Channel, String> {
+    async fn connect(&self, name: &NodeName, address: &str) -> Result<Channel, Message> {
         dial(&self.keys, (name, SeatKind::Node), address, |endpoint| endpoint.timeout(CALL_TIMEOUT)).await
     }
 }

@@ -10,38 +10,38 @@ use super::volume_names::only_on;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_rpc::management::{Pool, PoolState, Scrub, Status, WitnessState};
 
 /// Reports why a pool with a damaged map cannot be recreated yet.
-pub fn report_postponed(events: &EventReporter, node: &NodeName, reason: &str) {
+pub fn report_postponed(events: &EventReporter, node: &NodeName, reason: &Message) {
     let message = message!("pool-recreation-postponed", node, reason);
     events.log_warning("pool-not-renewed", message, &[("node", node.to_string())]);
 }
 
 /// Checks that the new pool can use exactly the disks of the old one. The next start must not find any others.
-pub fn check_disks(pool: &PoolReport, configured: &[PathBuf]) -> Result<(), String> {
+pub fn check_disks(pool: &PoolReport, configured: &[PathBuf]) -> Result<(), Message> {
     if pool.disks.iter().any(|disk| !matches!(disk.state, DiskState::Ok | DiskState::Spare)) {
-        return Err(message!("recreation-disk-out-of-service").into());
+        return Err(message!("recreation-disk-out-of-service"));
     }
     let is_known = |path: &Path| pool.disks.iter().any(|disk| Path::new(&disk.path) == path);
     // This includes an absent disk, which could come back as a member of the old pool.
     match configured.iter().find(|path| !is_known(path)) {
-        Some(unused) => Err(message!("recreation-disk-unused", path = unused.display()).into()),
+        Some(unused) => Err(message!("recreation-disk-unused", path = unused.display())),
         None => Ok(()),
     }
 }
 
 /// Checks that a node has all its disks, and has completed a scrub that found no unreadable data or map damage. The
 /// scrub must have started at or after `since_ms`, by that node's clock.
-pub fn check_scrubbed(name: &NodeName, status: &Status, since_ms: u64) -> Result<(), String> {
+pub fn check_scrubbed(name: &NodeName, status: &Status, since_ms: u64) -> Result<(), Message> {
     let pool = status.pools.first().filter(|pool| pool.state() == PoolState::Ok);
     let pool = pool.ok_or_else(|| message!("recreation-peer-degraded", node = name))?;
     let is_whole = |scrub: &Scrub| {
         !scrub.running && scrub.started_ms >= since_ms && scrub.finished_ms >= scrub.started_ms.max(1)
     };
     if !pool.scrub.as_ref().is_some_and(is_whole) {
-        return Err(message!("recreation-peer-not-scrubbed", node = name).into());
+        return Err(message!("recreation-peer-not-scrubbed", node = name));
     }
     check_readable(name, status)
 }
@@ -55,17 +55,17 @@ pub fn discount_repaired(status: &mut Status, format: u32) {
 }
 
 /// Checks that a node knows of no unreadable data in its pool.
-pub fn check_readable(name: &NodeName, status: &Status) -> Result<(), String> {
+pub fn check_readable(name: &NodeName, status: &Status) -> Result<(), Message> {
     let lacks = |pool: &Pool| {
         let unreadable = pool.scrub.as_ref().map_or(0, |scrub| scrub.unrecoverable);
         pool.map_damaged || unreadable > 0
     };
     match status.pools.first() {
-        None => Err(message!("recreation-peer-pool-unknown", node = name).into()),
+        None => Err(message!("recreation-peer-pool-unknown", node = name)),
         Some(pool) if pool.awaited_blocks > 0 => {
-            Err(message!("recreation-peer-awaits-blocks", node = name, count = pool.awaited_blocks).into())
+            Err(message!("recreation-peer-awaits-blocks", node = name, count = pool.awaited_blocks))
         }
-        Some(pool) if lacks(pool) => Err(message!("recreation-peer-unreadable", node = name).into()),
+        Some(pool) if lacks(pool) => Err(message!("recreation-peer-unreadable", node = name)),
         Some(_) => Ok(()),
     }
 }
@@ -76,21 +76,21 @@ pub fn check_peer(
     own: &NodeName,
     peer: &NodeName,
     theirs: &Status,
-) -> Result<(), String> {
+) -> Result<(), Message> {
     if let Some(only_here) = only_on(state, own) {
         return Err(only_here);
     }
     // After a forced promotion, a node's set-aside snapshots are known only once it is in sync again.
     let mut behind = state.volumes().filter(|record| !record.in_sync.contains(own));
     if let Some(record) = behind.find(|record| !record.forks.is_empty()) {
-        return Err(message!("recreation-may-lose-snapshots", node = own, volume = record.name).into());
+        return Err(message!("recreation-may-lose-snapshots", node = own, volume = record.name));
     }
     if state.nodes().any(|(name, node)| name == peer && node.is_in_maintenance) {
-        return Err(message!("recreation-peer-in-maintenance", node = peer).into());
+        return Err(message!("recreation-peer-in-maintenance", node = peer));
     }
     match theirs.witness.as_ref().map(|witness| witness.state()) {
         Some(WitnessState::Up) => Ok(()),
-        _ => Err(message!("recreation-peer-without-witness", node = peer).into()),
+        _ => Err(message!("recreation-peer-without-witness", node = peer)),
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
         ];
         let state = ControlState::founded(commands.into_iter().chain(more.iter().cloned())).unwrap();
         let theirs = Status { witness, ..Status::default() };
-        check_peer(&state, &name("a"), &name("b"), &theirs).err().unwrap_or_default()
+        check_peer(&state, &name("a"), &name("b"), &theirs).err().unwrap_or_default().to_string()
     }
 
     fn epoch(expected_epoch: u32, transition: Transition, in_sync: &[&str]) -> Command {

@@ -70,19 +70,17 @@ impl SnapshotCommands {
 
     /// The error of the last post-snapshot command, if it failed.
     #[must_use]
-    pub fn trouble(&self) -> Option<String> {
-        self.site.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone().map(String::from)
+    pub fn trouble(&self) -> Option<Message> {
+        self.site.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Whether there are any commands.
-    #[doc(hidden)]
     #[must_use]
     pub fn are_configured(&self) -> bool {
         !(self.site.config.before.is_empty() && self.site.config.after.is_empty())
     }
 
     /// The volumes whose last scheduled snapshot is only crash-consistent, and why. Forgets those that are not `is_relevant`.
-    #[doc(hidden)]
     pub fn unquiesced_volumes(&self, is_relevant: impl Fn(&str) -> bool) -> BTreeMap<String, Message> {
         let mut unquiesced = self.unquiesced();
         unquiesced.retain(|volume, _| is_relevant(volume));
@@ -97,7 +95,7 @@ impl SnapshotCommands {
         &self,
         context: SnapshotContext,
         work: impl Future<Output = Result<T, E>>,
-    ) -> Result<Result<T, E>, String> {
+    ) -> Result<Result<T, E>, Message> {
         self.hold_in_class(context, (String::new(), Duration::MAX), work).await
     }
 
@@ -106,13 +104,12 @@ impl SnapshotCommands {
     ///
     /// # Errors
     /// As [`Self::hold`].
-    #[doc(hidden)]
     pub async fn hold_in_class<T, E>(
         &self,
         context: SnapshotContext,
         (class, max_stall): (String, Duration),
         work: impl Future<Output = Result<T, E>>,
-    ) -> Result<Result<T, E>, String> {
+    ) -> Result<Result<T, E>, Message> {
         if !self.are_configured() {
             return Ok(work.await);
         }
@@ -128,7 +125,7 @@ impl SnapshotCommands {
             None => Err(message!("snapshot-command-skipped", seconds = max_stall.as_secs())),
         };
         let done = match before {
-            Err(why) if !guard.context.is_scheduled => Err(String::from(why)),
+            Err(why) if !guard.context.is_scheduled => Err(why),
             before => {
                 self.note_quiescing(&guard.context, before);
                 Ok(work.await)
@@ -305,7 +302,7 @@ mod tests {
         let after = format!("echo $GEMEL_TAKEN >> {log:?}; sleep 9");
         let (commands, events) = commands(place.path(), "exit 3", &after);
         let never = async { panic!("it is not to be taken") };
-        let refused: Result<Result<(), ()>, String> = commands.hold(context(false), never).await;
+        let refused: Result<Result<(), ()>, Message> = commands.hold(context(false), never).await;
         assert!(refused.unwrap_err().contains("exit status: 3"));
         assert_eq!(commands.hold(context(true), async { Ok::<_, ()>(1) }).await, Ok(Ok(1)));
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "no\nyes\n");

@@ -138,15 +138,15 @@ impl StateDirectory {
 
     /// Why the directory is not writable, if it is not. After a failure this retries a write, so the result is current.
     #[must_use]
-    pub fn trouble(&self) -> Option<String> {
+    pub fn trouble(&self) -> Option<Message> {
         if let Some(trouble) = file_system_problem(&self.path) {
-            return Some(trouble.into());
+            return Some(trouble);
         }
         if locked(&self.failure).is_some() {
             // The outcome is kept in `failure`.
             let _ = self.save_numbers(&[(WRITE_TEST, 0)]);
         }
-        locked(&self.failure).clone().map(String::from)
+        locked(&self.failure).clone()
     }
 
     /// The directory's path.

@@ -58,25 +58,11 @@ struct Setback {
 
 impl SteadyClock {
     /// Resumes from the saved state, or starts from the system clock if there is none. `boot` identifies the current
-    /// boot, and `uptime_ms` is the time since then.
+    /// boot, and `uptime_ms` is the time since then. A node that has a peer must call [`Self::note_peer_clock`] regularly.
     ///
     /// # Errors
     /// [`StateError`] if the state directory fails.
     pub fn open(
-        records: Arc<StateDirectory>,
-        boot: u64,
-        wall_ms: u64,
-        uptime_ms: u64,
-    ) -> Result<Self, StateError> {
-        Self::open_for(false, records, boot, wall_ms, uptime_ms)
-    }
-
-    /// Like [`Self::open`]. A node that has a peer must call [`Self::note_peer_clock`] regularly.
-    ///
-    /// # Errors
-    /// [`StateError`] if the state directory fails.
-    #[doc(hidden)]
-    pub fn open_for(
         has_peer: bool,
         records: Arc<StateDirectory>,
         boot: u64,
@@ -135,13 +121,11 @@ impl SteadyClock {
     }
 
     /// How far the system clock is ahead of this clock.
-    #[doc(hidden)]
     pub fn lag_ms(&self, wall_ms: u64, uptime_ms: u64) -> u64 {
         wall_ms.saturating_sub(self.advance(wall_ms, uptime_ms).time.unix_ms)
     }
 
     /// Records that the other node's system clock has just shown `peer_ms`.
-    #[doc(hidden)]
     pub fn note_peer_clock(&self, peer_ms: u64, wall_ms: u64, uptime_ms: u64) {
         self.advance(wall_ms, uptime_ms);
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
@@ -274,7 +258,7 @@ mod tests {
 
     fn open(place: &std::path::Path, boot: u64, wall_ms: u64, uptime_ms: u64) -> SteadyClock {
         let records = Arc::new(StateDirectory::open(place).unwrap());
-        SteadyClock::open(records, boot, wall_ms, uptime_ms).unwrap()
+        SteadyClock::open(false, records, boot, wall_ms, uptime_ms).unwrap()
     }
 
     #[test]
@@ -387,7 +371,7 @@ mod tests {
             let place = tempfile::tempdir().unwrap();
             let start = |wall_ms, uptime_ms| {
                 let records = Arc::new(StateDirectory::open(place.path()).unwrap());
-                SteadyClock::open_for(true, records, 1, wall_ms, uptime_ms).unwrap()
+                SteadyClock::open(true, records, 1, wall_ms, uptime_ms).unwrap()
             };
             let clock = start(BEGIN, 0);
             clock.read(BEGIN + jump, 0);

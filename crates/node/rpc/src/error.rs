@@ -40,6 +40,12 @@ pub fn code(status: &Status) -> &str {
     code.unwrap_or(category_name(status.code()))
 }
 
+/// The error of [`node_with`](crate::management::ListDisksResponse::node_with).
+#[must_use]
+pub fn disk_on_both_nodes(disk: &str) -> Message {
+    gemel_message::message!("disk-on-both-nodes", disk)
+}
+
 fn category_name(category: Code) -> &'static str {
     match category {
         Code::InvalidArgument | Code::OutOfRange => "invalid-argument",

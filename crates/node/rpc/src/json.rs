@@ -37,7 +37,7 @@ pub fn number_of<'de, D: Deserializer<'de>, E: Named>(deserializer: D) -> Result
     let text = String::deserialize(deserializer)?;
     // Enums have few values, numbered from 0.
     let found = (0..MAX_VALUES).find(|number| E::try_from(*number).is_ok() && name::<E>(*number) == text);
-    let unknown = || String::from(message!("value-unknown", text = text.escape_debug()));
+    let unknown = || message!("value-unknown", text = text.escape_debug());
     found.ok_or_else(|| serde::de::Error::custom(unknown()))
 }
 

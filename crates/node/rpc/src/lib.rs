@@ -99,7 +99,7 @@ pub mod management {
             let mut nodes = self.disks.iter().filter(is_it).map(|known| known.node.as_str());
             let first = nodes.next();
             if nodes.any(|node| Some(node) != first) {
-                return Err(gemel_message::message!("disk-on-both-nodes", disk).into());
+                return Err(crate::error::disk_on_both_nodes(disk).to_string());
             }
             Ok(first)
         }

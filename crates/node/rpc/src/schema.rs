@@ -78,7 +78,7 @@ pub enum ReadError {
         /// The field.
         field: String,
         /// What is wrong.
-        reason: String,
+        reason: gemel_message::Message,
     },
 }
 
@@ -146,10 +146,7 @@ fn field(name: &str, path: &str) -> Option<&'static Field> {
 
 fn value(path: &str, field: &Field, text: &str) -> Result<Value, ReadError> {
     let one = |text: &str| {
-        let refused = |reason: gemel_message::Message| ReadError::Value {
-            field: path.to_owned(),
-            reason: reason.into(),
-        };
+        let refused = |reason: gemel_message::Message| ReadError::Value { field: path.to_owned(), reason };
         Ok(match field.kind {
             Kind::YesNo => match text {
                 "true" | "on" | "1" | "yes" => Value::Bool(true),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use gemel_message::message;
+use gemel_message::{Message, message};
 
 /// The last millisecond that RFC 3339 can represent: the end of the year 9999.
 const LAST_MS: u64 = 253_402_300_799_999;
@@ -46,9 +46,9 @@ pub enum DefaultTime {
 ///
 /// # Errors
 /// A message with an example.
-pub fn parse(text: &str, day: DefaultTime) -> Result<SystemTime, String> {
+pub fn parse(text: &str, day: DefaultTime) -> Result<SystemTime, Message> {
     parse_normalized(&text.trim().to_ascii_uppercase(), day)
-        .ok_or_else(|| message!("value-not-a-date", text = text.escape_debug()).into())
+        .ok_or_else(|| message!("value-not-a-date", text = text.escape_debug()))
 }
 
 fn parse_normalized(text: &str, day: DefaultTime) -> Option<SystemTime> {
@@ -76,10 +76,10 @@ fn parse_normalized(text: &str, day: DefaultTime) -> Option<SystemTime> {
 ///
 /// # Errors
 /// A message with an example.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, Message> {
     humantime::parse_duration(text.trim())
         .or_else(|_| humantime::parse_duration(&text.trim().to_lowercase()))
-        .map_err(|_| message!("value-not-a-duration", text = text.escape_debug()).into())
+        .map_err(|_| message!("value-not-a-duration", text = text.escape_debug()))
 }
 
 #[cfg(test)]

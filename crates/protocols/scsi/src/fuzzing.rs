@@ -86,7 +86,6 @@ struct World {
 }
 
 /// A logical unit that is served through portal group 1.
-#[doc(hidden)]
 pub fn unit_on<D: BlockDevice + 'static>(device: D, runtime: RuntimeHandle) -> Rc<LogicalUnit<D>> {
     let identity = Identity {
         volume: "fuzz".into(),
@@ -144,7 +143,6 @@ impl Drop for World {
 
 /// Runs background tasks alongside the command that waits for them. Time does not advance.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct Background {
     tasks: RefCell<Vec<LocalBoxFuture<'static, ()>>>,
 }
@@ -207,7 +205,6 @@ impl AccessAuthority for AlwaysServing {
 }
 
 /// A small device that discards writes and reads as zeros.
-#[doc(hidden)]
 pub struct NullDevice;
 
 impl BlockDevice for NullDevice {

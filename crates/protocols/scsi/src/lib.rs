@@ -23,9 +23,7 @@ pub mod logical_unit;
 pub mod mutant;
 pub mod nexuses;
 pub mod operation;
-#[doc(hidden)]
 pub mod plain_read;
-#[doc(hidden)]
 pub mod plain_write;
 pub mod reservation;
 pub mod sense;

@@ -238,7 +238,6 @@ impl<D: BlockDevice + 'static> Session<D> {
     }
 
     /// Whether [`Self::close`] was called. Its commands may still be running.
-    #[doc(hidden)]
     pub fn is_closed(&self) -> bool {
         self.is_closed.get()
     }

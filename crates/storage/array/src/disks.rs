@@ -333,7 +333,7 @@ impl Array {
 
     /// Fails a disk, and returns once its exclusion is durable. If the array cannot run without the disk, returns
     /// `Offline` and changes nothing.
-    pub async fn fail(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
+    pub async fn fail(&self, slot: Slot, reason: impl Into<Message>) -> Result<(), ArrayError> {
         if !self.can_run_without(slot) {
             return Err(ArrayError::Offline);
         }
@@ -349,7 +349,7 @@ impl Array {
     }
 
     /// Fails a disk even if that takes the array offline.
-    pub async fn fail_regardless(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
+    pub async fn fail_regardless(&self, slot: Slot, reason: impl Into<Message>) -> Result<(), ArrayError> {
         self.membership().disk_failed(slot, Cause::Failed, reason.into());
         self.shared.membership.settled().await
     }

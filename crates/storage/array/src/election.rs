@@ -25,7 +25,7 @@ pub struct OpenReport {
     /// Members for which no disk was found.
     pub missing: Vec<Slot>,
     /// Disks that were given but are not used, and why.
-    pub unused: Vec<(String, String)>,
+    pub unused: Vec<(String, Message)>,
     /// Members of which only an outdated copy was found, and its path. They are also in `missing` and `unused`.
     pub stale: Vec<(Slot, String)>,
 }
@@ -53,16 +53,16 @@ pub enum OpenError {
         /// The disk.
         path: String,
         /// What it holds.
-        reason: String,
+        reason: Message,
     },
     /// None of the disks belongs to a pool.
-    NoPool(Vec<(String, String)>),
+    NoPool(Vec<(String, Message)>),
     /// A disk is unusable, and continuing without it could harm it or hide a mistake.
     Refused {
         /// The disk.
         path: String,
         /// Why.
-        reason: String,
+        reason: Message,
     },
     /// Disks of two pools were given together.
     OtherPool {
@@ -171,7 +171,7 @@ async fn elect(
         let superblock = match read_superblock(&disk).await {
             Ok(superblock) => superblock,
             Err(error) => {
-                report.unused.push((disk.properties().path.clone(), error.to_message().into()));
+                report.unused.push((disk.properties().path.clone(), error.to_message()));
                 continue;
             }
         };
@@ -180,11 +180,11 @@ async fn elect(
                 found.push((OpenDisk::new(disk, copy), superblock));
             }
             Err(error @ (SuperblockError::Blank | SuperblockError::Damaged)) => {
-                report.unused.push((disk.properties().path.clone(), error.to_message().into()));
+                report.unused.push((disk.properties().path.clone(), error.to_message()));
             }
             Err(error) => {
                 let path = disk.properties().path.clone();
-                return Err(OpenError::Refused { path, reason: error.to_message().into() });
+                return Err(OpenError::Refused { path, reason: error.to_message() });
             }
         }
     }
@@ -221,9 +221,7 @@ fn drop_forgeries(found: &mut Vec<(OpenDisk, Superblock)>, report: &mut OpenRepo
         let agreeing = others.clone().filter(|(_, key)| *key == record.log_key).count();
         let is_genuine = 2 * agreeing > others.count() || mutant::is(Mutant::SuperblockWithoutKey);
         if !is_genuine {
-            report
-                .unused
-                .push((open.disk.properties().path.clone(), SuperblockError::Damaged.to_message().into()));
+            report.unused.push((open.disk.properties().path.clone(), SuperblockError::Damaged.to_message()));
         }
         is_genuine
     });
@@ -284,21 +282,20 @@ fn assign_slots(
         let own = superblock.record.disks[slot.index()].uuid;
         match record.disks.get(slot.index()) {
             Some(known) if known.uuid == own && known.member && record.outdates(&superblock) => {
-                report.unused.push((path.clone(), message!("array-older-copy").into()));
+                report.unused.push((path.clone(), message!("array-older-copy")));
                 report.stale.push((slot, path));
             }
             Some(known) if known.uuid == own && known.member => {
                 if let Some(other) = &by_slot[slot.index()] {
-                    let reason =
-                        message!("array-disk-duplicate", other = other.disk.properties().path).into();
+                    let reason = message!("array-disk-duplicate", other = other.disk.properties().path);
                     return Err(OpenError::Refused { path, reason });
                 }
                 if disk.properties().size_bytes < record.needed_bytes(record.layout.tier_of_slot(slot)) {
-                    return Err(OpenError::Refused { path, reason: message!("array-disk-shrunk").into() });
+                    return Err(OpenError::Refused { path, reason: message!("array-disk-shrunk") });
                 }
                 by_slot[slot.index()] = Some(found);
             }
-            _ => report.unused.push((path, message!("array-disk-excluded").into())),
+            _ => report.unused.push((path, message!("array-disk-excluded"))),
         }
     }
     Ok(by_slot)
@@ -413,7 +410,7 @@ pub async fn refuse_unless_blank(disk: &Rc<dyn Disk>) -> Result<(), OpenError> {
         }
         Err(error) => error.to_message(),
     };
-    Err(OpenError::NotBlank { path, reason: reason.into() })
+    Err(OpenError::NotBlank { path, reason })
 }
 
 /// Bytes at the start of a disk that must be zero for it to count as blank. They cover partition tables and the

@@ -103,7 +103,7 @@ impl Array {
         }
         add_slots(&mut geometry, &mut layout, Tier::Fast, fast.len())
             .and_then(|()| add_segments(&mut geometry, &mut layout, Tier::Fast, segments))
-            .map_err(|error| OpenError::Refused { path, reason: error.to_message().into() })?;
+            .map_err(|error| OpenError::Refused { path, reason: error.to_message() })?;
         Ok((geometry, layout))
     }
 
@@ -122,7 +122,7 @@ impl Array {
             return Err(OpenError::DiskCount(capacity.len()));
         }
         if is_double[Tier::Fast as usize] && (1..Parity::min_disks(Tier::Fast)).contains(&fast.len()) {
-            let reason = ExpandError::DiskCount(Tier::Fast, fast.len()).to_message().into();
+            let reason = ExpandError::DiskCount(Tier::Fast, fast.len()).to_message();
             return Err(OpenError::Refused { path: fast[0].properties().path.clone(), reason });
         }
         if !options.overwrite_foreign {

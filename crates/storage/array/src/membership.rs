@@ -92,7 +92,7 @@ impl Membership {
                 failing = failing.with(slot);
                 reasons[slot.index()] = Some((Cause::Absent, message!("array-disk-absent")));
             } else if let Some(exclusion) = record.exclusions().find(|exclusion| exclusion.slot == slot) {
-                reasons[slot.index()] = Some((exclusion.cause, exclusion.reason.to_message()));
+                reasons[slot.index()] = Some((exclusion.cause, Message::plain(&exclusion.reason)));
             }
         }
         // A missing disk may hold a generation that the others never saw. That number must not be reused.
@@ -391,8 +391,7 @@ impl Membership {
                     path,
                     reason,
                     next = self.next_failure()
-                )
-                .into(),
+                ),
             });
         } else {
             self.go_offline(&message!("array-last-disk-failed", slot = slot.0, path, reason));
@@ -407,7 +406,7 @@ impl Membership {
             (self.events)(Event {
                 severity: Severity::Critical,
                 kind: "pool-offline",
-                message: message!("array-went-offline", reason).into(),
+                message: message!("array-went-offline", reason),
             });
             self.changed.notify();
         }
@@ -426,7 +425,7 @@ impl Membership {
             (self.events)(Event {
                 severity: Severity::Critical,
                 kind: "disk-no-space",
-                message: message!("array-file-system-full", slot = slot.0, path = self.path(slot)).into(),
+                message: message!("array-file-system-full", slot = slot.0, path = self.path(slot)),
             });
         }
         SpaceWait { membership: self, slot }
@@ -491,7 +490,12 @@ impl Membership {
                 state.reasons[slot.index()].clone().unwrap_or((Cause::Failed, Message::default()));
             // A disk that was still being rebuilt lacks older data too, not only later writes.
             let cause = if record.rebuilding().contains(slot) { Cause::Failed } else { cause };
-            record.exclude(Exclusion { slot, cause, generation: state.confirmed, reason: reason.into() });
+            record.exclude(Exclusion {
+                slot,
+                cause,
+                generation: state.confirmed,
+                reason: reason.to_string(),
+            });
         }
         if let Some(change) = change {
             change(&mut record);
@@ -567,7 +571,7 @@ impl Drop for SpaceWait<'_> {
             (self.membership.events)(Event {
                 severity: Severity::Info,
                 kind: "disk-space-back",
-                message: message!("array-writes-unblocked", slot = self.slot.0, path).into(),
+                message: message!("array-writes-unblocked", slot = self.slot.0, path),
             });
         }
     }

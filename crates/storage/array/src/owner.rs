@@ -8,7 +8,7 @@ use super::disks::{Array, ArrayError};
 use super::superblock::{PoolRecord, Uuid};
 use crate::mutant::{self, Mutant};
 
-use gemel_message::message;
+use gemel_message::{Message, message};
 
 /// The node that uses a pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum Verdict {
     /// It is the node's pool, or a new one.
     Own,
     /// It was the node's pool, but lacks later writes. The message gives the evidence.
-    Stale(String),
+    Stale(Message),
     /// It is another node's pool. The message names the owner.
     Foreign(String),
 }
@@ -106,10 +106,10 @@ fn verify(record: &PoolRecord, expected: &Expected) -> Verdict {
     match (foreign, expected.last_used) {
         (Some(whose), _) => Verdict::Foreign(whose),
         (None, Some((pool, _))) if pool != record.pool => {
-            Verdict::Stale(message!("array-not-last-used-pool", found = record.pool, pool).into())
+            Verdict::Stale(message!("array-not-last-used-pool", found = record.pool, pool))
         }
         (None, Some((_, reached))) if record.generation < reached && !mutant::is(Mutant::RollbackIgnored) => {
-            Verdict::Stale(message!("array-pool-older-copy").into())
+            Verdict::Stale(message!("array-pool-older-copy"))
         }
         (None, _) => Verdict::Own,
     }

@@ -72,7 +72,7 @@ pub enum ReplaceError {
         needed: u64,
     },
     /// It is not blank.
-    NotBlank(String),
+    NotBlank(Message),
     /// It can't be read or written.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -213,9 +213,9 @@ impl Array {
         refuse_unless_blank(disk).await.map_err(|error| match error {
             OpenError::Disk(error) => ReplaceError::Disk(error),
             OpenError::NotBlank { path, reason } => {
-                ReplaceError::NotBlank(message!("array-replacement-not-blank", path, reason).into())
+                ReplaceError::NotBlank(message!("array-replacement-not-blank", path, reason))
             }
-            other => ReplaceError::NotBlank(other.to_message().into()),
+            other => ReplaceError::NotBlank(other.to_message()),
         })
     }
 
@@ -233,7 +233,7 @@ impl Array {
     pub async fn retire(
         &self,
         slot: Slot,
-        reason: &str,
+        reason: Message,
         has: impl Fn(SegmentIndex) -> bool,
     ) -> Result<(), ArrayError> {
         let Some(disk) = self.membership().disk(slot).filter(|_| self.has_spare_for(slot)) else {
@@ -373,7 +373,7 @@ impl Array {
 
 impl Membership {
     pub(super) fn emit(&self, severity: Severity, kind: &'static str, message: Message) {
-        (self.events())(Event { severity, kind, message: message.into() });
+        (self.events())(Event { severity, kind, message });
     }
 }
 

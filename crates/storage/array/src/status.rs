@@ -1,5 +1,6 @@
 //! The state of each slot, for reports.
 
+use gemel_message::Message;
 use std::time::Duration;
 
 use super::disks::Array;
@@ -18,7 +19,7 @@ pub struct DiskStatus {
     /// The disk's state.
     pub state: DiskState,
     /// Why it was excluded, if it was.
-    pub reason: Option<String>,
+    pub reason: Option<Message>,
     /// Reads that failed or had the wrong checksum.
     pub read_errors: u64,
     /// Blocks that were reconstructed and written back.
@@ -70,7 +71,7 @@ impl Array {
                 is_encrypted: disk.as_ref().is_some_and(|disk| disk.properties().is_encrypted),
                 path: disk.map(|disk| disk.properties().path.clone()),
                 state,
-                reason: reason.map(String::from),
+                reason,
                 read_errors: watch.read_errors.get(),
                 repairs: watch.repairs.get(),
                 operations: (watch.operations.get(), watch.busy.get()),

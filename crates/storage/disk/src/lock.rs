@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use gemel_message::message;
+use gemel_message::{Message, message};
 
 /// Locks `file` exclusively, waiting at most `timeout` for another process to release it. If that has exited, the wait
 /// is extended by [`RELEASE_TIMEOUT`], unless `timeout` is zero.
@@ -85,12 +85,19 @@ fn process_of(file: &File) -> Option<String> {
     })
 }
 
+/// The message for the holder in [`LockError::Held`].
+pub(crate) fn holder_message(holder: &str) -> Message {
+    let process = holder.strip_prefix(HOLDER_PREFIX);
+    process.map_or_else(|| Message::plain(holder), |process| message!("disk-lock-holder", process))
+}
+
+const HOLDER_PREFIX: &str = "process ";
+
 /// The lock holder of `file`, for messages.
 fn holder_of(file: &File) -> Option<String> {
     let process = process_of(file)?;
     let name = std::fs::read_to_string(format!("/proc/{process}/comm")).unwrap_or_default();
-    let process = format!("{process} {}", name.trim());
-    Some(message!("disk-lock-holder", process = process.trim_end()).into())
+    Some(format!("{HOLDER_PREFIX}{process} {name}").trim_end().to_owned())
 }
 
 /// Interval between attempts to take a held lock.

@@ -102,7 +102,9 @@ impl ToMessage for OpenRefusal {
             Self::NotFound => message!("disk-path-not-found"),
             Self::NotADisk { what: HOST_MANAGED } => message!("disk-host-managed"),
             Self::NotADisk { what } => message!("disk-wrong-file-type", kind = selector(what)),
-            Self::InUse { holder: Some(holder) } => message!("disk-locked-by", holder),
+            Self::InUse { holder: Some(holder) } => {
+                message!("disk-locked-by", holder = crate::lock::holder_message(holder))
+            }
             Self::InUse { holder: None } => message!("disk-locked"),
             Self::Claimed => message!("disk-device-busy"),
             Self::TooSmall { size_bytes } => message!("disk-below-one-block", size_bytes, min = BLOCK_SIZE),

@@ -165,7 +165,7 @@ pub(super) fn bring_disks_back(cluster: &Rc<Cluster>, node: usize) {
 fn hand_over(cluster: &Rc<Cluster>) {
     let volume = VOLUMES[cluster.random.index(2)];
     for data in (0..2).filter_map(|node| cluster.incarnation(node)?.data()) {
-        if data.node.hand_over(volume, "an administrator requested it") {
+        if data.node.hand_over(volume, "an administrator requested it".into()) {
             cluster.count_event("moves begun");
         }
     }
@@ -177,8 +177,10 @@ pub(super) async fn stop_cleanly(cluster: &Rc<Cluster>, node: usize) {
     let Some(data) = incarnation.data().filter(|_| !incarnation.world.is_paused()) else { return };
     cluster.trace(|| format!("{} stops", NAMES[node]));
     cluster.count_event("clean stops");
-    let leaving: Vec<VolumeId> =
-        VOLUMES.into_iter().filter(|volume| data.node.hand_over(*volume, "the node is stopping")).collect();
+    let leaving: Vec<VolumeId> = VOLUMES
+        .into_iter()
+        .filter(|volume| data.node.hand_over(*volume, "the node is stopping".into()))
+        .collect();
     let is_primary =
         |volume: &VolumeId| cluster.record(*volume).is_some_and(|record| record.primary == name(node));
     let _ = cluster.until("handed over", 10, || !leaving.iter().any(is_primary)).await;

@@ -60,7 +60,7 @@ impl Incarnation {
                     .volumes()
                     .any(|record| record.in_sync.iter().eq([&name(self.index)])) =>
             {
-                Err(why)
+                Err(why.to_string())
             }
             Verdict::Stale(_) => {
                 self.cluster.count_event("pools that were rolled back");

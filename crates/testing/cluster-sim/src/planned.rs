@@ -21,7 +21,7 @@ const S: usize = 1;
 /// Asks `node` to hand the volume over. Returns whether it accepted.
 fn hand_over(cluster: &Cluster, node: usize) -> bool {
     let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data());
-    data.is_some_and(|data| data.node.hand_over(VOLUME, "an administrator requested it"))
+    data.is_some_and(|data| data.node.hand_over(VOLUME, "an administrator requested it".into()))
 }
 
 /// Polls at short intervals, for conditions that hold only briefly.

@@ -456,9 +456,11 @@ impl ClusterContext for NodeContext {
         (incarnation.member.store.get(), incarnation.member.peer_stores[1 - incarnation.index].get())
     }
 
-    fn peer_trouble(&self) -> String {
-        "is unreachable".to_owned()
+    fn peer_trouble(&self) -> gemel_message::Message {
+        gemel_message::Message::plain("is unreachable")
     }
+
+    fn explain_epoch(&self, _: VolumeId, _: &gemel_message::Message) {}
 
     fn promised(&self, volume: VolumeId) -> u32 {
         let Some(incarnation) = self.incarnation.upgrade() else { return u32::MAX };
@@ -483,7 +485,7 @@ impl ClusterContext for NodeContext {
         })
     }
 
-    fn event(&self, _volume: &VolumeRecord, message: String) {
+    fn event(&self, _volume: &VolumeRecord, message: gemel_message::Message) {
         if let Some(incarnation) = self.incarnation.upgrade() {
             incarnation.cluster.trace(|| format!("{} reports: {message}", NAMES[incarnation.index]));
         }

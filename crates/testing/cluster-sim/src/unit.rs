@@ -209,8 +209,10 @@ impl Hosts<Store> for HostAccess {
         &self,
         record: &VolumeRecord,
         volume: Volume<ServedStore<Store>>,
-    ) -> LocalBoxFuture<'static, Result<(), String>> {
-        Box::pin(std::future::ready(self.attach_volume(record, volume)))
+    ) -> LocalBoxFuture<'static, Result<(), gemel_message::Message>> {
+        Box::pin(std::future::ready(
+            self.attach_volume(record, volume).map_err(gemel_message::Message::plain),
+        ))
     }
 
     fn detach(&self, volume: VolumeId) -> LocalBoxFuture<'static, ()> {

@@ -39,7 +39,7 @@ pub(super) fn maybe_propose_new_command(cluster: &Rc<Cluster>) {
 fn check_that_all_can_read(cluster: &Rc<Cluster>) {
     for failure in (0..3).filter_map(|member| cluster.incarnation(member)?.member.view().failure) {
         if failure.contains("newer program") {
-            cluster.fail(failure);
+            cluster.fail(failure.to_string());
         }
     }
 }

@@ -128,7 +128,7 @@ impl PoolUnderTest {
                 )
             });
             if event.kind == "pool-stuck" {
-                site.problem.borrow_mut().get_or_insert(event.message);
+                site.problem.borrow_mut().get_or_insert(event.message.to_string());
             }
         });
         let buffers = BufferPool::new(1 << 20);

@@ -152,7 +152,7 @@ pub enum ProposalError {
     /// It exceeds the maximum entry size; nothing was changed.
     TooLarge,
     /// This member's log has failed; nothing was changed.
-    Failed(String),
+    Failed(gemel_message::Message),
 }
 
 impl ToMessage for ProposalError {
@@ -181,7 +181,7 @@ pub struct View {
     /// Index of the last entry applied.
     pub applied_index: u64,
     /// Why this member has dropped out of the quorum.
-    pub failure: Option<String>,
+    pub failure: Option<gemel_message::Message>,
     /// The witness leads and reports that the other node is up and able to serve, even if this node has no link to it.
     pub is_told_of_other_node: bool,
 }
@@ -367,7 +367,7 @@ impl<M: Medium> Quorum<M> {
             voters: self.member.voters().clone(),
             is_changing_voters: self.member.is_changing_voters(),
             applied_index: self.member.applied_index(),
-            failure: self.failure.clone().map(String::from),
+            failure: self.failure.clone(),
             is_told_of_other_node: self.is_other_node_reported_up(),
         }
     }
@@ -380,13 +380,6 @@ impl<M: Medium> Quorum<M> {
             StoreHealth::Well if self.failure.is_some() => StoreHealth::Stuck,
             _ => store,
         }
-    }
-
-    /// The former name of [`Self::reported_health`].
-    #[deprecated(note = "renamed to `reported_health`")]
-    #[must_use]
-    pub fn told_health(&self, store: StoreHealth) -> StoreHealth {
-        self.reported_health(store)
     }
 
     fn own(&self) -> MemberId {

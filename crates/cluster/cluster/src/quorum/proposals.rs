@@ -157,7 +157,7 @@ impl Proposals {
             let Some(open) = self.open.remove(&number) else { continue };
             let error = match failure {
                 _ if open.handed_out > 0 => ProposalError::Unknown,
-                Some(reason) => ProposalError::Failed(reason.clone().into()),
+                Some(reason) => ProposalError::Failed(reason.clone()),
                 None => ProposalError::NotProposed,
             };
             effects.push_back(Effect::Decided { number, result: Err(error) });

@@ -38,7 +38,6 @@ pub const REPLICATION_FORMAT: u32 = 19;
 
 /// The first format in which no new volume purges a deleted one, the resync reserve can be turned off, and labels show
 /// undeletions and promotions.
-#[doc(hidden)]
 pub const RESERVE_FORMAT: u32 = 20;
 
 /// The first format with named hosts, shared targets, NVMe, policies, scoped tokens, second factors, deferred deletions and

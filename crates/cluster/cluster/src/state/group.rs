@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use gemel_message::message;
+use gemel_message::{Message, message};
 use serde::{Deserialize, Serialize};
 
 use super::deferred::DeferCommand;
@@ -73,7 +73,7 @@ pub enum Ending {
     /// All volumes were rolled back.
     Done,
     /// None was, for this reason.
-    Cancelled(String),
+    Cancelled(Message),
     /// An administrator gave it up, or the record was older than a pool.
     Abandoned,
 }
@@ -88,7 +88,7 @@ pub enum GroupCommand {
     /// next primary may be repeating the work.
     Report(u64, Phase, BTreeMap<VolumeId, u32>),
     /// Ends a rollback for this reason, unless it is committed.
-    Cancel(u64, String),
+    Cancel(u64, Message),
     /// Ends a rollback wherever it is.
     Abandon(u64),
     /// Keeps the snapshots and recovery points of these volumes.
@@ -177,8 +177,7 @@ impl ControlState {
             }
             GroupCommand::Cancel(id, reason) => {
                 self.group_rollbacks().get(&id).is_some_and(|own| own.phase == Phase::Preparing)
-                    && self
-                        .end_rollback(id, Ending::Cancelled(reason.chars().take(MAX_REASON_CHARS).collect()))
+                    && self.end_rollback(id, Ending::Cancelled(shortened(reason)))
             }
             GroupCommand::Abandon(id) => self.end_rollback(id, Ending::Abandoned),
             GroupCommand::Hold(id, volumes) => {
@@ -284,4 +283,12 @@ impl ControlState {
 
 const MAX_ENDED: usize = 64;
 const MAX_HOLDS: usize = 256;
+/// A reason that is too long to store keeps only the beginning of its text.
+fn shortened(reason: Message) -> Message {
+    match reason.char_indices().nth(MAX_REASON_CHARS) {
+        Some((end, _)) => Message::plain(&reason[..end]),
+        None => reason,
+    }
+}
+
 const MAX_REASON_CHARS: usize = 500;

@@ -11,7 +11,6 @@ pub mod access;
 pub mod administrator;
 pub mod alert;
 mod apply;
-#[doc(hidden)]
 pub mod catalog;
 pub mod clone;
 mod command;
@@ -51,7 +50,6 @@ mod tests;
 pub mod tier;
 pub mod user;
 pub mod volume;
-#[doc(hidden)]
 pub mod volume_settings;
 mod volume_table;
 
@@ -74,7 +72,6 @@ use gemel_base::units::VolumeId;
 
 pub use self::command::{Command, Outcome};
 pub use self::rejection::{Category, Rejection};
-#[doc(hidden)]
 pub use self::volume_table::VolumeKind;
 use self::volume_table::VolumeTable;
 

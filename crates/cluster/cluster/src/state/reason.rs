@@ -3,7 +3,7 @@
 //! Every release must produce the same state from the same log, so the stored texts are part of the format and never
 //! change. [`VolumeRecord::reason_message`] maps them to the catalogue.
 
-use gemel_message::{Message, ToMessage, message};
+use gemel_message::{Message, message};
 
 use super::volume::VolumeRecord;
 use crate::name::NodeName;
@@ -18,7 +18,7 @@ impl VolumeRecord {
             reason if reason == recovered_from(&self.primary) => {
                 message!("epoch-reason-recovered", node = self.primary)
             }
-            reason => reason.to_message(),
+            reason => Message::plain(reason),
         }
     }
 }

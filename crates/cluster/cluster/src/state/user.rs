@@ -313,7 +313,6 @@ const MAX_TOKENS: usize = 64;
 
 /// Whether the one-time code of `step` is no longer valid after that of `last`. A `last` that is further ahead than codes are
 /// accepted comes from a wrong clock.
-#[doc(hidden)]
 #[must_use]
 pub fn is_code_used(last: Option<&u64>, step: u64) -> bool {
     last.is_some_and(|last| (step..=step.saturating_add(3)).contains(last))

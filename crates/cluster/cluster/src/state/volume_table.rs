@@ -23,7 +23,6 @@ pub(super) struct VolumeTable {
 }
 
 /// The kinds of volumes that can be listed without visiting the others.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VolumeKind {
     /// Deleted, and still kept.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::JOINING_PROTOCOL;
 use super::rate_limit::RateLimiter;
@@ -19,6 +19,7 @@ use crate::authority::{Authority, AuthorityError, MemberKey, Subject};
 use crate::messages::joining_server::Joining;
 use crate::messages::{JoinRequest, JoinResponse, Seat as WireSeat, SeatKind as WireKind};
 use crate::settings::{PEER_PORT, PeerAddress, PeerSettings, with_port};
+use crate::status;
 use crate::tls::fingerprint;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::SeatKind;
@@ -63,7 +64,7 @@ pub enum JoinEvent {
         /// The client's address.
         from: IpAddr,
         /// Why the token was rejected.
-        reason: String,
+        reason: Message,
     },
 }
 
@@ -136,24 +137,27 @@ impl JoinService {
     fn join(&self, request: &JoinRequest, from: IpAddr) -> Result<JoinResponse, Status> {
         let JoinServiceSetup { cluster, settings, report, .. } = &self.setup;
         if request.protocol_version != JOINING_PROTOCOL {
-            return Err(Status::failed_precondition(message!(
-                "join-version-mismatch",
-                node = self.setup.own,
-                version = JOINING_PROTOCOL,
-                requested = request.protocol_version,
-            )));
+            return Err(status::new(
+                Code::FailedPrecondition,
+                message!(
+                    "join-version-mismatch",
+                    node = self.setup.own,
+                    version = JOINING_PROTOCOL,
+                    requested = request.protocol_version,
+                ),
+            ));
         }
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let mut guard = self.lock_limiter();
         if !guard.may_try(from, now_ms) {
-            return Err(Status::resource_exhausted(message!("join-rate-limited")));
+            return Err(status::new(Code::ResourceExhausted, message!("join-rate-limited")));
         }
         let name: NodeName = request.name.parse().map_err(|error| invalid(&error))?;
         let kind = match request.kind() {
             WireKind::Node => SeatKind::Node,
             WireKind::Witness => SeatKind::Witness,
             WireKind::Unspecified => {
-                return Err(Status::invalid_argument(message!("member-kind-unspecified")));
+                return Err(status::new(Code::InvalidArgument, message!("member-kind-unspecified")));
             }
         };
         let key = MemberKey::from_bytes(&request.public_key).map_err(|error| invalid(&error))?;
@@ -161,7 +165,7 @@ impl JoinService {
         if let Err(error) = self.tokens.redeem(&request.secret, &seat, &key, unix_ms()) {
             let is_guess = error == TokenStoreError::Unknown;
             if !is_guess || guard.handle_wrong(from, now_ms) {
-                report(JoinEvent::Refused { from, reason: error.to_message().into() });
+                report(JoinEvent::Refused { from, reason: error.to_message() });
             }
             return Err(match error {
                 TokenStoreError::File { .. } => Status::internal(error.to_string()),
@@ -250,14 +254,14 @@ impl Joining for JoinRpcService {
             .extensions()
             .get::<TlsConnectInfo<TcpConnectInfo>>()
             .and_then(|info| info.get_ref().remote_addr())
-            .ok_or_else(|| Status::internal(message!("join-no-remote-address")))?;
+            .ok_or_else(|| status::new(Code::Internal, message!("join-no-remote-address")))?;
         let answer = self.desk.join(request.get_ref(), from.ip().to_canonical())?;
         let request = request.get_ref();
         let name: NodeName = request.name.parse().map_err(|error| invalid(&error))?;
         let kind = if request.kind() == WireKind::Witness { SeatKind::Witness } else { SeatKind::Node };
         let certificate = CertificateDer::from_pem_slice(answer.certificate.as_bytes()).ok();
         let key = certificate.as_ref().and_then(fingerprint);
-        let key = key.ok_or_else(|| Status::internal(message!("join-certificate-unreadable")))?;
+        let key = key.ok_or_else(|| status::new(Code::Internal, message!("join-certificate-unreadable")))?;
         (self.record)(name, kind, key).await.map_err(Status::unavailable)?;
         Ok(Response::new(answer))
     }

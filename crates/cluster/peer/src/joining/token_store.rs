@@ -67,7 +67,7 @@ pub enum TokenStoreError {
         /// The file.
         path: PathBuf,
         /// The underlying error.
-        reason: String,
+        reason: Message,
     },
 }
 
@@ -185,7 +185,7 @@ impl TokenStore {
     }
 
     fn failed(&self, reason: Message) -> TokenStoreError {
-        TokenStoreError::File { path: self.path.clone(), reason: reason.into() }
+        TokenStoreError::File { path: self.path.clone(), reason }
     }
 }
 

@@ -84,7 +84,7 @@ impl Worker {
                 since_unix_ms: now_unix_ms,
                 member: None,
                 build: String::new(),
-                reason: String::new(),
+                reason: gemel_message::Message::default(),
                 is_refused: false,
                 silent_addresses: Vec::new(),
                 links_left: 0,
@@ -107,6 +107,7 @@ impl Worker {
             peer_usage: watched_usage,
             lease: lease.clone(),
             incarnation,
+            epoch_reasons: Arc::default(),
         };
         let own_key = (name, kind, keys.own_key().clone());
         let keys = keys.knowing(handle.watch());
@@ -262,7 +263,7 @@ impl Worker {
     fn record_link_failure(&mut self, name: &NodeName, LinkFailure { reason, is_refusal }: LinkFailure) {
         let Some(peer) = self.peers.get_mut(name) else { return };
         if peer.reason != reason {
-            tracing::warn!(peer = %name, reason, "cannot establish a link");
+            tracing::warn!(peer = %name, reason = reason.as_str(), "cannot establish a link");
         }
         // Both sides dial, and one link is enough.
         if !peer.is_reachable {
@@ -282,7 +283,7 @@ impl Worker {
                 (peer.is_reachable, peer.since_unix_ms) = (true, unix_ms());
             }
             (peer.member, peer.build) = (Some(peer_identity.member), peer_identity.build);
-            (peer.reason, peer.is_refused) = (String::new(), false);
+            (peer.reason, peer.is_refused) = (gemel_message::Message::default(), false);
         }
         let newest_format = format::of_version(peer_identity.speaks.newest());
         let info = PeerInfo { member: peer_identity.member, kind: peer_identity.kind, newest_format };
@@ -341,7 +342,7 @@ impl Worker {
             if status.view.failure != view.failure
                 && let Some(reason) = &view.failure
             {
-                tracing::error!(reason, "this member has stopped taking part in consensus");
+                tracing::error!(reason = reason.as_str(), "this member has stopped taking part in consensus");
             }
             if status.view.leadership.leader != view.leadership.leader {
                 let leader = view.leader().unwrap_or("none");

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use gemel_base::buffer::{AlignedBuf, BufferPool};
-use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
 use gemel_disk::{Disk, DiskError, DiskProperties};
+use gemel_message::Message;
 
 use super::disks::Counters;
 use super::geometry::StripeLayout;
@@ -19,6 +19,8 @@ use super::{
     ArrayError, DiskStatus, ExpandError, Geometry, MemberSet, NewDisks, OpenError, OpenReport, ReplaceError,
     SegmentIndex, Slot, Tier,
 };
+use crate::base::event::EventSink;
+use crate::convert::convert;
 
 /// An open array. Cheap to clone; all clones refer to the same array.
 #[derive(Clone)]
@@ -55,7 +57,7 @@ macro_rules! unchanged {
     )*};
     ($(async fn $name:ident(&self $(, $argument:ident: $type:ty)*) $(-> $result:ty)?;)*) => {$(
         pub async fn $name(&self $(, $argument: $type)*) $(-> $result)? {
-            self.0.$name($($argument),*).await
+            convert(self.0.$name($($argument),*).await)
         }
     )*};
 }
@@ -85,12 +87,10 @@ impl Array {
         fn log_key(&self) -> LogKey;
         fn root(&self) -> Vec<u8>;
         fn counters(&self) -> &Counters;
-        fn status(&self) -> Vec<DiskStatus>;
         fn note_read_error(&self, slot: Slot);
         fn buffers(&self) -> &BufferPool;
         fn is_fast_unused(&self) -> bool;
         fn is_bypassed(&self, slot: Slot) -> bool;
-        fn verify(&self, expected: &Expected) -> Verdict;
         fn owner(&self) -> Option<Owner>;
         fn confirmed_generation(&self) -> u64;
         fn rebuild(&self) -> Option<RebuildRecord>;
@@ -110,8 +110,6 @@ impl Array {
     unchanged! {
         async fn commit(&self, root: Vec<u8>) -> Result<(), ArrayError>;
         async fn require_format(&self, format: u32) -> Result<(), ArrayError>;
-        async fn fail(&self, slot: Slot, reason: &str) -> Result<(), ArrayError>;
-        async fn fail_regardless(&self, slot: Slot, reason: &str) -> Result<(), ArrayError>;
         async fn flush(&self) -> Result<(), ArrayError>;
         async fn flush_written(&self) -> Result<(), ArrayError>;
         async fn read_rows(&self, segment: SegmentIndex, slot: Slot, row: u32, count: u32) -> Result<AlignedBuf, ArrayError>;
@@ -130,7 +128,6 @@ impl Array {
         async fn replace(&self, slot: Slot, disk: Rc<dyn Disk>, uuid: Uuid, overwrite_foreign: bool) -> Result<(), ReplaceError>;
         async fn readmit(&self, disk: Rc<dyn Disk>, has_through_batch: impl FnOnce(&[u8]) -> u64) -> Result<bool, ReplaceError>;
         async fn refuse_unfit_for(&self, tier: Tier, disk: &Rc<dyn Disk>, overwrite_foreign: bool) -> Result<(), ReplaceError>;
-        async fn retire(&self, slot: Slot, reason: &str, has: impl Fn(SegmentIndex) -> bool) -> Result<(), ArrayError>;
         async fn add_spare_for(&self, tier: Tier, disk: Rc<dyn Disk>, uuid: Uuid, overwrite_foreign: bool) -> Result<(), ReplaceError>;
         async fn try_spare(&self, path: &str) -> Result<(), DiskError>;
         async fn write_stripe(&self, segment: SegmentIndex, first_row: u32, layout: StripeLayout, columns: Vec<Vec<Bytes>>) -> Result<(), ArrayError>;
@@ -143,8 +140,33 @@ impl Array {
         buffers: BufferPool,
         events: EventSink,
     ) -> Result<(Self, OpenReport), OpenError> {
-        let (array, report) = gemel_array::Array::open(disks, runtime, buffers, events).await?;
-        Ok((Self(array), report))
+        let opened = gemel_array::Array::open(disks, runtime, buffers, convert(events)).await;
+        opened.map(|(array, report)| (Self(array), convert(report))).map_err(convert)
+    }
+
+    pub fn status(&self) -> Vec<DiskStatus> {
+        convert(self.0.status())
+    }
+
+    pub fn verify(&self, expected: &Expected) -> Verdict {
+        convert(self.0.verify(expected))
+    }
+
+    pub async fn fail(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
+        self.0.fail(slot, Message::plain(reason)).await
+    }
+
+    pub async fn fail_regardless(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
+        self.0.fail_regardless(slot, Message::plain(reason)).await
+    }
+
+    pub async fn retire(
+        &self,
+        slot: Slot,
+        reason: &str,
+        has: impl Fn(SegmentIndex) -> bool,
+    ) -> Result<(), ArrayError> {
+        self.0.retire(slot, Message::plain(reason), has).await
     }
 
     pub fn plan_expansion(
@@ -153,15 +175,15 @@ impl Array {
         new: &[DiskProperties],
         unused_bytes: u64,
     ) -> Result<PoolRecord, ExpandError> {
-        self.0.plan_expansion((tier, false), new, unused_bytes).map(PoolRecord::of)
+        self.0.plan_expansion((tier, false), new, unused_bytes).map(PoolRecord::of).map_err(convert)
     }
 
     pub async fn expand(&self, new: NewDisks, expanded: impl FnOnce()) -> Result<(), ExpandError> {
-        self.0.expand(new, false, expanded).await
+        self.0.expand(new, false, expanded).await.map_err(convert)
     }
 
     pub fn plan(disks: &[Rc<dyn Disk>], options: &FormatOptions) -> Result<Geometry, OpenError> {
-        gemel_array::Array::plan(disks, &options.current(0))
+        gemel_array::Array::plan(disks, &options.current(0)).map_err(convert)
     }
 
     pub fn plan_tiers(
@@ -169,7 +191,7 @@ impl Array {
         fast: &[Rc<dyn Disk>],
         options: &FormatOptions,
     ) -> Result<(Geometry, Layout), OpenError> {
-        gemel_array::Array::plan_tiers(capacity, fast, &options.current(fast.len()))
+        gemel_array::Array::plan_tiers(capacity, fast, &options.current(fast.len())).map_err(convert)
     }
 
     pub async fn format(
@@ -190,6 +212,7 @@ impl Array {
     ) -> Result<(), OpenError> {
         gemel_array::Array::format(&[capacity, fast].concat(), &options.current(fast.len()), pool, log_key)
             .await
+            .map_err(convert)
     }
 
     pub fn open_read_only(

@@ -18,6 +18,7 @@ use crate::array::{Array, ArrayError, ExpandError, NewDisks, ReplaceError, Segme
 use crate::base::event::EventSink;
 use crate::base::runtime::RuntimeHandle;
 use crate::base::units::{BlockAddress, Version, VolumeId};
+use crate::convert::convert;
 use crate::disk::{Disk, DiskProperties};
 
 /// An open pool. Cheap to clone; all clones refer to the same pool.
@@ -32,7 +33,9 @@ impl Store {
         events: EventSink,
     ) -> Result<(Self, RecoveryReport), PoolError> {
         let switches = Rc::new(FormatSwitches::new(array.clone(), &options));
-        let (store, report) = gemel_store::Store::open(array.0, runtime, options.current(), events).await?;
+        let (store, report) = gemel_store::Store::open(array.0, runtime, options.current(), convert(events))
+            .await
+            .map_err(convert::<_, PoolError, _>)?;
         Ok((Self(store, switches), report))
     }
 
@@ -81,11 +84,11 @@ impl Store {
         new: &[DiskProperties],
         unused_bytes: u64,
     ) -> Result<Expansion, ExpandError> {
-        self.0.plan_expansion(tier, new, unused_bytes)
+        convert(self.0.plan_expansion(tier, new, unused_bytes))
     }
 
     pub async fn expand(&self, new: NewDisks) -> Result<(), ExpandError> {
-        self.0.expand(new).await
+        convert(self.0.expand(new).await)
     }
 
     #[must_use]
@@ -173,11 +176,11 @@ impl Store {
     }
 
     pub async fn retire_disk(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
-        self.0.retire_disk(slot, reason).await
+        self.0.retire_disk(slot, gemel_message::Message::plain(reason)).await
     }
 
     pub async fn readmit_disk(&self, disk: Rc<dyn Disk>) -> Result<bool, ReplaceError> {
-        self.0.readmit_disk(disk).await
+        convert(self.0.readmit_disk(disk).await)
     }
 
     #[must_use]

@@ -10,6 +10,7 @@ use super::pair::Node;
 use super::pool_adapter::PoolAdapter;
 use crate::base::buffer::BufferPool;
 use crate::base::histogram::Histogram;
+use crate::convert::convert;
 use crate::daemon::config::Config;
 use crate::daemon::config::floating::FloatingConfig;
 use crate::daemon::control_requests::ControlHandle;
@@ -53,7 +54,7 @@ impl<P: Pool> Volumes<P> {
             runtime,
             buffers,
             access,
-            control,
+            convert(control),
             soft_threshold_percent,
         )))
     }
@@ -63,11 +64,11 @@ impl<P: Pool> Volumes<P> {
         specs: Vec<VolumeSpec>,
         events: &EventReporter,
     ) -> Result<(), EngineError> {
-        self.0.open_known(specs, events).await
+        convert(self.0.open_known(specs, events).await)
     }
 
     pub async fn open(self: &Rc<Self>, spec: VolumeSpec) -> Result<(), EngineError> {
-        self.0.open(spec).await
+        convert(self.0.open(spec).await)
     }
 
     pub fn present(
@@ -84,7 +85,7 @@ impl<P: Pool> Volumes<P> {
     }
 
     pub fn limit(&self, id: VolumeId, limits: RateLimits, space: SpaceRule) -> Result<(), EngineError> {
-        self.0.limit(id, limits, space)
+        convert(self.0.limit(id, limits, space))
     }
 
     pub fn rename(&self, id: VolumeId, name: String) {
@@ -96,7 +97,7 @@ impl<P: Pool> Volumes<P> {
     }
 
     pub async fn clear_reservations(&self, id: VolumeId) -> Result<(), EngineError> {
-        self.0.clear_reservations(id).await
+        convert(self.0.clear_reservations(id).await)
     }
 
     pub async fn end_copies(&self, id: VolumeId) {
@@ -104,11 +105,11 @@ impl<P: Pool> Volumes<P> {
     }
 
     pub async fn prepare_growth(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
-        self.0.prepare_growth(id, size_bytes).await
+        convert(self.0.prepare_growth(id, size_bytes).await)
     }
 
     pub async fn resize(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
-        self.0.resize(id, size_bytes).await
+        convert(self.0.resize(id, size_bytes).await)
     }
 
     pub async fn close(&self, id: VolumeId) {
@@ -116,11 +117,11 @@ impl<P: Pool> Volumes<P> {
     }
 
     pub async fn delete(&self, id: VolumeId) -> Result<(), EngineError> {
-        self.0.delete(id).await
+        convert(self.0.delete(id).await)
     }
 
     pub async fn purge(&self, id: VolumeId) -> Result<(), EngineError> {
-        self.0.purge(id).await
+        convert(self.0.purge(id).await)
     }
 
     pub fn get(&self, id: VolumeId) -> Option<Rc<ServedVolume<P>>> {
@@ -136,7 +137,7 @@ impl<P: Pool> Volumes<P> {
     }
 
     pub fn report(&self) -> Vec<VolumeReport> {
-        self.0.report()
+        convert(self.0.report())
     }
 }
 
@@ -154,12 +155,13 @@ impl<P: Pool> Mirrored<P> {
         buffers: BufferPool,
         events: EventReporter,
     ) -> Rc<Self> {
-        let inner = mirrored::Mirrored::new(setup, own_group, volumes.0.clone(), runtime, buffers, events);
+        let inner =
+            mirrored::Mirrored::new(convert(setup), own_group, volumes.0.clone(), runtime, buffers, events);
         Rc::new(Self { node: Node(inner.node().clone()), inner })
     }
 
     pub fn connect(&self, settings: &PeerSettings) -> Result<MirrorConnections, String> {
-        self.inner.connect(settings).map(MirrorConnections)
+        self.inner.connect(settings).map(MirrorConnections).map_err(convert)
     }
 
     pub fn stop_forwarding(&self) {
@@ -222,7 +224,7 @@ impl<P: Pool> Server<P> {
     }
 
     pub fn listen(self: &Rc<Self>, other: Option<OtherNode>) -> Result<(), ListenError> {
-        self.0.listen(other)
+        self.0.listen(convert(other))
     }
 
     pub fn refuse_at(&self, addresses: &[IpAddr]) {
@@ -234,7 +236,9 @@ impl<P: Pool> Server<P> {
     }
 
     pub fn report(&self, report: &mut EngineReport) {
-        self.0.report(report);
+        let mut current: gemel_node::engine::EngineReport = convert(std::mem::take(report));
+        self.0.report(&mut current);
+        *report = convert(current);
     }
 
     pub fn sessions(&self) -> SessionsReport {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::writes::{to_current, to_released};
 use crate::base::buffer::BufferPool;
+use crate::convert::convert;
 use crate::mirror::{FromReplica, StreamId, WireError};
 use crate::peer::mirror_stream::{ForwardHandler, MirrorSetup, MirrorSetupError, MirrorStatus};
 use crate::store::interface::{BlockWrite, SnapshotEntry};
@@ -316,7 +317,7 @@ impl MirrorConnections {
         mirrors: Rc<dyn MirrorHandler>,
         forwards: Option<Rc<dyn ForwardHandler>>,
     ) -> Result<Self, MirrorSetupError> {
-        stream::MirrorConnections::start(setup, Rc::new(Link(mirrors)), forwards).map(Self)
+        stream::MirrorConnections::start(convert(setup), Rc::new(Link(mirrors)), forwards).map(Self)
     }
 
     pub fn with_timeout(
@@ -325,7 +326,8 @@ impl MirrorConnections {
         forwards: Option<Rc<dyn ForwardHandler>>,
         timeout: Duration,
     ) -> Result<Self, MirrorSetupError> {
-        stream::MirrorConnections::with_timeout(setup, Rc::new(Link(mirrors)), forwards, timeout).map(Self)
+        stream::MirrorConnections::with_timeout(convert(setup), Rc::new(Link(mirrors)), forwards, timeout)
+            .map(Self)
     }
 
     pub fn with_buffers(
@@ -335,17 +337,23 @@ impl MirrorConnections {
         timeout: Duration,
         buffers: BufferPool,
     ) -> Result<Self, MirrorSetupError> {
-        stream::MirrorConnections::with_buffers(setup, Rc::new(Link(mirrors)), forwards, timeout, buffers)
-            .map(Self)
+        stream::MirrorConnections::with_buffers(
+            convert(setup),
+            Rc::new(Link(mirrors)),
+            forwards,
+            timeout,
+            buffers,
+        )
+        .map(Self)
     }
 
     #[must_use]
     pub fn status(&self) -> MirrorStatus {
-        self.0.status()
+        convert(self.0.status())
     }
 
     #[must_use]
     pub fn forward_status(&self) -> MirrorStatus {
-        self.0.forward_status()
+        convert(self.0.forward_status())
     }
 }

@@ -12,6 +12,7 @@ use crate::base::histogram::Histogram;
 use crate::cluster::name::NodeName;
 use crate::cluster::state::ControlState;
 use crate::cluster::state::volume::{VolumeRecord, Watermark};
+use crate::convert::convert;
 use crate::mirror::{FromReplica, Mirror, ReplicaLink, ReplicaMetadata};
 use crate::pair::{ClusterContext, ForceRefused, Permit, ReplicaReport, Timeouts};
 use crate::peer::mirror_stream::MirrorHandler;
@@ -50,8 +51,9 @@ impl<S: SnapshotStore + 'static> gemel_pair::Hosts<Own<S>> for Link<dyn Hosts<S>
         &self,
         record: &VolumeRecord,
         volume: Volume<ServedStore<S>>,
-    ) -> LocalBoxFuture<'static, Result<(), String>> {
-        self.0.attach(record, volume)
+    ) -> LocalBoxFuture<'static, Result<(), gemel_message::Message>> {
+        let attached = self.0.attach(record, volume);
+        Box::pin(async { attached.await.map_err(convert) })
     }
 
     fn detach(&self, volume: VolumeId) -> LocalBoxFuture<'static, ()> {
@@ -92,7 +94,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
             newest: services.newest,
             runtime: services.runtime,
             buffers: services.buffers,
-            surroundings: services.surroundings,
+            surroundings: convert(services.surroundings),
             hosts: Rc::new(Link(services.hosts)),
             patience: services.patience,
         }))
@@ -132,7 +134,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
 
     #[must_use]
     pub fn hand_over(&self, volume: VolumeId, reason: &str) -> bool {
-        self.0.hand_over(volume, reason)
+        self.0.hand_over(volume, convert(reason))
     }
 
     pub fn stop_on_purpose(&self, how_long: Duration) {
@@ -174,7 +176,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
 
     #[must_use]
     pub fn report(&self, volume: VolumeId) -> Option<ReplicaReport> {
-        self.0.report(volume)
+        convert(self.0.report(volume))
     }
 }
 

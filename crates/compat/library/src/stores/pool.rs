@@ -9,6 +9,7 @@ use crate::base::buffer::BufferPool;
 use crate::cluster::lease::StoreHealth;
 use crate::cluster::state::ControlState;
 use crate::cluster::state::recovery::{Inventory, VolumeLabel};
+use crate::convert::convert;
 use crate::daemon::config::Config;
 use crate::daemon::data::disk_pool::PoolOpenError;
 use crate::daemon::data::driver::Kick;
@@ -129,14 +130,17 @@ impl DiskPool {
         buffers: BufferPool,
         events: &EventReporter,
     ) -> Result<Self, PoolOpenError> {
-        disk_pool::DiskPool::open_for(state, (engine, kick), node, runtime, buffers, events).await.map(Self)
+        disk_pool::DiskPool::open_for(state, (engine, kick), node, runtime, buffers, events)
+            .await
+            .map(Self)
+            .map_err(convert)
     }
 }
 
 macro_rules! pool_methods {
     ($inner:path) => {
         fn report(&self) -> PoolReport {
-            current::Pool::report($inner(self))
+            convert(current::Pool::report($inner(self)))
         }
 
         fn performance(&self) -> PerformanceReport {
@@ -165,7 +169,7 @@ macro_rules! pool_methods {
             is_new: bool,
             origin: Option<(VolumeId, Version)>,
         ) -> Result<u64, PoolError> {
-            current::Pool::open_volume($inner(self), volume, is_new, origin).await
+            convert(current::Pool::open_volume($inner(self), volume, is_new, origin).await)
         }
 
         fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
@@ -186,7 +190,7 @@ macro_rules! pool_methods {
             record: &[u8],
             origin: Option<(VolumeId, Version)>,
         ) -> Result<(), PoolError> {
-            current::Pool::create_replica($inner(self), volume, record, origin).await
+            convert(current::Pool::create_replica($inner(self), volume, record, origin).await)
         }
 
         async fn copy_inherited(
@@ -194,11 +198,11 @@ macro_rules! pool_methods {
             clone: VolumeId,
             from: BlockAddress,
         ) -> Result<Option<BlockAddress>, PoolError> {
-            current::Pool::copy_inherited($inner(self), clone, from).await
+            convert(current::Pool::copy_inherited($inner(self), clone, from).await)
         }
 
         async fn unlink_clone(&self, clone: VolumeId) -> Result<(), PoolError> {
-            current::Pool::unlink_clone($inner(self), clone).await
+            convert(current::Pool::unlink_clone($inner(self), clone).await)
         }
 
         fn is_linked(&self, volume: VolumeId) -> bool {
@@ -210,7 +214,7 @@ macro_rules! pool_methods {
         }
 
         async fn save_volume_record(&self, volume: VolumeId, record: &[u8]) -> Result<(), PoolError> {
-            current::Pool::save_volume_record($inner(self), volume, record).await
+            convert(current::Pool::save_volume_record($inner(self), volume, record).await)
         }
 
         fn label(&self, volume: VolumeId) -> Option<VolumeLabel> {
@@ -218,11 +222,11 @@ macro_rules! pool_methods {
         }
 
         async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), PoolError> {
-            current::Pool::set_label($inner(self), volume, label).await
+            convert(current::Pool::set_label($inner(self), volume, label).await)
         }
 
         fn check_label(&self, volume: VolumeId, label: Option<&VolumeLabel>) -> Result<(), PoolError> {
-            current::Pool::check_label($inner(self), volume, label)
+            convert(current::Pool::check_label($inner(self), volume, label))
         }
 
         fn inventory(&self) -> Option<Inventory> {
@@ -270,7 +274,7 @@ macro_rules! pool_methods {
         }
 
         async fn delete_volume(&self, volume: VolumeId) -> Result<(), PoolError> {
-            current::Pool::delete_volume($inner(self), volume).await
+            convert(current::Pool::delete_volume($inner(self), volume).await)
         }
 
         fn take_damaged(&self) -> Vec<(VolumeId, BlockAddress)> {
@@ -282,19 +286,21 @@ macro_rules! pool_methods {
         }
 
         async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), String> {
-            current::Pool::note_awaited($inner(self), blocks).await
+            convert(current::Pool::note_awaited($inner(self), blocks).await)
         }
 
         async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError> {
-            current::Pool::change_disks($inner(self), change).await
+            convert(current::Pool::change_disks($inner(self), convert(change)).await)
         }
 
         async fn expand(&self, request: ExpandRequest) -> Result<ExpansionPlan, PoolError> {
-            current::Pool::expand_with_parity($inner(self), request, None).await.map(|(plan, _)| plan)
+            convert(
+                current::Pool::expand_with_parity($inner(self), request, None).await.map(|(plan, _)| plan),
+            )
         }
 
         async fn close(&self) -> Result<(), PoolError> {
-            current::Pool::close($inner(self)).await
+            convert(current::Pool::close($inner(self)).await)
         }
     };
 }

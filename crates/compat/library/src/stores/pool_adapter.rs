@@ -10,15 +10,17 @@ use bytes::Bytes;
 use super::adapter::{Adapter, Own};
 use crate::cluster::lease::StoreHealth;
 use crate::cluster::state::recovery::{Inventory, VolumeLabel};
+use crate::convert::convert;
 use crate::daemon::data::disk_pool::DiskPool;
 use crate::daemon::data::pool::Pool;
-use crate::daemon::engine::{DiskChange, PerformanceReport};
+use crate::daemon::engine::PerformanceReport;
 use crate::store::interface::SnapshotSummary;
 use crate::store::interface::pool::TierPolicy;
 use crate::store::interface::space::{Headroom, SpaceLimits, SpaceRule};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_data_plane::data::{disk_pool, pool as current};
+use gemel_node::engine::DiskChange;
 use gemel_node::internal_requests::PoolOutlook;
 use gemel_store_api::outlook::Compression;
 
@@ -47,7 +49,7 @@ impl<P: Pool> current::Pool for PoolAdapter<P> {
     }
 
     fn report(&self) -> gemel_node::engine::PoolReport {
-        self.pool.report()
+        convert(self.pool.report())
     }
 
     fn performance(&self) -> PerformanceReport {
@@ -76,7 +78,7 @@ impl<P: Pool> current::Pool for PoolAdapter<P> {
         is_new: bool,
         origin: Option<(VolumeId, Version)>,
     ) -> Result<u64, current::PoolError> {
-        self.pool.open_volume(volume, is_new, origin).await
+        convert(self.pool.open_volume(volume, is_new, origin).await)
     }
 
     fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
@@ -97,7 +99,7 @@ impl<P: Pool> current::Pool for PoolAdapter<P> {
         record: &[u8],
         origin: Option<(VolumeId, Version)>,
     ) -> Result<(), current::PoolError> {
-        self.pool.create_replica(volume, record, origin).await
+        convert(self.pool.create_replica(volume, record, origin).await)
     }
 
     async fn copy_inherited(
@@ -105,11 +107,11 @@ impl<P: Pool> current::Pool for PoolAdapter<P> {
         clone: VolumeId,
         from: BlockAddress,
     ) -> Result<Option<BlockAddress>, current::PoolError> {
-        self.pool.copy_inherited(clone, from).await
+        convert(self.pool.copy_inherited(clone, from).await)
     }
 
     async fn unlink_clone(&self, clone: VolumeId) -> Result<(), current::PoolError> {
-        self.pool.unlink_clone(clone).await
+        convert(self.pool.unlink_clone(clone).await)
     }
 
     fn is_linked(&self, volume: VolumeId) -> bool {
@@ -121,7 +123,7 @@ impl<P: Pool> current::Pool for PoolAdapter<P> {
     }
 
     async fn save_volume_record(&self, volume: VolumeId, record: &[u8]) -> Result<(), current::PoolError> {
-        self.pool.save_volume_record(volume, record).await
+        convert(self.pool.save_volume_record(volume, record).await)
     }
 
     fn label(&self, volume: VolumeId) -> Option<VolumeLabel> {
@@ -129,11 +131,11 @@ impl<P: Pool> current::Pool for PoolAdapter<P> {
     }
 
     async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), current::PoolError> {
-        self.pool.set_label(volume, label).await
+        convert(self.pool.set_label(volume, label).await)
     }
 
     fn check_label(&self, volume: VolumeId, label: Option<&VolumeLabel>) -> Result<(), current::PoolError> {
-        self.pool.check_label(volume, label)
+        convert(self.pool.check_label(volume, label))
     }
 
     fn inventory(&self) -> Option<Inventory> {
@@ -181,7 +183,7 @@ impl<P: Pool> current::Pool for PoolAdapter<P> {
     }
 
     async fn delete_volume(&self, volume: VolumeId) -> Result<(), current::PoolError> {
-        self.pool.delete_volume(volume).await
+        convert(self.pool.delete_volume(volume).await)
     }
 
     fn take_damaged(&self) -> Vec<(VolumeId, BlockAddress)> {
@@ -192,16 +194,19 @@ impl<P: Pool> current::Pool for PoolAdapter<P> {
         self.pool.awaited()
     }
 
-    async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), String> {
-        self.pool.note_awaited(blocks).await
+    async fn note_awaited(
+        &self,
+        blocks: &BTreeSet<(VolumeId, BlockAddress)>,
+    ) -> Result<(), gemel_message::Message> {
+        convert(self.pool.note_awaited(blocks).await)
     }
 
     async fn change_disks(&self, change: DiskChange) -> Result<(), current::PoolError> {
-        self.pool.change_disks(change).await
+        convert(self.pool.change_disks(convert(change)).await)
     }
 
     async fn close(&self) -> Result<(), current::PoolError> {
-        self.pool.close().await
+        convert(self.pool.close().await)
     }
 
     async fn recount(&self) -> Result<(), current::PoolError> {

@@ -32,7 +32,7 @@ impl Call for messages::GetStatusRequest {
             tokio::join!(service.refresh_hosts(), service.refresh_differences());
         }
         let mut status = service.control.monitor.status().await.map_err(status)?;
-        let own = status.nodes.iter_mut().filter(|node| node.name == service.control.node().as_str());
+        let own = status.nodes.iter_mut().filter(|node| node.name == service.control.core.node().as_str());
         own.for_each(|node| node.consoles.clone_from(&service.consoles));
         for node in service.other_nodes(&request) {
             if !service.control.core.is_reachable(&node) {

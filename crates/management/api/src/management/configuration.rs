@@ -20,7 +20,6 @@ impl Call for messages::GetConfigurationRequest {
 
 impl ManagementService {
     /// Compares this node with the other, until the task is cancelled.
-    #[doc(hidden)]
     pub async fn watch_differences(self: Arc<Self>) {
         loop {
             self.refresh_differences().await;

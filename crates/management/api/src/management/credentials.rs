@@ -19,7 +19,7 @@ impl ManagementService {
             return Err(failed_precondition(message!("backup-needs-pair")));
         };
         let authority = join_service.authority().map_err(|error| internal(argument!(error)))?;
-        let backup = self.control.look(|state| Backup::new(state, join_service.members(), &authority));
+        let backup = self.control.core.look(|state| Backup::new(state, join_service.members(), &authority));
         let contents =
             backup.and_then(|backup| backup.encode()).map_err(|error| internal(argument!(error)))?;
         Ok(messages::Backup { contents })
@@ -30,7 +30,7 @@ impl ManagementService {
         let Some(join_service) = &*self.join_service else {
             return Err(failed_precondition(message!("identities-need-pair")));
         };
-        if self.control.look(|state| state.is_revoked(name.as_str())) {
+        if self.control.core.look(|state| state.is_revoked(name.as_str())) {
             return Err(failed_precondition(message!("identity-name-revoked", name)));
         }
         let authority = join_service.authority().map_err(|error| internal(argument!(error)))?;

@@ -24,7 +24,7 @@ pub(super) async fn stream(
     service: &ManagementService,
     request: Request<StreamEventsRequest>,
 ) -> Answer<Events> {
-    let own = service.control.node().to_string();
+    let own = service.control.core.node().to_string();
     let wanted = request.get_ref().clone();
     let is_named = |severity: &Severity| {
         wanted.severity.is_empty() || gemel_rpc::json::name::<Severity>(*severity as i32) == wanted.severity
@@ -231,7 +231,7 @@ impl ManagementService {
     /// Fetches the events of this node that only the other node still has.
     async fn recover_events_from(&self, node: &NodeName) -> Result<(), Status> {
         let Some(mut other) = self.forwarding_client(Some(node.clone()), false).await? else { return Ok(()) };
-        let own = self.control.node().to_string();
+        let own = self.control.core.node().to_string();
         let wanted = StreamEventsRequest { limit: EVENT_LIMIT, node: own.clone(), ..Default::default() };
         let copied = other.stream_events(forwarded(wanted)).await?.into_inner();
         let mut copied: Vec<Event> = copied.take(EVENT_LIMIT as usize).try_collect().await?;

@@ -28,7 +28,7 @@ impl ManagementService {
         node: Option<NodeName>,
         is_forwarded: bool,
     ) -> Result<Option<ManagementClient<Channel>>, Status> {
-        let node = node.filter(|node| !is_forwarded && *node != *self.control.node());
+        let node = node.filter(|node| !is_forwarded && *node != *self.control.core.node());
         match (node, &*self.others) {
             (Some(node), Some(others)) => others.client(&node).await.map(Some),
             _ => Ok(None),
@@ -73,7 +73,7 @@ impl ManagementService {
         let Some(node) = self.names_of_others().find(|node| self.control.core.is_reachable(node)) else {
             return Ok(());
         };
-        let applied_index = self.control.look(ControlState::applied_index);
+        let applied_index = self.control.core.look(ControlState::applied_index);
         let wanted = messages::CatchUpRequest { applied_index, volume_id: volume.map_or(0, |id| id.0) };
         let asked = async {
             match self.forwarding_client(Some(node.clone()), false).await? {
@@ -115,7 +115,7 @@ impl ManagementService {
         }
         let (mut snapshots, mut silent) = match self.control.snapshots.set_aside(volume).await {
             Ok(own) => (own, None),
-            Err(_) => (Vec::new(), Some(self.control.node().clone())),
+            Err(_) => (Vec::new(), Some(self.control.core.node().clone())),
         };
         for node in self.names_of_others().filter(|node| self.control.core.is_member(node)) {
             let asked = async {
@@ -157,7 +157,7 @@ impl ManagementService {
             (None, Some(node)) => message!("volume-delete-set-aside-unknown", node, volume),
             (None, None) => return Ok(None),
         };
-        Err(Refusal::Impossible(why.into()))
+        Err(Refusal::Impossible(why))
     }
 
     /// The recent activity of this node, followed by that of the other node if it responds.
@@ -176,7 +176,7 @@ impl ManagementService {
     }
 
     pub(super) fn own_activity(&self) -> Activity {
-        self.history.activity(self.control.node().as_str())
+        self.history.activity(self.control.core.node().as_str())
     }
 
     /// A client for the node that a request names. `None` if it names this node or no node.
@@ -195,7 +195,7 @@ impl ManagementService {
             return Ok(None);
         }
         let node: NodeName = node.parse().map_err(invalid_name)?;
-        let is_known = node == *self.control.node()
+        let is_known = node == *self.control.core.node()
             || self.others.iter().flat_map(PeerClients::names).any(|other| *other == node);
         if !is_known {
             return Err(error::status(Code::NotFound, message!("node-name-unknown", node)));
@@ -215,7 +215,9 @@ impl ManagementService {
             return self.named(request, node).await;
         }
         let (listed, silent) = self.collect_disks(self.names_of_others().collect()).await?;
-        let having = listed.node_with(disk).map_err(|reason| error::status(Code::InvalidArgument, reason))?;
+        let having = listed
+            .node_with(disk)
+            .map_err(|_| error::status(Code::InvalidArgument, error::disk_on_both_nodes(disk)))?;
         // Only disk IDs are unique: the same path or slot can exist on both nodes.
         match silent.filter(|_| listed.disks.iter().all(|known| known.id != disk)) {
             Some(node) => Err(failed_precondition(message!("disk-owner-unknown", node, disk))),

@@ -157,10 +157,9 @@ async fn clone_here(
     let mut volumes = Vec::new();
     for name in &names {
         let volume = control.volumes.volume(name).await?;
-        if volume.mirrored == Some(true) || volume.primary == control.node().as_str() {
+        if volume.mirrored == Some(true) || volume.primary == control.core.node().as_str() {
             let usable = control.data_plane.catch_up_with(0, Some(VolumeId(volume.id))).await;
-            usable
-                .map_err(|_| Refusal::Unknown(message!("group-clones-not-online", volume = name).into()))?;
+            usable.map_err(|_| Refusal::Unknown(message!("group-clones-not-online", volume = name)))?;
         }
         volumes.push(control.volumes.volume(name).await?);
     }

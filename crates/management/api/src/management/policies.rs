@@ -145,7 +145,7 @@ impl Call for messages::AttachPolicyRequest {
         let is_replicated = |state: &ControlState| {
             state.policies().get(&name).is_some_and(|own| own.rules.replication.is_some())
         };
-        if role_of(&request) < Role::Administrator && service.control.look(is_replicated) {
+        if role_of(&request) < Role::Administrator && service.control.core.look(is_replicated) {
             return Err(error::status(
                 Code::PermissionDenied,
                 message!("policy-needs-administrator", policy = name),

@@ -52,7 +52,7 @@ impl ManagementService {
                 }
                 tied = if tied.is_empty() { now_tied } else { &tied & &now_tied };
                 // Only the busier node acts.
-                if moves.first().is_some_and(|first| first.to != self.control.node().as_str()) {
+                if moves.first().is_some_and(|first| first.to != self.control.core.node().as_str()) {
                     self.carry_out(moves, true).await;
                 }
                 if tied.is_empty() {

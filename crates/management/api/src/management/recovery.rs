@@ -188,8 +188,8 @@ pub(super) fn selection(
     let parts = label.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
     let parts = parts
         .filter(|(key, value)| !(key.is_empty() || value.is_empty() || label.contains(char::is_control)));
-    let (key, value) = parts
-        .ok_or_else(|| Refusal::Invalid(message!("label-needs-value", text = label.escape_debug()).into()))?;
+    let (key, value) =
+        parts.ok_or_else(|| Refusal::Invalid(message!("label-needs-value", text = label.escape_debug())))?;
     let remote: Option<RemoteName> = (!remote.is_empty()).then(|| remote.parse()).transpose()?;
     Ok(Selection {
         key,
@@ -211,7 +211,7 @@ fn time_option(name: &'static str, seconds: Option<u64>) -> String {
 
 /// Deletes a replica, if it has been an orphan since `since_ms`. Its source may have undeleted or renamed it during the call.
 async fn delete_orphan(service: &ManagementService, id: VolumeId, since_ms: u64) -> Result<bool, Status> {
-    let name = service.control.look(|state| {
+    let name = service.control.core.look(|state| {
         let record = state.volume_by_id(id).filter(|record| !record.is_deleted())?;
         (orphaned_ms(state, state.replication(id)?) == Some(since_ms)).then(|| record.name.to_string())
     });
@@ -222,7 +222,7 @@ async fn delete_orphan(service: &ManagementService, id: VolumeId, since_ms: u64)
 
 /// The replications of these volumes, with the requests that the other node's status may not have yet.
 async fn list_of(service: &ManagementService, volumes: &[VolumeId]) -> Replications {
-    let requests: BTreeMap<String, u64> = service.control.look(|state| {
+    let requests: BTreeMap<String, u64> = service.control.core.look(|state| {
         let of = |id: &VolumeId| {
             let requests = state.replication(*id)?.source().map_or(0, |source| source.requests);
             Some((state.volume_by_id(*id)?.name.to_string(), requests))

@@ -30,14 +30,14 @@ impl Call for messages::CreateRemoteTokenRequest {
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::RemoteToken> {
         let create = async {
-            let (needed, present) = (REPLICATION_FORMAT, service.control.look(ControlState::format));
+            let (needed, present) = (REPLICATION_FORMAT, service.control.core.look(ControlState::format));
             if present < needed {
                 return Err(Rejection::NewerFormat { needed, present }.into());
             }
             let listening = service.replication.listen().await?;
             let port = listening
                 .first()
-                .ok_or_else(|| Refusal::Impossible(message!("replication-port-disabled").into()))?
+                .ok_or_else(|| Refusal::Impossible(message!("replication-port-disabled")))?
                 .port();
             let mut addresses = request.get_ref().addresses.clone();
             if addresses.is_empty() {
@@ -75,7 +75,8 @@ impl Call for messages::AddRemoteRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<messages::Remote> {
-        let cluster = service.control.look(|state| state.cluster().map(|cluster| cluster.name.to_string()));
+        let cluster =
+            service.control.core.look(|state| state.cluster().map(|cluster| cluster.name.to_string()));
         let pair = |identity, token| links::pair(identity, token, cluster.unwrap_or_default());
         service.control.remotes.add_remote(request.get_ref(), pair).await.map_err(status)?;
         // It has just responded.
@@ -388,7 +389,7 @@ impl Call for messages::AcceptReplicationRequest {
 /// Waits for a while until these volumes are writable.
 pub(super) async fn wait_for_promotion(service: &ManagementService, volumes: &[VolumeId]) {
     let deadline = tokio::time::Instant::now() + PROMOTION_WAIT;
-    while service.control.look(|state| volumes.iter().any(|id| state.is_replica(*id)))
+    while service.control.core.look(|state| volumes.iter().any(|id| state.is_replica(*id)))
         && tokio::time::Instant::now() < deadline
     {
         tokio::time::sleep(PROMOTION_WAIT / 500).await;
@@ -410,6 +411,7 @@ async fn act<F: Future<Output = Result<(), gemel_replication::Failure>> + 'stati
 pub(super) async fn list(service: &ManagementService, volume: &str) -> Replications {
     let renamed = service
         .control
+        .core
         .look(|state| Some(renamed_replica(state, &volume.parse::<VolumeName>().ok()?)?.name.to_string()));
     let volume = renamed.as_deref().unwrap_or(volume);
     let status = messages::GetStatusRequest::run(service, Request::new(messages::GetStatusRequest {}))

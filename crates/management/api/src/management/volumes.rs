@@ -59,7 +59,7 @@ impl Call for messages::CreateVolumeRequest {
         )?;
         let create = async |message: messages::CreateVolumeRequest| {
             let peer = if message.reserved_bytes > 0 { service.other_pool().await } else { None };
-            service.control.volumes.create_volume_beside(message, peer).await
+            service.control.volumes.create_volume(message, peer).await
         };
         let node =
             |message: &messages::CreateVolumeRequest| match service.control.core.primary_of(&message.name) {
@@ -113,7 +113,7 @@ impl Call for messages::ListVolumesRequest {
         forwarding::merge_states(
             &mut volumes,
             theirs.unwrap_or_default().volumes,
-            service.control.node().as_str(),
+            service.control.core.node().as_str(),
         );
         answer(Ok(messages::ListVolumesResponse { volumes }))
     }
@@ -265,7 +265,7 @@ fn check_may_limit(
     if role >= Role::Administrator {
         return Ok(());
     }
-    let reason = service.control.look(|state| {
+    let reason = service.control.core.look(|state| {
         let record = wanted.name.parse().ok().and_then(|name| state.volume(&name));
         let before = record.map(|record| record.limits).unwrap_or_default();
         let is_lower = |bytes: u64| bytes > 0 && (before.quota_bytes == 0 || bytes < before.quota_bytes);
@@ -460,7 +460,7 @@ impl ManagementService {
     pub(super) async fn when_usable(&self, created: Response<messages::Volume>) -> Answer<messages::Volume> {
         let messages::Volume { name, id, primary, mirrored, .. } = created.get_ref();
         let late = |_| failed_precondition(message!("volume-not-usable-yet", volume = name));
-        let is_here = *mirrored == Some(true) || primary == self.control.node().as_str();
+        let is_here = *mirrored == Some(true) || primary == self.control.core.node().as_str();
         let is_there = *mirrored == Some(true) || !is_here;
         if !self.control.core.wait_for_volume(&name.parse().map_err(invalid_name)?, |_| true).await
             && self.others.is_some()

@@ -68,7 +68,7 @@ impl Links {
         let mut tasks: BTreeMap<Target, JoinHandle<()>> = BTreeMap::new();
         let mut reported = None;
         loop {
-            let (targets, is_called) = links.control.look(|state| {
+            let (targets, is_called) = links.control.core.look(|state| {
                 let targets = state.remotes().flat_map(|(name, remote)| {
                     remote.addresses.iter().map(|address| (name.clone(), remote.key.clone(), address.clone()))
                 });
@@ -114,7 +114,7 @@ impl Links {
         if self.listeners.borrow().is_empty() {
             let identity = self.control.remotes.remote_identity().await?;
             let mut listeners = self.listeners.borrow_mut();
-            let unavailable = |reason: Message| Refusal::Impossible(reason.into());
+            let unavailable = Refusal::Impossible;
             let open = |address: &SocketAddr| {
                 let listener = listen(*address, "replication", "replication.listen").map_err(Message::plain);
                 listener.and_then(|listener| identity.accept(listener)).map_err(unavailable)
@@ -124,7 +124,7 @@ impl Links {
                 let control = self.control.clone();
                 let incoming = limit_guests(incoming, move |certificates| {
                     let key = certificates.first().and_then(gemel_peer::tls::fingerprint);
-                    key.is_some_and(|key| control.look(|state| state.remote_with_key(&key).is_some()))
+                    key.is_some_and(|key| control.core.look(|state| state.remote_with_key(&key).is_some()))
                 });
                 let routes = Service { control: self.control.clone(), jobs: self.jobs.clone() }.into_routes();
                 listeners.push(spawn_local(async move {
@@ -144,18 +144,18 @@ impl Links {
         let (reached, standby) = (self.reached.borrow(), self.standby.borrow());
         let callers = standby.iter().filter(|(_, (outgoing, _))| !outgoing.is_closed());
         let callers = callers
-            .filter_map(|((key, _), _)| self.control.look(|state| state.remote_with_key(key).cloned()));
+            .filter_map(|((key, _), _)| self.control.core.look(|state| state.remote_with_key(key).cloned()));
         reached.iter().map(|(remote, ..)| remote.clone()).chain(callers).collect()
     }
 
     pub(super) fn routes(&self, remote: &RemoteName) -> usize {
         let addresses =
-            self.control.look(|state| state.remote(remote).map_or(0, |remote| remote.addresses.len()));
+            self.control.core.look(|state| state.remote(remote).map_or(0, |remote| remote.addresses.len()));
         if addresses == 0 { CALLER_ROUTES } else { addresses }
     }
 
     pub(super) async fn connect(&self, name: &RemoteName, route: usize) -> Result<Link, Failure> {
-        let remote = self.control.look(|state| state.remote(name).cloned())?;
+        let remote = self.control.core.look(|state| state.remote(name).cloned())?;
         let Some(address) = remote.addresses.get(route) else {
             // The remote opens a new standby stream as soon as one is used.
             for _ in 0..STANDBY_WAIT.as_millis() / 20 {
@@ -220,7 +220,7 @@ pub(crate) async fn pair(identity: Identity, token: PairingToken, cluster: Strin
             failures.clear();
             tokio::time::sleep(RETRY_DELAY / 4).await;
         }
-        let channel = identity.channel(&token.key, address).map_err(|error| Refusal::Broken(error.into()))?;
+        let channel = identity.channel(&token.key, address).map_err(Refusal::Broken)?;
         let request = PairRequest { secret: token.secret.0.to_vec(), cluster: cluster.clone() };
         match ReplicationClient::new(channel).pair(request).await.map_err(|error| failure(address, &error)) {
             Ok(_) => return Ok(()),
@@ -228,9 +228,7 @@ pub(crate) async fn pair(identity: Identity, token: PairingToken, cluster: Strin
             Err(failure) => return Err(failure.into()),
         }
     }
-    Err(Refusal::Impossible(
-        message!("remote-pairing-unreachable", reasons = Message::clauses(failures)).into(),
-    ))
+    Err(Refusal::Impossible(message!("remote-pairing-unreachable", reasons = Message::clauses(failures))))
 }
 
 /// The service on the replication port.
@@ -256,7 +254,8 @@ impl Service {
     ) -> Result<Response<Answers<ReplicationFrame>>, Status> {
         let unknown = || gemel_rpc::error::status(Code::PermissionDenied, message!("remote-not-paired"));
         let key = key_of(&request).ok_or_else(unknown)?;
-        let remote = self.control.look(|state| state.remote_with_key(&key).cloned()).ok_or_else(unknown)?;
+        let remote =
+            self.control.core.look(|state| state.remote_with_key(&key).cloned()).ok_or_else(unknown)?;
         let ((outgoing, frames), incoming) = (channel(), request.into_inner());
         if let Some(jobs) = self.jobs.upgrade() {
             // Without the replicator, the stream just ends.

@@ -86,7 +86,7 @@ impl ReplicationHandle {
                 replicator.start_due_work();
             });
         };
-        let stopped = || Refusal::Silent(message!("replication-not-running").into());
+        let stopped = || Refusal::Silent(message!("replication-not-running"));
         let jobs = self.0.get().and_then(mpsc::WeakSender::upgrade).ok_or_else(stopped)?;
         jobs.send(Box::new(job)).await.map_err(|_| stopped())?;
         drop(jobs);
@@ -122,7 +122,7 @@ impl Site for NodeSite {
     type Volume = ServedVolume;
 
     fn node(&self) -> &NodeName {
-        self.control.node()
+        self.control.core.node()
     }
 
     fn clocks(&self) -> Clocks {
@@ -135,7 +135,7 @@ impl Site for NodeSite {
     }
 
     fn state<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
-        self.control.look(look)
+        self.control.core.look(look)
     }
 
     async fn apply(&self, command: ReplicationCommand) -> Result<(), Failure> {

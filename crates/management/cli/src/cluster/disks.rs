@@ -25,7 +25,7 @@ pub fn check_pool(local: &LocalArguments) -> Result<(), CliError> {
     }
     let refusal =
         parity::double_refusal(local.disk.len(), local.fast_disk.len()).filter(|_| local.parity == Some(2));
-    refusal.map_or(Ok(()), |refusal| Err(CliError::Usage(refusal.into())))
+    refusal.map_or(Ok(()), |refusal| Err(CliError::Usage(refusal.to_string())))
 }
 
 /// Checks that at least one disk is given, and that each exists and is given only once. Their contents are checked when

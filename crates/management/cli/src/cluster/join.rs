@@ -129,7 +129,7 @@ impl JoinResult {
 }
 
 fn failed(error: AuthorityError) -> CliError {
-    CliError::Local(error.to_message().into())
+    CliError::Local(gemel_message::with_os_error(&error.to_message()))
 }
 
 impl From<JoinError> for CliError {

@@ -179,7 +179,7 @@ impl SetupInProgress<'_> {
     /// [`CliError::Local`].
     pub fn finish(self, configuration: &str) -> Result<(), CliError> {
         gemel_peer::authority::write_public(&self.places.configuration, configuration)
-            .map_err(|error| CliError::Local(error.to_message().into()))?;
+            .map_err(|error| CliError::Local(gemel_message::with_os_error(&error.to_message())))?;
         self.remove_marker();
         Ok(())
     }

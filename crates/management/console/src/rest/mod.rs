@@ -80,7 +80,7 @@ pub async fn answer(
     };
     let answered = match route.call {
         EVENTS => find_events(&console, &actor, request).await,
-        call => console.calls.call(actor, call, request).await,
+        call => console.calls.call(actor, call, request).await.map(|answer| answer.value),
     };
     match answered.map(|answer| selection.apply(route, answer)) {
         Ok(Some(answer)) => Json(answer).into_response(),

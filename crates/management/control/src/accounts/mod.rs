@@ -140,10 +140,9 @@ pub enum SignInError {
     /// Too many attempts.
     TooMany(Duration),
     /// The link or the password was refused, or could not be saved.
-    Refused(String),
+    Refused(Message),
     /// LDAP sign-in failed.
-    #[error(transparent)]
-    Directory(DirectoryError),
+    Directory(DirectoryError, Message),
 }
 
 impl ToMessage for SignInError {
@@ -152,8 +151,7 @@ impl ToMessage for SignInError {
             Self::Wrong => message!("sign-in-credentials-wrong"),
             Self::Different => message!("passwords-do-not-match"),
             Self::TooMany(wait) => message!("sign-in-rate-limited", seconds = wait.as_secs().max(1)),
-            Self::Refused(reason) => reason.to_message(),
-            Self::Directory(error) => error.to_message(),
+            Self::Refused(reason) | Self::Directory(_, reason) => reason.clone(),
         }
     }
 }
@@ -168,23 +166,14 @@ impl Accounts {
     /// Whether any user could sign in.
     #[must_use]
     pub fn is_anybody(&self) -> bool {
-        self.directory.is_some() || self.control.look(|state| state.users().next().is_some())
+        self.directory.is_some() || self.control.core.look(|state| state.users().next().is_some())
     }
 
-    /// Signs a user in and returns the session key.
+    /// Signs a user in and returns the session key. `code` is that of a second factor, or empty.
     ///
     /// # Errors
     /// [`SignInError`].
-    pub async fn sign_in(&self, name: &str, password: &str, from: IpAddr) -> Result<String, SignInError> {
-        self.sign_in_with_code(name, password, "", from).await
-    }
-
-    /// The same with the code of a second factor.
-    ///
-    /// # Errors
-    /// [`SignInError`].
-    #[doc(hidden)]
-    pub async fn sign_in_with_code(
+    pub async fn sign_in(
         &self,
         name: &str,
         password: &str,
@@ -234,25 +223,25 @@ impl Accounts {
         password: &str,
         (from, keys): (IpAddr, &[ThrottleKey]),
     ) -> Result<String, SignInError> {
-        match directory.sign_in(name, password).await {
+        match gemel_node::ldap::sign_in(directory, name, password).await {
             Ok(role) => {
                 self.lock().throttle.refund(keys);
                 let message = message!("ldap-user-signed-in", name, role, from);
                 self.events.log_info("sign-in", message, &[]);
                 self.begin(Credential::Directory(name.to_owned(), role), from)
             }
-            Err(error) => {
-                self.report_failure(name, from, Some(&error));
+            Err((error, message)) => {
+                self.report_failure(name, from, Some(&message));
                 Err(if error == DirectoryError::Wrong {
                     SignInError::Wrong
                 } else {
-                    SignInError::Directory(error)
+                    SignInError::Directory(error, message)
                 })
             }
         }
     }
 
-    fn report_failure(&self, name: &str, from: IpAddr, error: Option<&DirectoryError>) {
+    fn report_failure(&self, name: &str, from: IpAddr, error: Option<&Message>) {
         // Escaped, so that the name cannot pass for the rest of the message.
         let name = Message::plain(sanitized(name).escape_debug());
         let message = match error {
@@ -281,8 +270,8 @@ impl Accounts {
         self.lock().throttle.refund(&keys);
         let message = message!("password-set-by-link", name, from);
         self.events.log_info("password-set", message, &[]);
-        if self.control.look(|state| state.second_factor(&name).is_some()) {
-            return Err(SignInError::Refused(message!("password-set-sign-in").into()));
+        if self.control.core.look(|state| state.second_factor(&name).is_some()) {
+            return Err(SignInError::Refused(message!("password-set-sign-in")));
         }
         self.begin(Credential::Password(name, hash), from)
     }
@@ -330,7 +319,8 @@ impl Accounts {
                 let is_same = |state: &gemel_cluster::state::ControlState| {
                     state.second_factor(name) == kept.second_factor.as_ref()
                 };
-                let user = self.control.look(|state| state.user(name).filter(|_| is_same(state)).cloned());
+                let user =
+                    self.control.core.look(|state| state.user(name).filter(|_| is_same(state)).cloned());
                 let user = user.filter(|user| user.password.as_ref() == Some(password));
                 (MAX_SESSION_AGE, user.map(|user| (name.to_string(), user.role)))
             }
@@ -379,7 +369,7 @@ impl Accounts {
     #[must_use]
     pub fn script(&self, token: &str, from: IpAddr) -> Option<Actor> {
         let (user_name, name, key) = key::parse_token(token)?;
-        let user: User = self.control.look(|state| state.user(&user_name).cloned())?;
+        let user: User = self.control.core.look(|state| state.user(&user_name).cloned())?;
         let token = user.tokens.get(&name)?;
         let is_right = key::is_same(&token.key, &key.digest());
         let is_good = is_right && token.until_unix_ms.is_none_or(|until| now_ms() <= until);
@@ -391,11 +381,11 @@ impl Accounts {
     /// The local user with this name.
     fn user(&self, name: &str) -> Option<(UserName, User)> {
         let name: UserName = name.parse().ok()?;
-        self.control.look(|state| state.user(&name).cloned()).map(|user| (name, user))
+        self.control.core.look(|state| state.user(&name).cloned()).map(|user| (name, user))
     }
 
     fn begin(&self, proof: Credential, from: IpAddr) -> Result<String, SignInError> {
-        let random = || Key::random().map_err(|error| SignInError::Refused(error.to_string()));
+        let random = || Key::random().map_err(|error| SignInError::Refused(Message::plain(error)));
         let (key, form_key, now) = (random()?, random()?.to_string(), Instant::now());
         let mut inner = self.lock();
         inner.sessions.retain(|_, kept| now - kept.used <= SESSION_IDLE_TIMEOUT);
@@ -404,7 +394,9 @@ impl Accounts {
             oldest.and_then(|oldest| inner.sessions.remove(&oldest));
         }
         let second_factor = match &proof {
-            Credential::Password(name, _) => self.control.look(|state| state.second_factor(name).cloned()),
+            Credential::Password(name, _) => {
+                self.control.core.look(|state| state.second_factor(name).cloned())
+            }
             Credential::Directory(..) => None,
         };
         let kept = StoredSession {
@@ -453,6 +445,6 @@ pub fn network(address: IpAddr) -> IpAddr {
 
 impl From<Refusal> for SignInError {
     fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal.to_message().into())
+        Self::Refused(refusal.to_message())
     }
 }

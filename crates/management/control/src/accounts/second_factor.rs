@@ -14,7 +14,6 @@ use gemel_cluster::name::UserName;
 use gemel_cluster::state::user::is_code_used;
 use gemel_message::message;
 
-#[doc(hidden)]
 impl Accounts {
     /// The secret that a session's user would enrol with, in base32, and the address that authenticator apps read.
     pub fn offer_second_factor(&self, session: &Session) -> Option<(String, String)> {
@@ -26,7 +25,8 @@ impl Accounts {
             .get_mut(&session.key)?
             .offered_secret
             .get_or_insert_with(|| Secret::new_stack(bytes).to_base32());
-        let cluster = self.control.look(|state| state.cluster().map(|cluster| cluster.name.to_string()))?;
+        let cluster =
+            self.control.core.look(|state| state.cluster().map(|cluster| cluster.name.to_string()))?;
         // Names need no escaping.
         Some((
             secret.clone(),
@@ -61,7 +61,7 @@ impl Accounts {
         self.use_code(&name, &present.or(offered.clone()).unwrap_or_default(), code).await?;
         self.lock().throttle.refund(&keys);
         self.control.users.set_second_factor(name.as_str(), offered).await?;
-        let factor = self.control.look(|state| state.second_factor(&name).cloned());
+        let factor = self.control.core.look(|state| state.second_factor(&name).cloned());
         if let Some(kept) = self.lock().sessions.get_mut(&session.key) {
             (kept.second_factor, kept.offered_secret) = (factor, None);
         }
@@ -98,7 +98,7 @@ impl Accounts {
 }
 
 fn wrong() -> SignInError {
-    SignInError::Refused(message!("second-factor-wrong").into())
+    SignInError::Refused(message!("second-factor-wrong"))
 }
 
 /// How long a user waits after this many wrong codes in a row. Only someone who knows the password can cause that.

@@ -60,6 +60,18 @@ impl Core {
         self.quorum().is_some_and(|quorum| quorum.status().view.is_told_of_other_node)
     }
 
+    /// Why a volume's epoch began.
+    pub(crate) fn epoch_reason(&self, record: &VolumeRecord) -> Message {
+        // A local volume begins an epoch only when it is opened.
+        if record.redundancy != gemel_cluster::state::volume::Redundancy::Mirrored {
+            let reopened = message!("epoch-reason-reopened", node = record.primary);
+            if reopened.as_str() == record.reason {
+                return reopened;
+            }
+        }
+        self.quorum().map_or_else(|| record.reason_message(), |quorum| quorum.epoch_reason(record))
+    }
+
     /// Whether a node is reachable. This node always is.
     pub fn is_reachable(&self, node: &NodeName) -> bool {
         *node == self.node || self.peer(node).is_some_and(|peer| peer.is_reachable)
@@ -108,22 +120,22 @@ impl Core {
     }
 
     /// The name of this node.
-    pub(super) fn node(&self) -> &NodeName {
+    pub fn node(&self) -> &NodeName {
         &self.node
     }
 
     /// The quorum of a pair.
-    pub(super) fn quorum(&self) -> Option<&QuorumHandle> {
+    pub fn quorum(&self) -> Option<&QuorumHandle> {
         self.machine.quorum()
     }
 
     /// Reads this node's copy of the control state.
-    pub(super) fn look<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
+    pub fn look<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
         self.machine.read(look)
     }
 
     /// The local (unmirrored) volumes that this node serves.
-    pub(super) fn volume_specs(&self) -> Vec<VolumeSpec> {
+    pub fn volume_specs(&self) -> Vec<VolumeSpec> {
         self.look(|state| {
             let is_own = |record: &&VolumeRecord| record.primary == self.node && record.recovery.is_none();
             let own = state.volumes_of(VolumeKind::Local).filter(is_own);
@@ -145,7 +157,7 @@ impl Core {
     }
 
     /// Deleted volumes whose space this node has not reclaimed yet, clones before their origins.
-    pub(super) fn volumes_to_purge(&self) -> Vec<VolumeId> {
+    pub fn volumes_to_purge(&self) -> Vec<VolumeId> {
         self.look(|state| {
             let awaits = state.tombstones().filter(|(_, tombstone)| tombstone.awaiting.contains(&self.node));
             let mut volumes: Vec<VolumeId> = awaits.map(|(id, _)| id).collect();
@@ -189,7 +201,7 @@ impl Core {
     /// Refuses if only replication may change the volume.
     pub(super) fn check_not_replica(&self, volume: &VolumeName) -> Result<(), Refusal> {
         match self.look(|state| state.volume(volume).is_some_and(|record| state.is_replica(record.id))) {
-            true => Err(Refusal::Impossible(message!("volume-is-replica", volume).into())),
+            true => Err(Refusal::Impossible(message!("volume-is-replica", volume))),
             false => Ok(()),
         }
     }
@@ -201,7 +213,7 @@ impl Core {
             match own.filter(|own| snapshot.is_empty() && own.is_read_only()).map(|own| own.shown()) {
                 None => Ok(snapshot.to_owned()),
                 Some(Some(point)) => Ok(point.name.clone()),
-                Some(None) => Err(Refusal::Impossible(message!("volume-replica-incomplete", volume).into())),
+                Some(None) => Err(Refusal::Impossible(message!("volume-replica-incomplete", volume))),
             }
         })
     }
@@ -265,7 +277,7 @@ impl Core {
         let record = record.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
         if record.primary != self.node {
             let message = message!("volume-served-by-other-node", volume = name, node = record.primary);
-            return Err(Refusal::Elsewhere(message.into()));
+            return Err(Refusal::Elsewhere(message));
         }
         Ok(record)
     }
@@ -277,7 +289,7 @@ pub(super) fn find<'a>(report: &'a EngineReport, disk: &str) -> Result<&'a DiskR
         known.state != DiskState::Spare && (known.id == disk || known.path == disk || is_place)
     };
     let found = report.pool.disks.iter().find(is_it);
-    found.ok_or_else(|| Refusal::NotFound(message!("disk-not-in-pool", disk).into()))
+    found.ok_or_else(|| Refusal::NotFound(message!("disk-not-in-pool", disk)))
 }
 
 /// The mirrored volumes whose data hosts can read.

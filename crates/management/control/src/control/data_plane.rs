@@ -15,7 +15,7 @@ use gemel_message::message;
 use gemel_node::engine::{
     AccessRules, ChapRule, EngineError, EngineHandle, EngineReport, PoolReport, Reply, Request,
 };
-use gemel_node::internal_requests::{ChapSource, InternalRequest, PoolOutlook};
+use gemel_node::internal_requests::{ChapSource, PoolOutlook};
 use gemel_node::volume_access::{VolumeAccess, volume_access};
 use gemel_store_api::space::nearly_full_bytes;
 
@@ -65,7 +65,7 @@ impl DataPlane {
     }
 
     /// The access rules with which the data plane starts.
-    pub(super) fn access_rules(&self) -> AccessRules {
+    pub fn access_rules(&self) -> AccessRules {
         self.core.look(|state| {
             let mut rules = AccessRules { chap: self.secrets.chap_rules(state), ..AccessRules::default() };
             for record in state.volumes() {
@@ -79,7 +79,7 @@ impl DataPlane {
     }
 
     /// Asks the data plane for its current report, in which deleted volumes do not count.
-    pub(crate) async fn report(&self) -> Result<Box<EngineReport>, Refusal> {
+    pub async fn report(&self) -> Result<Box<EngineReport>, Refusal> {
         let mut report = self.ask(Request::Report).await?;
         let outlook = Arc::new(self.ask_outlook().await?);
         *self.outlook.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = outlook;
@@ -100,10 +100,7 @@ impl DataPlane {
             let secrets = self.secrets.clone();
             Arc::new(move |state: &ControlState| secrets.chap_rules(state)) as ChapSource
         });
-        let followed = self
-            .engine
-            .start(|reply| Request::Internal(InternalRequest::CatchUp(state, source, reply)))
-            .await?;
+        let followed = self.engine.start(|reply| Request::CatchUp(state, source, reply)).await?;
         *sent() = Some(chap);
         Ok(followed.await.map_err(|_| EngineError::Ended)??)
     }
@@ -112,7 +109,7 @@ impl DataPlane {
     /// through this node.
     pub async fn catch_up_with(&self, index: u64, volume: Option<VolumeId>) -> Result<(), Refusal> {
         let has_entry = |state: &ControlState| state.applied_index() >= index;
-        let late = || Refusal::Unknown(message!("change-not-confirmed", node = self.core.node).into());
+        let late = || Refusal::Unknown(message!("change-not-confirmed", node = self.core.node));
         if let Some(quorum) = self.core.quorum()
             && !quorum.state_becomes(CATCH_UP_TIMEOUT, has_entry).await
         {
@@ -120,7 +117,7 @@ impl DataPlane {
         }
         self.catch_up().await?;
         let Some(id) = volume else { return Ok(()) };
-        let usable = |reply| Request::Internal(InternalRequest::AwaitUsable(id, CATCH_UP_TIMEOUT, reply));
+        let usable = |reply| Request::AwaitUsable(id, CATCH_UP_TIMEOUT, reply);
         if self.ask(usable).await? { Ok(()) } else { Err(late()) }
     }
 
@@ -129,13 +126,11 @@ impl DataPlane {
         if volumes.is_empty() {
             return Ok(());
         }
-        Ok(self
-            .ask(|reply| Request::Internal(InternalRequest::Follow(self.core.state(), volumes, reply)))
-            .await?)
+        Ok(self.ask(|reply| Request::Follow(self.core.state(), volumes, reply)).await?)
     }
 
     pub(super) async fn ask_outlook(&self) -> Result<PoolOutlook, EngineError> {
-        self.ask(|reply| Request::Internal(InternalRequest::Outlook(reply))).await
+        self.ask(|reply| Request::Outlook(reply)).await
     }
 
     /// The current outlook, unless the data plane hangs.
@@ -151,7 +146,7 @@ impl DataPlane {
 
     /// Starts the resync that repairs this node's map of a volume. Returns whether it did.
     pub(crate) async fn repair_map(&self, volume: VolumeId) -> bool {
-        self.ask(|reply| Request::Internal(InternalRequest::RepairMap(volume, reply))).await.unwrap_or(false)
+        self.ask(|reply| Request::RepairMap(volume, reply)).await.unwrap_or(false)
     }
 
     /// The outlook that came with the last report.
@@ -160,7 +155,7 @@ impl DataPlane {
     }
 
     /// Records that the shutdown has begun. From then on the data plane does not respond.
-    pub(super) fn begin_stop(&self) {
+    pub fn begin_stop(&self) {
         self.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
@@ -184,7 +179,7 @@ impl DataPlane {
 
     /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.
     pub(super) async fn shortage_bytes(&self, free_bytes: u64) -> u64 {
-        self.ask(|reply| Request::Internal(InternalRequest::Shortage(free_bytes, reply))).await.unwrap_or(0)
+        self.ask(|reply| Request::Shortage(free_bytes, reply)).await.unwrap_or(0)
     }
 
     /// Starts to compress if that could free `bytes`. Returns whether either node is compressing to free space.
@@ -196,14 +191,14 @@ impl DataPlane {
 
     /// Has the pool recount its space. A failure is only logged.
     pub async fn recount_space(&self) {
-        if let Err(error) = self.ask(|reply| Request::Internal(InternalRequest::Recount(reply))).await {
+        if let Err(error) = self.ask(|reply| Request::Recount(reply)).await {
             tracing::debug!(%error, "cannot recount the pool's space");
         }
     }
 
     /// The data plane's report, for read-only callers. If the data plane hangs or the node is stopping, returns an
     /// empty report with the pool's last known state, so that the pool's alerts stay active.
-    pub(super) async fn report_in_time(&self) -> Result<Box<EngineReport>, Refusal> {
+    pub async fn report_in_time(&self) -> Result<Box<EngineReport>, Refusal> {
         match tokio::time::timeout(REPORT_TIMEOUT, self.report()).await {
             Ok(Ok(report)) => Ok(report),
             Ok(Err(refusal)) if !self.is_stopping() => Err(refusal),
@@ -217,11 +212,7 @@ impl DataPlane {
     /// Like [`Self::report_in_time`], for callers that cannot use stale data: refuses if the data plane hangs.
     pub(super) async fn current_report(&self) -> Result<Box<EngineReport>, Refusal> {
         let report = self.report_in_time().await?;
-        if report.is_silent {
-            Err(Refusal::Silent(self.core.not_responding_message().into()))
-        } else {
-            Ok(report)
-        }
+        if report.is_silent { Err(Refusal::Silent(self.core.not_responding_message())) } else { Ok(report) }
     }
 }
 

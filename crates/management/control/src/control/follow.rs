@@ -83,7 +83,7 @@ impl Control {
         }
         match states.wait_for(|state| is_known(state)).await {
             Ok(state) => machine::check_cluster(&state, cluster),
-            Err(_) => Err(super::Refusal::Broken(message!("quorum-ended-before-acceptance").into())),
+            Err(_) => Err(super::Refusal::Broken(message!("quorum-ended-before-acceptance"))),
         }
     }
 }

@@ -169,10 +169,10 @@ impl PoolInventory {
                 "" => message!("adopt-nothing-found", node = self.core.node),
                 volume => message!("adopt-volume-not-found", node = self.core.node, volume),
             };
-            return Err(Refusal::NotFound(message.into()));
+            return Err(Refusal::NotFound(message));
         }
         if wanted.len() > 1 && (!request.new_name.is_empty() || request.size_bytes > 0) {
-            return Err(Refusal::Invalid(message!("adopt-options-need-one-volume").into()));
+            return Err(Refusal::Invalid(message!("adopt-options-need-one-volume")));
         }
         let mut adoptions: Vec<(VolumeId, VolumeLabel)> = Vec::new();
         for (id, stored) in wanted {
@@ -181,7 +181,7 @@ impl PoolInventory {
                 state.volume_by_id(origin).is_some() || adoptions.iter().any(|(id, _)| *id == origin)
             };
             if stored.copy.origin.as_ref().is_some_and(|origin| !is_adopted(origin.volume)) {
-                return Err(Refusal::Impossible(message!("adopt-origin-first", volume = name).into()));
+                return Err(Refusal::Impossible(message!("adopt-origin-first", volume = name)));
             }
             let mut label =
                 stored.label.clone().map_or_else(|| new_label(state, *id, stored, request.size_bytes), Ok)?;
@@ -190,13 +190,11 @@ impl PoolInventory {
                 label.name = request.new_name.parse()?;
             }
             if state.volume(&label.name).is_some() {
-                return Err(Refusal::Exists(
-                    message!("adopt-name-taken", taken = label.name, volume = name).into(),
-                ));
+                return Err(Refusal::Exists(message!("adopt-name-taken", taken = label.name, volume = name)));
             }
             if self.core.quorum().is_none() {
                 if stored.copy.is_partial {
-                    return Err(Refusal::Impossible(message!("adopt-copy-incomplete", volume = name).into()));
+                    return Err(Refusal::Impossible(message!("adopt-copy-incomplete", volume = name)));
                 }
                 label.redundancy = Redundancy::Local;
             }
@@ -274,7 +272,7 @@ fn new_label(
 ) -> Result<VolumeLabel, Refusal> {
     let name = name_of(id, stored);
     if size_bytes == 0 {
-        return Err(Refusal::Invalid(message!("adopt-size-required", volume = name).into()));
+        return Err(Refusal::Invalid(message!("adopt-size-required", volume = name)));
     }
     Ok(VolumeLabel {
         name: name.parse()?,

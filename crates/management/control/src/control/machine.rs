@@ -9,7 +9,7 @@ use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::ProposalError;
 use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
-use gemel_message::ToMessage;
+use gemel_message::{Message, ToMessage};
 use gemel_node::state_directory::{StateDirectory, StateError};
 use gemel_peer::quorum::QuorumHandle;
 
@@ -65,8 +65,8 @@ impl From<ProposalError> for Refusal {
     fn from(error: ProposalError) -> Self {
         match error {
             ProposalError::Rejected(rejection) => rejection.into(),
-            ProposalError::Unknown => Self::Unknown(error.to_message().into()),
-            other => Self::Impossible(other.to_message().into()),
+            ProposalError::Unknown => Self::Unknown(error.to_message()),
+            other => Self::Impossible(other.to_message()),
         }
     }
 }
@@ -137,10 +137,10 @@ pub fn check_names(state: &ControlState, cluster: &ClusterName, node: &NodeName)
     check_cluster(state, cluster)?;
     if !state.nodes().any(|(name, _)| name == node) {
         let names: Vec<_> = state.nodes().map(|(name, _)| name.to_string()).collect();
-        return Err(Refusal::Impossible(format!(
+        return Err(Refusal::Impossible(Message::plain(format!(
             "the state directory belongs to node {}, but the configuration says {node}: restore the original name",
             names.join(", ")
-        )));
+        ))));
     }
     Ok(())
 }
@@ -152,10 +152,10 @@ pub fn check_cluster(state: &ControlState, cluster: &ClusterName) -> Result<(), 
         return Ok(());
     }
     let known = known.map_or("none", ClusterName::as_str);
-    Err(Refusal::Impossible(format!(
+    Err(Refusal::Impossible(Message::plain(format!(
         "the state directory belongs to cluster {known}, but the configuration says {cluster}. The cluster name is \
          part of every target name: change it back to {known}, or start over with a different state_dir"
-    )))
+    ))))
 }
 
 pub(super) fn applied(
@@ -174,19 +174,19 @@ fn random_uuid() -> Result<ClusterUuid, Refusal> {
     Ok(ClusterUuid(uuid))
 }
 
-fn with_sources(error: &dyn std::error::Error) -> String {
+fn with_sources(error: &dyn std::error::Error) -> Message {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(source) = cause {
         text = format!("{text}: {source}");
         cause = source.source();
     }
-    text
+    Message::plain(text)
 }
 
 impl From<StateError> for Refusal {
     fn from(error: StateError) -> Self {
-        Self::Broken(error.to_message().into())
+        Self::Broken(error.to_message())
     }
 }
 

@@ -20,7 +20,6 @@ mod members;
 mod monitor;
 mod operation;
 mod policies;
-mod public;
 mod recipients;
 mod refusal;
 mod remotes;
@@ -88,48 +87,29 @@ use gemel_peer::quorum::QuorumHandle;
 use gemel_replication::Activities;
 
 /// The services of the control plane. It has no state of its own.
+#[allow(missing_docs)] // each service is documented with its type
 pub struct Control {
-    // The public fields are for `gemel-api`. They are hidden because the frozen library exports this type.
-    #[doc(hidden)]
     pub core: Arc<Core>,
     secrets: Arc<Secrets>,
-    #[doc(hidden)]
     pub data_plane: Arc<DataPlane>,
-    #[doc(hidden)]
     pub members: Arc<Members>,
     inventory: Arc<PoolInventory>,
-    #[doc(hidden)]
     pub snapshots: Arc<Snapshots>,
-    #[doc(hidden)]
     pub volumes: Arc<Volumes>,
-    #[doc(hidden)]
     pub groups: Arc<Groups>,
-    #[doc(hidden)]
     pub imports: Arc<Imports>,
-    #[doc(hidden)]
     pub retention: Arc<Retention>,
-    #[doc(hidden)]
     pub policies: Arc<Policies>,
-    #[doc(hidden)]
     pub scopes: Scopes,
-    #[doc(hidden)]
     pub hosts: Arc<Hosts>,
-    #[doc(hidden)]
     pub disks: Arc<Disks>,
-    #[doc(hidden)]
     pub verifications: Arc<Verifications>,
-    #[doc(hidden)]
     pub remotes: Arc<Remotes>,
-    #[doc(hidden)]
     pub recipients: Arc<Recipients>,
-    #[doc(hidden)]
     pub users: Arc<Users>,
-    #[doc(hidden)]
     pub monitor: Arc<Monitor>,
-    #[doc(hidden)]
     pub operation: Arc<Operation>,
     /// The configuration that the node was started with.
-    #[doc(hidden)]
     pub config: Config,
 }
 
@@ -223,13 +203,6 @@ impl Control {
             operation,
             config: config.clone(),
         })
-    }
-
-    /// The Unix socket of the management service.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn management_socket(&self) -> &std::path::Path {
-        &self.config.management.socket
     }
 }
 

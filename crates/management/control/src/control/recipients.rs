@@ -10,7 +10,7 @@ use gemel_cluster::name::AlertName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::alert::{AlertTarget, Channel, Level, MINUTES_PER_DAY, MailSecurity};
 use gemel_cluster::state::secret::Secret;
-use gemel_message::{Message, message};
+use gemel_message::message;
 use gemel_rpc::management as messages;
 
 /// The alert recipients.
@@ -26,8 +26,7 @@ impl Recipients {
 
     /// Adds an alert recipient, replacing any that has the same name.
     pub async fn set_alert(&self, request: messages::SetAlertRequest) -> Result<messages::Alert, Refusal> {
-        let alert =
-            request.alert.ok_or_else(|| Refusal::Invalid(message!("alert-recipient-required").into()))?;
+        let alert = request.alert.ok_or_else(|| Refusal::Invalid(message!("alert-recipient-required")))?;
         let name: AlertName = alert.name.parse()?;
         let target = target(alert)?;
         let shown = match &target.channel {
@@ -50,7 +49,7 @@ impl Recipients {
         let _change_lock = self.core.change_lock().await;
         let command = Command::RemoveAlert { name: name.clone() };
         if !changed(&self.core.apply(vec![command]).await?) {
-            return Err(Refusal::NotFound(message!("alert-recipient-not-found", name).into()));
+            return Err(Refusal::NotFound(message!("alert-recipient-not-found", name)));
         }
         self.core.events.log_info("alert-removed", message!("alert-recipient-removed", name), &[]);
         Ok(())
@@ -62,7 +61,7 @@ impl Recipients {
     }
 
     /// The alert recipients with their secrets opened. A secret that cannot be opened stays sealed.
-    pub(crate) fn alert_targets(&self) -> Vec<(AlertName, AlertTarget)> {
+    pub fn alert_targets(&self) -> Vec<(AlertName, AlertTarget)> {
         self.core.look(|state| {
             let targets = state.alerts().map(|(name, target)| {
                 let mut target = target.clone();
@@ -76,7 +75,7 @@ impl Recipients {
 }
 
 fn target(alert: messages::Alert) -> Result<AlertTarget, Refusal> {
-    let invalid = |message: Message| Refusal::Invalid(message.into());
+    let invalid = Refusal::Invalid;
     let secret = |text: String| Some(text).filter(|text| !text.is_empty()).map(Secret::new);
     let least = match alert.severity() {
         messages::Severity::Info => Level::Info,

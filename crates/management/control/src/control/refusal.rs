@@ -4,7 +4,7 @@ use tonic::{Code, Status};
 
 use gemel_cluster::name::NameError;
 use gemel_cluster::state::{Category, Rejection};
-use gemel_message::{ToMessage, message};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::EngineError;
 use gemel_rpc::error;
 use gemel_volume::SnapshotError;
@@ -15,35 +15,35 @@ use gemel_volume::device::DeviceError;
 pub enum Refusal {
     /// An argument, such as a name, size or secret, is invalid.
     #[error("{0}")]
-    Invalid(String),
+    Invalid(Message),
     /// The object does not exist.
     #[error("{0}")]
-    NotFound(String),
+    NotFound(Message),
     /// The object already exists.
     #[error("{0}")]
-    Exists(String),
+    Exists(Message),
     /// The operation is not possible in the current state.
     #[error("{0}")]
-    Impossible(String),
+    Impossible(Message),
     /// The outcome is unknown: the operation may have taken effect, or may do so later.
     #[error("{0}")]
-    Unknown(String),
+    Unknown(Message),
     /// The state has changed since it was read.
     #[error("{0}")]
-    Stale(String),
+    Stale(Message),
     /// Another node must perform the operation.
     #[error("{0}")]
-    Elsewhere(String),
+    Elsewhere(Message),
     /// The data plane is not responding.
     #[error("{0}")]
-    Silent(String),
+    Silent(Message),
     /// An internal failure of the node.
     #[error("{0}")]
-    Broken(String),
+    Broken(Message),
 }
 
 impl ToMessage for Refusal {
-    fn to_message(&self) -> gemel_message::Message {
+    fn to_message(&self) -> Message {
         match self {
             Self::Invalid(text)
             | Self::NotFound(text)
@@ -60,7 +60,7 @@ impl ToMessage for Refusal {
 
 impl From<Rejection> for Refusal {
     fn from(rejection: Rejection) -> Self {
-        let text = String::from(rejection.to_message());
+        let text = rejection.to_message();
         match rejection {
             Rejection::VolumeExists(_) | Rejection::UserExists(_) | Rejection::TokenExists(_) => {
                 Self::Exists(text)
@@ -96,13 +96,13 @@ impl From<Rejection> for Refusal {
 
 impl From<NameError> for Refusal {
     fn from(error: NameError) -> Self {
-        Self::Invalid(error.to_message().into())
+        Self::Invalid(error.to_message())
     }
 }
 
 impl From<EngineError> for Refusal {
     fn from(error: EngineError) -> Self {
-        let text = String::from(error.to_message());
+        let text = error.to_message();
         match error {
             EngineError::NoSuchDisk(_)
             | EngineError::NoSuchVolume(_)
@@ -133,5 +133,17 @@ pub fn status(refusal: Refusal) -> Status {
 
 /// The refusal for a failure of the operating system's random number generator.
 pub(super) fn random_failed(error: impl std::fmt::Display) -> Refusal {
-    Refusal::Broken(message!("random-source-failed", error).into())
+    Refusal::Broken(message!("random-source-failed", error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_of_the_data_plane_keeps_its_code_however_long_its_text_is() {
+        let failed = message!("random-source-failed", error = "x".repeat(4096));
+        let status = status(EngineError::Failed(failed.clone()).into());
+        assert_eq!((error::code(&status), status.message()), ("random-source-failed", failed.as_str()));
+    }
 }

@@ -11,7 +11,7 @@ use gemel_peer::quorum::QuorumHandle;
 impl Control {
     /// Handles a request from the data plane.
     pub async fn decide(&self, request: ControlRequest) {
-        let text = |refusal: Refusal| String::from(refusal.to_message());
+        let text = |refusal: Refusal| refusal.to_message();
         // A failed send means that the requester has been closed.
         match request {
             ControlRequest::PoolOpened(inventory, reply) => {
@@ -51,7 +51,7 @@ impl Control {
                 let present = record.epoch_of_server(epoch, &self.core.node, incarnation);
                 Ok::<_, Rejection>((present, record.reservations.revision))
             })?;
-            epoch = present.ok_or_else(|| Refusal::Elsewhere(message!("reservations-epoch-ended").into()))?;
+            epoch = present.ok_or_else(|| Refusal::Elsewhere(message!("reservations-epoch-ended")))?;
             let save = Command::SaveReservations {
                 volume,
                 epoch,
@@ -83,7 +83,7 @@ impl Control {
                     primary: record.primary.clone(),
                     in_sync: record.in_sync.clone(),
                     first_sequence,
-                    reason: message!("epoch-reason-reopened", node = record.primary).into(),
+                    reason: message!("epoch-reason-reopened", node = record.primary).to_string(),
                 })
             };
             volumes.into_iter().map(command).collect::<Result<Vec<_>, Rejection>>()

@@ -103,7 +103,7 @@ impl Scopes {
         let find = || {
             let found = self.list().into_iter().find(|scope| scope.label == request.label);
             found.ok_or_else(|| {
-                Refusal::NotFound(message!("scope-not-found", scope = request.label.escape_debug()).into())
+                Refusal::NotFound(message!("scope-not-found", scope = request.label.escape_debug()))
             })
         };
         let label = find()?.label;

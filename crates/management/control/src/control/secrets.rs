@@ -62,9 +62,7 @@ impl Secrets {
 
     pub(super) fn seal(&self, placed: SecretWithContext<'_>) -> Result<(), Refusal> {
         let Some(key) = self.key() else {
-            return Err(Refusal::Broken(
-                message!("secrets-cannot-encrypt", reason = self.missing_key()).into(),
-            ));
+            return Err(Refusal::Broken(message!("secrets-cannot-encrypt", reason = self.missing_key())));
         };
         seal(key, placed).map_err(random_failed)
     }

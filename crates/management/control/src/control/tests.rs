@@ -12,7 +12,7 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::{Redundancy, SectorSize};
 use gemel_node::engine::{DiskReport, DiskState, EngineReport, ExpansionPlan, PoolReport, Request};
 use gemel_node::event_log::{self, EventWriter};
-use gemel_node::internal_requests::{InternalRequest, PoolOutlook};
+use gemel_node::internal_requests::PoolOutlook;
 use gemel_rpc::management::{self as messages, Health, VolumeState};
 use gemel_store_api::pool::TierPolicy;
 
@@ -34,7 +34,7 @@ async fn answer_once(requests: &mut Receiver<Request>, disk: DiskReport) {
     if let Some(Request::Report(reply)) = requests.recv().await {
         reply.send(Ok(Box::new(EngineReport { pool, ..EngineReport::default() }))).unwrap();
     }
-    if let Some(Request::Internal(InternalRequest::Outlook(reply))) = requests.recv().await {
+    if let Some(Request::Outlook(reply)) = requests.recv().await {
         reply.send(Ok(PoolOutlook::default())).unwrap();
     }
 }
@@ -60,18 +60,18 @@ fn a_status_does_not_wait_for_a_data_thread_that_hangs() {
     // The data plane answers once and then hangs.
     let disk = DiskReport { id: "1".to_owned(), state: DiskState::Failed, ..DiskReport::default() };
     let answer = answer_once(&mut requests, disk);
-    let (status, ()) = runtime.block_on(async { tokio::join!(control.status(), answer) });
+    let (status, ()) = runtime.block_on(async { tokio::join!(control.monitor.status(), answer) });
     assert_eq!(kinds(&status.unwrap()), [Kind::DiskOutOfService.name()]);
-    let status = runtime.block_on(control.status()).unwrap();
+    let status = runtime.block_on(control.monitor.status()).unwrap();
     // The pool's alert stays active.
     assert_eq!(kinds(&status), [Kind::DataServiceSilent.name(), Kind::DiskOutOfService.name()]);
     assert_eq!((status.health(), status.pools.len()), (Health::Degraded, 0));
 
     // A data plane that has exited is an error, except during shutdown.
     drop(requests);
-    assert!(runtime.block_on(control.status()).is_err());
-    control.begin_stop();
-    let status = runtime.block_on(control.status()).unwrap();
+    assert!(runtime.block_on(control.monitor.status()).is_err());
+    control.data_plane.begin_stop();
+    let status = runtime.block_on(control.monitor.status()).unwrap();
     assert_eq!(kinds(&status), [Kind::DiskOutOfService.name()]);
 }
 
@@ -81,8 +81,13 @@ fn listing_volumes_does_not_wait_for_a_hung_data_plane() {
     let (control, _requests, _writer, runtime) = node(place.path());
     let (volume, volumes, snapshots, known) = runtime.block_on(async {
         control.core.apply(vec![create_data()]).await.unwrap();
-        let known = tokio::time::timeout(2 * REPORT_TIMEOUT, control.volume("data"));
-        tokio::join!(control.look_at_volume("data"), control.volumes(), control.snapshots("data"), known)
+        let known = tokio::time::timeout(2 * REPORT_TIMEOUT, control.volumes.volume("data"));
+        tokio::join!(
+            control.volumes.look_at_volume("data"),
+            control.volumes.volumes(),
+            control.snapshots.snapshots("data"),
+            known
+        )
     });
     let volume = volume.unwrap();
     assert_eq!((volume.state(), volume.size_bytes), (VolumeState::Offline, 64 << 20));
@@ -96,11 +101,16 @@ fn listing_volumes_does_not_wait_for_a_hung_data_plane() {
 fn a_hung_data_plane_gives_last_known_disks_but_no_stale_pool() {
     let place = tempfile::tempdir().unwrap();
     let (control, mut requests, _writer, runtime) = node(place.path());
-    let look = || runtime.block_on(async { tokio::join!(control.look_at_disks(), control.look_at_pool()) });
+    let look = || {
+        runtime.block_on(async { tokio::join!(control.disks.look_at_disks(), control.disks.look_at_pool()) })
+    };
     assert!(matches!(look(), (Err(Refusal::Silent(_)), Err(Refusal::Silent(_)))));
     while requests.try_recv().is_ok() {}
     let disk = DiskReport { id: "1".to_owned(), ..DiskReport::default() };
-    runtime.block_on(async { tokio::join!(control.report(), answer_once(&mut requests, disk)) }).0.unwrap();
+    runtime
+        .block_on(async { tokio::join!(control.data_plane.report(), answer_once(&mut requests, disk)) })
+        .0
+        .unwrap();
     let (disks, pool) = look();
     let disks = disks.unwrap();
     assert_eq!((disks.len(), disks[0].id.as_str()), (1, "1"));
@@ -114,7 +124,7 @@ fn scrub_status_does_not_wait_for_the_data_plane_but_scrub_start_does() {
     let (control, _requests, _writer, runtime) = node(place.path());
     let scrub = |action: &str| {
         let request = messages::ControlScrubRequest { action: action.to_owned(), ..Default::default() };
-        tokio::time::timeout(2 * REPORT_TIMEOUT, control.control_scrub(request))
+        tokio::time::timeout(2 * REPORT_TIMEOUT, control.disks.control_scrub(request))
     };
     let (status, start) = runtime.block_on(async { tokio::join!(scrub("status"), scrub("start")) });
     assert!(matches!(status, Ok(Err(Refusal::Silent(_)))));
@@ -129,24 +139,20 @@ fn on_a_node(test: impl AsyncFnOnce(&Control)) -> Vec<TierPolicy> {
     let data_plane = async {
         while let Some(request) = requests.recv().await {
             match request {
-                Request::Report(reply) | Request::Internal(InternalRequest::ReportVolume(_, reply)) => {
+                Request::Report(reply) | Request::ReportVolume(_, reply) => {
                     drop(reply.send(Ok(Box::default())))
                 }
-                Request::Internal(InternalRequest::Outlook(reply)) => {
-                    drop(reply.send(Ok(Default::default())))
-                }
+                Request::Outlook(reply) => drop(reply.send(Ok(Default::default()))),
                 Request::Inventory(reply) => drop(reply.send(Ok(None))),
                 Request::OpenVolume(spec, reply) => {
                     policies.push(spec.tier);
                     drop(reply.send(Ok(())));
                 }
-                Request::Internal(
-                    InternalRequest::Follow(state, _, reply) | InternalRequest::CatchUp(state, _, reply),
-                ) => {
+                Request::Follow(state, _, reply) | Request::CatchUp(state, _, reply) => {
                     policies.extend(state.volumes().map(|record| TierPolicy::from(record.tier)));
                     drop(reply.send(Ok(())));
                 }
-                Request::Internal(InternalRequest::Expand(.., reply)) => {
+                Request::ExpandPool(.., reply) => {
                     let plan = ExpansionPlan { capacity_bytes: (1000, 2000), ..ExpansionPlan::default() };
                     drop(reply.send(Ok((plan, (1, 1)))));
                 }
@@ -170,7 +176,7 @@ fn an_expansion_says_whether_the_other_pool_limits() {
     on_a_node(async |control| {
         for (capacity_bytes, limiting) in [(1000, ("b", 1000)), (1990, ("", 0)), (3000, ("", 0))] {
             let peer = messages::Pool { node: "b".to_owned(), capacity_bytes, ..Default::default() };
-            let plan = control.expand_pool(Default::default(), Some(peer)).await.unwrap();
+            let plan = control.disks.expand_pool(Default::default(), Some(peer)).await.unwrap();
             assert_eq!((plan.limiting_node.as_str(), plan.limiting_capacity_bytes), limiting);
         }
     });
@@ -180,7 +186,7 @@ fn an_expansion_says_whether_the_other_pool_limits() {
 fn paths_must_be_absolute() {
     on_a_node(async |control| {
         let request = messages::ExpandPoolRequest { paths: vec!["sdb".to_owned()], ..Default::default() };
-        assert!(matches!(control.expand_pool(request, None).await, Err(Refusal::Invalid(_))));
+        assert!(matches!(control.disks.expand_pool(request, None).await, Err(Refusal::Invalid(_))));
     });
 }
 
@@ -189,12 +195,12 @@ fn a_tier_policy_reaches_the_data_plane_even_without_a_fast_tier() {
     let policies = on_a_node(async |control| {
         let (name, tier) = ("data".to_owned(), "ssd".to_owned());
         let create = messages::CreateVolumeRequest { name, size_bytes: 1 << 30, tier, ..Default::default() };
-        let volume = control.create_volume(create).await.unwrap();
+        let volume = control.volumes.create_volume(create, None).await.unwrap();
         assert_eq!(volume.tier, "fast");
         assert!(volume.tier_note.contains("no effect yet"), "{}", volume.tier_note);
         let set = |tier: &str| {
             let (name, tier) = ("data".to_owned(), tier.to_owned());
-            control.set_volume(messages::SetVolumeRequest { name, tier, ..Default::default() }, None)
+            control.volumes.set_volume(messages::SetVolumeRequest { name, tier, ..Default::default() }, None)
         };
         assert_eq!(set("").await.unwrap().tier, "fast");
         assert!(matches!(set("tape").await, Err(Refusal::Invalid(_))));
@@ -230,10 +236,10 @@ fn a_new_volume_is_opened_although_its_caller_has_left() {
         }
     };
     runtime.block_on(futures::future::select(
-        Box::pin(control.create_volume(create)),
+        Box::pin(control.volumes.create_volume(create, None)),
         Box::pin(leave_at_first_wait),
     ));
-    assert!(control.primary_of("data").is_some());
+    assert!(control.core.primary_of("data").is_some());
     let mut queued = std::iter::from_fn(|| requests.try_recv().ok());
     assert!(queued.any(|request| matches!(request, Request::OpenVolume(..))));
 }

@@ -116,16 +116,12 @@ impl Users {
     }
 
     /// Sets a password.
-    pub(crate) async fn set_own_password(
-        &self,
-        name: &UserName,
-        password: &str,
-    ) -> Result<PasswordHash, Refusal> {
+    pub async fn set_own_password(&self, name: &UserName, password: &str) -> Result<PasswordHash, Refusal> {
         self.keep_password(name, password, None).await
     }
 
     /// Sets a user's password, given the key of a valid password link.
-    pub(crate) async fn set_password_by_link(
+    pub async fn set_password_by_link(
         &self,
         name: &str,
         key: &str,
@@ -171,7 +167,7 @@ impl Users {
             self.secrets.open((SecretContext::second_factor(name), &mut secret)).ok().and(secret.clear());
         opened
             .map(|text| Some(text.to_owned()))
-            .ok_or_else(|| Refusal::Broken(message!("second-factor-unreadable", user = name).into()))
+            .ok_or_else(|| Refusal::Broken(message!("second-factor-unreadable", user = name)))
     }
 
     /// Records that a one-time code was used, and returns whether it was new. Users must be able to sign in without a quorum,
@@ -225,7 +221,7 @@ impl Users {
         if role > max_role {
             let message =
                 message!("api-token-role-too-high", user, max = role_name(max_role), role = role_name(role));
-            return Err(Refusal::Impossible(message.into()));
+            return Err(Refusal::Impossible(message));
         }
         let scope = scope_of(&request)?;
         if scope.is_some() {
@@ -270,7 +266,7 @@ impl Users {
         let _change_lock = self.core.change_lock().await;
         let command = Command::RemoveToken { user: user.clone(), name: name.clone() };
         if !changed(&self.core.apply(vec![command]).await?) {
-            return Err(Refusal::NotFound(message!("api-token-not-found", user, name).into()));
+            return Err(Refusal::NotFound(message!("api-token-not-found", user, name)));
         }
         self.core.events.log_info("token-removed", message!("api-token-removed", name, user), &[]);
         Ok(())
@@ -281,7 +277,7 @@ impl Users {
         if asking == Role::Administrator || changes.count(user, Instant::now()) {
             return Ok(());
         }
-        Err(Refusal::Impossible(message!("api-token-changes-exceeded", user, max = MAX_TOKEN_CHANGES).into()))
+        Err(Refusal::Impossible(message!("api-token-changes-exceeded", user, max = MAX_TOKEN_CHANGES)))
     }
 
     /// Revokes all identities of an administrator.
@@ -361,11 +357,9 @@ fn scope_of(request: &messages::CreateApiTokenRequest) -> Result<Option<Scope>, 
             Ok(Some(Scope { key: key.trim().to_owned(), value: value.trim().to_owned(), quota_bytes }))
         }
         (None, None) if request.scope.is_empty() => Ok(None),
-        (None, _) if request.scope.is_empty() => {
-            Err(Refusal::Invalid(message!("token-quota-needs-scope").into()))
-        }
+        (None, _) if request.scope.is_empty() => Err(Refusal::Invalid(message!("token-quota-needs-scope"))),
         (None, _) => {
-            Err(Refusal::Invalid(message!("label-needs-value", text = request.scope.escape_debug()).into()))
+            Err(Refusal::Invalid(message!("label-needs-value", text = request.scope.escape_debug())))
         }
     }
 }
@@ -394,14 +388,14 @@ fn message(state: &ControlState, name: &UserName, user: &User) -> messages::User
 
 impl From<PasswordError> for Refusal {
     fn from(error: PasswordError) -> Self {
-        let text = String::from(argument!(error));
+        let text = argument!(error);
         if error == PasswordError::Length { Self::Invalid(text) } else { Self::Broken(text) }
     }
 }
 
 impl From<UnknownRole> for Refusal {
     fn from(error: UnknownRole) -> Self {
-        Self::Invalid(argument!(error).into())
+        Self::Invalid(argument!(error))
     }
 }
 

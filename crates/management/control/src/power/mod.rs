@@ -60,7 +60,7 @@ impl PowerReport {
             state: self.supply.name().to_owned(),
             charge_percent: self.reading.charge_percent,
             runtime_seconds: self.reading.runtime_seconds,
-            trouble: self.trouble.clone().into(),
+            trouble: self.trouble.to_string(),
         }
     }
 
@@ -71,20 +71,20 @@ impl PowerReport {
             Supply::OnBattery => Some(PowerAlert {
                 is_silence: false,
                 is_error: false,
-                message: self.on_battery(node).into(),
-                action: message!("power-on-battery-action").into(),
+                message: self.on_battery(node),
+                action: message!("power-on-battery-action"),
             }),
             Supply::Low => Some(PowerAlert {
                 is_silence: false,
                 is_error: true,
-                message: self.battery_low(node).into(),
-                action: message!("no-action-battery-low").into(),
+                message: self.battery_low(node),
+                action: message!("no-action-battery-low"),
             }),
             Supply::Unknown if self.is_silent_for_long => Some(PowerAlert {
                 is_silence: true,
                 is_error: false,
-                message: message!("power-state-unknown", node, reason = self.trouble).into(),
-                action: message!("power-state-unknown-action", ups = self.ups, node).into(),
+                message: message!("power-state-unknown", node, reason = self.trouble),
+                action: message!("power-state-unknown-action", ups = self.ups, node),
             }),
             _ => None,
         }
@@ -120,9 +120,9 @@ pub struct PowerAlert {
     /// Whether service or redundancy is about to be lost.
     pub is_error: bool,
     /// A description of the problem.
-    pub message: String,
+    pub message: Message,
     /// What to do.
-    pub action: String,
+    pub action: Message,
 }
 
 /// Monitors a UPS and acts on its state.
@@ -203,7 +203,7 @@ impl Power {
     }
 
     fn report_change(&self, before: Option<Supply>, report: &PowerReport) {
-        let node = self.control.node().as_str();
+        let node = self.control.core.node().as_str();
         match report.supply {
             Supply::OnBattery => self.events.log_warning("power-lost", report.on_battery(node), &[]),
             Supply::Low if !report.trouble.is_empty() => {
@@ -254,7 +254,7 @@ impl Power {
     /// The action for a battery that has been low for `since`, given the current state of both rooms.
     async fn decide(&self, since: Duration) -> Step {
         let (other, name) = self.other().await;
-        let is_first = name.is_none_or(|other| self.control.node().as_str() < other.as_str());
+        let is_first = name.is_none_or(|other| self.control.core.node().as_str() < other.as_str());
         decide(Supply::Low, since, other, is_first)
     }
 
@@ -308,7 +308,7 @@ impl Power {
         let left = self.control.monitor.power().and_then(|power| power.reading.runtime_seconds).unwrap_or(0);
         let command = tokio::process::Command::new(program)
             .args(arguments)
-            .env("GEMEL_NODE", self.control.node().as_str())
+            .env("GEMEL_NODE", self.control.core.node().as_str())
             .env("GEMEL_SECONDS", limit.as_secs().to_string())
             .env("GEMEL_BATTERY_SECONDS", left.to_string())
             .kill_on_drop(true)

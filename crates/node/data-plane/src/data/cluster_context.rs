@@ -12,7 +12,7 @@ use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_node::event_log::EventReporter;
 use gemel_node::state_directory::StateDirectory;
 use gemel_pair::ClusterContext;
@@ -45,6 +45,10 @@ impl ClusterContext for NodeContext {
         });
     }
 
+    fn explain_epoch(&self, volume: VolumeId, reason: &Message) {
+        self.quorum.explain_epoch(volume, reason.clone());
+    }
+
     fn has_lease(&self) -> bool {
         self.health.get() != StoreHealth::Gone
             && self.quorum.lease().is_held(clock_ms(), self.seen_index.get())
@@ -67,19 +71,18 @@ impl ClusterContext for NodeContext {
         (self.health.get(), peer.map_or(StoreHealth::Well, |peer| peer.store))
     }
 
-    fn peer_trouble(&self) -> String {
+    fn peer_trouble(&self) -> Message {
         let status = self.quorum.status();
         let Some(peer) = status.peers.iter().find(|peer| peer.name == self.peer) else {
-            return message!("peer-trouble-not-configured").into();
+            return message!("peer-trouble-not-configured");
         };
-        let trouble = match (peer.is_reachable, peer.store) {
+        match (peer.is_reachable, peer.store) {
             (true, StoreHealth::Gone) => message!("peer-trouble-stopped"),
             (true, StoreHealth::Stuck) => message!("peer-trouble-stalled"),
             (true, StoreHealth::Well) => message!("peer-trouble-not-responding"),
             (false, _) if peer.reason.is_empty() => message!("peer-trouble-unreachable"),
             (false, _) => message!("peer-trouble-unreachable-because", reason = peer.reason),
-        };
-        trouble.into()
+        }
     }
 
     fn promised(&self, volume: VolumeId) -> u32 {
@@ -91,7 +94,7 @@ impl ClusterContext for NodeContext {
         self.promises.save(volume, epoch)
     }
 
-    fn event(&self, volume: &VolumeRecord, message: String) {
+    fn event(&self, volume: &VolumeRecord, message: Message) {
         self.events.log_warning("volume-mirror", message, &[("volume", volume.name.to_string())]);
     }
 }

@@ -97,7 +97,7 @@ impl DamageWatch {
         if self.needs_scrub
             && let Err(error) = scrubber.start().await
         {
-            tracing::warn!(error, "cannot start the scrub that lists the unreadable data");
+            tracing::warn!(%error, "cannot start the scrub that lists the unreadable data");
         }
         let saving = async {
             while !self.store.is_offline() {

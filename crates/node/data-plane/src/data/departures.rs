@@ -49,7 +49,7 @@ impl Departures {
         };
         // A superblock has only the beginning of the English text.
         let whole = saved.map(|saved| saved.reason).filter(|whole| whole.starts_with(reason.as_str()));
-        let reason = whole.unwrap_or_else(|| reason.as_str().into());
+        let reason = whole.unwrap_or_else(|| reason.clone());
         Some(Departure { is_missing: disk.state == DiskState::Missing, reason })
     }
 

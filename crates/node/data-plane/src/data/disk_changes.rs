@@ -17,7 +17,7 @@ use gemel_array::superblock::Uuid;
 use gemel_array::{DiskState, DiskStatus, ReplaceError, Slot, Tier, pool_of};
 use gemel_disk::encrypted::record::DATA_START;
 use gemel_disk::{Disk, OpenOptions, Opened};
-use gemel_message::{ToMessage, message};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::DiskChange;
 use gemel_store::Store;
 
@@ -25,7 +25,7 @@ impl DiskPool {
     pub(super) async fn do_change(&self, change: DiskChange) -> Result<(), PoolError> {
         match change {
             DiskChange::Fail { disk, force } => self.fail(&disk, force).await,
-            DiskChange::Retire { disk, reason, is_read } => self.retire(&disk, &reason, is_read).await,
+            DiskChange::Retire { disk, reason, is_read } => self.retire(&disk, reason, is_read).await,
             DiskChange::Replace { disk, path, force } => self.replace(disk.as_deref(), path, force).await,
             DiskChange::AddSpare(path) => self.add_spare(path, None, false).await,
             DiskChange::RemoveSpare(path) => self.remove_spare(&path).await,
@@ -54,11 +54,11 @@ impl DiskPool {
     async fn fail(&self, disk: &str, force: bool) -> Result<(), PoolError> {
         let status = self.find(disk)?;
         let array = self.store.array();
-        let reason = String::from(message!("disk-reason-failed-by-administrator"));
+        let reason = message!("disk-reason-failed-by-administrator");
         let failed = if force {
-            array.fail_regardless(status.slot, &reason).await
+            array.fail_regardless(status.slot, reason).await
         } else {
-            array.fail(status.slot, &reason).await
+            array.fail(status.slot, reason).await
         };
         failed.or_else(|_| {
             if force {
@@ -68,7 +68,7 @@ impl DiskPool {
         })
     }
 
-    async fn retire(&self, disk: &str, reason: &str, is_read: bool) -> Result<(), PoolError> {
+    async fn retire(&self, disk: &str, reason: Message, is_read: bool) -> Result<(), PoolError> {
         let slot = self.find(disk)?.slot;
         let retired = match is_read {
             _ if self.store.array().tier_of_slot(slot) == Tier::Fast
@@ -116,8 +116,8 @@ impl DiskPool {
         let refused = match array.try_spare(&new).await {
             Err(error) => Some(message!("disk-replacement-not-writable", new, error)),
             Ok(()) => {
-                let reason = String::from(message!("disk-reason-replaced-by-administrator"));
-                let retired = self.store.retire_disk(slot, &reason).await;
+                let reason = message!("disk-reason-replaced-by-administrator");
+                let retired = self.store.retire_disk(slot, reason).await;
                 retired.is_err().then(|| message!("disk-replace-still-needed"))
             }
         };

@@ -77,37 +77,19 @@ pub struct DiskPool {
 pub enum PoolOpenError {
     /// More disks are missing than parity covers, and the node is part of a pair.
     #[error("{0}")]
-    TooFew(String),
+    TooFew(Message),
     /// Any other reason.
     #[error("{0}")]
-    Other(String),
-}
-
-impl From<String> for PoolOpenError {
-    fn from(reason: String) -> Self {
-        Self::Other(reason)
-    }
+    Other(Message),
 }
 
 impl From<Message> for PoolOpenError {
     fn from(reason: Message) -> Self {
-        Self::Other(reason.into())
+        Self::Other(reason)
     }
 }
 
 impl DiskPool {
-    /// Opens the pool on the configured disks and recovers it, for a node that has no control state.
-    pub async fn open(
-        engine: &Engine,
-        kick: &Kick,
-        config: &Config,
-        runtime: RuntimeHandle,
-        buffers: BufferPool,
-        events: &EventReporter,
-    ) -> Result<Self, PoolOpenError> {
-        Self::open_for(&ControlState::new(), (engine, kick), config, runtime, buffers, events).await
-    }
-
     /// Opens and recovers the pool on the configured disks, if it is the one that `state` and the disk registry expect.
     /// Missing disks are reported, and the pool opens degraded if parity allows.
     pub async fn open_for(
@@ -316,7 +298,7 @@ pub(super) fn note_disks(array: &Array, configured: &[PathBuf], pages: &mut Regi
 pub(super) fn with_hint(error: &gemel_array::OpenError, has_peer: bool) -> PoolOpenError {
     match error {
         gemel_array::OpenError::TooFew { .. } if has_peer => {
-            PoolOpenError::TooFew(message!("pool-too-few-disks-in-pair", error).into())
+            PoolOpenError::TooFew(message!("pool-too-few-disks-in-pair", error))
         }
         gemel_array::OpenError::NoPool(_) => message!("pool-needs-format", error).into(),
         _ => error.to_message().into(),
@@ -608,7 +590,7 @@ impl Pool for DiskPool {
         awaited.map(|(volume, address)| (VolumeId(volume), BlockAddress(address))).collect()
     }
 
-    async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), String> {
+    async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), Message> {
         let blocks = blocks.iter().map(|(volume, address)| (volume.0, address.0)).collect();
         self.registry.change(|pages| pages.awaited = blocks).await
     }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use futures::lock::Mutex;
 use serde::{Deserialize, Serialize};
 
-use gemel_message::{argument, message};
+use gemel_message::{Message, argument, message};
 use gemel_node::config::PoolConfig;
 use gemel_node::disks::{Priority, ScrubProgress};
 use gemel_peer::authority::write_secret;
@@ -115,32 +115,32 @@ impl RegistryContents {
 
 impl DiskRegistry {
     /// Opens the registry in a state directory. It is empty if the file does not exist.
-    pub fn open(state_dir: &Path) -> Result<Self, String> {
+    pub fn open(state_dir: &Path) -> Result<Self, Message> {
         let path = state_dir.join(NAME);
         let pages = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
                 .map_err(|error| message!("disk-registry-invalid", path = path.display(), error))?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => RegistryContents::default(),
             Err(error) => {
-                return Err(message!("disk-registry-read-failed", path = path.display(), error).into());
+                return Err(message!("disk-registry-read-failed", path = path.display(), error));
             }
         };
         Ok(Self { path, pages: RefCell::new(pages), writing: Mutex::new(()) })
     }
 
     /// Deletes the registry in a state directory.
-    pub fn begin_anew(state_dir: &Path) -> Result<(), String> {
+    pub fn begin_anew(state_dir: &Path) -> Result<(), Message> {
         let path = state_dir.join(NAME);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(message!("disk-registry-remove-failed", path = path.display(), error).into())
+                Err(message!("disk-registry-remove-failed", path = path.display(), error))
             }
             _ => Ok(()),
         }
     }
 
     /// Allows the next start of the node with this state directory to use an older copy of its pool.
-    pub fn accept_older_pool(state_dir: &Path) -> Result<(), String> {
+    pub fn accept_older_pool(state_dir: &Path) -> Result<(), Message> {
         let registry = Self::open(state_dir)?;
         write(&registry.path, &RegistryContents { accepts_older_pool: true, ..registry.pages() })
     }
@@ -152,7 +152,7 @@ impl DiskRegistry {
     }
 
     /// Changes the contents durably. On failure they stay unchanged.
-    pub async fn change(&self, change: impl FnOnce(&mut RegistryContents)) -> Result<(), String> {
+    pub async fn change(&self, change: impl FnOnce(&mut RegistryContents)) -> Result<(), Message> {
         let _one_at_a_time = self.writing.lock().await;
         let before = self.pages();
         change(&mut self.pages.borrow_mut());
@@ -163,15 +163,15 @@ impl DiskRegistry {
         let path = self.path.clone();
         let written = match tokio::task::spawn_blocking(move || write(&path, &pages)).await {
             Ok(written) => written,
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(Message::plain(error)),
         };
         written.inspect_err(|_| drop(self.pages.replace(before)))
     }
 }
 
-fn write(path: &Path, pages: &RegistryContents) -> Result<(), String> {
-    let text = serde_json::to_string_pretty(pages).map_err(|error| error.to_string())?;
-    write_secret(path, &text).map_err(|error| argument!(error).into())
+fn write(path: &Path, pages: &RegistryContents) -> Result<(), Message> {
+    let text = serde_json::to_string_pretty(pages).map_err(Message::plain)?;
+    write_secret(path, &text).map_err(|error| argument!(error))
 }
 
 /// Name of the file.

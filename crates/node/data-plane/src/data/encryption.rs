@@ -277,7 +277,7 @@ async fn looks_blank(disk: &Rc<dyn Disk>) -> bool {
 
 /// Destroys the encryption headers of disks. Does nothing if any disk is in use. Returns the number of destroyed keys,
 /// and the disks that need further action.
-pub fn erase(engine: &Engine, paths: &[PathBuf]) -> Result<(usize, Vec<String>), Message> {
+pub fn erase(engine: &Engine, paths: &[PathBuf]) -> Result<(usize, Vec<Message>), Message> {
     let (mut disks, mut left) = (Vec::new(), Vec::<Message>::new());
     for path in paths {
         match gemel_disk::open(engine, path, &OpenOptions::default()) {
@@ -299,7 +299,7 @@ pub fn erase(engine: &Engine, paths: &[PathBuf]) -> Result<(usize, Vec<String>),
             Err(error) => left.push(message!("pool-disk-problem", path, error)),
         }
     }
-    Ok((erased, left.into_iter().map(String::from).collect()))
+    Ok((erased, left))
 }
 
 /// Destroys the encryption header of a disk. Returns the number of destroyed keys, and why data may still be readable.

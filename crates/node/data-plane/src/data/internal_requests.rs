@@ -1,4 +1,4 @@
-//! Handles the requests of [`gemel_node::internal_requests`]. None waits for the queue of changes, because writes that
+//! Handles the requests that must not wait for the queue of changes, because writes that
 //! wait for space depend on them.
 
 use std::rc::Rc;
@@ -8,24 +8,26 @@ use futures::FutureExt;
 
 use super::pool::Pool;
 use super::{DataThread, answer};
+use gemel_base::units::VolumeId;
 use gemel_message::message;
-use gemel_node::internal_requests::InternalRequest;
+use gemel_node::engine::{Reply, Request};
 use gemel_volume::VolumeControl;
 
 impl<P: Pool> DataThread<P> {
-    pub(super) fn handle_internal(self: &Rc<Self>, request: InternalRequest) {
+    /// Returns a request that has to wait its turn instead.
+    pub(super) fn handle_at_once(self: &Rc<Self>, request: Request) -> Option<Request> {
         match request {
-            InternalRequest::Follow(state, labelled, reply) => {
+            Request::Follow(state, labelled, reply) => {
                 let follower = self.follower.clone();
                 follower.follow(&state);
                 self.spawn_request(reply, async move { follower.store_labels(&labelled).await });
             }
-            InternalRequest::CatchUp(state, chap, reply) => {
+            Request::CatchUp(state, chap, reply) => {
                 self.follower.follow(&state);
                 chap.into_iter().for_each(|source| self.follower.set_chap_source(source));
                 self.spawn_request(reply, self.server.revocations_drained().map(Ok));
             }
-            InternalRequest::AwaitUsable(id, timeout, reply) => {
+            Request::AwaitUsable(id, timeout, reply) => {
                 let volumes = self.volumes.clone();
                 let usable = async move {
                     while !volumes
@@ -40,7 +42,7 @@ impl<P: Pool> DataThread<P> {
                     tokio::time::timeout(timeout, usable).map(|waited| Ok(waited.is_ok())),
                 );
             }
-            InternalRequest::SnapshotSpace(id, snapshot, timeout, reply) => match self.device(id) {
+            Request::SnapshotSpace(id, snapshot, timeout, reply) => match self.device(id) {
                 Ok(volume) => {
                     self.follower.prepare_snapshot(&volume);
                     let dropped =
@@ -55,24 +57,17 @@ impl<P: Pool> DataThread<P> {
                 }
                 Err(error) => answer(reply, Err(error)),
             },
-            InternalRequest::ReportVolume(id, reply) => answer(reply, Ok(Box::new(self.report(Some(id))))),
-            InternalRequest::HandOver(id, reason, reply) => {
-                answer(
-                    reply,
-                    Ok(self.mirrored.as_ref().is_some_and(|own| own.node().hand_over(id, &reason))),
-                );
+            Request::ReportVolume(id, reply) => answer(reply, Ok(Box::new(self.report(Some(id))))),
+            Request::HandOver(id, reason, reply) => {
+                answer(reply, Ok(self.mirrored.as_ref().is_some_and(|own| own.node().hand_over(id, reason))));
             }
-            InternalRequest::Outlook(reply) => answer(reply, Ok(self.pool.outlook())),
-            // It waits its turn among the other changes to the disks.
-            InternalRequest::Expand(..) => {}
-            InternalRequest::Recount(reply) => {
+            Request::Outlook(reply) => answer(reply, Ok(self.pool.outlook())),
+            Request::Recount(reply) => {
                 let pool = self.pool.clone();
                 self.spawn_request(reply, async move { Ok(pool.recount().await?) });
             }
-            InternalRequest::Shortage(free_bytes, reply) => {
-                answer(reply, Ok(self.pool.shortage_bytes(free_bytes)))
-            }
-            InternalRequest::Rollbacks(state, reply) => {
+            Request::Shortage(free_bytes, reply) => answer(reply, Ok(self.pool.shortage_bytes(free_bytes))),
+            Request::Rollbacks(state, reply) => {
                 let rollback = |id| {
                     let volume = self.volumes.get(id)?.unit.device()?;
                     if let Some((mark, cursor)) = state.saved_rollback(id) {
@@ -85,42 +80,39 @@ impl<P: Pool> DataThread<P> {
                 };
                 answer(reply, Ok(state.volumes().map(|record| record.id).filter_map(rollback).collect()));
             }
-            InternalRequest::Group(request) => self.handle_group(request),
-            InternalRequest::StoredSettings(id, reply) => answer(reply, Ok(self.pool.settings(id))),
-            InternalRequest::Compress(reply) => {
+            Request::Group(request) => self.handle_group(request),
+            Request::StoredSettings(id, reply) => answer(reply, Ok(self.pool.settings(id))),
+            Request::Compress(reply) => {
                 self.pool.begin_compressing();
                 answer(reply, Ok(()));
             }
-            InternalRequest::RepairMap(id, reply) => {
-                let Some(mirrored) = self.mirrored.clone() else { return answer(reply, Ok(false)) };
-                if self.device(id).is_ok() && mirrored.node().report(id).is_none() {
-                    // A local volume has no copy to be repaired from.
-                    let pool = self.pool.clone();
-                    return self.spawn_request(reply, async move {
-                        Ok(pool.unblock_merges(id).await.map(|()| false)?)
-                    });
-                }
-                let is_leaving =
-                    mirrored.node().hand_over(id, &String::from(message!("handover-for-map-repair")));
-                // Failback would return the volume before the next request.
-                let started = async move {
-                    while !mirrored.node().resync_damaged_map(id) {
-                        tokio::time::sleep(HANDOVER_POLL).await;
-                    }
-                };
-                let timeout = if is_leaving { HANDOVER_TIMEOUT } else { Duration::ZERO };
-                self.spawn_request(
-                    reply,
-                    tokio::time::timeout(timeout, started).map(|started| Ok(started.is_ok())),
-                );
-            }
-            InternalRequest::Verify(id, from, reply) => {
-                self.spawn_request(reply, self.verify(id, from).map(Ok))
-            }
-            InternalRequest::PollStarved(id, reply) => {
+            Request::RepairMap(id, reply) => self.repair_map(id, reply),
+            Request::Verify(id, from, reply) => self.spawn_request(reply, self.verify(id, from).map(Ok)),
+            Request::PollStarved(id, reply) => {
                 answer(reply, self.device(id).map(|volume| VolumeControl(&volume).poll_starved()))
             }
+            change => return Some(change),
         }
+        None
+    }
+
+    fn repair_map(&self, id: VolumeId, reply: Reply<bool>) {
+        let Some(mirrored) = self.mirrored.clone() else { return answer(reply, Ok(false)) };
+        if self.device(id).is_ok() && mirrored.node().report(id).is_none() {
+            // A local volume has no copy to be repaired from.
+            let pool = self.pool.clone();
+            return self
+                .spawn_request(reply, async move { Ok(pool.unblock_merges(id).await.map(|()| false)?) });
+        }
+        let is_leaving = mirrored.node().hand_over(id, message!("handover-for-map-repair"));
+        // Failback would return the volume before the next request.
+        let started = async move {
+            while !mirrored.node().resync_damaged_map(id) {
+                tokio::time::sleep(HANDOVER_POLL).await;
+            }
+        };
+        let timeout = if is_leaving { HANDOVER_TIMEOUT } else { Duration::ZERO };
+        self.spawn_request(reply, tokio::time::timeout(timeout, started).map(|started| Ok(started.is_ok())));
     }
 }
 

@@ -74,7 +74,7 @@ struct OldPool {
 }
 
 /// Checks the other node's status. An error says why this node's data is still needed.
-type PeerCheck = fn(&NodeName, &Status) -> Result<(), String>;
+type PeerCheck = fn(&NodeName, &Status) -> Result<(), Message>;
 
 impl<'a> PoolRecreator<'a> {
     /// Prepares to recreate the pool on the disks in the configuration and the disk registry.
@@ -173,12 +173,12 @@ impl<'a> PoolRecreator<'a> {
         let found: Vec<String> = found.into_iter().flatten().map(|pool| pool.to_string()).collect();
         let count = |pool: Option<&String>| found.iter().filter(|found| Some(*found) == pool).count();
         if count(pools.last()) == disks.len() {
-            return self.registry.change(|old| *old = pages).await.map_err(Message::from);
+            return self.registry.change(|old| *old = pages).await;
         }
         let left = count(pools.first());
         if left == disks.len() {
             // Nothing was written yet, and the old pool may hold data that the other node can no longer read.
-            return self.registry.change(|old| old.being_made.clear()).await.map_err(Message::from);
+            return self.registry.change(|old| old.being_made.clear()).await;
         }
         let shape = self.plan_tiers(&disks, &mut pages.clone()).await?;
         let is_readable = left + 1 + usize::from(shape.has_double_parity[0]) >= disks.len();
@@ -376,11 +376,11 @@ async fn why_needed(
     }
     let mut theirs = match others.status(peer).await {
         Ok(theirs) => theirs,
-        Err(reason) => return Some(reason.into()),
+        Err(reason) => return Some(reason),
     };
     pool_recreation::discount_repaired(&mut theirs, state.format());
     if let Err(reason) = check_other(peer, &theirs) {
-        return Some(reason.into());
+        return Some(reason);
     }
     let is_served = |record: &VolumeRecord| {
         // A status lists no deleted volumes. To become their only in-sync node, the other node had to open them.

@@ -174,7 +174,7 @@ impl<P: Pool> Hosts<P::Store> for HostAccess<P> {
         &self,
         record: &VolumeRecord,
         volume: Volume<ServedStore<P::Store>>,
-    ) -> LocalBoxFuture<'static, Result<(), String>> {
+    ) -> LocalBoxFuture<'static, Result<(), Message>> {
         let presented =
             Self { luns: self.luns.clone(), pool: self.pool.clone(), access: self.access.clone() };
         let (id, is_handed_over) = (record.id, record.began_by == Some(Transition::Move));
@@ -186,7 +186,7 @@ impl<P: Pool> Hosts<P::Store> for HostAccess<P> {
                 let said = Box::pin(luns.front.handed_over(id));
                 select(said, luns.runtime.sleep(HANDOVER_TIMEOUT)).await;
             }
-            presented.attach_volume(id, volume).map_err(String::from)
+            presented.attach_volume(id, volume)
         })
     }
 

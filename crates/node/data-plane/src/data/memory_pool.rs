@@ -13,7 +13,7 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_cluster::state::volume_settings::VolumeSettings;
-use gemel_message::ToMessage;
+use gemel_message::{Message, ToMessage};
 use gemel_node::engine::{DiskChange, PoolReport};
 use gemel_node::internal_requests::PoolOutlook;
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
@@ -203,12 +203,12 @@ impl Pool for MemoryPool {
         BTreeSet::new()
     }
 
-    async fn note_awaited(&self, _: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), String> {
+    async fn note_awaited(&self, _: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), Message> {
         Ok(())
     }
 
     async fn change_disks(&self, _: DiskChange) -> Result<(), PoolError> {
-        Err(PoolError::Failed("a pool in memory has no disks".to_owned()))
+        Err(PoolError::Failed("a pool in memory has no disks".into()))
     }
 
     async fn close(&self) -> Result<(), PoolError> {
@@ -217,7 +217,7 @@ impl Pool for MemoryPool {
 }
 
 fn not_mirrored() -> PoolError {
-    PoolError::Failed("a pool in memory cannot be mirrored".to_owned())
+    PoolError::Failed("a pool in memory cannot be mirrored".into())
 }
 
 const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;

@@ -34,7 +34,7 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::{SeatKind, View};
 use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
-use gemel_message::{Message, argument, message};
+use gemel_message::{Message, ToMessage, argument, message};
 use gemel_mirror::Coverage;
 use gemel_mirror_stream::{MirrorConnections, MirrorSetup};
 use gemel_node::engine::VolumeSpec;
@@ -193,11 +193,11 @@ impl<P: Pool> Mirrored<P> {
     ///
     /// # Errors
     /// If the connections cannot be set up. The message says what to do.
-    pub fn connect(&self, settings: &PeerSettings) -> Result<MirrorConnections, String> {
+    pub fn connect(&self, settings: &PeerSettings) -> Result<MirrorConnections, Message> {
         let keys = Keys::load(&settings.tls_dir, settings.cluster_uuid).map_err(|error| argument!(error))?;
         let keys = keys.knowing(self.quorum.watch());
         let (events, other) = (self.events.clone(), self.peer.clone());
-        let tell_refused = Arc::new(move |service: &'static str, reason: &str| {
+        let tell_refused = Arc::new(move |service: &'static str, reason: &Message| {
             let message = message!("data-connection-refused", node = other, service, reason);
             events.log_warning("member-refused", message, &[("member", other.to_string())]);
         });
@@ -214,7 +214,7 @@ impl<P: Pool> Mirrored<P> {
             },
             keys,
             peer: peer.cloned().ok_or_else(|| message!("pair-peers-has-no-node"))?,
-            listeners: listeners.map_err(|error| error.to_string())?,
+            listeners: listeners.map_err(Message::plain)?,
             tell_refused,
         };
         let forwards = Rc::new((self.luns.front.clone(), self.luns.service.clone()));
@@ -225,7 +225,7 @@ impl<P: Pool> Mirrored<P> {
             self.timeouts.replica,
             self.buffers.clone(),
         )
-        .map_err(|error| error.to_string())
+        .map_err(|error| error.to_message())
     }
 
     /// Stops forwarding at shutdown, so that no command waits for the other node.
@@ -379,7 +379,7 @@ impl<P: Pool> Mirrored<P> {
             let is_known = self.luns.known.borrow().contains_key(&record.id);
             if let Err(error) = self.prepare(state, record, is_known).await {
                 if self.awaited.borrow_mut().insert(record.id) {
-                    tracing::error!(volume = %record.name, error, "cannot export the volume");
+                    tracing::error!(volume = %record.name, error = error.as_str(), "cannot export the volume");
                 }
                 continue;
             }
@@ -408,9 +408,9 @@ impl<P: Pool> Mirrored<P> {
         state: &ControlState,
         record: &Arc<VolumeRecord>,
         is_exported: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Message> {
         if record.must_unlink_first(is_exported) && self.pool.is_linked(record.id) {
-            self.pool.unlink_clone(record.id).await.map_err(|error| error.to_string())?;
+            self.pool.unlink_clone(record.id).await.map_err(|error| error.to_message())?;
         }
         if is_exported { Ok(()) } else { self.present(state, record).await }
     }
@@ -420,11 +420,11 @@ impl<P: Pool> Mirrored<P> {
         self: &Rc<Self>,
         state: &ControlState,
         record: &Arc<VolumeRecord>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Message> {
         let spec = (self.spec)(state, record);
         if let Err(error) = self.pool.check_label(record.id, spec.label.as_ref()) {
             self.node.exclude(record.id);
-            return Err(error.to_string());
+            return Err(error.to_message());
         }
         // A new replica is complete only if the volume was never served. It is empty if the pool joins an older volume;
         // if this node has promised an epoch of the volume before, because its disks have then been replaced; or if the
@@ -450,7 +450,7 @@ impl<P: Pool> Mirrored<P> {
         if !is_whole && is_member && !is_forced && self.lost.borrow_mut().insert(record.id) {
             tracing::warn!(volume = %record.name, "the replica was in sync, but its data is not in the pool");
         }
-        created.map_err(|error| error.to_string())?;
+        created.map_err(|error| error.to_message())?;
         let saver_epoch = Rc::new(Cell::new(record.epoch));
         let authority = Authority {
             own_group: self.own_group,
@@ -459,7 +459,7 @@ impl<P: Pool> Mirrored<P> {
             mirrored: Rc::downgrade(self),
         };
         if let Some(label) = spec.label.clone() {
-            self.pool.set_label(record.id, label).await.map_err(|error| error.to_string())?;
+            self.pool.set_label(record.id, label).await.map_err(|error| error.to_message())?;
         }
         let unit = self.volumes.present(spec, saver_epoch.clone(), Rc::new(authority));
         let forwarding: Rc<dyn ForwardingUnit> = unit.clone();
@@ -525,9 +525,9 @@ impl<P: Pool> Mirrored<P> {
     /// node run solo with the rest. Hosts then need not wait for a lease to expire or for this node to time out.
     pub async fn leave(&self) {
         let volumes: Vec<VolumeId> = self.luns.known.borrow().keys().copied().collect();
-        let reason = String::from(message!("move-reason-node-stopping", node = self.own));
+        let reason = message!("move-reason-node-stopping", node = self.own);
         let leaving: Vec<VolumeId> =
-            volumes.iter().copied().filter(|id| self.node.hand_over(*id, &reason)).collect();
+            volumes.iter().copied().filter(|id| self.node.hand_over(*id, reason.clone())).collect();
         self.until_none(&leaving, |record| record.primary == self.own).await;
         self.is_leaving.set(true);
         self.publish_health().await;

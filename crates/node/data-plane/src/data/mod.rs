@@ -66,9 +66,8 @@ use gemel_message::{Message, argument, message};
 use gemel_mirror_stream::MirrorConnections;
 use gemel_node::config::{Config, EngineChoice};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
-use gemel_node::engine::{self, AccessRules, EngineError, EngineReport, Reply, Request, VolumeSpec};
+use gemel_node::engine::{AccessRules, EngineError, EngineReport, Reply, Request, VolumeSpec};
 use gemel_node::event_log::EventReporter;
-use gemel_node::internal_requests::InternalRequest;
 use gemel_node::pool_recreation;
 use gemel_pair::ForceRefused;
 use gemel_service::notify;
@@ -110,27 +109,16 @@ pub struct Setup {
     pub requests: mpsc::Receiver<Request>,
 }
 
-/// Why the data plane could not start. The message says what to do.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct StartError(pub String);
-
-impl From<Message> for StartError {
-    fn from(message: Message) -> Self {
-        Self(message.into())
-    }
-}
-
 /// Starts the data plane's thread. `started` receives success once initiators can log in, or the startup error.
 pub fn spawn(
     setup: Setup,
-    started: oneshot::Sender<Result<(), StartError>>,
+    started: oneshot::Sender<Result<(), Message>>,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
     std::thread::Builder::new().name("data".to_owned()).spawn(move || {
         let runtime = match gemel_threads::event_loop() {
             Ok(runtime) => runtime,
             Err(error) => {
-                let _ = started.send(Err(StartError(format!("cannot start the data service: {error}"))));
+                let _ = started.send(Err(Message::plain(format!("cannot start the data service: {error}"))));
                 return;
             }
         };
@@ -138,7 +126,7 @@ pub fn spawn(
     })
 }
 
-async fn run(setup: Setup, started: oneshot::Sender<Result<(), StartError>>) {
+async fn run(setup: Setup, started: oneshot::Sender<Result<(), Message>>) {
     // With one thread configured, the ordering thread does all the work.
     let count = Some(setup.config.io_threads.get() as usize).filter(|count| *count > 1).unwrap_or(0);
     let preference = engine_preference(&setup.config);
@@ -147,11 +135,11 @@ async fn run(setup: Setup, started: oneshot::Sender<Result<(), StartError>>) {
             open_and_serve(setup, started).await;
             threads.stop();
         }
-        Err(error) => drop(started.send(Err(message!("start-cannot-start-io-threads", error).into()))),
+        Err(error) => drop(started.send(Err(message!("start-cannot-start-io-threads", error)))),
     }
 }
 
-async fn open_and_serve(setup: Setup, started: oneshot::Sender<Result<(), StartError>>) {
+async fn open_and_serve(setup: Setup, started: oneshot::Sender<Result<(), Message>>) {
     let world =
         World { runtime: TokioRuntime::start().handle(), buffers: BufferPool::new(KEPT_BUFFER_BYTES) };
     #[cfg(feature = "memory-pool")]
@@ -172,7 +160,7 @@ struct World {
     buffers: BufferPool,
 }
 
-async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static str), StartError> {
+async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static str), Message> {
     let engine = start_engine(&setup.config)?;
     let name = match &engine {
         Engine::Uring(_) => "io_uring",
@@ -193,7 +181,7 @@ async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static 
         if let Some(pool) = &setup.renewal
             && let Err(reason) = maker.renew(pool).await
         {
-            pool_recreation::report_postponed(&setup.events, &setup.config.node, &String::from(reason));
+            pool_recreation::report_postponed(&setup.events, &setup.config.node, &reason);
         }
         maker.finish().await?;
     }
@@ -205,7 +193,7 @@ async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static 
         }
         (opened, _) => opened,
     };
-    Ok((pool.map_err(|error| StartError(error.to_string()))?, name))
+    Ok((pool.map_err(|(PoolOpenError::TooFew(why) | PoolOpenError::Other(why))| why)?, name))
 }
 
 async fn run_on<P: Pool>(
@@ -213,7 +201,7 @@ async fn run_on<P: Pool>(
     world: World,
     pool: P,
     engine: &'static str,
-    started: oneshot::Sender<Result<(), StartError>>,
+    started: oneshot::Sender<Result<(), Message>>,
 ) {
     match DataThread::start(setup, world, Rc::new(pool), engine).await {
         Ok((thread, requests)) => {
@@ -244,9 +232,9 @@ fn engine_preference(config: &Config) -> EnginePreference {
     }
 }
 
-fn start_engine(config: &Config) -> Result<Engine, StartError> {
+fn start_engine(config: &Config) -> Result<Engine, Message> {
     Engine::start(engine_preference(config)).map_err(|error| {
-        StartError(format!("{error}; set pool.engine in the configuration to select another disk engine"))
+        Message::plain(format!("{error}; set pool.engine in the configuration to select another disk engine"))
     })
 }
 
@@ -277,7 +265,7 @@ impl<P: Pool> DataThread<P> {
         world: World,
         pool: Rc<P>,
         engine: &'static str,
-    ) -> Result<(Rc<Self>, mpsc::Receiver<Request>), StartError> {
+    ) -> Result<(Rc<Self>, mpsc::Receiver<Request>), Message> {
         let Setup {
             config,
             state,
@@ -325,7 +313,7 @@ impl<P: Pool> DataThread<P> {
         });
         let connections = match (&mirrored, &config.pair) {
             (Some(mirrored), Some(settings)) => {
-                let connections = mirrored.connect(settings).map_err(StartError)?;
+                let connections = mirrored.connect(settings)?;
                 tokio::task::spawn_local(mirrored.clone().follow());
                 tokio::task::spawn_local(healing::heal_from_peer(
                     pool.clone(),
@@ -346,7 +334,7 @@ impl<P: Pool> DataThread<P> {
             buffers,
             events,
         );
-        server.listen(other).map_err(|error| StartError(error.to_string()))?;
+        server.listen(other).map_err(Message::plain)?;
         if let (Some(mirrored), Some(floating)) = (&mirrored, config.floating.clone()) {
             let server = Rc::downgrade(&server);
             let refuse_at = Box::new(move |addresses: &[std::net::IpAddr]| {
@@ -399,16 +387,12 @@ impl<P: Pool> DataThread<P> {
                 Request::Sessions(reply) => answer(reply, Ok(self.server.sessions())),
                 Request::TakeLoad(reply) => answer(reply, Ok(self.server.take_load())),
                 Request::FreeSpace(reply) => answer(reply, Ok(self.pool.room())),
-                Request::Internal(request) if !matches!(request, InternalRequest::Expand(..)) => {
-                    self.handle_internal(request)
-                }
                 Request::ClearReservations(id, reply) => {
                     let volumes = self.volumes.clone();
                     self.spawn_request(reply, async move { volumes.clear_reservations(id).await });
                 }
                 Request::CopyInherited(id, from, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move { thread.copy_inherited(id, from).await });
+                    self.spawn_on(reply, async move |thread| thread.copy_inherited(id, from).await);
                 }
                 Request::UnlinkClone(id, reply) => {
                     let pool = self.pool.clone();
@@ -426,73 +410,58 @@ impl<P: Pool> DataThread<P> {
                     break;
                 }
                 Request::TakeSnapshots(wanted, in_step, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move { thread.take_snapshots(wanted, in_step).await });
+                    self.spawn_on(reply, async move |thread| thread.take_snapshots(wanted, in_step).await);
                 }
                 Request::DropSnapshot(id, snapshot, now_unix_ms, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move {
+                    self.spawn_on(reply, async move |thread| {
                         thread.drop_snapshot(id, snapshot, now_unix_ms).await
                     });
                 }
-                engine::TakeRecoveryPoint(id, due_unix_ms, cloned, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move {
+                Request::TakeRecoveryPoint(id, due_unix_ms, cloned, reply) => {
+                    self.spawn_on(reply, async move |thread| {
                         thread.take_recovery_point(id, due_unix_ms, &cloned).await
                     });
                 }
-                engine::DropRecoveryPoints(id, rule, needed, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(
-                        reply,
-                        async move { thread.drop_recovery_points(id, rule, &needed).await },
-                    );
+                Request::DropRecoveryPoints(id, rule, needed, reply) => {
+                    self.spawn_on(reply, async move |thread| {
+                        thread.drop_recovery_points(id, rule, &needed).await
+                    });
                 }
-                engine::ListRecoveryPoints(id, reply) => answer(reply, self.recovery_points(id)),
+                Request::ListRecoveryPoints(id, reply) => answer(reply, self.recovery_points(id)),
                 Request::RollBack(id, to, before, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move { thread.roll_back(id, to, before).await });
+                    self.spawn_on(reply, async move |thread| thread.roll_back(id, to, before).await);
                 }
                 Request::ListSnapshots(id, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move { thread.snapshots(id).await });
+                    self.spawn_on(reply, async move |thread| thread.snapshots(id).await);
                 }
                 Request::SnapshotRecords(id, reply) => {
                     answer(reply, Ok(self.pool.snapshot_summary(id).records));
                 }
                 Request::SetAside(id, reply) => answer(reply, Ok(self.set_aside(id))),
                 Request::DropSetAside(id, version, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move { thread.drop_set_aside(id, version).await });
+                    self.spawn_on(reply, async move |thread| thread.drop_set_aside(id, version).await);
                 }
                 Request::LookAtRanges(wanted, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move { thread.list_ranges(wanted).await });
+                    self.spawn_on(reply, async move |thread| thread.list_ranges(wanted).await);
                 }
                 Request::IsCutOff(id, snapshot, end, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move { thread.is_cut_off(id, snapshot, end).await });
+                    self.spawn_on(reply, async move |thread| thread.is_cut_off(id, snapshot, end).await);
                 }
                 Request::Digest(id, at, blocks, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(
-                        reply,
-                        async move { Ok(thread.device(id)?.digest(at, blocks).await?) },
-                    );
+                    self.spawn_on(reply, async move |thread| {
+                        Ok(thread.device(id)?.digest(at, blocks).await?)
+                    });
                 }
                 Request::ReadSnapshot(id, at, blocks, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move { thread.read_snapshot(id, at, blocks).await });
+                    self.spawn_on(reply, async move |thread| thread.read_snapshot(id, at, blocks).await);
                 }
                 Request::ReadUnpinned(id, at, blocks, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move {
+                    self.spawn_on(reply, async move |thread| {
                         Ok(thread.device(id)?.read_unpinned(at, blocks).await?)
                     });
                 }
                 Request::Fill(id, block, filling, reply) => {
-                    let thread = self.clone();
-                    self.spawn_request(reply, async move { thread.fill(id, block, filling).await });
+                    self.spawn_on(reply, async move |thread| thread.fill(id, block, filling).await);
                 }
                 // Handled here, so that a slow disk or another queued change cannot delay it.
                 Request::StopVolumes(how_long, reply) => {
@@ -501,8 +470,12 @@ impl<P: Pool> DataThread<P> {
                     }
                     answer(reply, Ok(()));
                 }
-                // The queue stays open until this function returns.
-                change => drop(changes.send(change).await),
+                other => {
+                    if let Some(change) = self.handle_at_once(other) {
+                        // The queue stays open until this function returns.
+                        drop(changes.send(change).await);
+                    }
+                }
             }
         }
         drop(changes);
@@ -523,6 +496,16 @@ impl<P: Pool> DataThread<P> {
         work: impl Future<Output = Result<T, EngineError>> + 'static,
     ) {
         tokio::task::spawn_local(async move { answer(reply, work.await) });
+    }
+
+    /// The same for work that needs the data plane.
+    fn spawn_on<T: 'static>(
+        self: &Rc<Self>,
+        reply: Reply<T>,
+        work: impl AsyncFnOnce(Rc<Self>) -> Result<T, EngineError> + 'static,
+    ) {
+        let thread = self.clone();
+        self.spawn_request(reply, async move { work(thread).await });
     }
 
     /// Applies changes one at a time.
@@ -563,34 +546,17 @@ impl<P: Pool> DataThread<P> {
                     self.volumes.close(id).await;
                     answer(reply, self.volumes.delete(id).await);
                 }
-                Request::HandOver(id, reply) => {
-                    let mirrored = self.mirrored.as_ref();
-                    let is_moving = mirrored.is_some_and(|mirrored| {
-                        mirrored.node().hand_over(id, &String::from(message!("move-reason-administrator")))
-                    });
-                    answer(reply, Ok(is_moving));
-                }
                 Request::ForcePrimary(id, reply) => {
                     let forced = match &self.mirrored {
                         Some(mirrored) => mirrored.node().force(id).await,
                         None => Err(ForceRefused::Unknown),
                     };
-                    answer(reply, forced.map_err(|error| EngineError::Failed(argument!(error).into())));
+                    answer(reply, forced.map_err(|error| EngineError::Failed(argument!(error))));
                 }
                 Request::ChangeDisks(change, reply) => {
                     answer(reply, self.pool.change_disks(change).await.map_err(EngineError::from));
                 }
-                Request::ExpandPool(request, reply) => {
-                    answer(
-                        reply,
-                        self.pool
-                            .expand_with_parity(request, None)
-                            .await
-                            .map(|(plan, _)| plan)
-                            .map_err(EngineError::from),
-                    );
-                }
-                Request::Internal(InternalRequest::Expand(request, parity, reply)) => {
+                Request::ExpandPool(request, parity, reply) => {
                     answer(
                         reply,
                         self.pool.expand_with_parity(request, parity).await.map_err(EngineError::from),
@@ -644,16 +610,15 @@ fn answer<T>(reply: Reply<T>, result: Result<T, EngineError>) {
 }
 
 /// Destroys the keys of encrypted disks. Returns the number of erased disks, and the problems with the others.
-pub fn erase(config: &Config, disks: &[PathBuf]) -> Result<(usize, Vec<String>), StartError> {
+pub fn erase(config: &Config, disks: &[PathBuf]) -> Result<(usize, Vec<Message>), Message> {
     let engine = start_engine(config)?;
-    encryption::erase(&engine, disks).map_err(StartError::from)
+    encryption::erase(&engine, disks)
 }
 
 /// Creates a new pool on the configured disks.
-pub fn format(config: &Config, force: bool) -> Result<(), StartError> {
+pub fn format(config: &Config, force: bool) -> Result<(), Message> {
     let engine = start_engine(config)?;
-    disk_pool::format(&engine, &config.pool, pool_format::of_stopped_node(config), force)
-        .map_err(StartError)?;
+    disk_pool::format(&engine, &config.pool, pool_format::of_stopped_node(config), force)?;
     // Disks that were added to the old pool do not belong to the new one.
-    disk_registry::DiskRegistry::begin_anew(&config.state_dir).map_err(StartError)
+    disk_registry::DiskRegistry::begin_anew(&config.state_dir)
 }

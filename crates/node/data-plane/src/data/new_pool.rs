@@ -21,10 +21,10 @@ use gemel_node::config::PoolConfig;
 use gemel_node::parity;
 
 /// Creates an empty pool of version `format` on the configured disks, which must be blank unless `force` is set.
-pub fn format(engine: &Engine, config: &PoolConfig, format: u32, force: bool) -> Result<(), String> {
+pub fn format(engine: &Engine, config: &PoolConfig, format: u32, force: bool) -> Result<(), Message> {
     let refusal = parity::double_refusal(config.disks.len(), config.fast_disks.len());
     if let Some(refusal) = refusal.filter(|_| config.has_double_parity()) {
-        return Err(format!("nothing was formatted: pool.parity is 2, but {refusal}"));
+        return Err(Message::plain(format!("nothing was formatted: pool.parity is 2, but {refusal}")));
     }
     let encryption = Encryption::load(config.key_file.as_deref(), BufferPool::new(0));
     let encryption = encryption.map_err(|error| error.to_message())?;
@@ -41,7 +41,7 @@ pub fn format(engine: &Engine, config: &PoolConfig, format: u32, force: bool) ->
     if !unusable.is_empty() || (!force && !used.is_empty()) {
         let advice = if used.is_empty() { "" } else { ". To destroy the data on these disks, use --force" };
         let problems: Vec<&str> = unusable.iter().chain(&used).map(Message::as_str).collect();
-        return Err(format!("nothing was formatted{advice}:\n  {}", problems.join("\n  ")));
+        return Err(Message::plain(format!("nothing was formatted{advice}:\n  {}", problems.join("\n  "))));
     }
     let mut disks = Vec::new();
     for disk in opened {

@@ -8,6 +8,7 @@ use gemel_array::Array;
 use gemel_array::owner::{Expected, Owner, Verdict};
 use gemel_array::superblock::Uuid;
 use gemel_cluster::state::ControlState;
+use gemel_message::Message;
 use gemel_node::config::Config;
 use gemel_node::volume_names::only_on;
 
@@ -16,7 +17,7 @@ pub(super) struct Verified {
     /// The owner to record in the pool.
     pub(super) owner: Owner,
     /// If the pool is stale, the evidence for that.
-    pub(super) staleness: Option<String>,
+    pub(super) staleness: Option<Message>,
 }
 
 /// Compares the pool on `array` with the disk registry and the control state. An error says what to do.
@@ -25,7 +26,7 @@ pub(super) async fn verify(
     registry: &DiskRegistry,
     config: &Config,
     state: &ControlState,
-) -> Result<Verified, String> {
+) -> Result<Verified, Message> {
     let Verified { owner, staleness } = compare(array, registry, config, state)?;
     // A stale pool stays stale, whatever generation it reaches, until its replicas are marked.
     let generation = if staleness.is_some() { u64::MAX } else { array.confirmed_generation() };
@@ -43,7 +44,7 @@ pub(super) fn compare(
     registry: &DiskRegistry,
     config: &Config,
     state: &ControlState,
-) -> Result<Verified, String> {
+) -> Result<Verified, Message> {
     let (node, cluster, pages) = (&config.node, &config.cluster, registry.pages());
     let owner = Owner {
         cluster_uuid: Uuid(state.cluster().map_or([0; 16], |cluster| cluster.uuid.0)),
@@ -63,10 +64,10 @@ pub(super) fn compare(
         Verdict::Own => None,
         Verdict::Stale(reason) => Some(reason),
         Verdict::Foreign(whose) => {
-            return Err(format!(
+            return Err(Message::plain(format!(
                 "this is node {node} of cluster {cluster}, but {whose}. Nothing was changed. Reinstall this node's own \
                  disks, or correct pool.disks"
-            ));
+            )));
         }
     };
     if let Some(reason) = &staleness
@@ -74,10 +75,10 @@ pub(super) fn compare(
         && let Some(only_here) =
             only_on(state, node).or_else(|| config.pair.is_none().then(|| "there is no other node".into()))
     {
-        return Err(format!(
+        return Err(Message::plain(format!(
             "{reason}, and {only_here}. Nothing was changed. Reinstall the current disks. To use these disks and \
              permanently lose all later writes: gemeld accept-pool --confirm {cluster}/{node}"
-        ));
+        )));
     }
     Ok(Verified { owner, staleness })
 }

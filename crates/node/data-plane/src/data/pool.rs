@@ -169,7 +169,7 @@ pub trait Pool: 'static {
     /// The last saved list of blocks to fetch from the other node. It survives restarts.
     fn awaited(&self) -> BTreeSet<(VolumeId, BlockAddress)>;
     /// Saves that list durably.
-    async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), String>;
+    async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), Message>;
     /// Applies a change to the disks.
     async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError>;
     /// Adds disks, or takes the space of disks that have grown. A dry run only returns the plan. Also returns the tier's
@@ -204,7 +204,7 @@ pub enum PoolError {
     /// No disk has this identity or path.
     NoSuchDisk(String),
     /// The pool is offline or failed.
-    Failed(String),
+    Failed(Message),
 }
 
 impl ToMessage for PoolError {
@@ -218,6 +218,6 @@ impl ToMessage for PoolError {
 
 impl From<Message> for PoolError {
     fn from(message: Message) -> Self {
-        Self::Failed(message.into())
+        Self::Failed(message)
     }
 }

@@ -74,7 +74,9 @@ pub async fn run(
         warnings.push(message!("pool-parity-not-as-configured").to_string());
     }
     match (state, array.owner()) {
-        (Some(state), _) => warnings.extend(ownership::compare(&array, &registry, config, state)?.staleness),
+        (Some(state), _) => warnings.extend(
+            ownership::compare(&array, &registry, config, state)?.staleness.map(|why| why.to_string()),
+        ),
         (None, Some(owner))
             if owner.node != config.node.as_str() || owner.cluster != config.cluster.as_str() =>
         {

@@ -83,7 +83,8 @@ mod tests {
             is_at_fast_path: disk.ends_with('p'),
         };
         let former = [8, 2].map(|needed_bytes| FormerTier { disk_count: 2, needed_bytes });
-        let tiers = assign(&Vec::from_iter(disks.split(' ').map(candidate)), former).map_err(String::from)?;
+        let tiers = assign(&Vec::from_iter(disks.split(' ').map(candidate)), former)
+            .map_err(|error| error.to_string())?;
         Ok(tiers.into_iter().map(|tier| if tier == Tier::Fast { 'f' } else { 'c' }).collect())
     }
 

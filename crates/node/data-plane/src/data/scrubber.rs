@@ -2,6 +2,7 @@
 //!
 //! The store verifies each segment and sets the pace. The pair repairs the blocks that parity cannot.
 
+use std::borrow::Borrow;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::disk_registry::{DiskRegistry, RegistryContents};
 use gemel_array::SegmentIndex;
-use gemel_message::{ToMessage, message};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::ScrubProgress;
 use gemel_node::event_log::EventReporter;
 use gemel_store::{ScrubReport, Store};
@@ -17,7 +18,7 @@ use gemel_store::{ScrubReport, Store};
 /// Scrubs a pool.
 pub struct Scrubber {
     store: Store,
-    registry: Rc<DiskRegistry>,
+    registry: Rc<dyn Borrow<DiskRegistry>>,
     events: EventReporter,
     /// The interval between scheduled scrubs; `None` disables them.
     interval: Option<Duration>,
@@ -28,15 +29,19 @@ impl Scrubber {
     /// A scrubber that resumes at the position in the disk registry.
     pub fn new(
         store: Store,
-        registry: Rc<DiskRegistry>,
+        registry: Rc<dyn Borrow<DiskRegistry>>,
         events: EventReporter,
         interval: Option<Duration>,
     ) -> Rc<Self> {
         Rc::new(Self { store, registry, events, interval, wake: Notify::new() })
     }
 
+    fn registry(&self) -> &DiskRegistry {
+        (*self.registry).borrow()
+    }
+
     /// Starts a scrub, unless one is running.
-    pub async fn start(&self) -> Result<(), String> {
+    pub async fn start(&self) -> Result<(), Message> {
         let begin = |scrub: &mut ScrubProgress| {
             if !scrub.is_running {
                 let ScrubProgress { finished_unix_ms, first_seen_unix_ms, .. } = *scrub;
@@ -49,40 +54,40 @@ impl Scrubber {
                 };
             }
         };
-        self.registry.change(|pages| begin(&mut pages.scrub)).await?;
+        self.registry().change(|pages| begin(&mut pages.scrub)).await?;
         self.wake.notify_one();
         Ok(())
     }
 
     /// Stops the running scrub. Its results so far are kept.
-    pub async fn stop(&self) -> Result<(), String> {
-        self.registry.change(|pages| pages.scrub.is_running = false).await
+    pub async fn stop(&self) -> Result<(), Message> {
+        self.registry().change(|pages| pages.scrub.is_running = false).await
     }
 
     /// Runs scrubs when they are due, while the pool is online.
     pub async fn run(self: Rc<Self>) {
         while !self.store.is_offline() {
-            let worked = if self.registry.pages().scrub.is_running {
+            let worked = if self.registry().pages().scrub.is_running {
                 self.scrub_some().await
             } else {
                 self.wait_until_due().await
             };
             if let Err(error) = worked {
                 // Just retry: the status shows the progress, and nothing depends on the scrub.
-                tracing::warn!(error, "the scrub failed and will be retried");
+                tracing::warn!(%error, "the scrub failed and will be retried");
                 tokio::time::sleep(RETRY).await;
             }
         }
     }
 
-    async fn wait_until_due(&self) -> Result<(), String> {
-        let scrub = self.registry.pages().scrub;
+    async fn wait_until_due(&self) -> Result<(), Message> {
+        let scrub = self.registry().pages().scrub;
         let Some(interval) = self.interval else {
             self.wake.notified().await;
             return Ok(());
         };
         let Some(since) = scrub.started_unix_ms.or(scrub.first_seen_unix_ms) else {
-            return self.registry.change(|pages| pages.scrub.first_seen_unix_ms = Some(now_ms())).await;
+            return self.registry().change(|pages| pages.scrub.first_seen_unix_ms = Some(now_ms())).await;
         };
         let passed = Duration::from_millis(now_ms().saturating_sub(since));
         if passed >= interval {
@@ -95,20 +100,20 @@ impl Scrubber {
     }
 
     /// Scrubs until it is time to save the progress.
-    async fn scrub_some(&self) -> Result<(), String> {
-        let ScrubProgress { next_segment: mut next, started_unix_ms, .. } = self.registry.pages().scrub;
+    async fn scrub_some(&self) -> Result<(), Message> {
+        let ScrubProgress { next_segment: mut next, started_unix_ms, .. } = self.registry().pages().scrub;
         let count = self.store.array().geometry().segment_count;
         if next >= count {
             return self.finish(started_unix_ms).await;
         }
         let (mut report, began) = (ScrubReport::default(), tokio::time::Instant::now());
-        while next < count && began.elapsed() < SAVE_AFTER && self.registry.pages().scrub.is_running {
+        while next < count && began.elapsed() < SAVE_AFTER && self.registry().pages().scrub.is_running {
             let found =
                 self.store.scrub_in_turn(SegmentIndex(next)).await.map_err(|error| error.to_message())?;
             report.add(found);
             next += 1;
         }
-        self.registry
+        self.registry()
             .change(|pages| {
                 let scrub = &mut pages.scrub;
                 if scrub.started_unix_ms != started_unix_ms {
@@ -129,7 +134,7 @@ impl Scrubber {
     }
 
     /// Completes the scrub that started at `started_unix_ms`, unless it was stopped.
-    async fn finish(&self, started_unix_ms: Option<u64>) -> Result<(), String> {
+    async fn finish(&self, started_unix_ms: Option<u64>) -> Result<(), Message> {
         // A restart must not depend on unreadable data, and the scrub does not see all the data that a restart reads.
         self.store.renew_checkpoint().await.map_err(|error| error.to_message())?;
         let mut has_ended = false;
@@ -141,7 +146,7 @@ impl Scrubber {
                 scrub.finished_unix_ms = Some(now_ms());
             }
         };
-        self.registry.change(end).await?;
+        self.registry().change(end).await?;
         if has_ended {
             self.report_finished();
         }
@@ -149,7 +154,7 @@ impl Scrubber {
     }
 
     fn report_finished(&self) {
-        let scrub = self.registry.pages().scrub;
+        let scrub = self.registry().pages().scrub;
         let message = message!(
             "pool-scrub-finished",
             checked = scrub.checked_blocks,

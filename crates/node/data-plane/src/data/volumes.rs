@@ -13,7 +13,7 @@ use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
-use gemel_message::{ToMessage, message};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::{EngineError, VolumeReport, VolumeSpec};
 use gemel_node::event_log::EventReporter;
@@ -330,7 +330,7 @@ impl<P: Pool> Volumes<P> {
         match served.unit.clear_reservations().await {
             Ok(true) => Ok(()),
             Ok(false) => Err(EngineError::NotServedHere(served.name())),
-            Err(error) => Err(EngineError::Failed(format!("{error}: {}", error.0))),
+            Err(error) => Err(EngineError::Failed(Message::plain(format!("{error}: {}", error.0)))),
         }
     }
 
@@ -345,10 +345,7 @@ impl<P: Pool> Volumes<P> {
     pub async fn prepare_growth(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
         let device = self.get(id).and_then(|served| served.unit.device());
         let device = device.ok_or(EngineError::NoSuchVolume(id))?;
-        device
-            .prepare_growth(size_bytes)
-            .await
-            .map_err(|error| EngineError::Failed(error.to_message().into()))
+        device.prepare_growth(size_bytes).await.map_err(|error| EngineError::Failed(error.to_message()))
     }
 
     /// Resizes a volume in use and notifies its initiators.
@@ -357,7 +354,7 @@ impl<P: Pool> Volumes<P> {
         let device = served.unit.device().ok_or(EngineError::NoSuchVolume(id))?;
         let result = device.resize(size_bytes, Shrinking::DiscardBeyond).await;
         served.unit.capacity_changed();
-        result.map_err(|error| EngineError::Failed(error.to_message().into()))
+        result.map_err(|error| EngineError::Failed(error.to_message()))
     }
 
     /// Stops serving a volume after its I/O has drained. The caller ends its sessions.
@@ -460,7 +457,7 @@ async fn restored(spec: &VolumeSpec, store: &ReservationSaver) -> Result<Persist
         serde_json::from_slice(saved).map_err(|error| unreadable(spec, &error))?;
     let left = saved.clone().after_power_loss();
     if left != saved {
-        let failed = |error: SaveFailed| EngineError::Failed(format!("{error}: {}", error.0));
+        let failed = |error: SaveFailed| EngineError::Failed(Message::plain(format!("{error}: {}", error.0)));
         store.save(left.clone()).await.map_err(failed)?;
     }
     Ok(left)
@@ -468,7 +465,7 @@ async fn restored(spec: &VolumeSpec, store: &ReservationSaver) -> Result<Persist
 
 /// Serving a volume without its reservations would admit hosts that another host has fenced.
 fn unreadable(spec: &VolumeSpec, error: &dyn std::error::Error) -> EngineError {
-    EngineError::Failed(message!("volume-reservations-unreadable", volume = spec.name, error).into())
+    EngineError::Failed(message!("volume-reservations-unreadable", volume = spec.name, error))
 }
 
 /// Resolves the logical units of a third-party copy, among those that the initiator may access.

@@ -16,6 +16,7 @@ use crate::data::disk_registry::DiskRegistry;
 use gemel_disk::encrypted::record::{
     KeyName, RECORD_BYTES, RECORD_OFFSETS, Record, RecordError, StoredRecord,
 };
+use gemel_message::Message;
 use gemel_node::config::Config;
 use gemel_node::state_directory::StateDirectory;
 
@@ -136,11 +137,11 @@ pub fn erase(config: &Path, confirm: &str) -> Result<String, Failure> {
     if left.is_empty() {
         return Ok(format!("{done}. Also destroy the key file and its backups"));
     }
-    Err(format!("{done}. NOT all data was erased: {}", left.join("; ")).into())
+    Err(format!("{done}. NOT all data was erased: {}", Message::clauses(left)).into())
 }
 
 /// All disks in the configuration and the disk registry.
-fn disks(config: &Config) -> Result<Vec<PathBuf>, String> {
+fn disks(config: &Config) -> Result<Vec<PathBuf>, Message> {
     let pages = DiskRegistry::open(&config.state_dir)?.pages();
     let mut disks = config.pool.all_disks();
     for disk in pages.disks.into_iter().chain(pages.spares) {

@@ -60,10 +60,22 @@ impl ToMessage for KeyFileError {
                 message!("key-file-io-error", path = path.display(), error = source)
             }
             Self::Open(path) => message!("key-file-permissions", path = path.display()),
-            Self::Contents { path, reason } => message!("key-file-invalid", path = path.display(), reason),
+            Self::Contents { path, reason } => {
+                message!("key-file-invalid", path = path.display(), reason = contents_message(reason))
+            }
             Self::Random(error) => message!("pool-no-random-bytes", error),
         }
     }
+}
+
+/// The message of a [`KeyFileError::Contents`], whose released field holds only the text of one of these two.
+fn contents_message(reason: &str) -> Message {
+    let number = reason
+        .split(|letter: char| !letter.is_ascii_digit())
+        .find(|digits| !digits.is_empty())
+        .unwrap_or_default();
+    let known = [message!("key-file-bad-line", number), message!("key-file-empty")];
+    known.into_iter().find(|known| *known == reason).unwrap_or_else(|| Message::plain(reason))
 }
 
 impl PoolKeys {
@@ -84,7 +96,7 @@ impl PoolKeys {
         }
         let text = Zeroizing::new(gemel_service::small_file::read_text(path).map_err(failed)?);
         Self::parse(&text)
-            .map_err(|reason| KeyFileError::Contents { path: path.to_owned(), reason: reason.into() })
+            .map_err(|reason| KeyFileError::Contents { path: path.to_owned(), reason: reason.to_string() })
     }
 
     /// Creates a key file. Fails if it exists.

@@ -88,7 +88,7 @@ impl Refusals {
             ("initiator", initiator.to_owned()),
             ("target", target.to_owned()),
             ("from", from.to_string()),
-            ("reason", String::from(reason)),
+            ("reason", reason.to_string()),
         ];
         self.events.log_warning("login-refused", with_limit_notice(message, is_last), &evidence);
     }

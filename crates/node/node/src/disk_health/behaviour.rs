@@ -32,7 +32,7 @@ struct Record {
 
 impl DiskBehaviour {
     /// Records the disks' counters. Returns the failing disks by path, each with the reason.
-    pub fn observe(&mut self, now: Instant, disks: &[DiskReport]) -> BTreeMap<String, String> {
+    pub fn observe(&mut self, now: Instant, disks: &[DiskReport]) -> BTreeMap<String, Message> {
         let members: Vec<&DiskReport> = disks.iter().filter(|disk| disk.state == DiskState::Ok).collect();
         self.disks.retain(|id, _| members.iter().any(|disk| disk.id == *id));
         let lately: Vec<Option<Duration>> = members
@@ -49,7 +49,7 @@ impl DiskBehaviour {
                 record.compare(own, others);
             }
             if let Some(reason) = record.failure_reason() {
-                blamed.insert(disk.path.clone(), String::from(reason));
+                blamed.insert(disk.path.clone(), reason);
             }
         }
         blamed
@@ -159,7 +159,7 @@ mod tests {
                 disk.operations.0 += count;
                 disk.operations.1 += Duration::from_millis(millis * count);
             }
-            self.conduct.observe(self.now, &self.disks).into_values().collect()
+            self.conduct.observe(self.now, &self.disks).values().map(Message::to_string).collect()
         }
     }
 

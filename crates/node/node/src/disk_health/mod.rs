@@ -3,6 +3,7 @@
 pub mod behaviour;
 pub mod smart;
 
+use gemel_message::Message;
 use std::time::Duration;
 
 /// The health of a device.
@@ -11,11 +12,11 @@ pub enum Health {
     /// The disk is a file, which has no health data.
     File,
     /// The health is unknown, for this reason.
-    Unknown(String),
+    Unknown(Message),
     /// The device is healthy; the text has further details.
-    Good(String),
+    Good(Message),
     /// The device is failing or about to fail.
-    Failing(String),
+    Failing(Message),
 }
 
 impl Health {
@@ -32,10 +33,10 @@ impl Health {
 
     /// The device's details, or why its health is unknown.
     #[must_use]
-    pub fn detail(&self) -> &str {
+    pub fn detail(&self) -> Message {
         match self {
-            Self::File => "",
-            Self::Unknown(detail) | Self::Good(detail) | Self::Failing(detail) => detail,
+            Self::File => Message::default(),
+            Self::Unknown(detail) | Self::Good(detail) | Self::Failing(detail) => detail.clone(),
         }
     }
 }

@@ -14,9 +14,7 @@ pub async fn poll(path: &Path, suspicions: &mut u32) -> Health {
         Ok(Some(device)) => device,
         Ok(None) => return Health::File,
         Err(error) => {
-            return Health::Unknown(
-                message!("smart-device-inaccessible", path = path.display(), error).into(),
-            );
+            return Health::Unknown(message!("smart-device-inaccessible", path = path.display(), error));
         }
     };
     let mut command = tokio::process::Command::new(PROGRAM);
@@ -26,10 +24,10 @@ pub async fn poll(path: &Path, suspicions: &mut u32) -> Health {
         // The exit status is redundant: the output has the same information.
         Ok(Ok(output)) => parse_output(&output.stdout, suspicions),
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
-            Health::Unknown(message!("smartctl-not-installed").into())
+            Health::Unknown(message!("smartctl-not-installed"))
         }
-        Ok(Err(error)) => Health::Unknown(message!("smartctl-not-started", error).into()),
-        Err(_) => Health::Unknown(message!("smartctl-timed-out", seconds = TIMEOUT.as_secs()).into()),
+        Ok(Err(error)) => Health::Unknown(message!("smartctl-not-started", error)),
+        Err(_) => Health::Unknown(message!("smartctl-timed-out", seconds = TIMEOUT.as_secs())),
     }
 }
 
@@ -125,7 +123,7 @@ struct NvmeHealth {
 fn parse_output(text: &[u8], suspicions: &mut u32) -> Health {
     let answer: Answer = match serde_json::from_slice(text) {
         Ok(answer) => answer,
-        Err(error) => return Health::Unknown(message!("smartctl-output-invalid", error).into()),
+        Err(error) => return Health::Unknown(message!("smartctl-output-invalid", error)),
     };
     let (mut failing, bad_sectors) = (answer.failing(), answer.bad_sectors());
     *suspicions = if bad_sectors.is_empty() { 0 } else { suspicions.saturating_add(1) };
@@ -133,15 +131,15 @@ fn parse_output(text: &[u8], suspicions: &mut u32) -> Health {
         failing.extend(bad_sectors);
     }
     if !failing.is_empty() {
-        return Health::Failing(Message::list(failing).into());
+        return Health::Failing(Message::list(failing));
     }
     if answer.smart_status.is_some() {
-        return Health::Good(Message::list(answer.figures()).into());
+        return Health::Good(Message::list(answer.figures()));
     }
     let said = answer.smartctl.messages.first().map(|message| message.string.clone());
     let has_none = answer.smart_support.as_ref().is_some_and(|support| !support.available);
     let why = if has_none { None } else { said };
-    Health::Unknown(why.unwrap_or_else(|| message!("smart-not-supported").into()))
+    Health::Unknown(why.map_or_else(|| message!("smart-not-supported"), Message::plain))
 }
 
 impl Answer {
@@ -229,9 +227,9 @@ mod tests {
 
     #[test]
     fn smartctl_output_is_parsed() {
-        let good = |text: &str| Health::Good(text.to_owned());
-        let failing = |text: &str| Health::Failing(text.to_owned());
-        let unknown = |text: &str| Health::Unknown(text.to_owned());
+        let good = |text: &str| Health::Good(Message::plain(text));
+        let failing = |text: &str| Health::Failing(Message::plain(text));
+        let unknown = |text: &str| Health::Unknown(Message::plain(text));
         for (answer, health) in [
             (
                 r#"{"smart_status":{"passed":true},"temperature":{"current":34},"power_on_time":{"hours":812},
@@ -264,7 +262,8 @@ mod tests {
             ),
             ("{}", unknown("the device does not support SMART")),
         ] {
-            assert_eq!(parse_output(answer.as_bytes(), &mut 9), health, "{answer}");
+            let shown = |health: Health| (std::mem::discriminant(&health), health.detail().to_string());
+            assert_eq!(shown(parse_output(answer.as_bytes(), &mut 9)), shown(health), "{answer}");
         }
         assert!(matches!(parse_output(b"no", &mut 0), Health::Unknown(why) if why.contains("cannot parse")));
     }
@@ -275,7 +274,7 @@ mod tests {
         let names = [1, 0, 1, 1, 0, 1, 1, 8, 8, 0].map(|sectors| {
             let table = serde_json::json!([{ "id": 197, "name": "Current_Pending_Sector", "raw": { "value": sectors } }]);
             let answer = serde_json::json!({ "smart_status": { "passed": true }, "ata_smart_attributes": { "table": table } });
-            parse_output(answer.to_string().as_bytes(), &mut suspicions).detail().to_owned()
+            parse_output(answer.to_string().as_bytes(), &mut suspicions).detail().to_string()
         });
         let failing = "8 unreadable (pending) sectors";
         assert_eq!(names, ["", "", "", "", "", "", "", failing, failing, ""]);

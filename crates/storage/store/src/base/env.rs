@@ -88,7 +88,7 @@ impl Env {
 
     /// Emits an event.
     pub(crate) fn report(&self, severity: Severity, kind: &'static str, message: Message) {
-        (self.events)(Event { severity, kind, message: message.into() });
+        (self.events)(Event { severity, kind, message });
     }
 
     /// Whether a tier has hard disks.

@@ -123,8 +123,12 @@ impl Store {
     ///
     /// # Errors
     /// If the pool cannot run without the disk, or there is no spare. Nothing has changed in either case.
-    pub async fn retire_disk(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
-        self.parts.rebuilder.retire_disk(slot, reason).await
+    pub async fn retire_disk(
+        &self,
+        slot: Slot,
+        reason: impl Into<gemel_message::Message>,
+    ) -> Result<(), ArrayError> {
+        self.parts.rebuilder.retire_disk(slot, reason.into()).await
     }
 
     /// Readmits a disk that was only disconnected or timed out, and rebuilds what it missed. Returns false for any

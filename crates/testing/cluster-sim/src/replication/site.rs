@@ -152,7 +152,7 @@ impl Site for SimSite {
 
     async fn move_here(&self, id: VolumeId) -> Result<(), Failure> {
         let other = self.sites.cluster.incarnation(1 - self.place).and_then(|incarnation| incarnation.data());
-        if !other.is_some_and(|other| other.node.hand_over(id, "its origin needs it")) {
+        if !other.is_some_and(|other| other.node.hand_over(id, "its origin needs it".into())) {
             return Err(elsewhere());
         }
         self.until_served(&self.record(id)?.name).await

@@ -269,7 +269,7 @@ fn a_move_whose_replica_goes_away_does_not_wait_for_ever() {
                 .data()
                 .unwrap()
                 .node
-                .hand_over(VOLUME, "an administrator requested it")
+                .hand_over(VOLUME, "an administrator requested it".into())
         );
         until(&cluster, "it runs solo", || cluster.in_sync(VOLUME) == 1 && cluster.serves(P, VOLUME)).await;
         until(&cluster, "the write has ended", || during.get().is_some()).await;
@@ -295,7 +295,7 @@ fn a_begin_that_comes_while_a_node_drains_waits_for_the_drain() {
                 .data()
                 .unwrap()
                 .node
-                .hand_over(VOLUME, "an administrator requested it")
+                .hand_over(VOLUME, "an administrator requested it".into())
         );
         cluster.set_isolated(P, false, false);
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
@@ -378,7 +378,7 @@ pub(crate) async fn a_move_with_a_write_in_flight(cluster: Rc<Cluster>) {
             .data()
             .unwrap()
             .node
-            .hand_over(VOLUME, "an administrator requested it")
+            .hand_over(VOLUME, "an administrator requested it".into())
     );
     until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(other.read(S, sectors(0)).await.is_some());

@@ -28,7 +28,7 @@ async fn take_groups(cluster: Rc<Cluster>, is_apart: bool) {
                 .data()
                 .unwrap()
                 .node
-                .hand_over(second, "an administrator requested it")
+                .hand_over(second, "an administrator requested it".into())
     );
     until(&cluster, "they are served", || cluster.serves(P, VOLUME) && cluster.serves(at, second)).await;
     let hosts = [(P, host(&cluster, 0)), (at, Host::new(&cluster, 0, second))];
@@ -99,7 +99,7 @@ async fn groups_race_a_move(cluster: Rc<Cluster>) {
     let moving = async {
         cluster.clock.sleep(micros(cluster.clock.random() % 60_000)).await;
         let data = cluster.incarnation(S).unwrap().data().unwrap();
-        assert!(data.node.hand_over(second, "an administrator requested it"));
+        assert!(data.node.hand_over(second, "an administrator requested it".into()));
         until(&cluster, "it has moved", || cluster.serves(P, second)).await;
     };
     let taking = async {

@@ -56,7 +56,7 @@ async fn epoch_handed_to_previous_incarnation(cluster: Rc<Cluster>) -> bool {
             .data()
             .unwrap()
             .node
-            .hand_over(VOLUME, "an administrator requested it")
+            .hand_over(VOLUME, "an administrator requested it".into())
     );
     until_exactly(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     let epoch = cluster.record(VOLUME).unwrap().epoch;

@@ -156,7 +156,7 @@ async fn record_watermarks(cluster: &Rc<Cluster>) {
 }
 
 fn problem(cluster: &Cluster, node: usize) -> Option<String> {
-    cluster.incarnation(node)?.data()?.node.report(VOLUME)?.problem
+    cluster.incarnation(node)?.data()?.node.report(VOLUME)?.problem.map(|problem| problem.to_string())
 }
 
 async fn force(cluster: &Cluster, node: usize) -> Result<(), ForceRefused> {

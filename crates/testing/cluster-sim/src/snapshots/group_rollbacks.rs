@@ -17,6 +17,7 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::{Ending, GroupCommand, Phase, RollbackPlan};
+use gemel_message::Message;
 use gemel_pair::group_rollback::carry_out_phase;
 use gemel_store_api::StoreError;
 use gemel_volume::SnapshotError;
@@ -32,7 +33,7 @@ pub(super) async fn run_workload(cluster: Rc<Cluster>, is_ending: Rc<Cell<bool>>
         let command = match running {
             None if is_ending.get() => return,
             _ if !cluster.has_faults.get() || cluster.random.below(5) > 0 => None,
-            Some(id) => Some(GroupCommand::Cancel(id, "timed out".to_owned())),
+            Some(id) => Some(GroupCommand::Cancel(id, Message::plain("timed out"))),
             None => cluster.plan_group_rollback().await,
         };
         if let Some((command, incarnation)) = command.zip(cluster.incarnation(cluster.random.index(2))) {
@@ -144,7 +145,7 @@ impl DataPlane {
         match unit.while_suspended(step).await? {
             Ok(epoch) => Some(GroupCommand::Report(id, rollback.phase, [(volume, epoch)].into())),
             Err(SnapshotError::Closed | SnapshotError::Store(StoreError::Offline)) => None,
-            Err(error) => Some(GroupCommand::Cancel(id, error.to_string())),
+            Err(error) => Some(GroupCommand::Cancel(id, Message::plain(error))),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
-use gemel_control::control::attention::{Kind, OTHER_KINDS, safe};
+use gemel_control::control::attention::{Kind, safe};
 use gemel_test_support::sources::{self, files, root};
 
 /// The sources of all crates, without their tests.
@@ -134,7 +134,7 @@ fn every_alert_and_every_error_says_what_is_safe() {
         "{error_kinds:?}"
     );
     let warnings = ["certificate-expires", "snapshot-failed", "spare-unusable"];
-    for kind in Kind::ALL.map(Kind::name).into_iter().chain(OTHER_KINDS).chain(error_kinds).chain(warnings) {
+    for kind in Kind::ALL.map(Kind::name).into_iter().chain(error_kinds).chain(warnings) {
         let said = safe(kind);
         assert!(said.ends_with('.') && !said.contains(['`', '*', '[', '…']), "{kind}: {said:?}");
         let words: Vec<&str> = said.split_whitespace().collect();

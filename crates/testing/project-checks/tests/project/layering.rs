@@ -35,6 +35,7 @@ const RESERVED: &[(&str, &[&str])] = &[
 ];
 const EDGE: &str = "an edge";
 const EDGES: &[&str] = &[
+    "library",
     "rpc",
     "peer",
     "mirror-stream",

@@ -19,7 +19,7 @@ fn is_rolled_back(seed: u64) -> bool {
         let node = if random.random() { "a" } else { "b" };
         let due = rollback.due_on(&machine.state, &node.parse().unwrap()).next().cloned();
         match (random.random_range(0..30), due) {
-            (0, _) => sent.push(GroupCommand::Cancel(7, "refused".to_owned())),
+            (0, _) => sent.push(GroupCommand::Cancel(7, gemel_message::Message::plain("refused"))),
             (1..4, Some(record)) => {
                 let other = if node == "a" { "b" } else { "a" };
                 machine.must(epoch(record.id.0, record.epoch, Transition::Move, other, &["a", "b"]));

@@ -7,7 +7,6 @@ use crate::control::attention::Kind;
 use gemel_cluster::state::ControlState;
 use gemel_message::message;
 use gemel_node::engine::{PoolReport, Request};
-use gemel_node::internal_requests::InternalRequest;
 use gemel_rpc::management::{Attention, Pool, PoolCompression, Severity};
 use gemel_rpc::pool::ratio_percent;
 use gemel_rpc::size::show as show_size;
@@ -16,10 +15,10 @@ impl Disks {
     /// Starts a sweep over all data that waits for compression.
     pub async fn compress(&self) -> Result<Pool, Refusal> {
         if !self.core.look(|state| state.compressed_volumes().values().any(|is_on| *is_on)) {
-            return Err(Refusal::Impossible(message!("compression-not-chosen").into()));
+            return Err(Refusal::Impossible(message!("compression-not-chosen")));
         }
         self.data_plane.catch_up().await?;
-        self.data_plane.ask(|reply| Request::Internal(InternalRequest::Compress(reply))).await?;
+        self.data_plane.ask(|reply| Request::Compress(reply)).await?;
         self.pool().await
     }
 

@@ -4,7 +4,6 @@
 use super::{Disks, absolute};
 use crate::control::Refusal;
 use gemel_node::engine::{ExpandRequest, FastTierReport, Request};
-use gemel_node::internal_requests::InternalRequest;
 use gemel_rpc::management as messages;
 
 impl Disks {
@@ -23,7 +22,7 @@ impl Disks {
             is_dry_run: request.dry_run,
         };
         let _change_lock = self.core.change_lock().await;
-        let expand = |reply| Request::Internal(InternalRequest::Expand(wanted, request.parity, reply));
+        let expand = |reply| Request::ExpandPool(wanted, request.parity, reply);
         let (plan, (parity_before, parity_after)) = self.data_plane.ask(expand).await?;
         let limiting = peer.filter(|pool| pool.limits(plan.capacity_bytes.1)).unwrap_or_default();
         Ok(messages::PoolExpansion {

@@ -47,7 +47,7 @@ impl Disks {
     pub async fn look_at_disks(&self) -> Result<Vec<messages::Disk>, Refusal> {
         let report = self.data_plane.report_in_time().await?;
         if report.is_silent && report.pool.disks.is_empty() {
-            return Err(Refusal::Silent(self.core.not_responding_message().into()));
+            return Err(Refusal::Silent(self.core.not_responding_message()));
         }
         let mut disks: Vec<_> = report.pool.disks.iter().map(|disk| self.disk_message(disk)).collect();
         for disk in disks.iter_mut().filter(|disk| report.is_silent && disk.reason.is_empty()) {
@@ -67,7 +67,7 @@ impl Disks {
             return if request.force {
                 Ok(self.disk_message(disk))
             } else {
-                Err(Refusal::Impossible(already.into()))
+                Err(Refusal::Impossible(already))
             };
         }
         let change = DiskChange::Fail { disk: id.clone(), force: request.force };
@@ -85,12 +85,12 @@ impl Disks {
 
     /// Takes a failing disk out of service so that a spare replaces it. If `is_read`, data that the spare does not have
     /// yet is still read from the disk. Returns whether the disk was retired.
-    pub(crate) async fn retire_disk(&self, disk: &DiskReport, reason: &str, is_read: bool) -> bool {
+    pub async fn retire_disk(&self, disk: &DiskReport, reason: &Message, is_read: bool) -> bool {
         let _change_lock = self.core.change_lock().await;
         let DiskReport { id, path, .. } = disk;
-        let why = String::from(message!("disk-retired-reason", reason));
+        let why = message!("disk-retired-reason", reason);
         let change = DiskChange::Retire { disk: id.clone(), reason: why, is_read };
-        let evidence = [("disk", id.clone()), ("path", path.clone()), ("detail", reason.to_owned())];
+        let evidence = [("disk", id.clone()), ("path", path.clone()), ("detail", reason.to_string())];
         let retired = self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await;
         match &retired {
             Ok(()) => self.core.events.log_warning(
@@ -145,7 +145,7 @@ impl Disks {
             "low" => Priority::Low,
             "normal" => Priority::Normal,
             "high" => Priority::High,
-            priority => return Err(Refusal::Invalid(message!("rebuild-priority-invalid", priority).into())),
+            priority => return Err(Refusal::Invalid(message!("rebuild-priority-invalid", priority))),
         };
         self.data_plane.ask(|reply| Request::ChangeDisks(DiskChange::SetPriority(priority), reply)).await?;
         self.pool().await
@@ -160,7 +160,7 @@ impl Disks {
             "start" => Some(DiskChange::StartScrub),
             "stop" => Some(DiskChange::StopScrub),
             "status" => None,
-            action => return Err(Refusal::Invalid(message!("scrub-action-invalid", action).into())),
+            action => return Err(Refusal::Invalid(message!("scrub-action-invalid", action))),
         };
         let report = match change {
             Some(change) => {
@@ -185,9 +185,9 @@ impl Disks {
             DiskState::Spare => messages::DiskState::Spare,
         };
         let [read_errors, write_errors, checksum_errors] = disk.errors;
-        let (reason, reason_text) = encode(&Message::from(disk.reason.as_str()));
+        let (reason, reason_text) = encode(&disk.reason);
         let (health_detail, health_detail_text) =
-            encode(&Message::from(health.as_ref().map_or("", Health::detail)));
+            encode(&health.as_ref().map(Health::detail).unwrap_or_default());
         messages::Disk {
             id: disk.id.clone(),
             path: disk.path.clone(),
@@ -222,7 +222,7 @@ impl Disks {
             Health::Failing(detail) => Some((disk, detail)),
             _ => None,
         });
-        let alert = |(disk, detail): (&DiskReport, String)| {
+        let alert = |(disk, detail): (&DiskReport, Message)| {
             let DiskReport { id, path, .. } = disk;
             let message = message!("status-disk-failing", disk = id, path, node = self.core.node, detail);
             let action = match disk.state {
@@ -262,7 +262,7 @@ impl Disks {
     }
 
     /// Stores the health that the pool's devices report.
-    pub(crate) fn set_disk_health(&self, health: HealthByPath) {
+    pub fn set_disk_health(&self, health: HealthByPath) {
         *self.disk_health.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = health;
     }
 }
@@ -282,5 +282,5 @@ fn absolute(path: &str) -> Result<PathBuf, Refusal> {
     if path.is_absolute() {
         return Ok(path);
     }
-    Err(Refusal::Invalid(message!("disk-path-not-absolute", path = path.display()).into()))
+    Err(Refusal::Invalid(message!("disk-path-not-absolute", path = path.display())))
 }

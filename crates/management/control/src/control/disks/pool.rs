@@ -18,7 +18,7 @@ use gemel_rpc::pool::percent;
 
 impl Disks {
     /// Stores the pool's space forecast.
-    pub(crate) fn set_forecast(&self, forecast: Option<Forecast>) {
+    pub fn set_forecast(&self, forecast: Option<Forecast>) {
         *self.forecast.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = forecast;
     }
 

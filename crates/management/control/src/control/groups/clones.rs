@@ -81,9 +81,7 @@ impl Groups {
                 .ok_or_else(|| Rejection::NoSuchVolume(clone.volume.clone()))?;
             // No failover will bring it back, so there is nothing to wait for.
             if origin.redundancy == Redundancy::Local && !self.core.is_reachable(&origin.primary) {
-                return Err(Refusal::Impossible(
-                    message!("group-member-not-served", volume = origin.name).into(),
-                ));
+                return Err(Refusal::Impossible(message!("group-member-not-served", volume = origin.name)));
             }
             members.push((origin.clone(), clone));
         }
@@ -97,7 +95,7 @@ impl Groups {
             }
             created
         });
-        task.await.map_err(|error| Refusal::Broken(Message::plain(error).into()))?
+        task.await.map_err(|error| Refusal::Broken(Message::plain(error)))?
     }
 
     async fn clone_held(

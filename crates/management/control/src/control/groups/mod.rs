@@ -55,7 +55,6 @@ impl Groups {
 
 impl Control {
     /// Completes group rollbacks and takes the cuts of recovery points, until the task is cancelled.
-    #[doc(hidden)]
     pub async fn follow_groups(self: Arc<Self>, others: Option<PeerClients>) {
         tokio::join!(self.groups.work(), self.retention.cuts.run(others));
     }
@@ -65,7 +64,7 @@ impl Control {
 fn members(volumes: &[String]) -> Result<Vec<VolumeName>, Refusal> {
     if !(1..=MAX_GROUP_VOLUMES).contains(&volumes.len()) || BTreeSet::from_iter(volumes).len() < volumes.len()
     {
-        return Err(Refusal::Invalid(message!("group-members-invalid", max = MAX_GROUP_VOLUMES).into()));
+        return Err(Refusal::Invalid(message!("group-members-invalid", max = MAX_GROUP_VOLUMES)));
     }
     volumes.iter().map(|volume| Ok(volume.parse()?)).collect()
 }

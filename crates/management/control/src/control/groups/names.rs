@@ -14,14 +14,14 @@ use gemel_rpc::management::CloneGroupRequest;
 pub fn planned_clones(state: &ControlState, request: &CloneGroupRequest) -> Result<Vec<NewClone>, Refusal> {
     let CloneGroupRequest { snapshot, names, prefix, suffix, proxmox_guest: guest, .. } = request;
     if !snapshot.is_empty() && request.at_ms.is_some() {
-        return Err(Refusal::Invalid(message!("clone-source-ambiguous").into()));
+        return Err(Refusal::Invalid(message!("clone-source-ambiguous")));
     }
     let volumes = members(&request.volumes)?;
     let names = match (names.len(), prefix.len() + suffix.len(), *guest) {
         (count, 0, _) if count == volumes.len() => names.clone(),
         (0, 1.., 0) => volumes.iter().map(|volume| format!("{prefix}{volume}{suffix}")).collect(),
         (0, 0, 1..) => disk_names(&volumes, *guest, state.live_volumes().map(|own| own.name.as_str()))?,
-        _ => return Err(Refusal::Invalid(message!("group-clone-names-required").into())),
+        _ => return Err(Refusal::Invalid(message!("group-clone-names-required"))),
     };
     let clone = |(volume, name): (VolumeName, String)| {
         let origin = state.snapshot_source(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
@@ -47,7 +47,7 @@ fn disk_names<'a>(
     existing: impl Iterator<Item = &'a str>,
 ) -> Result<Vec<String>, Refusal> {
     if !(100..=999_999_999).contains(&guest) {
-        return Err(Refusal::Invalid(message!("proxmox-guest-invalid").into()));
+        return Err(Refusal::Invalid(message!("proxmox-guest-invalid")));
     }
     // The plugin may put a tag after its prefix, and Proxmox sees the same name with or without it.
     let seen_as = |storage: &'a str, rest: &str| (storage.split('.').next(), rest.to_owned());
@@ -56,7 +56,7 @@ fn disk_names<'a>(
     let mut kept = Vec::new();
     for volume in volumes {
         let (storage, _, rest) = parse_disk(volume.as_str())
-            .ok_or_else(|| Refusal::Invalid(message!("proxmox-disk-expected", volume).into()))?;
+            .ok_or_else(|| Refusal::Invalid(message!("proxmox-disk-expected", volume)))?;
         kept.push((storage, used.insert(seen_as(storage, rest)).then(|| rest.to_owned())));
     }
     let names = kept.into_iter().filter_map(|(storage, same)| {

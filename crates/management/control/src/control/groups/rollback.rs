@@ -25,7 +25,7 @@ impl Groups {
         let records =
             members(&volumes)?.iter().map(|name| self.core.record_of(name)).collect::<Result<Vec<_>, _>>()?;
         if u8::from(!snapshot.is_empty()) + u8::from(at_ms.is_some()) + u8::from(abandon) != 1 {
-            return Err(Refusal::Invalid(message!("group-target-required").into()));
+            return Err(Refusal::Invalid(message!("group-target-required")));
         }
         if abandon {
             return self.abandon(&records).await;
@@ -40,9 +40,7 @@ impl Groups {
         if let Some((record, used)) = records.iter().zip(&sources).find(|(_, own)| own.sessions > 0 && !force)
         {
             let (volume, sessions) = (&record.name, used.sessions);
-            return Err(Refusal::Impossible(
-                message!("rollback-volume-has-sessions", volume, sessions).into(),
-            ));
+            return Err(Refusal::Impossible(message!("rollback-volume-has-sessions", volume, sessions)));
         }
         let (taken_ms, target_name) =
             sources.iter().map(|own| (own.point.taken_unix_ms, own.name.clone())).max().unwrap_or_default();
@@ -69,15 +67,15 @@ impl Groups {
             match self.core.look(|state| state.ending_of(id).cloned()) {
                 Some(Ending::Done) => return Ok(()),
                 Some(Ending::Cancelled(reason)) => {
-                    return Err(Refusal::Impossible(message!("group-rollback-cancelled", reason).into()));
+                    return Err(Refusal::Impossible(message!("group-rollback-cancelled", reason)));
                 }
                 Some(Ending::Abandoned) => {
-                    return Err(Refusal::Unknown(message!("group-rollback-given-up").into()));
+                    return Err(Refusal::Unknown(message!("group-rollback-given-up")));
                 }
                 None => tokio::time::sleep(POLL).await,
             }
         }
-        Err(Refusal::Unknown(message!("group-rollback-unfinished").into()))
+        Err(Refusal::Unknown(message!("group-rollback-unfinished")))
     }
 
     /// Needs all volumes of the rollback, because it affects them all. Returns those that are known to be rolled back.
@@ -86,12 +84,11 @@ impl Groups {
         let found = records
             .iter()
             .find_map(|own| state.group_rollbacks().get_key_value(&state.group_rollback_of(own.id)?));
-        let (id, rollback) =
-            found.ok_or_else(|| Refusal::NotFound(message!("group-rollback-not-found").into()))?;
+        let (id, rollback) = found.ok_or_else(|| Refusal::NotFound(message!("group-rollback-not-found")))?;
         let all =
             Vec::from_iter(state.live_volumes().filter(|own| rollback.plan.targets.contains_key(&own.id)));
         if let Some(other) = all.iter().find(|own| records.iter().all(|named| named.id != own.id)) {
-            return Err(Refusal::Invalid(message!("group-member-left-out", volume = other.name).into()));
+            return Err(Refusal::Invalid(message!("group-member-left-out", volume = other.name)));
         }
         self.core.apply(vec![GroupCommand::Abandon(*id).into_command()]).await?;
         self.data_plane.catch_up().await?;

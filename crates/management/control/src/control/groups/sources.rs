@@ -13,7 +13,7 @@ use gemel_cluster::state::Rejection;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::{GroupRequest, InternalRequest};
+use gemel_node::internal_requests::GroupRequest;
 use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_rpc::management::{GetGroupSourcesRequest, GroupPoint, GroupSource, GroupSources};
 use gemel_rpc::time::{show as show_time, show_seconds};
@@ -111,7 +111,7 @@ impl Groups {
             return Ok(found);
         };
         let volume = &state.volume_by_id(id).ok_or(Rejection::NoSuchVolumeId(id))?.name;
-        Err(Refusal::Elsewhere(message!("group-member-not-served", volume).into()))
+        Err(Refusal::Elsewhere(message!("group-member-not-served", volume)))
     }
 
     /// At least one point.
@@ -134,9 +134,7 @@ impl Groups {
             return Ok(vec![Candidate { version, taken_unix_ms, ..Candidate::default() }]);
         };
         let count = (MAX_POINTS / wanted.volume_ids.len()).min(MAX_POINTS_OF_VOLUME);
-        let list = |reply| {
-            Request::Internal(InternalRequest::Group(GroupRequest::Candidates(id, version, count, reply)))
-        };
+        let list = |reply| Request::Group(GroupRequest::Candidates(id, version, count, reply));
         let points = self.data_plane.ask(list).await.map_err(|error| refusal(volume, "", error))?;
         if points.last().is_some_and(|last| last.version == version) {
             Ok(points)
@@ -153,14 +151,14 @@ fn line_at(all: &[Vec<Candidate>], at_ms: u64) -> Result<Vec<Candidate>, Refusal
     match skipped.map(|point| point.taken_unix_ms).min() {
         Some(skipped_ms) if at_ms.saturating_sub(skipped_ms) > MAX_LAG_MS => {
             let (time, earlier) = (show_seconds(at_ms), show_time(skipped_ms));
-            Err(Refusal::NotFound(message!("group-time-only-earlier", time, earlier).into()))
+            Err(Refusal::NotFound(message!("group-time-only-earlier", time, earlier)))
         }
         _ => Ok(all.iter().zip(line).map(|(points, index)| points[index]).collect()),
     }
 }
 
 fn no_line(at_ms: u64) -> Refusal {
-    Refusal::NotFound(message!("group-time-not-consistent", time = show_seconds(at_ms)).into())
+    Refusal::NotFound(message!("group-time-not-consistent", time = show_seconds(at_ms)))
 }
 
 fn encoded(point: &Candidate) -> GroupPoint {
@@ -189,12 +187,10 @@ fn decoded(point: &GroupPoint) -> Candidate {
 pub(super) fn peer_refusal(node: &NodeName, status: &Status) -> Refusal {
     let error = gemel_rpc::error::message(status);
     match status.code() {
-        Code::NotFound => Refusal::NotFound(error.into()),
-        Code::InvalidArgument => Refusal::Invalid(error.into()),
-        Code::FailedPrecondition if error.id() != "forward-node-unreachable" => {
-            Refusal::Impossible(error.into())
-        }
-        _ => Refusal::Elsewhere(message!("group-node-failed", node, error).into()),
+        Code::NotFound => Refusal::NotFound(error),
+        Code::InvalidArgument => Refusal::Invalid(error),
+        Code::FailedPrecondition if error.id() != "forward-node-unreachable" => Refusal::Impossible(error),
+        _ => Refusal::Elsewhere(message!("group-node-failed", node, error)),
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::{Groups, abridged};
-use crate::control::attention::{GROUP_ROLLBACK, item};
+use crate::control::attention::Kind;
 use crate::control::snapshots::refusal;
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
@@ -13,7 +13,7 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::{GroupCommand, GroupRollback, Phase, RollbackPlan};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::{GroupRequest, InternalRequest};
+use gemel_node::internal_requests::GroupRequest;
 use gemel_rpc::management::{Attention, Severity};
 
 /// What this node knows of a rollback or a hold.
@@ -41,7 +41,7 @@ impl Groups {
                     Some(rollback) if rollback.phase == Phase::Preparing && age > MAX_PREPARATION => {
                         let reason =
                             message!("group-members-late", volumes = names(&state, &rollback.waiting));
-                        self.send(GroupCommand::Cancel(id, reason.into())).await
+                        self.send(GroupCommand::Cancel(id, reason)).await
                     }
                     Some(rollback) => self.advance(&state, id, rollback).await,
                     None if age > MAX_HOLD => self.send(GroupCommand::Release(id)).await,
@@ -72,7 +72,7 @@ impl Groups {
                 (names(state, rollback.plan.targets.keys()), &rollback.plan.target_name);
             let message = message!("status-group-rollback", volumes, snapshot, cause);
             let about = names(state, rollback.plan.targets.keys().next());
-            item(GROUP_ROLLBACK, severity, &about, message, message!("action-group-rollback"))
+            Kind::GroupRollback.item(severity, &about, message, message!("action-group-rollback"))
         };
         state.group_rollbacks().iter().map(alert).collect()
     }
@@ -82,8 +82,7 @@ impl Groups {
             return Ok(());
         }
         self.data_plane.catch_up().await?;
-        let step =
-            |reply| Request::Internal(InternalRequest::Group(GroupRequest::RollBack(id, now_ms(), reply)));
+        let step = |reply| Request::Group(GroupRequest::RollBack(id, now_ms(), reply));
         let Some((phase, results)) = self.data_plane.ask(step).await? else { return Ok(()) };
         let (mut epochs, mut outcome) = (BTreeMap::new(), Ok(()));
         for (member, result) in results {
@@ -92,7 +91,7 @@ impl Groups {
                 Ok(epoch) => epochs.extend([(member, epoch)]),
                 Err(passing @ (Refusal::Elsewhere(_) | Refusal::Unknown(_))) => outcome = Err(passing),
                 Err(reason) => {
-                    let reason = String::from(message!("group-member-failed", volume, reason));
+                    let reason = message!("group-member-failed", volume, reason);
                     if phase == Phase::Preparing {
                         return self.send(GroupCommand::Cancel(id, reason)).await;
                     }

@@ -97,7 +97,7 @@ impl Hosts {
         // Also if there was no entry: this may repeat a request that was interrupted.
         self.data_plane.catch_up().await?;
         if !is_changed {
-            return Err(Refusal::NotFound(message!("access-entry-not-found", initiator, volume).into()));
+            return Err(Refusal::NotFound(message!("access-entry-not-found", initiator, volume)));
         }
         self.core.events.log_info("access-denied", message!("access-removed", initiator, volume), &[]);
         Ok(())
@@ -139,7 +139,7 @@ impl Hosts {
         let record = self.core.record_of(&volume)?;
         let entries = self.core.look(|state| entries(state, &[&record]));
         let found = entries.into_iter().find(|entry| entry.initiator == initiator.to_string());
-        found.ok_or_else(|| Refusal::NotFound(message!("access-entry-not-found", initiator, volume).into()))
+        found.ok_or_else(|| Refusal::NotFound(message!("access-entry-not-found", initiator, volume)))
     }
 }
 
@@ -158,9 +158,9 @@ fn protocol_for(
         || members.is_empty() && (!is_nvme || *entry != AllowedInitiator::Everyone);
     let protocol = if is_nvme { "nvme" } else { "iscsi" };
     if is_nvme == is_usable && lun.is_none_or(|lun| lun == LunChoice::None) {
-        Err(Refusal::Invalid(message!("access-needs-namespace", volume, initiator = entry).into()))
+        Err(Refusal::Invalid(message!("access-needs-namespace", volume, initiator = entry)))
     } else if !is_usable && !record.access.is_empty() {
-        Err(Refusal::Invalid(message!("access-other-protocol", volume, initiator = entry, protocol).into()))
+        Err(Refusal::Invalid(message!("access-other-protocol", volume, initiator = entry, protocol)))
     } else if is_usable {
         Ok(None)
     } else {
@@ -173,7 +173,7 @@ pub(crate) fn set_protocol(record: &VolumeRecord, is_nvme: bool) -> Result<HostC
     let (saved, volume) =
         (serde_json::from_slice::<PersistedReservations>(&record.reservations.encoded), record.name.clone());
     match saved.is_ok_and(|saved| !saved.registrations.is_empty()) {
-        true => Err(Refusal::Invalid(message!("protocol-has-reservations", volume).into())),
+        true => Err(Refusal::Invalid(message!("protocol-has-reservations", volume))),
         false => Ok(HostCommand::SetProtocol { volume, is_nvme }),
     }
 }
@@ -219,7 +219,7 @@ fn entries(state: &ControlState, records: &[&VolumeRecord]) -> Vec<messages::Acc
 pub fn lun_choice(text: &str) -> Result<Option<LunChoice>, Refusal> {
     let invalid = || {
         let lun: String = text.chars().take(20).collect();
-        Refusal::Invalid(message!("lun-text-invalid", lun = lun.escape_debug(), max = MAX_LUN).into())
+        Refusal::Invalid(message!("lun-text-invalid", lun = lun.escape_debug(), max = MAX_LUN))
     };
     Ok(Some(match text.trim().to_ascii_lowercase().as_str() {
         "" => return Ok(None),

@@ -2,7 +2,8 @@
 //! either mapping may take the disk away. With iSCSI, both would be paths to one disk.
 
 use super::{MAX_HOST_ALERTS, shown_name};
-use crate::control::{Refusal, attention};
+use crate::control::Refusal;
+use crate::control::attention::Kind;
 use gemel_cluster::state::ControlState;
 use gemel_message::message;
 use gemel_rpc::management::{Attention, Severity};
@@ -13,9 +14,7 @@ pub(in crate::control) fn check(before: &ControlState, after: &ControlState) -> 
     for (key @ (id, initiator), [one, other]) in after.duplicate_namespaces() {
         if let Some(record) = after.volume_by_id(id).filter(|_| !known.contains_key(&key)) {
             let (host, volume) = (shown_name(after, initiator.as_str()), &record.name);
-            return Err(Refusal::Impossible(
-                message!("namespace-duplicate", host, volume, one, other).into(),
-            ));
+            return Err(Refusal::Impossible(message!("namespace-duplicate", host, volume, one, other)));
         }
     }
     Ok(())
@@ -29,13 +28,7 @@ pub(in crate::control) fn alerts(state: &ControlState) -> Vec<Attention> {
         let (host, volume) = (shown_name(state, initiator.as_str()), &state.volume_by_id(id)?.name);
         let message = message!("status-duplicate-namespace", host, volume, one, other);
         let action = message!("action-duplicate-namespace", volume);
-        Some(attention::item(
-            attention::DUPLICATE_NAMESPACE,
-            Severity::Warning,
-            volume.as_str(),
-            message,
-            action,
-        ))
+        Some(Kind::DuplicateNamespace.item(Severity::Warning, volume.as_str(), message, action))
     });
     alerts.take(MAX_HOST_ALERTS).collect()
 }

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::{Hosts, MAX_HOST_ALERTS, shown_name};
+use crate::control::Refusal;
+use crate::control::attention::Kind;
 use crate::control::core::clamp;
-use crate::control::{Refusal, attention};
 use gemel_cluster::name::{InitiatorName, NodeName};
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
@@ -48,7 +49,7 @@ impl Hosts {
         let mut members = state.members(&initiator);
         members.retain(|name| state.former_chap().contains_key(*name));
         if members.is_empty() {
-            return Err(Refusal::NotFound(message!("chap-former-not-found", initiator).into()));
+            return Err(Refusal::NotFound(message!("chap-former-not-found", initiator)));
         }
         let revoke = FormerChapCommand::Revoke(members.into_iter().cloned().collect());
         self.core.apply(vec![command(revoke)]).await?;
@@ -108,7 +109,7 @@ impl Hosts {
                     message!("action-host-key-revoke", initiator),
                 ),
             };
-            let item = attention::item(attention::HOST_KEY, severity, initiator, message, action);
+            let item = Kind::HostKey.item(severity, initiator, message, action);
             Attention { node: node.to_string(), ..item }
         };
         let connected = outdated.iter().map(|(initiator, validity)| (initiator.as_str(), *validity));

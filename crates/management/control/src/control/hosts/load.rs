@@ -32,7 +32,7 @@ struct Sample {
 
 impl Hosts {
     /// Takes a sample every second, until the task is cancelled.
-    pub(crate) async fn sample_load(&self) {
+    pub async fn sample_load(&self) {
         // Missed ticks are made up for, so that the samples stay aligned with the time.
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
         loop {
@@ -46,7 +46,7 @@ impl Hosts {
     pub fn load(&self, request: &GetLoadRequest) -> Result<Load, Refusal> {
         let seconds = if request.seconds == 0 { DEFAULT_SECONDS } else { request.seconds };
         if seconds > MINUTES as u64 * 60 {
-            return Err(Refusal::Invalid(message!("load-period-too-long").into()));
+            return Err(Refusal::Invalid(message!("load-period-too-long")));
         }
         let volume = (!request.volume.is_empty())
             .then(|| Ok::<_, Refusal>(self.core.record_of(&request.volume.parse()?)?.id))

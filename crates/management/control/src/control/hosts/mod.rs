@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use self::reach::Reach;
 use super::Refusal;
-use super::attention::{self, Kind};
+use super::attention::Kind;
 use super::core::{Core, changed};
 use super::data_plane::DataPlane;
 use super::secrets::Secrets;
@@ -112,7 +112,7 @@ impl Hosts {
 
     async fn session_report(&self) -> Result<SessionsReport, Refusal> {
         let asked = tokio::time::timeout(REPORT_TIMEOUT, self.data_plane.ask(Request::Sessions)).await;
-        Ok(asked.map_err(|_| Refusal::Silent(self.core.not_responding_message().into()))??)
+        Ok(asked.map_err(|_| Refusal::Silent(self.core.not_responding_message()))??)
     }
 
     /// Records the other node's sessions, or that they are unknown.
@@ -176,7 +176,7 @@ impl Hosts {
             let host = shown_name(state, initiator);
             let (message, action) =
                 (message!("status-host-limit", host, node), message!("action-host-limit"));
-            let item = attention::item(attention::HOST_LIMIT, Severity::Warning, initiator, message, action);
+            let item = Kind::HostLimit.item(Severity::Warning, initiator, message, action);
             Attention { node: node.to_string(), ..item }
         };
         self.known_hosts().turned_away.iter().take(MAX_HOST_ALERTS).map(alert).collect()

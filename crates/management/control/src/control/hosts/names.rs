@@ -53,7 +53,7 @@ impl Hosts {
         }
         match &before {
             Some(own) if request.create && !(added.is_subset(own) && removed.is_empty()) => {
-                return Err(Refusal::Exists(message!("host-exists", host).into()));
+                return Err(Refusal::Exists(message!("host-exists", host)));
             }
             None if request.existing => return Err(no_such_host(&host)),
             _ => {}
@@ -147,14 +147,13 @@ impl Hosts {
     /// Sets the CHAP credentials of an initiator, a host or a group.
     pub async fn set_chap(&self, request: messages::SetChapRequest) -> Result<(), Refusal> {
         let initiator = chap_owner(&request.initiator)?;
-        let incoming =
-            request.incoming.ok_or_else(|| Refusal::Invalid(message!("chap-secret-required").into()))?;
+        let incoming = request.incoming.ok_or_else(|| Refusal::Invalid(message!("chap-secret-required")))?;
         let has_only_nvme = self.core.look(|state| state.has_only_nvme(&initiator));
         let is_key = |given: &messages::ChapCredential| {
             gemel_base::dhchap_key::DhchapKey::parse(given.secret.as_bytes()).is_some()
         };
         if has_only_nvme && !(is_key(&incoming) && request.outgoing.iter().all(is_key)) {
-            return Err(Refusal::Invalid(message!("chap-key-invalid", initiator).into()));
+            return Err(Refusal::Invalid(message!("chap-key-invalid", initiator)));
         }
         let credentials = |given: messages::ChapCredential| ChapCredentials {
             user: given.user,
@@ -203,7 +202,7 @@ impl Hosts {
             owner => Command::Hosts(HostCommand::SetChap { owner, chap: None }),
         };
         if !self.apply_keeping_credentials(command).await? {
-            return Err(Refusal::NotFound(message!("chap-secrets-not-found", initiator).into()));
+            return Err(Refusal::NotFound(message!("chap-secrets-not-found", initiator)));
         }
         self.data_plane.catch_up().await?;
         self.core.events.log_info("chap-cleared", message!("chap-secrets-removed", initiator), &[]);
@@ -215,7 +214,7 @@ impl Hosts {
         let before = self.core.state();
         let after = self.core.state_after(vec![command.clone()])?;
         if let Some((initiator, volume)) = loses_chap(&before, &after) {
-            return Err(Refusal::Impossible(message!("chap-would-end", initiator, volume).into()));
+            return Err(Refusal::Impossible(message!("chap-would-end", initiator, volume)));
         }
         duplicates::check(&before, &after)?;
         let is_changed = self.apply_keeping_credentials(command).await?;
@@ -241,9 +240,7 @@ fn check_removal(
             && state.hosts_of_group(group).any(|own| own == host)
             && !removed.contains(&AllowedInitiator::Host(host.clone()))
         {
-            return Err(Refusal::Impossible(
-                message!("group-member-through-host", initiator, group, host).into(),
-            ));
+            return Err(Refusal::Impossible(message!("group-member-through-host", initiator, group, host)));
         }
     }
     Ok(())
@@ -297,7 +294,7 @@ pub(super) fn host_name(text: &str) -> Result<HostName, NameError> {
 }
 
 pub(super) fn no_such_host(host: &HostName) -> Refusal {
-    Refusal::NotFound(message!("named-host-not-found", host).into())
+    Refusal::NotFound(message!("named-host-not-found", host))
 }
 
 /// `*` has no credentials, and fails as an initiator name.

@@ -154,7 +154,7 @@ impl ReadStream {
         let data = match self.engine.ask(|reply| Request::ReadUnpinned(self.volume, at, blocks, reply)).await
         {
             Err(EngineError::Snapshot(SnapshotError::Store(reason @ StoreError::Medium { .. }))) => {
-                return Err(Refusal::Broken(message!("read-base-unreadable", reason).into()));
+                return Err(Refusal::Broken(message!("read-base-unreadable", reason)));
             }
             read => read.map_err(refusal)?,
         };

@@ -61,7 +61,7 @@ impl Leases {
 
 impl Imports {
     /// Deletes the temporary snapshots whose lease has expired, until the task is cancelled.
-    pub(crate) async fn expire_export_snapshots(&self) {
+    pub async fn expire_export_snapshots(&self) {
         for round in (0..SEARCH_ROUNDS).cycle() {
             tokio::time::sleep(PERIOD).await;
             let served: BTreeMap<VolumeId, VolumeName> = self.core.look(|state| {

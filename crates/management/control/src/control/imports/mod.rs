@@ -74,7 +74,7 @@ impl Transaction {
             return if is_new_volume {
                 Ok(None)
             } else {
-                Err(Refusal::Impossible(message!("import-undo-needs-upgrade").into()))
+                Err(Refusal::Impossible(message!("import-undo-needs-upgrade")))
             };
         }
         let id = import_id(getrandom::u32().map_err(random_failed)?, first);
@@ -102,11 +102,11 @@ impl Transaction {
             resumable(state, self.volume).is_some()
                 && state.volume_by_id(self.volume).is_some_and(|record| record.primary != core.node)
         }) {
-            return Err(Refusal::Elsewhere(message!("import-interrupted-by-failover").into()));
+            return Err(Refusal::Elsewhere(message!("import-interrupted-by-failover")));
         }
         match self.imports.import_of(self.volume) == Some(self.import) {
             true => Ok(()),
-            false => Err(Refusal::Impossible(message!("import-interrupted-by-failover").into())),
+            false => Err(Refusal::Impossible(message!("import-interrupted-by-failover"))),
         }
     }
 
@@ -154,7 +154,7 @@ impl Imports {
     }
 
     /// Undoes and cleans up recorded imports that no call is working on, for the volumes that this node serves.
-    pub(super) async fn finish_abandoned_imports(&self) {
+    pub async fn finish_abandoned_imports(&self) {
         loop {
             tokio::time::sleep(PERIOD).await;
             let on_record: Vec<(VolumeId, u32)> = self.core.look(|state| {
@@ -289,7 +289,7 @@ impl Imports {
             return Ok(());
         }
         let (needed, free) = (show_size(needed), show_size(free));
-        Err(Refusal::Impossible(message!("import-undo-needs-space", volume = name, needed, free).into()))
+        Err(Refusal::Impossible(message!("import-undo-needs-space", volume = name, needed, free)))
     }
 
     async fn delete_snapshots_of_import(
@@ -310,7 +310,7 @@ impl Imports {
     pub(super) fn check_not_needed_by_import(&self, volume: VolumeId, snapshot: &str) -> Result<(), Refusal> {
         let import = self.import_of(volume).filter(|import| import.phase != ImportPhase::CleaningUp);
         match import.is_some_and(|import| saved_name(import) == snapshot) {
-            true => Err(Refusal::Impossible(message!("snapshot-needed-by-import", snapshot).into())),
+            true => Err(Refusal::Impossible(message!("snapshot-needed-by-import", snapshot))),
             false => Ok(()),
         }
     }

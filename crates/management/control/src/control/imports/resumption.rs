@@ -29,7 +29,7 @@ impl Imports {
         let Some(import) = found() else { return Ok(None) };
         let is_allowed = first.atomic && first.clear && (import.is_new_volume || !first.is_new_volume);
         if !is_allowed || !self.progress().running.insert(import.id) {
-            return Err(Refusal::Impossible(unfinished(name).into()));
+            return Err(Refusal::Impossible(unfinished(name)));
         }
         let (transaction, saved) =
             (Transaction { imports: self.clone(), volume, import }, saved_name(import));

@@ -48,7 +48,7 @@ impl Imports {
         let lease = snapshot.as_ref().and_then(|snapshot| self.leases.hold(snapshot, Instant::now()));
         let since = self.snapshot_if_named(id, &name, &request.since).await?;
         let (at, since) = (snapshot.as_ref().map(|at| at.version), since.map(|since| since.version));
-        let invalid = |message: Message| Err(Refusal::Invalid(message.into()));
+        let invalid = |message: Message| Err(Refusal::Invalid(message));
         if at.is_none() && !request.ranges_only {
             return invalid(message!("read-snapshot-required"));
         }
@@ -114,7 +114,7 @@ impl Imports {
             Allocation { blank: true, .. } => {
                 self.core.apply(vec![Command::Hosts(HostCommand::SetFormatting { volume, owner })]).await?;
             }
-            _ => return Err(Refusal::Impossible(message!("volume-not-blank", volume).into())),
+            _ => return Err(Refusal::Impossible(message!("volume-not-blank", volume))),
         }
         self.allocation(name).await
     }
@@ -151,7 +151,7 @@ impl Imports {
         let mut transaction = self.take_over((id, &name), &first).await?;
         if first.atomic && transaction.is_none() {
             if first.is_new_volume && first.zeros == CLEARS_LATER {
-                return Err(Refusal::Impossible(message!("import-nothing-to-resume", volume = name).into()));
+                return Err(Refusal::Impossible(message!("import-nothing-to-resume", volume = name)));
             }
             if first.clear {
                 self.check_space_to_undo(id, &name).await?;
@@ -209,7 +209,7 @@ impl Imports {
 pub fn refuse_in_use(name: &VolumeName, sessions: u64) -> Result<(), Refusal> {
     match sessions {
         0 => Ok(()),
-        _ => Err(Refusal::Impossible(message!("volume-has-sessions", volume = name, sessions).into())),
+        _ => Err(Refusal::Impossible(message!("volume-has-sessions", volume = name, sessions))),
     }
 }
 
@@ -217,10 +217,10 @@ pub fn refuse_in_use(name: &VolumeName, sessions: u64) -> Result<(), Refusal> {
 pub(super) fn refusal(error: EngineError) -> Refusal {
     match error {
         EngineError::NoSuchVolume(_) | EngineError::Ended | EngineError::Snapshot(SnapshotError::Closed) => {
-            Refusal::Elsewhere(message!("stream-volume-not-served").into())
+            Refusal::Elsewhere(message!("stream-volume-not-served"))
         }
         EngineError::Snapshot(SnapshotError::Store(StoreError::NoSuchSnapshot { .. })) => {
-            Refusal::NotFound(message!("stream-snapshot-deleted").into())
+            Refusal::NotFound(message!("stream-snapshot-deleted"))
         }
         error => error.into(),
     }
@@ -415,7 +415,7 @@ impl WriteStream {
         match &self.transaction {
             Some(transaction) if is_committed => transaction.commit(keeps_previous).await?,
             Some(_) => {
-                return Err(Refusal::Invalid(message!("import-incomplete").into()).into());
+                return Err(Refusal::Invalid(message!("import-incomplete")).into());
             }
             None => {}
         }
@@ -450,7 +450,7 @@ impl WriteStream {
         let Some(end) = end.filter(|_| is_wanted) else {
             let message =
                 message!("import-piece-invalid", length, offset, previous = through, size = self.size_bytes);
-            return Err(Refusal::Invalid(message.into()));
+            return Err(Refusal::Invalid(message));
         };
         let filling = match data.is_empty() {
             true => FillData::Zeros(zeros / BLOCK_BYTES),

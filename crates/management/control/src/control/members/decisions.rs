@@ -26,32 +26,32 @@ pub(crate) struct ReportedDecisions {
 
 /// The same decision for one or more volumes.
 struct Pending {
-    /// Each with the epoch that was reported before.
-    volumes: BTreeMap<VolumeId, (Arc<VolumeRecord>, u32)>,
+    /// Each with the epoch that was reported before, and the reason for the new one.
+    volumes: BTreeMap<VolumeId, (Arc<VolumeRecord>, u32, Message)>,
     first: Instant,
     last: Instant,
 }
 
 impl ReportedDecisions {
-    fn add(&mut self, record: &Arc<VolumeRecord>, before: u32, now: Instant) {
-        let key = |record: &VolumeRecord| {
+    fn add(&mut self, record: &Arc<VolumeRecord>, before: u32, reason: Message, now: Instant) {
+        let key = |record: &VolumeRecord, reason: &Message| {
             // Other reasons have figures that differ by volume.
             let purpose = (record.began_by == Some(Transition::Move)).then(|| record.reason.clone());
-            (record.began_by, record.primary.clone(), record.reason_message().id().to_owned(), purpose)
+            (record.began_by, record.primary.clone(), reason.id().to_owned(), purpose)
         };
         // A volume's decisions stay in their order.
         let mut later =
             self.pending.iter_mut().rev().take_while(|pending| !pending.volumes.contains_key(&record.id));
-        let own = key(record);
-        match later
-            .find(|pending| pending.volumes.values().next().is_some_and(|(first, _)| key(first) == own))
-        {
+        let own = key(record, &reason);
+        match later.find(|pending| {
+            pending.volumes.values().next().is_some_and(|(first, _, why)| key(first, why) == own)
+        }) {
             Some(pending) => {
-                pending.volumes.insert(record.id, (record.clone(), before));
+                pending.volumes.insert(record.id, (record.clone(), before, reason));
                 pending.last = now;
             }
             None => self.pending.push(Pending {
-                volumes: [(record.id, (record.clone(), before))].into(),
+                volumes: [(record.id, (record.clone(), before, reason))].into(),
                 first: now,
                 last: now,
             }),
@@ -63,9 +63,9 @@ impl ReportedDecisions {
         let Some(events) = &self.events else { return };
         for Pending { volumes, .. } in self.pending.drain(..count) {
             match Vec::from_iter(volumes.into_values()) {
-                few if few.len() <= MAX_SEPARATE => {
-                    few.iter().for_each(|(record, before)| report_decision(events, record, *before))
-                }
+                few if few.len() <= MAX_SEPARATE => few
+                    .iter()
+                    .for_each(|(record, before, reason)| report_decision(events, record, *before, reason)),
                 many => report_together(events, &many),
             }
         }
@@ -93,7 +93,7 @@ impl Members {
         {
             let epoch = before.volume_by_id(record.id).map_or(0, |before| before.epoch);
             if epoch < record.epoch && !record.is_deleted() {
-                last_reported.add(record, epoch, now);
+                last_reported.add(record, epoch, self.core.epoch_reason(record), now);
             }
         }
         let is_few = state.volumes().nth(MAX_SEPARATE).is_none();
@@ -106,21 +106,21 @@ impl Members {
     }
 }
 
-fn report_together(events: &EventReporter, volumes: &[(Arc<VolumeRecord>, u32)]) {
+fn report_together(events: &EventReporter, volumes: &[(Arc<VolumeRecord>, u32, Message)]) {
     let (first, count) = (&volumes[0].0, volumes.len());
     let Some(decision) = Decision::of(first) else { return };
-    let message = match first.reason_message() {
+    let message = match &volumes[0].2 {
         reason if reason.is_empty() => message!("volumes-decision", count, decision = decision.what),
         reason => message!("volumes-decision-with-reason", count, decision = decision.what, reason),
     };
     let mut evidence = vec![("primary", first.primary.to_string())];
-    evidence.extend(volumes.iter().map(|(record, _)| ("volume", record.name.to_string())));
+    evidence.extend(volumes.iter().map(|(record, ..)| ("volume", record.name.to_string())));
     log(events, &decision, message, &evidence);
 }
 
-fn report_decision(events: &EventReporter, record: &VolumeRecord, before: u32) {
+fn report_decision(events: &EventReporter, record: &VolumeRecord, before: u32, reason: &Message) {
     let Some(decision) = Decision::of(record) else { return };
-    let message = decision.message(record);
+    let message = decision.message(record, reason);
     let in_sync: Vec<&str> = record.in_sync.iter().map(|node| node.as_str()).collect();
     let mut evidence = vec![
         ("volume", record.name.to_string()),
@@ -142,9 +142,9 @@ fn log(events: &EventReporter, decision: &Decision, message: Message, evidence: 
 }
 
 /// A volume's last decision as an event, without time or sequence number, for a node that may have missed it.
-pub(crate) fn last_decision(record: &VolumeRecord) -> Option<messages::Event> {
+pub(crate) fn last_decision(record: &VolumeRecord, reason: &Message) -> Option<messages::Event> {
     let decision = Decision::of(record)?;
-    let (message, message_text) = encode(&decision.message(record));
+    let (message, message_text) = encode(&decision.message(record, reason));
     let severity = if decision.is_abnormal { messages::Severity::Warning } else { messages::Severity::Info };
     let evidence = vec![format!("volume={}", record.name), format!("epoch={}", record.epoch)];
     let (kind, severity) = (decision.kind.to_owned(), severity.into());
@@ -159,11 +159,11 @@ struct Decision {
 }
 
 impl Decision {
-    fn message(&self, record: &VolumeRecord) -> Message {
+    fn message(&self, record: &VolumeRecord, reason: &Message) -> Message {
         let (volume, decision) = (&record.name, &self.what);
-        match record.reason_message() {
-            reason if reason.is_empty() => message!("volume-decision", volume, decision),
-            reason => message!("volume-decision-with-reason", volume, decision, reason),
+        match reason.is_empty() {
+            true => message!("volume-decision", volume, decision),
+            false => message!("volume-decision-with-reason", volume, decision, reason),
         }
     }
 

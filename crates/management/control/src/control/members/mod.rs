@@ -75,7 +75,7 @@ impl Members {
             };
         };
         let QuorumStatus { view, peers } = &*quorum.status();
-        let (reason, reason_text) = encode(&Message::from(view.failure.as_deref().unwrap_or_default()));
+        let (reason, reason_text) = encode(&view.failure.clone().unwrap_or_default());
         let own = messages::Member {
             name: self.core.node.to_string(),
             kind: SeatKind::Node.to_string(),
@@ -88,7 +88,7 @@ impl Members {
             addresses: Vec::new(),
         };
         let others = peers.iter().map(|peer| {
-            let (reason, reason_text) = encode(&Message::from(peer.reason.as_str()));
+            let (reason, reason_text) = encode(&peer.reason);
             messages::Member {
                 name: peer.name.to_string(),
                 kind: peer.kind.to_string(),
@@ -125,15 +125,17 @@ impl Members {
     pub async fn replace_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
         let name: NodeName = name.parse()?;
         let Some(quorum) = self.core.quorum() else {
-            return Err(Refusal::Impossible(message!("single-node-has-no-members").into()));
+            return Err(Refusal::Impossible(message!("single-node-has-no-members")));
         };
         let status = quorum.status();
         let peer = status.peers.iter().find(|peer| peer.name == name);
-        let peer = peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name).into()))?;
+        let peer = peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name)))?;
         let Some(member) = peer.member.filter(|_| peer.is_reachable) else {
-            return Err(Refusal::Impossible(
-                message!("replace-member-unreachable", name, reason = peer.reason).into(),
-            ));
+            return Err(Refusal::Impossible(message!(
+                "replace-member-unreachable",
+                name,
+                reason = peer.reason
+            )));
         };
         let is_accepted = |status: &QuorumStatus| {
             status.view.voters.contains_key(&member) && !status.view.is_changing_voters
@@ -142,7 +144,7 @@ impl Members {
             .request_until(MEMBERSHIP_TIMEOUT, || quorum.replace_member(name.clone()), is_accepted)
             .await
         {
-            return Err(Refusal::Impossible(message!("replace-member-timed-out", name).into()));
+            return Err(Refusal::Impossible(message!("replace-member-timed-out", name)));
         }
         self.core.events.log_warning("member-replaced", message!("member-replaced", name), &[]);
         Ok(self.cluster())
@@ -150,7 +152,7 @@ impl Members {
 
     /// Records a member's new key, after which the machine that held its slot is refused. A machine that is not a
     /// member yet becomes one when it first connects.
-    pub(super) async fn record_key(
+    pub async fn record_key(
         &self,
         name: NodeName,
         kind: SeatKind,
@@ -167,20 +169,20 @@ impl Members {
     pub async fn remove_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
         let name: NodeName = name.parse()?;
         let Some(quorum) = self.core.quorum() else {
-            return Err(Refusal::Impossible(message!("single-node-has-no-members").into()));
+            return Err(Refusal::Impossible(message!("single-node-has-no-members")));
         };
         if name == self.core.node {
-            return Err(Refusal::Impossible(message!("remove-member-is-self", name).into()));
+            return Err(Refusal::Impossible(message!("remove-member-is-self", name)));
         }
         let status = quorum.status();
         let peer = status.peers.iter().find(|peer| peer.name == name);
-        let peer = peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name).into()))?;
+        let peer = peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name)))?;
         if peer.is_reachable {
-            return Err(Refusal::Impossible(message!("remove-member-still-reachable", name).into()));
+            return Err(Refusal::Impossible(message!("remove-member-still-reachable", name)));
         }
         let is_other_gone = status.peers.iter().any(|other| other.name != name && !other.is_reachable);
         if is_other_gone || !status.view.has_majority() {
-            return Err(Refusal::Impossible(message!("remove-member-needs-others", name).into()));
+            return Err(Refusal::Impossible(message!("remove-member-needs-others", name)));
         }
         self.check_removable(&name, peer.kind)?;
         let _change_lock = self.core.change_lock().await;
@@ -193,7 +195,7 @@ impl Members {
             status.view.voters.values().all(|seat| seat != name.as_str()) && !status.view.is_changing_voters
         };
         if !quorum.request_until(MEMBERSHIP_TIMEOUT, || quorum.remove_member(name.clone()), is_gone).await {
-            return Err(Refusal::Impossible(message!("remove-member-incomplete", name).into()));
+            return Err(Refusal::Impossible(message!("remove-member-incomplete", name)));
         }
         self.core.events.log_warning("member-removed", message!("member-removed", name), &[]);
         Ok(self.cluster())
@@ -209,14 +211,14 @@ impl Members {
             return Ok(());
         }
         let volumes = gemel_node::volume_names::list(&held);
-        Err(Refusal::Impossible(message!("remove-member-would-lose-data", node = name, volumes).into()))
+        Err(Refusal::Impossible(message!("remove-member-would-lose-data", node = name, volumes)))
     }
 
     /// Sets the room that a member is in. An empty room clears it.
     pub async fn set_room(&self, request: &messages::SetRoomRequest) -> Result<(), Refusal> {
         let member: NodeName = request.name.parse()?;
         if member != self.core.node && self.core.peer(&member).is_none() {
-            return Err(Refusal::NotFound(message!("room-member-not-found", name = member).into()));
+            return Err(Refusal::NotFound(message!("room-member-not-found", name = member)));
         }
         let room = match request.room.trim() {
             "" => None,
@@ -233,7 +235,7 @@ impl Members {
             peer.is_reachable && peer.member.is_some_and(|member| status.view.voters.contains_key(&member))
         };
         match status.peers.iter().find(|peer| peer.name == *name).filter(is_voter) {
-            Some(_) => Err(Refusal::Impossible(message!("join-member-in-service", name).into())),
+            Some(_) => Err(Refusal::Impossible(message!("join-member-in-service", name))),
             None => Ok(()),
         }
     }
@@ -404,13 +406,13 @@ impl Members {
     }
 
     /// Whether this node comes first, by name, among the reachable nodes.
-    pub(crate) fn is_first_of_the_reachable(&self) -> bool {
+    pub fn is_first_of_the_reachable(&self) -> bool {
         let nodes: Vec<_> = self.core.look(|state| state.nodes().map(|(name, _)| name.clone()).collect());
         nodes.iter().find(|name| self.core.is_reachable(name)).is_none_or(|first| *first == self.core.node)
     }
 
     /// The other nodes that are reachable.
-    pub(crate) fn reachable_others(&self) -> Vec<NodeName> {
+    pub fn reachable_others(&self) -> Vec<NodeName> {
         self.core.look(|state| {
             let names = state.nodes().map(|(name, _)| name);
             names.filter(|name| **name != self.core.node && self.core.is_reachable(name)).cloned().collect()
@@ -418,7 +420,7 @@ impl Members {
     }
 
     /// Whether there is a witness and it is reachable.
-    pub(crate) fn is_witness_reachable(&self) -> bool {
+    pub fn is_witness_reachable(&self) -> bool {
         self.witness().is_some_and(|witness| witness.state() == gemel_rpc::management::WitnessState::Up)
     }
 }

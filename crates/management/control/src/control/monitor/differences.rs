@@ -8,7 +8,7 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::Monitor;
-use crate::control::attention::{NODES_DIFFER, item};
+use crate::control::attention::Kind;
 use gemel_message::{Message, message};
 use gemel_node::config::shared::differences;
 use gemel_rpc::management::{Attention, Severity, Status};
@@ -31,7 +31,7 @@ impl Monitor {
     /// Adds the notices that need the status of both nodes.
     pub fn note_differences(status: &mut Status) {
         let mut note = |subject, message, action| {
-            status.attention.push(item(NODES_DIFFER, Severity::Info, subject, message, action))
+            status.attention.push(Kind::NodesDiffer.item(Severity::Info, subject, message, action))
         };
         let with = |is_double: bool| {
             status.pools.iter().find(|pool| pool.parity.is_some_and(|parity| (parity == 2) == is_double))
@@ -98,7 +98,12 @@ impl Differences {
                 CLOCK => message!("action-synchronize-clocks"),
                 _ => message!("action-align-setting"),
             };
-            Some(item(NODES_DIFFER, severity(key, now.duration_since(*since))?, key, message.clone(), action))
+            Some(Kind::NodesDiffer.item(
+                severity(key, now.duration_since(*since))?,
+                key,
+                message.clone(),
+                action,
+            ))
         };
         self.0.iter().filter_map(alert).collect()
     }

@@ -1,9 +1,7 @@
 //! Alerts about what is configured but cannot work, and about what expires soon.
 
 use super::Monitor;
-use crate::control::attention::{
-    CERTIFICATE_EXPIRES, FEATURE_UNAVAILABLE, START_BLOCKED, TOKEN_EXPIRES, item,
-};
+use crate::control::attention::Kind;
 use crate::control::now_ms;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
@@ -30,17 +28,17 @@ impl Monitor {
         }
         let alert = |((fault, subject), reason): (&(FaultKind, String), &Message)| {
             let (kind, action) = match fault {
-                FaultKind::Unavailable => (FEATURE_UNAVAILABLE, message!("action-repair-feature", node)),
-                FaultKind::Expiring => (CERTIFICATE_EXPIRES, message!("action-renew-certificate", node)),
+                FaultKind::Unavailable => (Kind::FeatureUnavailable, message!("action-repair-feature", node)),
+                FaultKind::Expiring => (Kind::CertificateExpires, message!("action-renew-certificate", node)),
                 FaultKind::StartBlocked | FaultKind::KeyFileAbsent => {
-                    (START_BLOCKED, message!("action-check-config", node))
+                    (Kind::StartBlocked, message!("action-check-config", node))
                 }
             };
             let severity =
                 if *fault == FaultKind::KeyFileAbsent { Severity::Info } else { Severity::Warning };
             Attention {
                 node: node.to_string(),
-                ..item(kind, severity, subject, self.fault_message(*fault, subject, reason), action)
+                ..kind.item(severity, subject, self.fault_message(*fault, subject, reason), action)
             }
         };
         faults.iter().map(alert).chain(token_alert(state, now_ms())).collect()
@@ -84,7 +82,7 @@ fn token_alert(state: &ControlState, now_ms: u64) -> Option<Attention> {
     let named = due.iter().take(MAX_NAMED_TOKENS).map(|(_, until_ms, user, name)| {
         message!("status-token-expires", user, name, end = show_seconds(*until_ms))
     });
-    Some(item(TOKEN_EXPIRES, severity, "", Message::clauses(named), message!("action-renew-token")))
+    Some(Kind::TokenExpires.item(severity, "", Message::clauses(named), message!("action-renew-token")))
 }
 
 /// A token for a short time is meant to expire. One for longer is probably in a program that will stop working.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::Monitor;
 use super::watchdog::{STALL, disk_trouble};
-use crate::control::attention::{WORK_STALLED, item};
+use crate::control::attention::Kind;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -99,7 +99,7 @@ impl LongWork {
             let time = Some(now.duration_since(*since)).filter(|time| *time >= work.limit())?;
             let ((about, work, action), duration) = (work.describe(node), show_duration(time.as_secs()));
             let message = message!("status-work-stalled", work, duration, cause);
-            Some(item(WORK_STALLED, Severity::Warning, &about, message, action))
+            Some(Kind::WorkStalled.item(Severity::Warning, &about, message, action))
         };
         self.0.iter().filter_map(alert).collect()
     }

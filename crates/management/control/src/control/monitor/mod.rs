@@ -114,7 +114,7 @@ impl Monitor {
     }
 
     /// Like [`Self::status`], from a report that the caller already has.
-    pub(super) fn status_by(&self, report: &EngineReport) -> messages::Status {
+    pub fn status_by(&self, report: &EngineReport) -> messages::Status {
         let mut items = self.members.member_alerts();
         self.core.look(|state| {
             let next_loss = self.next_loss(state, report);
@@ -276,12 +276,12 @@ impl Monitor {
     }
 
     /// Stores the power status of this node's room.
-    pub(crate) fn set_power(&self, report: PowerReport) {
+    pub fn set_power(&self, report: PowerReport) {
         *self.power.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(report);
     }
 
     /// The power status of this node's room, if it has a UPS.
-    pub(crate) fn power(&self) -> Option<PowerReport> {
+    pub fn power(&self) -> Option<PowerReport> {
         self.power.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
 
@@ -291,7 +291,7 @@ impl Monitor {
         let alert = self.power()?.matter(&node)?;
         let kind = if alert.is_silence { Kind::UpsSilent } else { Kind::OnBattery };
         let severity = if alert.is_error { messages::Severity::Error } else { messages::Severity::Warning };
-        let item = kind.item(severity, &node, alert.message.into(), alert.action.into());
+        let item = kind.item(severity, &node, alert.message, alert.action);
         Some(messages::Attention { node, ..item })
     }
 }

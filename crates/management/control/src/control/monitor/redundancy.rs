@@ -107,7 +107,8 @@ impl Monitor {
                 names.iter().map(String::as_str).chain([condition.about.as_str()]).collect();
             let mut why = self.why(condition.kind, &subjects);
             // A node that was down has no events for that period, only the last decision in the control state.
-            if let Some(decision) = records.first().and_then(|record| last_decision(record))
+            if let Some(decision) =
+                records.first().and_then(|record| last_decision(record, &self.core.epoch_reason(record)))
                 && condition.kind.is_caused_by(&decision.kind)
                 && !why.iter().any(|event| event.kind == decision.kind)
             {
@@ -287,7 +288,7 @@ impl Monitor {
 
 /// The advice for a node that cannot serve a volume. Force is offered only if the node has lost writes that its disks had
 /// acknowledged, which no repair brings back.
-fn cannot_serve(node: &NodeName, problem: &str, has_lost_writes: bool) -> Advice {
+fn cannot_serve(node: &NodeName, problem: &Message, has_lost_writes: bool) -> Advice {
     Advice {
         problem: message!("offline-node-cannot-serve", node, problem),
         action: match has_lost_writes {
@@ -352,10 +353,10 @@ mod tests {
     #[test]
     fn force_is_offered_only_when_writes_are_lost() {
         let node = "b".parse().unwrap();
-        let fixable = cannot_serve(&node, "a problem", false).action_for("x");
+        let fixable = cannot_serve(&node, &"a problem".into(), false).action_for("x");
         assert!(fixable.contains("--node b") && fixable.contains("restart gemeld"), "{fixable}");
         assert!(!fixable.contains("force"), "{fixable}");
-        let forced = cannot_serve(&node, "a problem", true).action_for("x");
+        let forced = cannot_serve(&node, &"a problem".into(), true).action_for("x");
         assert!(
             forced.contains("`gemel force primary x --on b`") && forced.contains("loses data"),
             "{forced}"

@@ -50,14 +50,14 @@ impl<T: PartialEq> Unchanged<T> {
 impl Monitor {
     /// Runs the watchdog. Returns when the node should restart: its Raft log failed while the state directory was
     /// unwritable, and the directory is writable again.
-    pub(crate) async fn watch(&self) {
+    pub async fn watch(&self) {
         let (mut was_unwritable, mut logged_faults) = (false, Default::default());
         loop {
             self.log_faults(&mut logged_faults);
             let records = self.core.records.clone();
             let trouble = tokio::task::spawn_blocking(move || records.trouble()).await.unwrap_or_default();
             let is_writable = trouble.is_none();
-            self.note_state_trouble(trouble.map(Message::from));
+            self.note_state_trouble(trouble);
             let status = self.core.quorum().map(|quorum| quorum.status());
             let failed = status.filter(|status| status.view.failure.is_some());
             // Without a reachable member, the node could not resume service after a restart.
@@ -146,7 +146,7 @@ impl Monitor {
             let of_replica = || {
                 let trouble =
                     report.volumes.iter().find_map(|volume| volume.part.as_ref()?.replica_trouble.clone());
-                trouble.map(Message::from)
+                trouble
             };
             let cause = self.mirror_failure(report).or_else(of_replica).or_else(|| disk_trouble(report));
             let cause = cause.unwrap_or_else(|| message!("stall-peer-slow", node = peer));
@@ -169,7 +169,7 @@ impl Monitor {
     pub(super) fn mirror_failure(&self, report: &EngineReport) -> Option<Message> {
         self.findings().mirror_down.for_at_least(MIRROR_GRACE)?;
         let mirror = report.mirror.as_ref().filter(|mirror| mirror.address.is_none())?;
-        Some(Message::from(mirror.reason.as_str()))
+        Some(mirror.reason.clone())
     }
 
     /// How long the other node's resync has been stalled, if that is long enough for an alert.

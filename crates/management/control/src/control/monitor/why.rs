@@ -17,7 +17,9 @@ impl Monitor {
         for alert in alerts.iter_mut().filter(|alert| alert.why.is_empty()) {
             // Disk events identify a disk by its path.
             let disk = pool.disks.iter().find(|disk| disk.id == alert.about).map_or("", |disk| &disk.path);
-            if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == alert.kind) {
+            if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == alert.kind)
+                && !kind.events().0.is_empty()
+            {
                 alert.why = self.why(kind, &[&alert.about, disk]);
             }
         }
@@ -113,7 +115,8 @@ mod tests {
     fn no_event_both_causes_and_clears_an_alert() {
         for kind in Kind::ALL {
             let (causes, ends) = kind.events();
-            assert!(!causes.is_empty() && causes.iter().all(|cause| !ends.contains(cause)), "{kind:?}");
+            assert_eq!(causes.is_empty(), kind >= Kind::FeatureUnavailable, "{kind:?}");
+            assert!(causes.iter().all(|cause| !ends.contains(cause)), "{kind:?}");
         }
     }
 }

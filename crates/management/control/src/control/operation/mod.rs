@@ -52,7 +52,7 @@ impl Operation {
     }
 
     /// Completes when an administrator requests a shutdown.
-    pub(super) async fn stop_wanted(&self) {
+    pub async fn stop_wanted(&self) {
         self.stop_wanted.notified().await;
     }
 
@@ -71,7 +71,7 @@ impl Operation {
         }
         if let Some(limit) = request.resync_limit_bytes_per_second {
             if (1..MIN_RESYNC_BYTES_PER_SECOND).contains(&limit) {
-                return Err(Refusal::Invalid(message!("resync-limit-too-low").into()));
+                return Err(Refusal::Invalid(message!("resync-limit-too-low")));
             }
             settings.resync_limit_bytes_per_second = (limit > 0).then_some(limit);
         }
@@ -93,7 +93,7 @@ impl Operation {
     ) -> Result<messages::Node, Refusal> {
         let node = self.core.node_or_own(&request.node)?;
         let Some(quorum) = self.core.quorum() else {
-            return Err(Refusal::Impossible(message!("maintenance-needs-pair").into()));
+            return Err(Refusal::Impossible(message!("maintenance-needs-pair")));
         };
         if request.on {
             self.check_dispensable(&node, |volumes| message!("maintenance-not-in-sync", node, volumes))?;
@@ -104,7 +104,7 @@ impl Operation {
         if request.on {
             let is_free = |state: &ControlState| !mirrored(state).any(|record| record.primary == node);
             if !quorum.state_becomes(EVACUATION_TIMEOUT, is_free).await {
-                return Err(Refusal::Impossible(message!("maintenance-handover-incomplete", node).into()));
+                return Err(Refusal::Impossible(message!("maintenance-handover-incomplete", node)));
             }
         }
         let message = match request.on {
@@ -124,7 +124,7 @@ impl Operation {
     pub fn shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<(), Refusal> {
         let node = self.core.node_or_own(&request.node)?;
         if node != self.core.node {
-            return Err(Refusal::Elsewhere(message!("shutdown-on-wrong-node", node).into()));
+            return Err(Refusal::Elsewhere(message!("shutdown-on-wrong-node", node)));
         }
         if !request.force && !request.cluster {
             self.check_dispensable(&node, |volumes| message!("shutdown-not-in-sync", node, volumes))?;
@@ -160,12 +160,12 @@ impl Operation {
     }
 
     /// Records that the shutdown is due to a power failure.
-    pub(super) fn stop_is_for_power(&self) {
+    pub fn stop_is_for_power(&self) {
         self.is_stop_for_power.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Whether the shutdown is due to a power failure.
-    pub(super) fn is_stop_for_power(&self) -> bool {
+    pub fn is_stop_for_power(&self) -> bool {
         self.is_stop_for_power.load(std::sync::atomic::Ordering::Relaxed)
     }
 
@@ -173,7 +173,7 @@ impl Operation {
     fn check_dispensable(
         &self,
         node: &NodeName,
-        explain: impl FnOnce(String) -> Message,
+        explain: impl FnOnce(Message) -> Message,
     ) -> Result<(), Refusal> {
         let needed: Vec<String> = self.core.look(|state| {
             let is_needed =
@@ -183,7 +183,7 @@ impl Operation {
         if needed.is_empty() {
             return Ok(());
         }
-        Err(Refusal::Impossible(explain(gemel_node::volume_names::list(&needed)).into()))
+        Err(Refusal::Impossible(explain(gemel_node::volume_names::list(&needed))))
     }
 }
 

@@ -7,7 +7,7 @@ use crate::control::Refusal;
 use crate::control::core::mirrored;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_node::engine::Request;
 use gemel_node::volume_names::list;
 
@@ -36,15 +36,15 @@ impl StopProgress {
 
     /// The message that names the volumes that are in sync on only one node.
     #[must_use]
-    pub fn alone_in_words(&self) -> String {
+    pub fn alone_in_words(&self) -> Message {
         let names: Vec<String> = self.alone.iter().map(|(volume, _)| volume.clone()).collect();
         let node = self.alone.first().map_or("", |(_, node)| node.as_str());
-        message!("stop-volumes-on-one-node", volumes = list(&names), node).into()
+        message!("stop-volumes-on-one-node", volumes = list(&names), node)
     }
 
     /// The volumes that are not stopped yet, as text for a message.
     #[must_use]
-    pub fn open_in_words(&self) -> String {
+    pub fn open_in_words(&self) -> Message {
         list(&self.open)
     }
 }
@@ -52,12 +52,12 @@ impl StopProgress {
 impl Operation {
     /// Checks that the cluster can be shut down now. `force` also allows it if only one of the nodes will be able to
     /// start some volume afterwards.
-    pub(crate) fn check_cluster_stop(&self, force: bool) -> Result<(), Refusal> {
+    pub fn check_cluster_stop(&self, force: bool) -> Result<(), Refusal> {
         let Some(quorum) = self.core.quorum() else {
-            return Err(Refusal::Impossible(message!("cluster-shutdown-needs-pair").into()));
+            return Err(Refusal::Impossible(message!("cluster-shutdown-needs-pair")));
         };
         if !quorum.status().view.has_majority() {
-            return Err(Refusal::Impossible(message!("cluster-shutdown-needs-quorum").into()));
+            return Err(Refusal::Impossible(message!("cluster-shutdown-needs-quorum")));
         }
         if force {
             return Ok(());
@@ -66,14 +66,12 @@ impl Operation {
             state.nodes().map(|(name, _)| name.clone()).find(|name| !self.core.is_reachable(name))
         });
         if let Some(gone) = gone {
-            return Err(Refusal::Impossible(
-                message!("cluster-shutdown-node-unreachable", node = gone).into(),
-            ));
+            return Err(Refusal::Impossible(message!("cluster-shutdown-node-unreachable", node = gone)));
         }
         let progress = self.stop_progress();
         if !progress.alone.is_empty() {
             let problem = progress.alone_in_words();
-            return Err(Refusal::Impossible(message!("cluster-shutdown-not-in-sync", problem).into()));
+            return Err(Refusal::Impossible(message!("cluster-shutdown-not-in-sync", problem)));
         }
         Ok(())
     }
@@ -84,7 +82,7 @@ impl Operation {
     }
 
     /// The progress of the cluster shutdown.
-    pub(crate) fn stop_progress(&self) -> StopProgress {
+    pub fn stop_progress(&self) -> StopProgress {
         self.core.look(|state| {
             let mut progress = StopProgress::default();
             mirrored(state).for_each(|record| progress.add(record));

@@ -50,7 +50,7 @@ pub(super) fn zone(name: &str) -> Result<TimeZone, Refusal> {
     match name {
         "UTC" => Ok(TimeZone::UTC),
         name => TimeZone::get(name)
-            .map_err(|_| Refusal::Invalid(message!("time-zone-unknown", zone = name.escape_debug()).into())),
+            .map_err(|_| Refusal::Invalid(message!("time-zone-unknown", zone = name.escape_debug()))),
     }
 }
 
@@ -61,9 +61,9 @@ pub(super) fn parse(given: &messages::PolicySchedule) -> Result<PolicySchedule, 
     let mut later_minutes = times
         .map(minute_of)
         .collect::<Option<BTreeSet<_>>>()
-        .ok_or_else(|| Refusal::Invalid(message!("time-of-day-invalid", text = at.escape_debug()).into()))?;
+        .ok_or_else(|| Refusal::Invalid(message!("time-of-day-invalid", text = at.escape_debug())))?;
     let at_minute = later_minutes.pop_first().unwrap_or(0);
-    let bad_days = || Refusal::Invalid(message!("weekdays-invalid", text = days.escape_debug()).into());
+    let bad_days = || Refusal::Invalid(message!("weekdays-invalid", text = days.escape_debug()));
     let (weekdays, day_of_month) = match days.trim().parse::<u8>() {
         Ok(0) => return Err(bad_days()),
         Ok(day) => (0, day),
@@ -97,7 +97,7 @@ pub(super) fn parse_change(
     let only = known.iter().find(fits).filter(|_| known.iter().filter(fits).count() == 1);
     let Some(old) = known.iter().find(|own| own.frequency() == new.frequency()).or(only) else {
         return match given.keep == 0 && !known.is_empty() {
-            true => Err(Refusal::Invalid(message!("policy-schedule-unclear").into())),
+            true => Err(Refusal::Invalid(message!("policy-schedule-unclear"))),
             false => Ok(new),
         };
     };
@@ -123,7 +123,7 @@ pub(super) fn without_times(
     let mut later_minutes = BTreeSet::from_iter(known.minutes());
     if !removed.minutes().all(|minute| later_minutes.remove(&minute)) {
         let times = show(&known).at;
-        return Err(Refusal::NotFound(message!("policy-time-not-found", times).into()));
+        return Err(Refusal::NotFound(message!("policy-time-not-found", times)));
     }
     let Some(at_minute) = later_minutes.pop_first() else { return Ok(None) };
     Ok(Some(PolicySchedule { at_minute, later_minutes, ..known }))

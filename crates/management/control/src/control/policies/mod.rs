@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jiff::tz::TimeZone;
 
-use super::attention::{self, POLICY_FAILED};
+use super::attention::Kind;
 use super::core::{Core, changed, clamp};
 use super::snapshots::Snapshots;
 use super::{Refusal, now_ms};
@@ -50,7 +50,7 @@ impl Policies {
         let known = self.core.look(|state| state.policies().get(&name).map(|policy| policy.rules.clone()));
         let before = match known {
             Some(_) if request.create => {
-                return Err(Refusal::Exists(message!("policy-exists", policy = name).into()));
+                return Err(Refusal::Exists(message!("policy-exists", policy = name)));
             }
             None if request.existing => return Err(no_such_policy(&name).into()),
             Some(rules) if request.existing => rules,
@@ -75,9 +75,10 @@ impl Policies {
         if let Some(given) = &request.remove_schedule {
             let removed = calendar::parse(given)?;
             let index = rules.schedules.iter().position(|known| known.frequency() == removed.frequency());
-            let known = rules.schedules.remove(index.ok_or_else(|| {
-                Refusal::NotFound(message!("policy-schedule-not-found", policy = name).into())
-            })?);
+            let known =
+                rules.schedules.remove(index.ok_or_else(|| {
+                    Refusal::NotFound(message!("policy-schedule-not-found", policy = name))
+                })?);
             if !given.at.trim().is_empty() {
                 rules.schedules.extend(calendar::without_times(known, &removed)?);
             }
@@ -125,7 +126,7 @@ impl Policies {
             }
             (None, None, None) => {}
             (None, ..) => {
-                return Err(Refusal::Invalid(message!("policy-needs-remote", policy = name).into()));
+                return Err(Refusal::Invalid(message!("policy-needs-remote", policy = name)));
             }
         }
         Ok(rules)
@@ -148,23 +149,25 @@ impl Policies {
         let name: PolicyName = request.name.parse()?;
         let label = |text: &String| match text.split_once('=') {
             Some((key, value)) => Ok((key.trim().to_owned(), value.trim().to_owned())),
-            None => Err(Refusal::Invalid(message!("label-needs-value", text = text.escape_debug()).into())),
+            None => Err(Refusal::Invalid(message!("label-needs-value", text = text.escape_debug()))),
         };
         let labels = request.attached_labels.iter().map(label).collect::<Result<BTreeSet<_>, _>>()?;
         let _change_lock = self.core.change_lock().await;
         let record = |volume: &String| Ok::<_, Refusal>(self.core.record_of(&volume.parse()?)?);
         let records = request.volumes.iter().map(record).collect::<Result<Vec<_>, _>>()?;
         if records.is_empty() && labels.is_empty() {
-            return Err(Refusal::Invalid(message!("policy-attachment-empty").into()));
+            return Err(Refusal::Invalid(message!("policy-attachment-empty")));
         }
         let volumes = records.iter().map(|record| record.id).collect();
         let command = PolicyCommand::Attach { name: name.clone(), volumes, labels, is_on: !request.detach };
         let after = self.core.state_after(vec![Command::Policies(command.clone())])?;
         if let Some(policy) = after.policies().get(&name) {
             if let Some(record) = records.iter().find(|record| request.detach && policy.covers(record)) {
-                return Err(Refusal::Impossible(
-                    message!("policy-attached-by-label", policy = name, volume = record.name).into(),
-                ));
+                return Err(Refusal::Impossible(message!(
+                    "policy-attached-by-label",
+                    policy = name,
+                    volume = record.name
+                )));
             }
             records
                 .iter()
@@ -200,7 +203,11 @@ impl Policies {
         let Some(reason) = failure else { return drop(self.failures().remove(&key)) };
         let message = message!("status-policy-failed", policy, reason);
         if self.failures().insert(key, message.clone()).is_none() {
-            self.core.events.log_warning(POLICY_FAILED, message, &[("policy", policy.to_string())]);
+            self.core.events.log_warning(
+                Kind::PolicyFailed.name(),
+                message,
+                &[("policy", policy.to_string())],
+            );
         }
     }
 
@@ -216,8 +223,7 @@ impl Policies {
         let by_policy: BTreeMap<_, _> =
             failures.iter().map(|((policy, _), message)| (policy, message)).collect();
         let alert = |(policy, message): (&PolicyName, &Message)| {
-            let item = attention::item(
-                POLICY_FAILED,
+            let item = Kind::PolicyFailed.item(
                 Severity::Warning,
                 policy.as_str(),
                 message.clone(),

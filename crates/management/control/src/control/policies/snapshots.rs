@@ -257,7 +257,7 @@ impl Policies {
         let name = turn.name() + suffix;
         let taking = async {
             if !self.still_applies(turn, id) {
-                return Err(Refusal::Elsewhere(message!("volume-temporarily-not-served", volume).into()));
+                return Err(Refusal::Elsewhere(message!("volume-temporarily-not-served", volume)));
             }
             let until_ms = turn.schedule.interval.protected_until_unix_ms(now_ms());
             let record = Snapshots::record(&name, (SnapshotKind::Manual, until_ms))?;

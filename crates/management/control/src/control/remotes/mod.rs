@@ -67,7 +67,7 @@ impl Remotes {
 
     /// The cluster's replication key. It is created on first use.
     pub async fn remote_identity(&self) -> Result<Identity, Refusal> {
-        let broken = |message: gemel_message::Message| Refusal::Broken(message.into());
+        let broken = Refusal::Broken;
         if self.core.look(|state| state.remote_identity().is_none()) {
             let mut key = Secret::new(Identity::generate().map_err(broken)?);
             if self.core.quorum().is_some() {
@@ -138,8 +138,7 @@ impl Remotes {
         pair: impl AsyncFnOnce(Identity, PairingToken) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         let remote: RemoteName = request.name.parse()?;
-        let mut token: PairingToken =
-            request.token.parse().map_err(|error| Refusal::Invalid(String::from(error)))?;
+        let mut token: PairingToken = request.token.parse().map_err(Refusal::Invalid)?;
         token.addresses = checked_addresses(
             if request.addresses.is_empty() { &token.addresses } else { &request.addresses },
             REPLICATION_PORT,
@@ -147,7 +146,7 @@ impl Remotes {
         let is_other =
             self.core.look(|state| paired(state, &remote).is_ok_and(|known| known.key != token.key));
         if is_other && !request.replace {
-            return Err(Refusal::Exists(message!("remote-exists", remote).into()));
+            return Err(Refusal::Exists(message!("remote-exists", remote)));
         }
         let policy = self.core.look(FormerLimits::of).policy(&remote);
         let new = Remote { key: token.key.clone(), addresses: token.addresses.clone(), policy };
@@ -155,7 +154,7 @@ impl Remotes {
         self.core.check(Command::Replicate(set.clone()))?;
         let identity = self.remote_identity().await?;
         if *identity.fingerprint() == token.key {
-            return Err(Refusal::Invalid(message!("remote-token-own").into()));
+            return Err(Refusal::Invalid(message!("remote-token-own")));
         }
         pair(identity, token).await?;
         self.apply_replication(set).await?;
@@ -169,12 +168,11 @@ impl Remotes {
         let mut remote = self.core.look(|state| paired(state, &name).cloned())?;
         remote.policy = with_limits(remote.policy, request.quota_bytes, request.keep_seconds);
         if let Some(text) = &request.bandwidth {
-            remote.policy.bandwidth =
-                bandwidth::parse(text).map_err(|error| Refusal::Invalid(error.into()))?;
+            remote.policy.bandwidth = bandwidth::parse(text).map_err(Refusal::Invalid)?;
         }
         if !request.addresses.is_empty() {
             if remote.addresses.is_empty() {
-                return Err(Refusal::Invalid(message!("remote-has-no-addresses", remote = name).into()));
+                return Err(Refusal::Invalid(message!("remote-has-no-addresses", remote = name)));
             }
             remote.addresses = checked_addresses(&request.addresses, REPLICATION_PORT)?;
         }
@@ -234,13 +232,13 @@ pub fn checked_addresses(addresses: &[String], port: u16) -> Result<Vec<String>,
         });
         match is_named || address.parse::<std::net::SocketAddr>().is_ok() {
             true => Ok(address),
-            false => Err(Refusal::Invalid(
-                message!("remote-address-invalid", address = typed.escape_debug()).into(),
-            )),
+            false => {
+                Err(Refusal::Invalid(message!("remote-address-invalid", address = typed.escape_debug())))
+            }
         }
     };
     if !(1..=MAX_ADDRESSES).contains(&addresses.len()) {
-        return Err(Refusal::Invalid(message!("remote-address-count", max = MAX_ADDRESSES).into()));
+        return Err(Refusal::Invalid(message!("remote-address-count", max = MAX_ADDRESSES)));
     }
     addresses.iter().map(checked).collect()
 }

@@ -14,7 +14,6 @@ use gemel_cluster::state::replication::ReplicationCommand;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{ToMessage, message};
 use gemel_node::engine::{EngineError, FillData, RangeQuery, Reply, Request, VolumeSnapshot};
-use gemel_node::internal_requests::InternalRequest;
 use gemel_replication::{Activities, Event, Failure, FailureKind, Pressure, SiteVolume, Snapshot};
 use gemel_rpc::management as messages;
 use gemel_store_api::BlockRun;
@@ -100,10 +99,7 @@ impl Remotes {
 
     /// How short of space a volume or its pool is.
     pub async fn space_pressure(&self, id: VolumeId) -> Pressure {
-        if matches!(
-            self.data_plane.ask(|reply| Request::Internal(InternalRequest::PollStarved(id, reply))).await,
-            Ok(true)
-        ) {
+        if matches!(self.data_plane.ask(|reply| Request::PollStarved(id, reply)).await, Ok(true)) {
             return Pressure::Critical;
         }
         let in_pool = match self.data_plane.ask(Request::FreeSpace).await {
@@ -275,10 +271,10 @@ impl From<Refusal> for Failure {
 impl From<Failure> for Refusal {
     fn from(Failure { kind, message }: Failure) -> Self {
         match kind {
-            FailureKind::Invalid => Self::Invalid(message.into()),
-            FailureKind::NotFound => Self::NotFound(message.into()),
-            FailureKind::Stale | FailureKind::Elsewhere => Self::Elsewhere(message.into()),
-            _ => Self::Impossible(message.into()),
+            FailureKind::Invalid => Self::Invalid(message),
+            FailureKind::NotFound => Self::NotFound(message),
+            FailureKind::Stale | FailureKind::Elsewhere => Self::Elsewhere(message),
+            _ => Self::Impossible(message),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Remotes;
-use crate::control::attention::{Kind, REHEARSAL, REPLICAS_ORPHANED, item};
+use crate::control::attention::Kind;
 use crate::control::now_ms;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
@@ -67,7 +67,7 @@ impl Remotes {
                     message!("action-prune-replicas", remote),
                 ),
             };
-            let alert = item(REPLICAS_ORPHANED, severity, remote.as_str(), message, action);
+            let alert = Kind::ReplicasOrphaned.item(severity, remote.as_str(), message, action);
             Some(Attention { node: self.core.node.to_string(), ..alert })
         });
         alerts.collect()
@@ -85,7 +85,8 @@ impl Remotes {
             let severity = if is_forgotten { Severity::Warning } else { Severity::Info };
             let message =
                 message!("status-rehearsal", label, count, time = show_seconds(oldest.created_unix_ms));
-            let alert = item(REHEARSAL, severity, label, message, message!("action-end-rehearsal", label));
+            let alert =
+                Kind::Rehearsal.item(severity, label, message, message!("action-end-rehearsal", label));
             Attention { node: self.core.node.to_string(), ..alert }
         });
         alerts.collect()

@@ -23,7 +23,7 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::{GroupRequest, InternalRequest, NewCut};
+use gemel_node::internal_requests::{GroupRequest, NewCut};
 use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{JoinCutRequest, JoinCutResponse};
@@ -126,7 +126,7 @@ impl Cuts {
         let is_own = |record: &VolumeRecord| record.primary == self.core.node && is_member(&state, record);
         self.lock().members.retain(|id, _| state.volume_by_id(*id).is_some_and(is_own));
         let cut = self.lock().cut(time_ms, answer);
-        let request = |reply| Request::Internal(InternalRequest::Group(GroupRequest::Cut(cut, reply)));
+        let request = |reply| Request::Group(GroupRequest::Cut(cut, reply));
         let (known, taken) = self.data_plane.ask(request).await?;
         for (id, member) in self.lock().members.iter_mut().filter(|(_, own)| own.is_due(time_ms)) {
             member.taken_ms = taken.contains(id).then_some(time_ms);

@@ -33,7 +33,7 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
-use gemel_node::engine::{self, EngineReport};
+use gemel_node::engine::{EngineReport, Request};
 use gemel_peer::quorum::clock_ms;
 use gemel_rpc::management as messages;
 use gemel_rpc::time::{show_duration, show_seconds};
@@ -92,7 +92,7 @@ impl Retention {
     ) -> Result<messages::Volume, Refusal> {
         let volume: VolumeName = request.volume.parse()?;
         let seconds =
-            request.seconds.ok_or_else(|| Refusal::Invalid(message!("retention-seconds-required").into()))?;
+            request.seconds.ok_or_else(|| Refusal::Invalid(message!("retention-seconds-required")))?;
         let seconds = RetentionSeconds::new(u32::try_from(seconds).unwrap_or(u32::MAX));
         let _change_lock = self.core.change_lock().await;
         let command = Command::SetRetentionWindow { volume: volume.clone(), seconds };
@@ -104,7 +104,7 @@ impl Retention {
     }
 
     /// Maintains the retention windows of the volumes that this node serves, until the task is cancelled.
-    pub(super) async fn keep_windows(&self) {
+    pub async fn keep_windows(&self) {
         let mut all_progress: BTreeMap<VolumeId, Progress> = BTreeMap::new();
         for tick in 0u64.. {
             tokio::time::sleep(TICK).await;
@@ -198,7 +198,7 @@ impl Retention {
         let (due_ms, cloned) =
             ((is_due && !is_in_cuts).then_some(clocks.unix_ms), self.snapshots.cloned_snapshots(kept.id));
         let asked =
-            self.data_plane.ask(|reply| engine::TakeRecoveryPoint(kept.id, due_ms, cloned, reply)).await;
+            self.data_plane.ask(|reply| Request::TakeRecoveryPoint(kept.id, due_ms, cloned, reply)).await;
         let volume = &kept.name;
         let evidence = [("volume", volume.to_string())];
         match asked.map_err(|error| refusal(volume, "", error)) {
@@ -222,7 +222,7 @@ impl Retention {
                 }
             }
             // The volume is being opened or moved, so nothing writes to it.
-            Err(Refusal::Elsewhere(why)) => tracing::debug!(%volume, why, "no recovery point taken"),
+            Err(Refusal::Elsewhere(why)) => tracing::debug!(%volume, %why, "no recovery point taken"),
             Err(why) => {
                 if progress.failed(clocks) {
                     let message = message!("retention-window-stuck", volume, reason = why);
@@ -234,7 +234,7 @@ impl Retention {
 
     /// Drops the older half of a window. Returns the window's new start if anything was dropped.
     async fn shorten(&self, kept: &VolumeWindow) -> Option<u64> {
-        let points = self.data_plane.ask(|reply| engine::ListRecoveryPoints(kept.id, reply)).await.ok()?;
+        let points = self.data_plane.ask(|reply| Request::ListRecoveryPoints(kept.id, reply)).await.ok()?;
         let since_ms = newer_half_since(&points)?;
         self.drop_recovery_points(kept, PruneRule::Before(since_ms)).await.filter(|dropped| *dropped > 0)?;
         Some(since_ms)
@@ -249,7 +249,7 @@ impl Retention {
         }
         let needed = self.snapshots.cloned_snapshots(kept.id);
         let dropped =
-            self.data_plane.ask(|reply| engine::DropRecoveryPoints(kept.id, rule, needed, reply)).await;
+            self.data_plane.ask(|reply| Request::DropRecoveryPoints(kept.id, rule, needed, reply)).await;
         dropped
             .inspect_err(|error| tracing::debug!(volume = %kept.name, %error, "cannot drop recovery points"))
             .ok()

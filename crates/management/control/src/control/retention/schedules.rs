@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 
 use super::Retention;
 use super::jobs::{Pacer, is_late, run_for_a_tick};
-use crate::control::attention::{self, SNAPSHOT_FAILED};
+use crate::control::attention::Kind;
 use crate::control::core::changed;
 use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::ExpiryCutoff;
@@ -59,7 +59,7 @@ impl Retention {
                 keep: schedule.keep,
                 protect_seconds: schedule.protect_seconds,
             }),
-            (Some(_), _) => return Err(Refusal::Invalid(message!("schedule-request-ambiguous").into())),
+            (Some(_), _) => return Err(Refusal::Invalid(message!("schedule-request-ambiguous"))),
             (None, 0) => ScheduleChange::EndAll,
             (None, every_seconds) => ScheduleChange::End(every_seconds),
         };
@@ -87,13 +87,11 @@ impl Retention {
         if has_it {
             return Ok(());
         }
-        Err(Refusal::NotFound(
-            message!("schedule-not-found", volume, interval = length(every_seconds)).into(),
-        ))
+        Err(Refusal::NotFound(message!("schedule-not-found", volume, interval = length(every_seconds))))
     }
 
     /// Takes the scheduled snapshots of the volumes that this node serves, until the task is cancelled.
-    pub(crate) async fn keep_schedules(&self) {
+    pub async fn keep_schedules(&self) {
         let mut all: BTreeMap<VolumeId, ScheduleState> = BTreeMap::new();
         let pacer = Pacer::new();
         let mut jobs = FuturesUnordered::new();
@@ -137,7 +135,7 @@ impl Retention {
     pub(crate) fn schedule_alert(&self) -> Option<messages::Attention> {
         let message = self.schedule_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
         let action = message!("action-check-schedule");
-        let item = attention::item(SNAPSHOT_FAILED, messages::Severity::Warning, "", message, action);
+        let item = Kind::SnapshotFailed.item(messages::Severity::Warning, "", message, action);
         Some(messages::Attention { node: self.core.node.to_string(), ..item })
     }
 

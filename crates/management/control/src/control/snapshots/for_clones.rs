@@ -39,7 +39,7 @@ impl Snapshots {
     }
 
     /// Deletes the clone snapshots that have become unused, until the task is cancelled.
-    pub(crate) async fn expire_clone_snapshots(&self) {
+    pub async fn expire_clone_snapshots(&self) {
         loop {
             tokio::time::sleep(INTERVAL).await;
             for (id, volume) in self.core.look(|state| self.volumes_to_check(state)) {
@@ -143,19 +143,20 @@ impl Snapshots {
     ) -> Result<(), Refusal> {
         let name = &snapshot.record.name;
         if self.is_cloning(snapshot) {
-            return Err(Refusal::Impossible(
-                message!("snapshot-clone-pending", volume, snapshot = name).into(),
-            ));
+            return Err(Refusal::Impossible(message!("snapshot-clone-pending", volume, snapshot = name)));
         }
         let (id, version) = (snapshot.volume, snapshot.version);
         self.core.look(|state| match state.clone_of_snapshot(id, version) {
             None => Ok(()),
-            Some((clone, false)) => Err(Refusal::Impossible(
-                message!("snapshot-needed-by-clone", volume, snapshot = name, clone).into(),
-            )),
-            Some((clone, true)) => Err(Refusal::Impossible(
-                message!("snapshot-needed-by-deleted-clone", volume, snapshot = name, clone).into(),
-            )),
+            Some((clone, false)) => {
+                Err(Refusal::Impossible(message!("snapshot-needed-by-clone", volume, snapshot = name, clone)))
+            }
+            Some((clone, true)) => Err(Refusal::Impossible(message!(
+                "snapshot-needed-by-deleted-clone",
+                volume,
+                snapshot = name,
+                clone
+            ))),
         })
     }
 

@@ -76,8 +76,7 @@ impl Snapshots {
         let other = match members.iter().map(|member| &member.node).find(|node| **node != self.core.node) {
             None => None,
             Some(other) => {
-                let elsewhere =
-                    || Refusal::Elsewhere(message!("group-served-by-other-node", node = other).into());
+                let elsewhere = || Refusal::Elsewhere(message!("group-served-by-other-node", node = other));
                 if !members.iter().any(|member| member.node == self.core.node) {
                     return Err(elsewhere());
                 }
@@ -131,9 +130,7 @@ impl Snapshots {
         let group = first.group.unwrap_or_default();
         let members = self.members(&group.volumes)?;
         if !members.iter().any(|member| member.node == self.core.node) {
-            return Err(Refusal::Elsewhere(
-                message!("group-not-served-by-node", node = self.core.node).into(),
-            ));
+            return Err(Refusal::Elsewhere(message!("group-not-served-by-node", node = self.core.node)));
         }
         let (sender, receiver) = mpsc::channel(1);
         let service = self.clone();
@@ -273,7 +270,7 @@ impl Snapshots {
         let own: Vec<&GroupVolume> = members.iter().filter(|member| member.node == self.core.node).collect();
         let record = |member: &&GroupVolume| {
             let record = Self::record(&group.name, (SnapshotKind::Manual, group.protected_until_ms));
-            let record = record.map_err(|refusal| EngineError::Failed(refusal.to_message().into()))?;
+            let record = record.map_err(|refusal| EngineError::Failed(refusal.to_message()))?;
             Ok((member.id, SnapshotRecord { group: Some(number), ..record }))
         };
         let wanted = own.iter().map(record).collect::<Result<_, EngineError>>()?;
@@ -291,14 +288,14 @@ impl Snapshots {
         let volumes = volumes.iter().map(|volume| volume.parse());
         let volumes = volumes.collect::<Result<BTreeSet<VolumeName>, _>>()?;
         if !(1..=MAX_GROUP_VOLUMES).contains(&volumes.len()) {
-            return Err(Refusal::Invalid(message!("group-size-invalid", max = MAX_GROUP_VOLUMES).into()));
+            return Err(Refusal::Invalid(message!("group-size-invalid", max = MAX_GROUP_VOLUMES)));
         }
         volumes.iter().try_for_each(|volume| self.core.check_not_replica(volume))?;
         self.core.look(|state| {
             let member = |volume: VolumeName| {
                 let record = state.volume(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
                 gemel_node::importing::check_snapshot(state, record.id, &volume, "")
-                    .map_err(|reason| Refusal::Impossible(reason.into()))?;
+                    .map_err(Refusal::Impossible)?;
                 Ok(GroupVolume { id: record.id, volume, node: record.primary.clone(), epoch: record.epoch })
             };
             volumes.into_iter().map(member).collect()
@@ -324,7 +321,7 @@ impl Snapshots {
     }
 
     fn timed_out(&self, other: &NodeName) -> Refusal {
-        Refusal::Impossible(message!("group-snapshot-timed-out", node = self.core.node, other).into())
+        Refusal::Impossible(message!("group-snapshot-timed-out", node = self.core.node, other))
     }
 }
 
@@ -332,10 +329,10 @@ impl Snapshots {
 fn refusal_of(members: &[GroupVolume], name: &str, error: EngineError) -> Refusal {
     match error {
         EngineError::Snapshot(SnapshotError::NameTaken(_)) => {
-            Refusal::Exists(message!("group-snapshot-exists", snapshot = name).into())
+            Refusal::Exists(message!("group-snapshot-exists", snapshot = name))
         }
         EngineError::NotServedHere(volume) => {
-            Refusal::Elsewhere(message!("volume-temporarily-not-served", volume).into())
+            Refusal::Elsewhere(message!("volume-temporarily-not-served", volume))
         }
         error => refusal(&members[0].volume, name, error),
     }
@@ -343,13 +340,13 @@ fn refusal_of(members: &[GroupVolume], name: &str, error: EngineError) -> Refusa
 
 /// The refusal for a group that was abandoned because one of its volumes began a new epoch. The call is then repeated.
 fn moved() -> Refusal {
-    Refusal::Elsewhere(message!("group-volume-moved").into())
+    Refusal::Elsewhere(message!("group-volume-moved"))
 }
 
 /// The refusal for a group whose first step timed out, because a move or a resync held a volume. No write has been delayed yet, so
 /// the call is repeated, with the site's snapshot commands.
 fn not_ready() -> Refusal {
-    Refusal::Elsewhere(message!("group-volume-busy").into())
+    Refusal::Elsewhere(message!("group-volume-busy"))
 }
 
 /// The volumes' IDs and epochs, as text. For a large group it is a hash, which fits a header.
@@ -366,10 +363,10 @@ fn placement(members: &[GroupVolume]) -> String {
 fn peer_refusal(other: &NodeName, status: &Status) -> Refusal {
     let error = gemel_rpc::error::message(status);
     match status.code() {
-        Code::Unimplemented => Refusal::Impossible(message!("group-peer-too-old", node = other).into()),
-        Code::Aborted => Refusal::Elsewhere(error.into()),
-        Code::AlreadyExists => Refusal::Exists(error.into()),
-        _ => Refusal::Impossible(message!("group-peer-failed", node = other, error).into()),
+        Code::Unimplemented => Refusal::Impossible(message!("group-peer-too-old", node = other)),
+        Code::Aborted => Refusal::Elsewhere(error),
+        Code::AlreadyExists => Refusal::Exists(error),
+        _ => Refusal::Impossible(message!("group-peer-failed", node = other, error)),
     }
 }
 

@@ -23,7 +23,6 @@ use gemel_cluster::state::format::SITE_FORMAT;
 use gemel_message::message;
 use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
 use gemel_node::importing;
-use gemel_node::internal_requests::InternalRequest;
 use gemel_node::snapshot_commands::SnapshotCommands;
 use gemel_node::steady_clock::SteadyClock;
 use gemel_rpc::management as messages;
@@ -128,12 +127,10 @@ impl Snapshots {
             None => self.snapshot_named(id, &volume, &request.name).await?,
         };
         if sessions > 0 && !request.force {
-            return Err(Refusal::Impossible(
-                message!("rollback-volume-has-sessions", volume, sessions).into(),
-            ));
+            return Err(Refusal::Impossible(message!("rollback-volume-has-sessions", volume, sessions)));
         }
         let end_import = importing::ending_by_rollback(&self.core.state(), id, &volume, &wanted.record.name)
-            .map_err(|reason| Refusal::Impossible(reason.into()))?;
+            .map_err(Refusal::Impossible)?;
         self.core.end_formatting(&volume).await?;
         let (listed, stem) =
             (self.list_stored(id, &volume).await?, format!("before-rollback-{}", show_seconds(now_ms())));
@@ -148,9 +145,12 @@ impl Snapshots {
         if request.discard {
             // The store needs it only at the moment of the rollback.
             self.drop_snapshot(&volume, &kept).await.map_err(|reason| {
-                Refusal::Impossible(
-                    message!("rollback-snapshot-kept", volume, snapshot = kept.record.name, reason).into(),
-                )
+                Refusal::Impossible(message!(
+                    "rollback-snapshot-kept",
+                    volume,
+                    snapshot = kept.record.name,
+                    reason
+                ))
             })?;
             let message = message!("volume-rolled-back-for-good", volume, snapshot = name);
             self.core.events.log_warning("volume-rolled-back", message, &[("volume", volume.to_string())]);
@@ -171,8 +171,7 @@ impl Snapshots {
         let mut snapshots = Vec::new();
         for snapshot in &listed {
             let left = deadline.saturating_duration_since(Instant::now());
-            let measure =
-                |reply| Request::Internal(InternalRequest::SnapshotSpace(id, snapshot.version, left, reply));
+            let measure = |reply| Request::SnapshotSpace(id, snapshot.version, left, reply);
             let unique_bytes = self.data_plane.ask(measure).await.ok().flatten();
             snapshots.push(messages::Snapshot { unique_bytes, ..self.snapshot_message(&name, snapshot) });
         }
@@ -187,9 +186,10 @@ impl Snapshots {
         name: &str,
     ) -> Result<VolumeSnapshot, Refusal> {
         let listed = self.list(id, volume).await?;
-        listed.into_iter().rfind(|snapshot| snapshot.record.name == name).ok_or_else(|| {
-            Refusal::NotFound(message!("snapshot-name-not-found", volume, snapshot = name).into())
-        })
+        listed
+            .into_iter()
+            .rfind(|snapshot| snapshot.record.name == name)
+            .ok_or_else(|| Refusal::NotFound(message!("snapshot-name-not-found", volume, snapshot = name)))
     }
 
     pub(super) async fn take(
@@ -210,13 +210,13 @@ impl Snapshots {
     ) -> Result<VolumeSnapshot, Refusal> {
         self.core.check_not_replica(volume)?;
         importing::check_snapshot(&self.core.state(), id, volume, &record.name)
-            .map_err(|reason| Refusal::Impossible(reason.into()))?;
+            .map_err(Refusal::Impossible)?;
         let name = record.name.clone();
         let taken =
             self.data_plane.ask(|reply| Request::TakeSnapshots(vec![(id, record)], None, reply)).await;
         let taken = taken.map_err(|error| refusal(volume, &name, error))?.into_iter().next();
         taken.ok_or_else(|| {
-            Refusal::Broken(message!("snapshot-missing-after-creation", volume, snapshot = name).into())
+            Refusal::Broken(message!("snapshot-missing-after-creation", volume, snapshot = name))
         })
     }
 
@@ -362,9 +362,7 @@ impl Snapshots {
         match is_cut_off.map_err(|error| snapshot_refusal(volume, name, error))? {
             false => Ok(()),
             // Not `Impossible`: an export would keep retrying.
-            true => {
-                Err(Refusal::Invalid(message!("snapshot-larger-than-volume", volume, snapshot = name).into()))
-            }
+            true => Err(Refusal::Invalid(message!("snapshot-larger-than-volume", volume, snapshot = name))),
         }
     }
 
@@ -375,9 +373,11 @@ impl Snapshots {
     ) -> Result<(), Refusal> {
         let VolumeSnapshot { volume: id, version, record } = snapshot;
         match self.core.look(|state| state.replication(*id).is_some_and(|own| own.needs((*version).into()))) {
-            true => Err(Refusal::Impossible(
-                message!("snapshot-needed-by-replica", volume, snapshot = record.name).into(),
-            )),
+            true => Err(Refusal::Impossible(message!(
+                "snapshot-needed-by-replica",
+                volume,
+                snapshot = record.name
+            ))),
             false => Ok(()),
         }
     }
@@ -397,15 +397,13 @@ fn checked(
 ) -> Result<(String, Option<u64>), Refusal> {
     let name = if name.is_empty() { show_seconds(now_ms) } else { name };
     if !SnapshotRecord::is_name(&name) {
-        return Err(Refusal::Invalid(
-            message!("snapshot-name-not-allowed", name = name.escape_debug()).into(),
-        ));
+        return Err(Refusal::Invalid(message!("snapshot-name-not-allowed", name = name.escape_debug())));
     }
     if protected_until_ms.is_some_and(|until| until <= now_ms) {
-        return Err(Refusal::Invalid(message!("protection-date-in-past").into()));
+        return Err(Refusal::Invalid(message!("protection-date-in-past")));
     }
     if protected_until_ms.is_some_and(|until| until - now_ms > MAX_PROTECTION_MS) {
-        return Err(Refusal::Invalid(message!("protection-date-too-far").into()));
+        return Err(Refusal::Invalid(message!("protection-date-too-far")));
     }
     Ok((name, protected_until_ms))
 }
@@ -416,20 +414,20 @@ pub(super) fn refusal(volume: &VolumeName, name: &str, error: EngineError) -> Re
         EngineError::NoSuchVolume(_)
         | EngineError::NotServedHere(_)
         | EngineError::Snapshot(SnapshotError::Closed) => {
-            Refusal::Elsewhere(message!("volume-temporarily-not-served", volume).into())
+            Refusal::Elsewhere(message!("volume-temporarily-not-served", volume))
         }
         // The volume was online when the operation began.
         EngineError::Snapshot(SnapshotError::Store(StoreError::Offline)) => {
-            Refusal::Unknown(message!("snapshot-outcome-unknown", volume).into())
+            Refusal::Unknown(message!("snapshot-outcome-unknown", volume))
         }
         EngineError::Snapshot(SnapshotError::RollingBack) => {
-            Refusal::Impossible(message!("volume-rollback-in-progress", volume).into())
+            Refusal::Impossible(message!("volume-rollback-in-progress", volume))
         }
         EngineError::Snapshot(SnapshotError::Store(StoreError::TooManySnapshots(_))) => {
-            Refusal::Impossible(message!("volume-snapshot-limit-reached", volume, max = MAX_SNAPSHOTS).into())
+            Refusal::Impossible(message!("volume-snapshot-limit-reached", volume, max = MAX_SNAPSHOTS))
         }
         EngineError::Snapshot(SnapshotError::NameTaken(_)) => {
-            Refusal::Exists(message!("volume-snapshot-exists", volume, snapshot = name).into())
+            Refusal::Exists(message!("volume-snapshot-exists", volume, snapshot = name))
         }
         error => error.into(),
     }

@@ -30,12 +30,12 @@ pub(crate) fn open_clock(records: Arc<StateDirectory>, has_peer: bool) -> Result
         std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_else(|_| now_ms().to_string());
     let mut hasher = DefaultHasher::new();
     boot.hash(&mut hasher);
-    Ok(SteadyClock::open_for(has_peer, records, hasher.finish(), now_ms(), clock_ms())?)
+    Ok(SteadyClock::open(has_peer, records, hasher.finish(), now_ms(), clock_ms())?)
 }
 
 impl Snapshots {
     /// The clock that decides when snapshot protection expires, for the components that enforce it.
-    pub(crate) fn protection_clock(&self) -> Arc<SteadyClock> {
+    pub fn protection_clock(&self) -> Arc<SteadyClock> {
         self.clock.clone()
     }
 
@@ -55,7 +55,7 @@ impl Snapshots {
     }
 
     /// Saves the protection clock periodically, and warns when the system clock runs ahead of it.
-    pub(crate) async fn keep_clock(&self) {
+    pub async fn keep_clock(&self) {
         let mut reported_behind_ms = 0;
         loop {
             let behind_ms = self.clock.lag_ms(now_ms(), clock_ms());
@@ -134,7 +134,7 @@ impl Snapshots {
     pub(crate) fn quiesced_hosts_alert(&self) -> Option<messages::Attention> {
         let trouble = self.snapshot_commands.trouble()?;
         let action = message!("action-resume-hosts");
-        let item = Kind::HostsMayHoldStill.item(Severity::Error, "", trouble.into(), action);
+        let item = Kind::HostsMayHoldStill.item(Severity::Error, "", trouble, action);
         Some(messages::Attention { node: self.core.node.to_string(), ..item })
     }
 
@@ -175,7 +175,7 @@ impl Snapshots {
         let (until, left) = (show_time(until_ms), humantime::format_duration(Duration::from_secs(left_s)));
         let message =
             message!("snapshot-still-protected", volume, snapshot = name, until, node = self.core.node, left);
-        Refusal::Impossible(message.into())
+        Refusal::Impossible(message)
     }
 
     /// The current time on the system clock, the protection clock and the uptime clock.
@@ -188,7 +188,7 @@ impl Snapshots {
 fn readable(volume: &VolumeName, records: &[Bytes]) -> Result<Vec<SnapshotRecord>, Refusal> {
     let read = records.iter().map(|record| SnapshotRecord::decode(record));
     read.collect::<Result<_, _>>()
-        .map_err(|error| Refusal::Impossible(message!("snapshot-protection-unknown", volume, error).into()))
+        .map_err(|error| Refusal::Impossible(message!("snapshot-protection-unknown", volume, error)))
 }
 
 /// How often the clock is saved. It can lose this much time when the machine is powered off.

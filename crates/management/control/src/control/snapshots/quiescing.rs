@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Snapshots;
-use crate::control::attention::{self, SNAPSHOT_FAILED};
+use crate::control::attention::Kind;
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
@@ -78,7 +78,7 @@ impl Snapshots {
         }
         match held {
             Ok(taken) => taken,
-            Err(reason) => Err(Refusal::Impossible(message!("snapshot-not-quiesced", reason).into())),
+            Err(reason) => Err(Refusal::Impossible(message!("snapshot-not-quiesced", reason))),
         }
     }
 
@@ -131,7 +131,7 @@ impl Snapshots {
         let (volume, reason) = volumes.first().copied().filter(|_| self.quiesces_hosts())?;
         let message = message!("status-snapshots-not-quiesced", volume, reason, count = volumes.len());
         let action = message!("action-check-snapshot-command");
-        let item = attention::item(SNAPSHOT_FAILED, Severity::Warning, "snapshots.before", message, action);
+        let item = Kind::SnapshotFailed.item(Severity::Warning, "snapshots.before", message, action);
         Some(Attention { node: self.core.node.to_string(), ..item })
     }
 }

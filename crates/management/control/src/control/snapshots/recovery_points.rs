@@ -5,7 +5,7 @@ use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_message::message;
-use gemel_node::engine::{self, VolumeSnapshot};
+use gemel_node::engine::{Request, VolumeSnapshot};
 use gemel_rpc::time::{show as show_time, show_seconds};
 use gemel_store_api::{RecoveryPointTimes, kept_since};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
@@ -19,13 +19,11 @@ impl Snapshots {
         volume: &VolumeName,
         at_ms: u64,
     ) -> Result<VolumeSnapshot, Refusal> {
-        let points = self.data_plane.ask(|reply| engine::ListRecoveryPoints(id, reply)).await;
+        let points = self.data_plane.ask(|reply| Request::ListRecoveryPoints(id, reply)).await;
         let points = points.map_err(|error| refusal(volume, "", error))?;
         let now_ms = now_ms();
         if at_ms > now_ms {
-            return Err(Refusal::Invalid(
-                message!("recovery-time-in-future", time = show_seconds(at_ms)).into(),
-            ));
+            return Err(Refusal::Invalid(message!("recovery-time-in-future", time = show_seconds(at_ms))));
         }
         // A disabled window may have left recovery points that clones need.
         let has_window = self.core.look(|state| {
@@ -54,12 +52,10 @@ fn select_recovery_point(
     now_ms: u64,
 ) -> Result<RecoveryPoint, Refusal> {
     let Some(since_ms) = kept_since(points.iter().map(|point| point.times)) else {
-        return Err(Refusal::NotFound(message!("retention-window-empty", volume).into()));
+        return Err(Refusal::NotFound(message!("retention-window-empty", volume)));
     };
     let mut shown = recovery_point_at(points, at_ms).ok_or_else(|| {
-        Refusal::NotFound(
-            message!("recovery-time-before-window", volume, since = show_seconds(since_ms)).into(),
-        )
+        Refusal::NotFound(message!("recovery-time-before-window", volume, since = show_seconds(since_ms)))
     })?;
     if let Some(other) = ambiguous_recovery_point(points, shown, at_ms, now_ms) {
         shown = named(points, at_ms).ok_or_else(|| ambiguous_time(volume, at_ms, other, shown))?;
@@ -76,7 +72,7 @@ fn select_recovery_point(
         }
         None => message!("recovery-time-during-running-rollback", volume, before),
     };
-    Err(Refusal::NotFound(message.into()))
+    Err(Refusal::NotFound(message))
 }
 
 /// The one recovery point that was taken at exactly this millisecond. A whole second is treated as an approximate time,
@@ -90,7 +86,7 @@ fn named(points: &[RecoveryPoint], at_ms: u64) -> Option<RecoveryPoint> {
 fn ambiguous_time(volume: &VolumeName, at_ms: u64, first: RecoveryPoint, second: RecoveryPoint) -> Refusal {
     let (first, second) = (show_time(first.times.taken_unix_ms), show_time(second.times.taken_unix_ms));
     let time = show_seconds(at_ms);
-    Refusal::Impossible(message!("recovery-time-ambiguous", volume, time, first, second).into())
+    Refusal::Impossible(message!("recovery-time-ambiguous", volume, time, first, second))
 }
 
 #[cfg(test)]

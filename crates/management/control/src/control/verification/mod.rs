@@ -24,7 +24,6 @@ use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
 use gemel_node::damage::{AffectedData, VerifiedPart};
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::InternalRequest;
 use gemel_peer::authority::write_secret;
 use gemel_rpc::management as messages;
 
@@ -152,10 +151,7 @@ impl Verifications {
     pub async fn verify_part(&self, volume: VolumeId, from: u64) -> Result<VerifiedPart, Refusal> {
         let record = self.record(volume)?;
         self.check_comparable(&record)?;
-        let part = self
-            .data_plane
-            .ask(|reply| Request::Internal(InternalRequest::Verify(volume, from, reply)))
-            .await?;
+        let part = self.data_plane.ask(|reply| Request::Verify(volume, from, reply)).await?;
         part.ok_or_else(|| not_in_sync(&record))
     }
 
@@ -204,7 +200,7 @@ fn has_copy(record: &VolumeRecord, node: &NodeName) -> bool {
 }
 
 fn not_in_sync(record: &VolumeRecord) -> Refusal {
-    Refusal::Impossible(message!("verify-not-in-sync", volume = record.name).into())
+    Refusal::Impossible(message!("verify-not-in-sync", volume = record.name))
 }
 
 /// Name of the file.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Verifications;
 use crate::control::Refusal;
-use crate::control::attention::{self, COPIES_DIFFER, Kind};
+use crate::control::attention::Kind;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
@@ -56,13 +56,7 @@ impl Verifications {
         let action = message!("action-rewrite-differences", volume = all.first()?.1);
         let data =
             Message::clauses(shortened(all.iter().map(|(data, volume)| describe(volume.as_str(), data))));
-        Some(attention::item(
-            COPIES_DIFFER,
-            Severity::Error,
-            "",
-            message!("status-copies-differ", data),
-            action,
-        ))
+        Some(Kind::CopiesDiffer.item(Severity::Error, "", message!("status-copies-differ", data), action))
     }
 
     /// What this node knows: the data that it cannot read, and the verification if it coordinates that. Also returns

@@ -24,7 +24,6 @@ use gemel_rpc::{error, size};
 
 impl Control {
     /// Carries out the verifications that this node coordinates, until the task is cancelled.
-    #[doc(hidden)]
     pub async fn verify_volumes(self: Arc<Self>, others: Option<PeerClients>) {
         Worker { all: &self.verifications, others, client: None, not_before: BTreeMap::new() }.run().await;
     }

@@ -8,7 +8,6 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::recovery::VolumeLabel;
 use gemel_message::message;
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::InternalRequest;
 use gemel_rpc::management::{self as messages};
 
 impl Volumes {
@@ -49,10 +48,7 @@ impl Volumes {
 
     /// The commands that record a volume with its stored settings, except those that this cluster cannot take.
     async fn adoption_commands(&self, volume: VolumeId, label: VolumeLabel) -> Result<Vec<Command>, Refusal> {
-        let stored = self
-            .data_plane
-            .ask(|reply| Request::Internal(InternalRequest::StoredSettings(volume, reply)))
-            .await?;
+        let stored = self.data_plane.ask(|reply| Request::StoredSettings(volume, reply)).await?;
         let name = label.name.clone();
         let mut commands = vec![Command::AdoptVolume { volume, label, primary: self.core.node.clone() }];
         for setting in stored.commands(&self.core.state_after(commands.clone())?, &name) {

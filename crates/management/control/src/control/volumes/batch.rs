@@ -7,7 +7,7 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_message::message;
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::{GroupRequest, InternalRequest};
+use gemel_node::internal_requests::GroupRequest;
 use gemel_node::volume_spec::volume_spec;
 
 impl Volumes {
@@ -47,7 +47,7 @@ impl Volumes {
             if self.core.quorum().is_some()
                 && !self.core.wait_for_volume(volume, |record| record.epoch > 0).await
             {
-                return Err(Refusal::Unknown(message!("group-clones-not-online", volume).into()));
+                return Err(Refusal::Unknown(message!("group-clones-not-online", volume)));
             }
         }
         Ok(())
@@ -58,7 +58,7 @@ impl Volumes {
         let specs =
             Vec::from_iter(names.iter().filter_map(|name| Some(volume_spec(&state, state.volume(name)?))));
         self.opened().extend(specs.iter().map(|spec| spec.id));
-        let open = |reply| Request::Internal(InternalRequest::Group(GroupRequest::Open(specs, reply)));
+        let open = |reply| Request::Group(GroupRequest::Open(specs, reply));
         let Err(error) = self.data_plane.ask(open).await else { return Ok(()) };
         let deleted_unix_ms = now_ms();
         let deletions = Vec::from_iter(names.iter().cloned().map(|name| Command::DeleteVolume {

@@ -28,7 +28,7 @@ impl Volumes {
     ) -> Result<messages::Volume, Refusal> {
         let (volume, name): (VolumeName, VolumeName) = (request.volume.parse()?, request.name.parse()?);
         if !request.snapshot.is_empty() && request.at_ms.is_some() {
-            return Err(Refusal::Invalid(message!("clone-source-ambiguous").into()));
+            return Err(Refusal::Invalid(message!("clone-source-ambiguous")));
         }
         if request.at_ms.is_none() {
             request.snapshot = self.core.or_shown(&volume, &request.snapshot)?;
@@ -56,9 +56,11 @@ impl Volumes {
             return self.grown(&name, request.size_bytes).await;
         }
         if (1..size_bytes).contains(&request.size_bytes) {
-            return Err(Refusal::Invalid(
-                message!("clone-smaller-than-origin", volume, size = show_size(size_bytes)).into(),
-            ));
+            return Err(Refusal::Invalid(message!(
+                "clone-smaller-than-origin",
+                volume,
+                size = show_size(size_bytes)
+            )));
         }
         self.check_volume_limit(1)?;
         let namesake = self.deleted_namesake(&name)?;
@@ -138,7 +140,7 @@ impl Volumes {
         // Not `Elsewhere`: a repeated request would find that the clone exists.
         self.resize(resize)
             .await
-            .map_err(|reason| Refusal::Impossible(message!("clone-not-grown", volume = name, reason).into()))
+            .map_err(|reason| Refusal::Impossible(message!("clone-not-grown", volume = name, reason)))
     }
 }
 

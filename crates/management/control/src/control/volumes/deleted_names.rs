@@ -14,7 +14,7 @@ impl Volumes {
     pub(super) fn deleted_namesake(&self, name: &VolumeName) -> Result<Option<VolumeId>, Refusal> {
         self.core.look(|state| match state.deleted_volume(name) {
             Some(_) if state.format() < RESERVE_FORMAT => {
-                Err(Refusal::Impossible(message!("deleted-volume-has-name", volume = name).into()))
+                Err(Refusal::Impossible(message!("deleted-volume-has-name", volume = name)))
             }
             found => Ok(found.map(|record| record.id)),
         })

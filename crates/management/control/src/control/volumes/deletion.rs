@@ -24,12 +24,12 @@ use gemel_rpc::time::show_seconds;
 
 impl Volumes {
     /// [`Self::delete_or_purge_volume`], without its result.
-    pub(crate) async fn delete_volume(&self, request: messages::DeleteVolumeRequest) -> Result<(), Refusal> {
+    pub async fn delete_volume(&self, request: messages::DeleteVolumeRequest) -> Result<(), Refusal> {
         self.delete_or_purge_volume(request).await.map(drop)
     }
 
     /// Deletes a volume. The caller must ensure that no host is logged in to it through either node.
-    pub(crate) async fn delete_or_purge_volume(
+    pub async fn delete_or_purge_volume(
         &self,
         request: messages::DeleteVolumeRequest,
     ) -> Result<messages::DeleteVolumeResponse, Refusal> {
@@ -122,15 +122,13 @@ impl Volumes {
         let record = record.ok_or_else(|| Rejection::NoDeletedVolume(name.clone()))?;
         if let Some(until_ms) = self.core.look(|state| state.retained(record.id)?.protected_until_ms) {
             let until = show_seconds(until_ms);
-            return Err(Refusal::Impossible(
-                message!("deleted-volume-protected", volume = name, until).into(),
-            ));
+            return Err(Refusal::Impossible(message!("deleted-volume-protected", volume = name, until)));
         }
         if let Some(clone) = self.core.look(|state| Some(state.descendant_in_use(record.id)?.name.clone())) {
-            return Err(Refusal::Impossible(message!("deleted-volume-needed", volume = name, clone).into()));
+            return Err(Refusal::Impossible(message!("deleted-volume-needed", volume = name, clone)));
         }
         if self.core.look(|state| state.may_be_needed(record.id)) {
-            return Err(Refusal::Impossible(message!("deleted-volume-may-be-needed", volume = name).into()));
+            return Err(Refusal::Impossible(message!("deleted-volume-may-be-needed", volume = name)));
         }
         self.purge_deleted(&record, message!("purge-reason-request")).await
     }
@@ -154,7 +152,7 @@ impl Volumes {
     }
 
     /// Purges deleted volumes when their day is over or their space is needed, until the task is cancelled.
-    pub(crate) async fn expire_deleted_volumes(&self) {
+    pub async fn expire_deleted_volumes(&self) {
         let mut states = self.core.quorum().map(QuorumHandle::watch);
         let mut checked_at = Instant::now();
         loop {

@@ -40,7 +40,7 @@ impl Volumes {
         let volume: VolumeName = request.name.parse()?;
         let _change_lock = self.core.change_lock().await;
         if self.core.record_of(&volume)?.is_snapshot_export {
-            return Err(Refusal::Impossible(message!("snapshot-export-not-detachable", volume).into()));
+            return Err(Refusal::Impossible(message!("snapshot-export-not-detachable", volume)));
         }
         let command = Command::SetDetaching { volume: volume.clone(), is_on: !request.cancel };
         if changed(&self.core.apply(vec![command]).await?) {
@@ -55,7 +55,7 @@ impl Volumes {
 
     /// Carries out the steps that are due on this node, follows its rollbacks, and frees deleted volumes from their
     /// clones and snapshots, until the task is cancelled.
-    pub(crate) async fn detach_clones(&self) {
+    pub async fn detach_clones(&self) {
         futures::future::join3(self.take_due_steps(), self.follow_rollbacks(), self.free_kept_volumes())
             .await;
     }
@@ -137,12 +137,10 @@ impl Volumes {
             .map_or(0, |own| own.block);
         while self.core.look(|state| self.due_step(state.volume_by_id(volume)?)) == Some(step) {
             if self.core.look(|state| self.competes_with_resync(state, volume)) {
-                return Err(Refusal::Impossible(message!("detach-waits-for-resync").into()));
+                return Err(Refusal::Impossible(message!("detach-waits-for-resync")));
             }
             if self.data_plane.is_pool_short_of_space().await {
-                return Err(Refusal::Impossible(
-                    message!("detach-waits-for-space", node = self.core.node).into(),
-                ));
+                return Err(Refusal::Impossible(message!("detach-waits-for-space", node = self.core.node)));
             }
             match self.data_plane.ask(|reply| Request::CopyInherited(volume, from, reply)).await? {
                 InheritedCopy::ContinueAt(next) => from = next,

@@ -33,7 +33,6 @@ use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{argument, message};
 use gemel_node::engine::{EngineError, EngineReport, Request, VolumeSpec};
-use gemel_node::internal_requests::InternalRequest;
 use gemel_node::volume_spec::volume_spec;
 use gemel_replication::Activities;
 use gemel_rpc::management as messages;
@@ -79,16 +78,8 @@ impl Volumes {
         }
     }
 
-    /// Creates a volume and serves it. A space reservation is refused in a pair; see [`Self::create_volume_beside`].
-    pub(super) async fn create_volume(
-        &self,
-        request: messages::CreateVolumeRequest,
-    ) -> Result<messages::Volume, Refusal> {
-        self.create_volume_beside(request, None).await
-    }
-
     /// Creates a volume and serves it. `peer` is the other node's pool, which a space reservation needs.
-    pub async fn create_volume_beside(
+    pub async fn create_volume(
         &self,
         request: messages::CreateVolumeRequest,
         peer: Option<messages::Pool>,
@@ -98,11 +89,13 @@ impl Volumes {
         let physical_bytes =
             if request.physical_sector_bytes == 0 { 4096 } else { request.physical_sector_bytes };
         let sector = SectorSize::new(sector_bytes, physical_bytes)
-            .map_err(|error| Refusal::Invalid(argument!(error).into()))?;
+            .map_err(|error| Refusal::Invalid(argument!(error)))?;
         if request.local && request.mirrored == Some(true) {
-            return Err(Refusal::Invalid(
-                message!("request-fields-conflict", one = "local", other = "mirrored").into(),
-            ));
+            return Err(Refusal::Invalid(message!(
+                "request-fields-conflict",
+                one = "local",
+                other = "mirrored"
+            )));
         }
         let is_mirrored = request.mirrored.unwrap_or(self.core.quorum().is_some() && !request.local);
         let redundancy = if is_mirrored { Redundancy::Mirrored } else { Redundancy::Local };
@@ -112,7 +105,7 @@ impl Volumes {
             given => given.parse()?,
         };
         if !is_mirrored && primary != self.core.node {
-            return Err(Refusal::Elsewhere(message!("local-volume-on-wrong-node", node = primary).into()));
+            return Err(Refusal::Elsewhere(message!("local-volume-on-wrong-node", node = primary)));
         }
         let (size_bytes, properties) = (request.size_bytes, properties_of(&request));
         let _change_lock = self.core.change_lock().await;
@@ -120,9 +113,7 @@ impl Volumes {
             self.core.look(|state| state.volume(&name).cloned()).filter(|_| request.if_not_exists)
         {
             if (known.size_bytes, known.sector, known.redundancy) != (size_bytes, sector, redundancy) {
-                return Err(Refusal::Exists(
-                    message!("volume-exists-with-other-properties", volume = name).into(),
-                ));
+                return Err(Refusal::Exists(message!("volume-exists-with-other-properties", volume = name)));
             }
             let settings =
                 self.plan_properties(&name, &properties, (Some(&known), is_mirrored), peer).await?;
@@ -256,9 +247,11 @@ impl Volumes {
             (size_bytes, 0) => size_bytes,
             (0, add_bytes) => before_bytes.saturating_add(add_bytes),
             _ => {
-                return Err(Refusal::Invalid(
-                    message!("request-fields-conflict", one = "size_bytes", other = "add_bytes").into(),
-                ));
+                return Err(Refusal::Invalid(message!(
+                    "request-fields-conflict",
+                    one = "size_bytes",
+                    other = "add_bytes"
+                )));
             }
         };
         let may_shrink = request.shrink;
@@ -267,7 +260,7 @@ impl Volumes {
         let refusal = |error| match error {
             // The volume is being opened, or closed for a move: the caller should look up its primary again.
             EngineError::NoSuchVolume(_) => {
-                Refusal::Elsewhere(message!("volume-temporarily-not-served", volume = name).into())
+                Refusal::Elsewhere(message!("volume-temporarily-not-served", volume = name))
             }
             error => error.into(),
         };
@@ -280,7 +273,7 @@ impl Volumes {
         // reopened, and after a crash during a shrink the data beyond the new end may be partly gone.
         self.core.apply(vec![resize]).await.map_err(|error| match error {
             Refusal::Unknown(error) => {
-                Refusal::Unknown(message!("resize-outcome-unknown", error, volume = name).into())
+                Refusal::Unknown(message!("resize-outcome-unknown", error, volume = name))
             }
             error => error,
         })?;
@@ -344,8 +337,7 @@ impl Volumes {
     }
 
     async fn volume_by_id(&self, id: VolumeId) -> Result<messages::Volume, Refusal> {
-        let report =
-            self.data_plane.ask(|reply| Request::Internal(InternalRequest::ReportVolume(id, reply))).await?;
+        let report = self.data_plane.ask(|reply| Request::ReportVolume(id, reply)).await?;
         let shown =
             self.core.look(|state| Some(self.volume_message(state, state.volume_by_id(id)?, &report)));
         Ok(shown.ok_or(Rejection::NoSuchVolumeId(id))?)

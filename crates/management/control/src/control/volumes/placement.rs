@@ -7,7 +7,6 @@ use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::message;
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::InternalRequest;
 use gemel_rpc::management as messages;
 
 impl Volumes {
@@ -34,7 +33,7 @@ impl Volumes {
         let name: VolumeName = request.name.parse()?;
         let node = self.core.node_or_own(&request.node)?;
         if node != self.core.node {
-            return Err(Refusal::Elsewhere(message!("force-on-wrong-node", node).into()));
+            return Err(Refusal::Elsewhere(message!("force-on-wrong-node", node)));
         }
         // Clones cannot become redundant without a deleted volume that they need.
         let find = |state: &ControlState| {
@@ -61,7 +60,7 @@ impl Volumes {
         };
         if !self.core.wait_for_record(record.id, is_forced).await {
             let message = message!("force-not-confirmed", node, volume = name, primary = record.primary);
-            return Err(Refusal::Impossible(message.into()));
+            return Err(Refusal::Impossible(message));
         }
         self.volume_by_id(record.id).await
     }
@@ -88,37 +87,36 @@ impl Volumes {
         })?;
         let (id, primary) = (record.id, record.primary);
         if !is_known {
-            return Err(Refusal::NotFound(message!("move-node-not-found", node = to).into()));
+            return Err(Refusal::NotFound(message!("move-node-not-found", node = to)));
         }
         if primary == to {
             return self.volume(name.as_str()).await;
         }
         if record.redundancy == Redundancy::Local {
-            return Err(Refusal::Impossible(
-                message!("move-volume-not-mirrored", volume = name, node = primary).into(),
-            ));
+            return Err(Refusal::Impossible(message!(
+                "move-volume-not-mirrored",
+                volume = name,
+                node = primary
+            )));
         }
         if primary != self.core.node {
-            return Err(Refusal::Elsewhere(
-                message!("volume-served-by-other-node", volume = name, node = primary).into(),
-            ));
+            return Err(Refusal::Elsewhere(message!(
+                "volume-served-by-other-node",
+                volume = name,
+                node = primary
+            )));
         }
         if record.home.as_ref().is_some_and(|home| *home != to) {
             // Otherwise it would fail back to its home within a minute.
             let command = Command::SetHome { volume: name.clone(), home: Some(to.clone()) };
             self.core.apply(vec![command]).await?;
         }
-        let hand_over = |reply| match reason {
-            Some(reason) => Request::Internal(InternalRequest::HandOver(id, reason.into(), reply)),
-            None => Request::HandOver(id, reply),
-        };
-        if !self.data_plane.ask(hand_over).await? {
-            return Err(Refusal::Impossible(
-                message!("move-volume-not-in-sync", volume = name, node = to).into(),
-            ));
+        let reason = reason.unwrap_or_else(gemel_node::engine::moved_by_administrator);
+        if !self.data_plane.ask(|reply| Request::HandOver(id, reason, reply)).await? {
+            return Err(Refusal::Impossible(message!("move-volume-not-in-sync", volume = name, node = to)));
         }
         if !self.core.wait_for_volume(&name, |record| record.primary == to).await {
-            return Err(Refusal::Impossible(message!("move-timed-out", volume = name, node = to).into()));
+            return Err(Refusal::Impossible(message!("move-timed-out", volume = name, node = to)));
         }
         self.volume(name.as_str()).await
     }

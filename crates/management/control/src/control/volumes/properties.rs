@@ -96,7 +96,7 @@ impl Volumes {
         let is_nvme = match request.protocol.to_ascii_lowercase().as_str() {
             "" => None,
             known @ ("nvme" | "iscsi") => Some(known == "nvme"),
-            _ => return Err(Refusal::Invalid(message!("protocol-invalid").into())),
+            _ => return Err(Refusal::Invalid(message!("protocol-invalid"))),
         };
         let protocol = record
             .zip(is_nvme)
@@ -147,7 +147,7 @@ impl Volumes {
         {
             free if needed > free => {
                 let (free, needed) = (show_size(free), show_size(needed));
-                Err(Refusal::Impossible(message!("space-reservation-too-large", node, free, needed).into()))
+                Err(Refusal::Impossible(message!("space-reservation-too-large", node, free, needed)))
             }
             _ => Ok(()),
         };
@@ -155,7 +155,7 @@ impl Volumes {
         match peer {
             _ if !is_mirrored => Ok(()),
             Some(pool) => check(&pool.node, pool.capacity_bytes, pool.used_bytes),
-            None => Err(Refusal::Impossible(message!("space-reservation-needs-peer").into())),
+            None => Err(Refusal::Impossible(message!("space-reservation-needs-peer"))),
         }
     }
 
@@ -165,7 +165,7 @@ impl Volumes {
         if text.is_empty() {
             return Ok(None);
         }
-        let tier = text.parse::<Tier>().map_err(|error| Refusal::Invalid(error.to_message().into()))?;
+        let tier = text.parse::<Tier>().map_err(|error| Refusal::Invalid(error.to_message()))?;
         match self.core.look(ControlState::format) {
             TIERING_FORMAT.. => Ok(Some(tier)),
             _ if tier == Tier::Auto => Ok(None),
@@ -196,12 +196,12 @@ pub fn properties_of(request: &messages::CreateVolumeRequest) -> SetVolumeReques
 fn requested_limits(request: &SetVolumeRequest, before: VolumeLimits) -> Result<VolumeLimits, Refusal> {
     let mut sizes = [request.quota_bytes, request.reserved_bytes].into_iter().flatten();
     if let Some(bytes) = sizes.find(|bytes| (1..MIN_VOLUME_BYTES).contains(bytes)) {
-        return Err(Refusal::Invalid(message!("quota-or-reservation-too-small", bytes).into()));
+        return Err(Refusal::Invalid(message!("quota-or-reservation-too-small", bytes)));
     }
     let either = |(one, value): (&str, Option<u64>), (other, alias): (&str, Option<u64>)| match (value, alias)
     {
         (Some(value), Some(alias)) if value != alias => {
-            Err(Refusal::Invalid(message!("request-fields-conflict", one, other).into()))
+            Err(Refusal::Invalid(message!("request-fields-conflict", one, other)))
         }
         _ => Ok(value.or(alias)),
     };

@@ -6,7 +6,7 @@ use crate::control::attention::Kind;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_node::engine::EngineReport;
 use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::size::show as show_size;
@@ -26,7 +26,7 @@ pub struct QuotaUse {
 
 impl Volumes {
     /// The quota usage of the volumes that this node serves and that have a quota.
-    pub(crate) fn quotas(&self, report: &EngineReport) -> Vec<QuotaUse> {
+    pub fn quotas(&self, report: &EngineReport) -> Vec<QuotaUse> {
         self.core.look(|state| self.quotas_by(state, report))
     }
 
@@ -55,7 +55,7 @@ impl Volumes {
             };
             let name = &quota.name;
             let action = message!("action-raise-quota", volume = name);
-            let item = Kind::VolumeQuota.item(severity, name, quota.message().into(), action);
+            let item = Kind::VolumeQuota.item(severity, name, quota.message(), action);
             Some(Attention { node: self.core.node.to_string(), ..item })
         };
         self.quotas_by(state, report).into_iter().filter_map(item).collect()
@@ -75,11 +75,11 @@ impl QuotaUse {
 
     /// The usage as a message.
     #[must_use]
-    pub fn message(&self) -> String {
+    pub fn message(&self) -> Message {
         let (volume, quota) = (&self.name, show_size(self.quota_bytes));
         match self.percent() {
-            100.. => message!("status-quota-reached", volume, quota).into(),
-            percent => message!("status-quota-usage", volume, percent, quota).into(),
+            100.. => message!("status-quota-reached", volume, quota),
+            percent => message!("status-quota-usage", volume, percent, quota),
         }
     }
 }

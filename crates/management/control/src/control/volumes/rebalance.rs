@@ -16,11 +16,9 @@ impl Volumes {
         let in_service =
             state.nodes().filter(|(name, node)| !node.is_in_maintenance && self.core.is_reachable(name));
         let nodes = <[NodeName; 2]>::try_from(Vec::from_iter(in_service.map(|(name, _)| name.clone())));
-        let nodes = nodes.map_err(|_| Refusal::Impossible(message!("rebalance-needs-both-nodes").into()))?;
+        let nodes = nodes.map_err(|_| Refusal::Impossible(message!("rebalance-needs-both-nodes")))?;
         match mirrored(state).find(|record| record.in_sync.len() < 2) {
-            Some(record) => {
-                Err(Refusal::Impossible(message!("rebalance-not-in-sync", volume = record.name).into()))
-            }
+            Some(record) => Err(Refusal::Impossible(message!("rebalance-not-in-sync", volume = record.name))),
             None => Ok(nodes),
         }
     }

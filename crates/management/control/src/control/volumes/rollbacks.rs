@@ -10,7 +10,6 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::deferred::DeferCommand;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::InternalRequest;
 use gemel_volume::RollbackStatus;
 
 /// The rollbacks in progress on this node.
@@ -21,8 +20,7 @@ impl Volumes {
     pub(super) async fn follow_rollbacks(&self) {
         for look in 1u64.. {
             let state = self.core.state();
-            let asked =
-                self.data_plane.ask(|reply| Request::Internal(InternalRequest::Rollbacks(state, reply)));
+            let asked = self.data_plane.ask(|reply| Request::Rollbacks(state, reply));
             let rollbacks = asked.await.unwrap_or_default();
             self.rollbacks.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&rollbacks);
             if look.is_multiple_of(LOOKS_PER_SAVE) {

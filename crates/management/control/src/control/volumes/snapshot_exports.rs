@@ -52,7 +52,7 @@ impl Volumes {
                 && record.origin.as_ref().is_some_and(|origin| origin.snapshot_name == snapshot)
         };
         let found = self.core.look(|state| state.clones(origin).find(is_it).cloned());
-        found.ok_or_else(|| Refusal::NotFound(message!("snapshot-not-exported", volume, snapshot).into()))
+        found.ok_or_else(|| Refusal::NotFound(message!("snapshot-not-exported", volume, snapshot)))
     }
 
     /// Whether a volume exports a snapshot to nobody.

@@ -37,12 +37,12 @@ impl Volumes {
     ) -> messages::Volume {
         let served = report.volume(record.id);
         let part = served.and_then(|served| served.part.as_ref());
-        let (reason, reason_text) = encode(&record.reason_message());
-        let (trouble, trouble_text) = encode(&match part.and_then(|part| part.problem.as_deref()) {
+        let (reason, reason_text) = encode(&self.core.epoch_reason(record));
+        let (trouble, trouble_text) = encode(&match part.and_then(|part| part.problem.clone()) {
             None if report.is_silent && record.primary == self.core.node => {
                 self.core.not_responding_message()
             }
-            problem => Message::from(problem.unwrap_or_default()),
+            problem => problem.unwrap_or_default(),
         });
         let (tier_note, tier_note_text) = encode(&self.tier_note(record, report));
         let window = state.retention_of(record);

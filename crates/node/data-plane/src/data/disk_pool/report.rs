@@ -126,7 +126,7 @@ impl DiskPool {
                 _ if departure.as_ref().is_some_and(|left| left.is_missing) => ReportedState::Missing,
                 DiskState::Failed | DiskState::Missing => ReportedState::Failed,
             },
-            reason: departure.map(|left| left.reason.into()).unwrap_or_default(),
+            reason: departure.map(|left| left.reason).unwrap_or_default(),
             // A disk is failed on its first write error.
             errors: [status.read_errors, 0, status.repairs],
             operations: status.operations,

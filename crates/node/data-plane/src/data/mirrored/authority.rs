@@ -42,7 +42,7 @@ impl<P: Pool> AccessAuthority for Authority<P> {
     }
 
     fn activate(&self, portal_group: u16) -> LocalBoxFuture<'_, Result<(), ActivationFailed>> {
-        let failed = |why: Message| Err(ActivationFailed(why.into()));
+        let failed = |why: Message| Err(ActivationFailed(why.to_string()));
         Box::pin(async move {
             let Some(mirrored) = self.mirrored.upgrade() else {
                 return failed(message!("activation-node-stopping"));
@@ -53,7 +53,7 @@ impl<P: Pool> AccessAuthority for Authority<P> {
                     false => failed(message!("activation-not-primary")),
                 };
             }
-            if !mirrored.node.hand_over(self.volume, &String::from(message!("move-reason-host"))) {
+            if !mirrored.node.hand_over(self.volume, message!("move-reason-host")) {
                 return failed(message!("activation-not-in-sync"));
             }
             let moved = |state: &ControlState| {

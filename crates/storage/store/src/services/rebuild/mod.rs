@@ -78,7 +78,11 @@ struct Run {
 }
 
 impl Rebuilder {
-    pub(crate) async fn retire_disk(self: &Rc<Self>, slot: Slot, reason: &str) -> Result<(), ArrayError> {
+    pub(crate) async fn retire_disk(
+        self: &Rc<Self>,
+        slot: Slot,
+        reason: gemel_message::Message,
+    ) -> Result<(), ArrayError> {
         // Open segments are not read from a retired disk, so repair any corruption in them first.
         let heads = self.log.position().heads;
         for open in heads.iter().filter_map(|head| head.current) {

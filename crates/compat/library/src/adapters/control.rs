@@ -1,5 +1,4 @@
-//! The methods that [`Control`] has for other crates and for users of the `gemel` library. Each calls the method of the same name
-//! in one service, where it is documented. This crate and `gemel-api` call the services, so a new command needs no line here.
+//! `Control` with the methods of its services, and refusals as text.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,41 +7,140 @@ use futures::Stream;
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
-use super::images::ResponseStream;
-use super::operation::stopping::StopProgress;
-use super::quotas::QuotaUse;
-use super::{Control, Refusal};
-use crate::disk_health::HealthByPath;
-use crate::pool_watch::Forecast;
-use crate::power::PowerReport;
-use gemel_base::units::VolumeId;
-use gemel_cluster::name::{AlertName, NodeName, UserName, VolumeName};
-use gemel_cluster::quorum::SeatKind;
-use gemel_cluster::state::ControlState;
-use gemel_cluster::state::alert::AlertTarget;
-use gemel_cluster::state::node::KeyFingerprint;
-use gemel_cluster::state::user::{PasswordHash, Role};
-use gemel_cluster::state::volume::VolumeRecord;
-use gemel_node::engine::{AccessRules, DiskReport, EngineReport, VolumeSpec};
-use gemel_node::steady_clock::SteadyClock;
-use gemel_peer::quorum::QuorumHandle;
-use gemel_rpc::management::management_client::ManagementClient;
-use gemel_rpc::management::*;
+use crate::base::units::VolumeId;
+use crate::cluster::name::{AlertName, NameError, NodeName, UserName, VolumeName};
+use crate::cluster::quorum::SeatKind;
+use crate::cluster::state::alert::AlertTarget;
+use crate::cluster::state::node::KeyFingerprint;
+use crate::cluster::state::user::{PasswordHash, Role};
+use crate::cluster::state::volume::VolumeRecord;
+use crate::cluster::state::{ControlState, Rejection};
+use crate::convert::{Adapt, adapt, convert, counterparts};
+use crate::daemon::config::Config;
+use crate::daemon::control::OwnPortals;
+use crate::daemon::control::images::ResponseStream;
+use crate::daemon::control::quotas::QuotaUse;
+use crate::daemon::control_requests::ControlRequest;
+use crate::daemon::disk_health::HealthByPath;
+use crate::daemon::engine::{AccessRules, DiskReport, EngineError, EngineHandle, EngineReport, VolumeSpec};
+use crate::daemon::event_log::{EventLog, EventReporter};
+use crate::daemon::pool_watch::Forecast;
+use crate::daemon::power::PowerReport;
+use crate::daemon::state_directory::StateDirectory;
+use crate::daemon::steady_clock::SteadyClock;
+use crate::message::ToMessage;
+use crate::peer::quorum::QuorumHandle;
+use crate::rpc::management::management_client::ManagementClient;
+use crate::rpc::management::*;
+
+pub struct Control(pub(crate) Arc<gemel_control::control::Control>, Option<QuorumHandle>);
 
 impl Control {
-    /// Reads this node's copy of the control state.
+    pub fn open(
+        config: &Config,
+        records: Arc<StateDirectory>,
+        engine: EngineHandle,
+        (events, log): (EventReporter, EventLog),
+        quorum: Option<QuorumHandle>,
+    ) -> Result<Self, Refusal> {
+        let (records, engine) = (convert(records), convert(engine));
+        let opened = gemel_control::control::Control::open(
+            config,
+            records,
+            engine,
+            (events, log),
+            convert(quorum.clone()),
+        );
+        opened.map(|control| Self(Arc::new(control), quorum)).map_err(convert)
+    }
+
+    pub async fn follow(self: Arc<Self>, portals: OwnPortals) {
+        self.0.clone().follow(portals).await;
+    }
+
+    pub async fn accepted(&self, cluster: &gemel_cluster::name::ClusterName) -> Result<(), Refusal> {
+        self.0.accepted(cluster).await.map_err(convert)
+    }
+
     pub fn look<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
-        self.core.look(look)
+        self.0.core.look(look)
+    }
+
+    pub async fn decide(&self, request: ControlRequest) {
+        self.0.decide(convert(request)).await;
+    }
+
+    pub async fn create_volume(&self, request: CreateVolumeRequest) -> Result<Volume, Refusal> {
+        self.create_volume_beside(request, None).await
+    }
+
+    pub async fn create_volume_beside(
+        &self,
+        request: CreateVolumeRequest,
+        peer: Option<Pool>,
+    ) -> Result<Volume, Refusal> {
+        convert(self.0.volumes.create_volume(request, peer).await)
+    }
+
+    pub fn quorum(&self) -> Option<&QuorumHandle> {
+        self.1.as_ref()
+    }
+
+    pub async fn report(&self) -> Result<Box<EngineReport>, Refusal> {
+        self.0.data_plane.report().await.map(convert).map_err(convert)
+    }
+
+    pub async fn report_in_time(&self) -> Result<Box<EngineReport>, Refusal> {
+        self.0.data_plane.report_in_time().await.map(convert).map_err(convert)
+    }
+
+    pub async fn create_snapshot_group(
+        &self,
+        request: CreateSnapshotGroupRequest,
+        reach: impl AsyncFnOnce(NodeName) -> Result<Option<ManagementClient<Channel>>, tonic::Status>,
+    ) -> Result<Vec<Snapshot>, Refusal> {
+        self.0.snapshots.create_snapshot_group(request, reach).await.map_err(convert)
+    }
+
+    pub async fn join_snapshot_group(
+        self: &Arc<Self>,
+        first: JoinSnapshotGroupRequest,
+        done: impl Stream<Item = Result<JoinSnapshotGroupRequest, tonic::Status>> + Send + Unpin + 'static,
+    ) -> Result<mpsc::Receiver<Result<JoinSnapshotGroupResponse, tonic::Status>>, Refusal> {
+        self.0.snapshots.join_snapshot_group(first, done).await.map_err(convert)
+    }
+
+    pub fn quotas(&self, report: &EngineReport) -> Vec<QuotaUse> {
+        convert(self.0.volumes.quotas(&convert(report.clone())))
+    }
+
+    pub async fn write_volume(
+        self: &Arc<Self>,
+        first: WriteVolumeRequest,
+        pieces: impl Stream<Item = Result<WriteVolumeRequest, tonic::Status>> + Send + Unpin + 'static,
+    ) -> Result<ResponseStream<WriteVolumeResponse>, Refusal> {
+        self.0.imports.write_volume(first, pieces).await.map_err(convert)
+    }
+
+    pub async fn retire_disk(&self, disk: &DiskReport, reason: &str, is_read: bool) -> bool {
+        self.0.disks.retire_disk(&convert(disk.clone()), &convert(reason), is_read).await
+    }
+
+    pub fn status_by(&self, report: &EngineReport) -> Status {
+        self.0.monitor.status_by(&convert(report.clone()))
     }
 }
 
+adapt!(|control: Arc<Control>| -> Arc<gemel_control::control::Control> { control.0.clone() });
+
+/// Gives `Control` methods that call those of the same name in one service.
 macro_rules! delegate {
     ($service:ident:) => {};
     ($service:ident: fn $name:ident(&self $(, $arg:ident: $Arg:ty)* $(,)?) $(-> $Out:ty)?; $($rest:tt)*) => {
         impl Control {
             #[doc = concat!("Calls the `", stringify!($service), "` service.")]
             pub fn $name(&self $(, $arg: $Arg)*) $(-> $Out)? {
-                self.$service.$name($($arg),*)
+                convert(self.0.$service.$name($(convert($arg)),*))
             }
         }
         delegate!($service: $($rest)*);
@@ -51,15 +149,14 @@ macro_rules! delegate {
         delegate!($service: async fn $name(self: &Self $($args)*) $($rest)*);
     };
     (
-        $service:ident: $(#[$attribute:meta])*
+        $service:ident:
         async fn $name:ident(self: $Self:ty $(, $arg:ident: $Arg:ty)* $(,)?) $(-> $Out:ty)?; $($rest:tt)*
     ) => {
         impl Control {
             #[doc = concat!("Calls the `", stringify!($service), "` service.")]
-            $(#[$attribute])*
             #[allow(clippy::needless_arbitrary_self_type)]
             pub async fn $name(self: $Self $(, $arg: $Arg)*) $(-> $Out)? {
-                self.$service.$name($($arg),*).await
+                convert(self.0.$service.$name($(convert($arg)),*).await)
             }
         }
         delegate!($service: $($rest)*);
@@ -70,7 +167,6 @@ delegate! {
     core:
     fn is_reachable(&self, node: &NodeName) -> bool;
     fn node(&self) -> &NodeName;
-    fn quorum(&self) -> Option<&QuorumHandle>;
     fn volume_specs(&self) -> Vec<VolumeSpec>;
     fn is_member(&self, node: &NodeName) -> bool;
     fn portal_group_tag(&self) -> u16;
@@ -82,9 +178,7 @@ delegate! {
 delegate! {
     data_plane:
     fn access_rules(&self) -> AccessRules;
-    async fn report(&self) -> Result<Box<EngineReport>, Refusal>;
     fn begin_stop(&self);
-    async fn report_in_time(&self) -> Result<Box<EngineReport>, Refusal>;
 }
 
 delegate! {
@@ -103,19 +197,7 @@ delegate! {
 
 delegate! {
     snapshots:
-    #[doc(hidden)]
-    async fn expire_clone_snapshots(self: Arc<Self>);
     fn leader_of(&self, volumes: &[String]) -> Option<NodeName>;
-    async fn create_snapshot_group(
-        &self,
-        request: CreateSnapshotGroupRequest,
-        reach: impl AsyncFnOnce(NodeName) -> Result<Option<ManagementClient<Channel>>, tonic::Status>,
-    ) -> Result<Vec<Snapshot>, Refusal>;
-    async fn join_snapshot_group(
-        self: &Arc<Self>,
-        first: JoinSnapshotGroupRequest,
-        done: impl Stream<Item = Result<JoinSnapshotGroupRequest, tonic::Status>> + Send + Unpin + 'static,
-    ) -> Result<mpsc::Receiver<Result<JoinSnapshotGroupResponse, tonic::Status>>, Refusal>;
     fn protection_clock(&self) -> Arc<SteadyClock>;
     async fn keep_clock(self: Arc<Self>);
     async fn set_aside(&self, volume: &str) -> Result<Vec<Snapshot>, Refusal>;
@@ -142,7 +224,6 @@ delegate! {
     async fn set_volume_home(&self, request: SetVolumeHomeRequest) -> Result<Volume, Refusal>;
     async fn force_primary(&self, request: ForcePrimaryRequest) -> Result<Volume, Refusal>;
     async fn set_volume(&self, request: SetVolumeRequest, peer: Option<Pool>) -> Result<Volume, Refusal>;
-    fn quotas(&self, report: &EngineReport) -> Vec<QuotaUse>;
     async fn adopt_volumes(&self, request: AdoptVolumesRequest) -> Result<ListVolumesResponse, Refusal>;
     async fn export_snapshot(
         &self,
@@ -152,12 +233,6 @@ delegate! {
     ) -> Result<VolumeName, Refusal>;
     fn snapshot_export(&self, volume: &str, snapshot: &str) -> Result<VolumeRecord, Refusal>;
     fn is_unused_export(&self, volume: &str) -> bool;
-    async fn create_volume(&self, request: CreateVolumeRequest) -> Result<Volume, Refusal>;
-    async fn create_volume_beside(
-        &self,
-        request: CreateVolumeRequest,
-        peer: Option<Pool>,
-    ) -> Result<Volume, Refusal>;
     async fn move_volume(&self, request: MoveVolumeRequest) -> Result<Volume, Refusal>;
     async fn resize_volume(&self, request: ResizeVolumeRequest) -> Result<Volume, Refusal>;
     async fn rename_volume(&self, request: RenameVolumeRequest) -> Result<Volume, Refusal>;
@@ -171,14 +246,7 @@ delegate! {
 delegate! {
     imports:
     async fn read_volume(&self, request: ReadVolumeRequest) -> Result<ResponseStream<VolumePiece>, Refusal>;
-    async fn write_volume(
-        self: &Arc<Self>,
-        first: WriteVolumeRequest,
-        pieces: impl Stream<Item = Result<WriteVolumeRequest, tonic::Status>> + Send + Unpin + 'static,
-    ) -> Result<ResponseStream<WriteVolumeResponse>, Refusal>;
     async fn finish_abandoned_imports(self: Arc<Self>);
-    #[doc(hidden)]
-    async fn expire_export_snapshots(self: Arc<Self>);
 }
 
 delegate! {
@@ -215,7 +283,6 @@ delegate! {
     disks:
     async fn look_at_disks(&self) -> Result<Vec<Disk>, Refusal>;
     async fn fail_disk(&self, request: FailDiskRequest) -> Result<Disk, Refusal>;
-    async fn retire_disk(&self, disk: &DiskReport, reason: &str, is_read: bool) -> bool;
     async fn replace_disk(&self, request: ReplaceDiskRequest) -> Result<Disk, Refusal>;
     async fn change_spare(&self, request: ChangeSpareRequest) -> Result<Pool, Refusal>;
     async fn set_rebuild_priority(&self, request: SetRebuildPriorityRequest) -> Result<Pool, Refusal>;
@@ -263,7 +330,6 @@ delegate! {
     fn set_power(&self, report: PowerReport);
     fn power(&self) -> Option<PowerReport>;
     async fn status(&self) -> Result<Status, Refusal>;
-    fn status_by(&self, report: &EngineReport) -> Status;
     async fn watch(self: Arc<Self>);
 }
 
@@ -279,4 +345,118 @@ delegate! {
     fn check_cluster_stop(&self, force: bool) -> Result<(), Refusal>;
     async fn stop_volumes(&self, how_long: Duration) -> Result<(), Refusal>;
     fn stop_progress(&self) -> StopProgress;
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Refusal {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    NotFound(String),
+    #[error("{0}")]
+    Exists(String),
+    #[error("{0}")]
+    Impossible(String),
+    #[error("{0}")]
+    Unknown(String),
+    #[error("{0}")]
+    Stale(String),
+    #[error("{0}")]
+    Elsewhere(String),
+    #[error("{0}")]
+    Silent(String),
+    #[error("{0}")]
+    Broken(String),
+}
+
+counterparts!(enum Refusal = gemel_control::control::Refusal, {
+    Invalid(a), NotFound(a), Exists(a), Impossible(a), Unknown(a), Stale(a), Elsewhere(a), Silent(a),
+    Broken(a),
+});
+
+impl ToMessage for Refusal {
+    fn to_message(&self) -> gemel_message::Message {
+        match self {
+            Self::Invalid(text)
+            | Self::NotFound(text)
+            | Self::Exists(text)
+            | Self::Impossible(text)
+            | Self::Unknown(text)
+            | Self::Stale(text)
+            | Self::Elsewhere(text)
+            | Self::Silent(text)
+            | Self::Broken(text) => gemel_message::Message::plain(text),
+        }
+    }
+}
+
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Self {
+        convert(gemel_control::control::Refusal::from(rejection))
+    }
+}
+
+impl From<NameError> for Refusal {
+    fn from(error: NameError) -> Self {
+        convert(gemel_control::control::Refusal::from(error))
+    }
+}
+
+impl From<EngineError> for Refusal {
+    fn from(error: EngineError) -> Self {
+        convert(gemel_control::control::Refusal::from(<_ as Adapt<gemel_node::engine::EngineError>>::adapt(
+            error,
+        )))
+    }
+}
+
+impl From<crate::daemon::accounts::password::PasswordError> for Refusal {
+    fn from(error: crate::daemon::accounts::password::PasswordError) -> Self {
+        convert(gemel_control::control::Refusal::from(error))
+    }
+}
+
+impl From<crate::cluster::state::user::UnknownRole> for Refusal {
+    fn from(error: crate::cluster::state::user::UnknownRole) -> Self {
+        convert(gemel_control::control::Refusal::from(error))
+    }
+}
+
+impl From<crate::daemon::state_directory::StateError> for Refusal {
+    fn from(error: crate::daemon::state_directory::StateError) -> Self {
+        convert(gemel_control::control::Refusal::from(error))
+    }
+}
+
+impl From<crate::cluster::quorum::ProposalError> for Refusal {
+    fn from(error: crate::cluster::quorum::ProposalError) -> Self {
+        convert(gemel_control::control::Refusal::from(
+            <_ as Adapt<gemel_cluster::quorum::ProposalError>>::adapt(error),
+        ))
+    }
+}
+
+pub fn refuse_in_use(name: &VolumeName, sessions: u64) -> Result<(), Refusal> {
+    gemel_control::control::images::refuse_in_use(name, sessions).map_err(convert)
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StopProgress {
+    pub on_both: Vec<String>,
+    pub open: Vec<String>,
+    pub alone: Vec<(String, NodeName)>,
+}
+
+counterparts!(struct StopProgress = gemel_control::control::StopProgress, { on_both, open, alone });
+
+impl StopProgress {
+    #[must_use]
+    pub fn alone_in_words(&self) -> String {
+        gemel_control::control::StopProgress::alone_in_words(&convert(self.clone())).to_string()
+    }
+
+    #[must_use]
+    pub fn open_in_words(&self) -> String {
+        gemel_control::control::StopProgress::open_in_words(&convert(self.clone())).to_string()
+    }
 }

@@ -1,0 +1,16 @@
+//! Released types that the product has since changed, as adapters over today's. The public modules export them.
+
+pub(crate) mod array;
+pub(crate) mod console;
+pub(crate) mod control;
+pub(crate) mod data_plane;
+pub(crate) mod events;
+pub(crate) mod links;
+pub(crate) mod management;
+pub(crate) mod mirroring;
+pub(crate) mod monitors;
+pub(crate) mod node;
+pub(crate) mod parsing;
+pub(crate) mod quorum;
+pub(crate) mod reports;
+pub(crate) mod requests;

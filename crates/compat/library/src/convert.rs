@@ -1,0 +1,126 @@
+//! Conversions between the released types and the product's. [`convert`] works in both directions, and through containers and
+//! channels.
+
+pub(crate) mod channels;
+
+use std::collections::BTreeMap;
+
+use gemel_message::Message;
+
+/// Converts a value to its counterpart, or returns it if both sides use the same type.
+pub(crate) fn convert<A: Convert<B, How>, B, How>(value: A) -> B {
+    value.convert()
+}
+
+/// A type whose counterpart is another type, `B`.
+pub(crate) trait Adapt<B> {
+    fn adapt(self) -> B;
+}
+
+/// [`Adapt`], or no change. `How` is inferred, and only keeps the two implementations apart.
+pub(crate) trait Convert<B, How> {
+    fn convert(self) -> B;
+}
+
+pub(crate) enum Same {}
+pub(crate) enum Adapted {}
+
+impl<A> Convert<A, Same> for A {
+    fn convert(self) -> A {
+        self
+    }
+}
+
+impl<A: Adapt<B>, B> Convert<B, Adapted> for A {
+    fn convert(self) -> B {
+        self.adapt()
+    }
+}
+
+/// Implements [`Adapt`] in one direction.
+macro_rules! adapt {
+    (|$value:ident: $From:ty| -> $To:ty $body:block) => {
+        impl $crate::convert::Adapt<$To> for $From {
+            fn adapt(self) -> $To {
+                let $value = self;
+                $body
+            }
+        }
+    };
+}
+
+/// Implements [`Adapt`] in both directions, for two types with the same fields or variants.
+macro_rules! counterparts {
+    ($kind:ident $Released:ty = $Product:ty, $members:tt) => {
+        $crate::convert::counterparts!(@$kind $Released => $Product, $members);
+        $crate::convert::counterparts!(@$kind $Product => $Released, $members);
+    };
+    (@struct $From:ty => $To:ty, { $($(#[$cfg:meta])? $field:ident),* $(,)? }) => {
+        $crate::convert::adapt!(|value: $From| -> $To {
+            type To = $To;
+            To { $($(#[$cfg])? $field: $crate::convert::convert(value.$field)),* }
+        });
+    };
+    (@enum $From:ty => $To:ty, { $($Variant:ident $(($($item:ident),*))? $({ $($field:ident),* })?),* $(,)? }) => {
+        $crate::convert::adapt!(|value: $From| -> $To {
+            type To = $To;
+            match value {
+                $(Self::$Variant $(($($item),*))? $({ $($field),* })? => To::$Variant
+                    $(($($crate::convert::convert($item)),*))?
+                    $({ $($field: $crate::convert::convert($field)),* })?,)*
+            }
+        });
+    };
+}
+
+/// Implements [`Adapt`] for a newtype around a product's type, or around an `Rc` or `Arc` of it.
+macro_rules! wraps {
+    ($Released:ident, shared $Pointer:ident<$Product:ty>) => {
+        $crate::convert::adapt!(|value: $Product| -> $Released { $Released($Pointer::new(value)) });
+        $crate::convert::adapt!(|value: $Pointer<$Product>| -> $Pointer<$Released> {
+            $Pointer::new($Released(value))
+        });
+        $crate::convert::adapt!(|value: $Pointer<$Released>| -> $Pointer<$Product> { value.0.clone() });
+    };
+    ($Released:ident, $Product:ty) => {
+        $crate::convert::adapt!(|value: $Product| -> $Released { $Released(value) });
+        $crate::convert::adapt!(|value: $Released| -> $Product { value.0 });
+    };
+}
+
+pub(crate) use {adapt, counterparts, wraps};
+
+adapt!(|message: Message| -> String { message.to_string() });
+adapt!(|text: String| -> Message { Message::from_parts(text, String::new(), Vec::new()) });
+adapt!(|text: &str| -> Message { Message::plain(text) });
+
+impl<A: Adapt<B>, B> Adapt<Option<B>> for Option<A> {
+    fn adapt(self) -> Option<B> {
+        self.map(A::adapt)
+    }
+}
+
+impl<A: Adapt<B>, B> Adapt<Vec<B>> for Vec<A> {
+    fn adapt(self) -> Vec<B> {
+        self.into_iter().map(A::adapt).collect()
+    }
+}
+
+impl<K, A: Adapt<B>, B> Adapt<(K, B)> for (K, A) {
+    fn adapt(self) -> (K, B) {
+        (self.0, self.1.adapt())
+    }
+}
+
+impl<K: Ord, A: Adapt<B>, B> Adapt<BTreeMap<K, B>> for BTreeMap<K, A> {
+    fn adapt(self) -> BTreeMap<K, B> {
+        self.into_iter().map(|(key, value)| (key, value.adapt())).collect()
+    }
+}
+
+/// Only the error changes. Use `map(convert)` for the value.
+impl<T, A: Adapt<B>, B> Adapt<Result<T, B>> for Result<T, A> {
+    fn adapt(self) -> Result<T, B> {
+        self.map_err(A::adapt)
+    }
+}
