@@ -28,7 +28,7 @@ pub struct StoreOptions {
     /// The settings of the on-disk map.
     pub tree: TreeOptions,
     /// Whether the capacity tier's disks have to seek. The store then reads ahead, writes tall stripes, and does its
-    /// background work in large pieces .
+    /// background work in large pieces.
     pub has_hard_disks: bool,
 }
 

@@ -121,8 +121,9 @@ impl Cleaner {
             let is_behind = self.space.is_cleaner_behind(&marks, emptied + moving.saturating_sub(1));
             (victims, is_behind.then_some(gain))
         };
-        // A requested segment is part of the requester's turn.
-        let turn = (requested.is_none() && marks.can_spare(0)).then(|| self.env.budget.turn(self.share()));
+        // A requested segment is part of the requester's turn. One on a single disk lacks redundancy.
+        let is_for_defragmentation = requested.is_none() && marks.can_spare(0) && marks.missing() > 0;
+        let turn = is_for_defragmentation.then(|| self.env.budget.turn(self.share()));
         match (Round::collect(&self.relocator, victims, gain).await, turn) {
             (Some(round), Some(turn)) => Next::Unhurried(round, turn),
             (round, _) => round.map_or(Next::Wait, Next::Collected),
