@@ -49,8 +49,8 @@ impl Store {
             first = first.offset(count);
         }
         if !writes.is_empty() {
-            let count = writes.len() as u64;
-            self.start(clone, INHERITED, writes.into())?.await?;
+            let count = is_inherited.iter().filter(|is_copied| **is_copied).count() as u64;
+            self.start(clone, INHERITED, writes)?.await?;
             self.pace_copy(clone, count, CopyTarget::Volume).await;
         }
         Ok(Some(BlockAddress(window.end)))
