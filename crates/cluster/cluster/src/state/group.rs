@@ -73,7 +73,7 @@ pub enum Ending {
     /// All volumes were rolled back.
     Done,
     /// None was, for this reason.
-    Cancelled(Message),
+    Cancelled(#[serde(with = "stored_reason")] Message),
     /// An administrator gave it up, or the record was older than a pool.
     Abandoned,
 }
@@ -88,7 +88,7 @@ pub enum GroupCommand {
     /// next primary may be repeating the work.
     Report(u64, Phase, BTreeMap<VolumeId, u32>),
     /// Ends a rollback for this reason, unless it is committed.
-    Cancel(u64, Message),
+    Cancel(u64, #[serde(with = "stored_reason")] Message),
     /// Ends a rollback wherever it is.
     Abandon(u64),
     /// Keeps the snapshots and recovery points of these volumes.
@@ -281,8 +281,6 @@ impl ControlState {
     }
 }
 
-const MAX_ENDED: usize = 64;
-const MAX_HOLDS: usize = 256;
 /// A reason that is too long to store keeps only the beginning of its text.
 fn shortened(reason: Message) -> Message {
     match reason.char_indices().nth(MAX_REASON_CHARS) {
@@ -291,4 +289,33 @@ fn shortened(reason: Message) -> Message {
     }
 }
 
+/// A reason that is only text is stored as a string.
+mod stored_reason {
+    use gemel_message::Message;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        Text(String),
+        Whole(Message),
+    }
+
+    pub(super) fn serialize<S: Serializer>(reason: &Message, serializer: S) -> Result<S::Ok, S::Error> {
+        if reason.id().is_empty() && reason.arguments().is_empty() {
+            return serializer.serialize_str(reason.as_str());
+        }
+        reason.serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Message, D::Error> {
+        Ok(match Stored::deserialize(deserializer)? {
+            Stored::Text(text) => Message::from_parts(text, String::new(), Vec::new()),
+            Stored::Whole(reason) => reason,
+        })
+    }
+}
+
+const MAX_ENDED: usize = 64;
+const MAX_HOLDS: usize = 256;
 const MAX_REASON_CHARS: usize = 500;
