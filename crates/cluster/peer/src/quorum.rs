@@ -506,8 +506,9 @@ enum Input {
 
 /// A random number that is not zero.
 fn random() -> Result<u64, QuorumError> {
-    let number = getrandom::u64()
-        .map_err(|error| QuorumError::System(message!("peer-random-failed", error).to_string()))?;
+    let number = getrandom::u64().map_err(|error| {
+        QuorumError::System(gemel_message::with_os_error(&message!("peer-random-failed", error)))
+    })?;
     Ok(number.max(1))
 }
 

@@ -78,6 +78,9 @@ impl ToMessage for KeysError {
         match self {
             Self::Read { path, source } => message!("peer-tls-read-failed", path = path.display(), source),
             Self::Other { directory, reason } => {
+                // The released field holds only text. All other reasons come from the TLS library.
+                let unreadable = message!("peer-certificate-unreadable");
+                let reason = if unreadable == reason.as_str() { unreadable } else { Message::plain(reason) };
                 message!("peer-tls-files-invalid", directory = directory.display(), reason)
             }
         }
