@@ -51,7 +51,7 @@ pub async fn each(
     for name in names {
         match act(name.clone()).await {
             Err(CliError::Refused(reason)) if count > 1 => {
-                terminal::notice(&format!("{name}: {reason}"));
+                terminal::notice(&format!("{name}: {}", gemel_message::Message::plain(reason)));
                 refused += 1;
             }
             outcome => outcome?,

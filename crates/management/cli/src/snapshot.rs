@@ -268,7 +268,7 @@ async fn create_by_group(
         let request = CreateSnapshotGroupRequest { volumes, ..request.clone() };
         match client.create_snapshot_group(request).await.map_err(CliError::from) {
             Err(CliError::Refused(reason)) => {
-                terminal::notice(&format!("{group}: {reason}"));
+                terminal::notice(&format!("{group}: {}", gemel_message::Message::plain(reason)));
                 refused += 1;
             }
             answer => taken.extend(answer?.into_inner().snapshots),

@@ -190,7 +190,7 @@ impl Upgrade<'_> {
                 Err(reason) => reason,
             };
             if std::mem::replace(&mut reported, reason.clone()) != reason {
-                terminal::notice(&format!("{name}: waiting: {reason}"));
+                terminal::notice(&format!("{name}: waiting: {}", gemel_message::Message::plain(reason)));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

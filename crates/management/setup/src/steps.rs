@@ -15,6 +15,7 @@ use gemel_cli::cluster::paths::MemberPaths;
 use gemel_cli::error::CliError;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
+use gemel_message::Message;
 use gemel_node::config::Config;
 use gemel_rpc::management::{AddUserRequest, GetClusterRequest, Member};
 
@@ -130,7 +131,7 @@ pub async fn work(setup: &Setup, mut orders: mpsc::Receiver<ActionRequest>, star
                         progress.failure = None;
                         progress.step = Step::Over;
                     }
-                    Err(error) => progress.failure = Some(error.to_string()),
+                    Err(error) => progress.failure = Some(Message::plain(error).to_string()),
                 }
                 setup.set_progress(progress);
                 continue;
@@ -142,7 +143,7 @@ pub async fn work(setup: &Setup, mut orders: mpsc::Receiver<ActionRequest>, star
         setup.set_progress(progress);
         drop(seen);
         if let Err(error) = run_steps(setup, plan, progress, (start, with_force)).await {
-            progress.failure = Some(error.to_string());
+            progress.failure = Some(Message::plain(error).to_string());
             // Nothing was created, so the user can submit a new plan.
             if progress.step == Step::Configure {
                 let progress = progress.clone();
@@ -243,7 +244,7 @@ async fn wait_for_members(setup: &Setup, socket: &Path, progress: &mut Progress)
                     return;
                 }
             }
-            Err(error) => progress.members_error = error.to_string(),
+            Err(error) => progress.members_error = Message::plain(error).to_string(),
         }
         setup.set_progress(progress);
         tokio::time::sleep(POLL_INTERVAL).await;
