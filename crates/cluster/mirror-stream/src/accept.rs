@@ -137,7 +137,7 @@ impl Server {
         status.borrow_mut().from_peer.address = Some(address.clone());
         let (role, version, outbox) = (connection.role, connection.version, Outbox::default());
         let note_end = move |ending: &Status| {
-            let reason = status::message(&ending);
+            let reason = status::message(ending);
             tracing::warn!(address, reason = reason.as_str(), "connection from the peer closed");
             let from_peer = &mut status.borrow_mut().from_peer;
             from_peer.reason = message!("mirror-link-closed-at", address, reason);

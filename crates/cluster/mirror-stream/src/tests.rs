@@ -393,7 +393,9 @@ fn strangers_are_refused_with_a_reason() {
         let newer = SupportedVersions::default().with(&["mirror=8..9".parse().unwrap()]);
         let newer = LocalIdentity { speaks: newer, ..introduction("b") };
         let (reporter, reported) = std::sync::mpsc::channel();
-        let tell = Arc::new(move |service: &'static str, _: &str| reporter.send(service).unwrap());
+        let tell = Arc::new(move |service: &'static str, _: &gemel_message::Message| {
+            reporter.send(service).unwrap()
+        });
         let cases = [
             (MirrorSetup { keys: Keys::load(Path::new(&foreign), UUID).unwrap(), ..good() }, ""),
             (MirrorSetup { keys: room.keys("w"), ..good() }, "certificate does not match the member"),

@@ -290,7 +290,7 @@ impl Links {
     ) {
         let Some(peer) = self.peers.iter().find(|peer| peer.name.as_str() == hello.name) else { return };
         if self.keys.check_caller(certificates, &peer.name, peer.kind()).is_ok() {
-            let trouble = LinkFailure::refused(status::message(&status));
+            let trouble = LinkFailure::refused(status::message(status));
             let _ = self.events.send(LinkEvent::Failed { name: peer.name.clone(), trouble }).await;
         }
     }

@@ -8,11 +8,10 @@ use gemel_message::{Message, message};
 #[must_use]
 pub fn list(names: &[String]) -> Message {
     let (named, more) = names.split_at(names.len().min(MAX_NAMED));
-    let phrase = match more.len() {
+    match more.len() {
         0 => message!("volume-name-list", count = named.len(), names = named.join(", ")),
         more => message!("volume-name-list-truncated", names = named.join(", "), more),
-    };
-    phrase
+    }
 }
 
 /// A message that lists the volumes whose only up-to-date copy is on `node`, if there are any.

@@ -130,7 +130,7 @@ impl DataPlane {
     }
 
     pub(super) async fn ask_outlook(&self) -> Result<PoolOutlook, EngineError> {
-        self.ask(|reply| Request::Outlook(reply)).await
+        self.ask(Request::Outlook).await
     }
 
     /// The current outlook, unless the data plane hangs.
@@ -191,7 +191,7 @@ impl DataPlane {
 
     /// Has the pool recount its space. A failure is only logged.
     pub async fn recount_space(&self) {
-        if let Err(error) = self.ask(|reply| Request::Recount(reply)).await {
+        if let Err(error) = self.ask(Request::Recount).await {
             tracing::debug!(%error, "cannot recount the pool's space");
         }
     }

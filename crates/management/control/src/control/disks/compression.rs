@@ -18,7 +18,7 @@ impl Disks {
             return Err(Refusal::Impossible(message!("compression-not-chosen")));
         }
         self.data_plane.catch_up().await?;
-        self.data_plane.ask(|reply| Request::Compress(reply)).await?;
+        self.data_plane.ask(Request::Compress).await?;
         self.pool().await
     }
 

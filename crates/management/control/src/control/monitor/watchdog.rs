@@ -143,11 +143,8 @@ impl Monitor {
             )
         };
         if let Some((peer, time)) = self.reachable_peer(state).zip(self.resync_stall()) {
-            let of_replica = || {
-                let trouble =
-                    report.volumes.iter().find_map(|volume| volume.part.as_ref()?.replica_trouble.clone());
-                trouble
-            };
+            let of_replica =
+                || report.volumes.iter().find_map(|volume| volume.part.as_ref()?.replica_trouble.clone());
             let cause = self.mirror_failure(report).or_else(of_replica).or_else(|| disk_trouble(report));
             let cause = cause.unwrap_or_else(|| message!("stall-peer-slow", node = peer));
             let duration = show_duration(time.as_secs());
