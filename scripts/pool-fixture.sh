@@ -1,9 +1,11 @@
 #!/bin/sh
 # Writes a stopped node, with its disks and state, to tests/system/fixtures/NAME.tar.gz. tests/system/pool_expansion.rs
-# opens these. Usage: pool-fixture.sh PROGRAMS NAME [grown|double|forged]
+# opens these. Usage: pool-fixture.sh PROGRAMS NAME [grown|double|forged|full]
 # PROGRAMS is the folder with a release's gemeld and gemel. With `grown`, the pool also gets a fifth disk and a fast tier.
 # With `double`, both tiers are then converted to double parity, and the volume is compressed.
 # With `forged`, a host writes blocks that turn parity into headers, and the node is killed, so that its log must be replayed.
+# With `full`, the pool gets a clone, shared and compressed blocks, is filled to its last block, and is killed during overwrites.
+# That needs qemu-img with its iSCSI driver. The store simulator's scenarios open it.
 set -eu
 programs=$(realpath "$1")
 archive=$(realpath "$(dirname "$0")/..")/tests/system/fixtures/$2.tar.gz
@@ -74,6 +76,24 @@ END
         gemel volume import contents hostile --confirm hostile --in-place
     done
     sleep 1
+    signal=KILL
+fi
+if [ "${3:-}" = full ]; then
+    url() { echo "iscsi://127.0.0.1:23260/iqn.2026-11.io.gemel:test:$1/0"; }
+    gemel volume clone data@first clone
+    gemel volume create copy --size 4M
+    gemel volume create filler --size 1G
+    for volume in data clone copy filler; do gemel access allow "$volume" '*'; done
+    qemu-img convert -C -n -f raw -O raw "$(url data)" "$(url copy)"
+    qemu-io -f raw -d unmap -c 'discard 1M 1M' "$(url clone)"
+    gemel volume set data --compress on
+    gemel pool compress --wait
+    # write OPTIONS: writes sevens to the filler, until the pool refuses
+    write() { qemu-img bench -f raw -w --pattern 7 "$@" "$(url filler)" || true; }
+    write -d 1 -s 256K -c 1000
+    write -d 1 -s 4K -c 1000 -o 512M
+    for offset in 0 16K 32K; do write -d 32 -s 16K -S 80K -c 600 -o "$offset"; done
+    gemel pool show
     signal=KILL
 fi
 kill -s "$signal" "$daemon"

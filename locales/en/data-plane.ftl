@@ -40,7 +40,6 @@ disk-replace-while-degraded = cannot replace a working disk while disks of the p
 disk-replacement-not-writable = cannot write to disk { $new } ({ $error }): nothing was changed
 disk-replacement-did-not-join = disk { $new } did not join the pool: `gemel event list` shows why. The old disk is out of service; to add it back: gemel disk add PATH
 pool-expand-disk-twice = disk { $path } is named twice
-pool-expand-reduces-capacity = this expansion would reduce the capacity from { $from } to { $to }, because the map would move from memory to the disks. Add more space at once, or raise pool.map_memory
 pool-too-large = the pool would hold { $size } without parity, and at most { $limit } is supported. Use fewer or smaller disks
 pool-segments-too-small = the pool would have more than { $limit } segments, because it was formatted on much smaller disks. Format a new pool on these disks
 handover-for-map-repair = moved so that the other node's block map can be repaired

@@ -40,7 +40,6 @@ disk-replace-while-degraded = impossible de remplacer un disque qui fonctionne t
 disk-replacement-not-writable = impossible d’écrire sur le disque { $new } ({ $error }) : rien n’a été modifié
 disk-replacement-did-not-join = le disque { $new } n’a pas rejoint le pool : `gemel event list` en indique la raison. L’ancien disque est hors service ; pour le réintégrer : gemel disk add PATH
 pool-expand-disk-twice = le disque { $path } est indiqué deux fois
-pool-expand-reduces-capacity = cet agrandissement réduirait la capacité de { $from } à { $to }, car l’index passerait de la mémoire aux disques. Ajouter plus d’espace en une fois, ou augmenter pool.map_memory
 pool-too-large = le pool contiendrait { $size } hors parité, alors que { $limit } au plus sont pris en charge. Utilisez moins de disques, ou des disques plus petits
 pool-segments-too-small = le pool aurait plus de { $limit } segments, car il a été formaté sur des disques bien plus petits. Formatez un nouveau pool sur ces disques
 handover-for-map-repair = déplacé pour permettre la réparation de la table des blocs de l’autre nœud

@@ -38,7 +38,7 @@ impl Site {
         let settings = NodeSettings {
             disk_bytes: DISK_BYTES,
             allocation: Allocation::Sparse,
-            // Keep the map on disk too, and use the shortest scrub interval.
+            // Use a small cache for the map, and the shortest scrub interval.
             pool: format!("map_memory = \"1M\"\nscrub_interval_days = 1\n{pool}"),
             ..NodeSettings::on_plain_files()
         };

@@ -26,10 +26,10 @@ fn a_full_pool_of_an_older_release_is_converted_and_then_loses_two_disks() {
     convert_a_full_pool(Some(PathBuf::from(folder).join("gemeld")));
 }
 
-/// `program` formats and fills the pool. Its map is on the disks.
+/// `program` formats and fills the pool.
 fn convert_a_full_pool(program: Option<PathBuf>) {
-    let (folder, disk_bytes) = (tempfile::tempdir().unwrap(), 100 << 20);
-    let pool = "wait_for_disks_s = 0\nmap_memory = \"1M\"".to_owned();
+    let (folder, disk_bytes) = (tempfile::tempdir().unwrap(), 50 << 20);
+    let pool = "wait_for_disks_s = 0".to_owned();
     let settings = NodeSettings {
         program,
         disk_bytes,

@@ -103,7 +103,6 @@ fn a_rolled_back_pool_is_judged_by_the_current_control_state() {
     host.check_all();
 }
 
-/// Node b has its map on its disks, as large pools do.
 #[test]
 fn a_replica_that_missed_snapshots_is_resynced_without_merging_its_map() {
     let (cluster, mut host) = pair();

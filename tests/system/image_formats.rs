@@ -290,7 +290,9 @@ fn an_import_that_runs_out_of_space_is_undone() {
     site.volume("import large.raw old --confirm old").unwrap_err();
     wait_until("it is undone", || site.service.succeed(&["--json", "snapshot", "list", "old"]).is_empty());
     assert!(site.service.contents("old") == before);
-    assert_eq!(site.service.json(&["volume", "show", "old"])[0]["used_bytes"], 6 << 20);
+    wait_until("its space is free", || {
+        site.service.json(&["volume", "show", "old"])[0]["used_bytes"] == 6 << 20
+    });
 
     site.volume("set old --quota 10M").unwrap();
     assert!(site.volume("import disk.raw old --confirm old").unwrap_err().contains("--in-place"));

@@ -177,8 +177,12 @@ fn a_host_is_warned_once_when_space_becomes_short() {
 
 #[test]
 fn a_full_replica_fails_writes_and_stays_in_sync() {
-    // Node b has its map on its disks, and so less space.
-    let settings = ClusterSettings { disks: 3, disk_bytes: 128 << 20, ..ClusterSettings::default() };
+    let settings = ClusterSettings {
+        disks: 3,
+        disk_bytes: 128 << 20,
+        fewer_bytes_on_b: 52 << 20,
+        ..ClusterSettings::default()
+    };
     let cluster = Cluster::start(settings);
     let target = cluster.create_volume("data", "1G", &["--primary", "a"]);
     let beside = cluster.create_volume("beside", "64M", &["--primary", "b"]);

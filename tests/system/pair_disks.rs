@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use gemel_array::superblock::{COPY_OFFSETS, SUPERBLOCK_BYTES, Superblock, Uuid};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::BLOCK_SIZE;
-use gemel_map::lsm::{TableId, TreeOptions, is_intact};
+use gemel_map::lsm::{TableId, is_intact};
 use gemel_rpc::time::show_duration;
 
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, holds_within, other};
@@ -523,8 +523,8 @@ fn a_node_whose_map_is_damaged_beyond_parity_is_resynced_automatically() {
     let site = Site::start();
     let mut filled = site.host(2, 2048);
     filled.fill();
-    // Each shutdown writes one new table. This many tables are merged at the next start.
-    for _ in 1..TreeOptions::default().tier_runs {
+    // Each shutdown writes one new table, which is merged with the older ones after the next start.
+    for _ in 0..2 {
         filled.write(0, 64);
         site.cluster.stop("b");
         site.cluster.spawn("b");

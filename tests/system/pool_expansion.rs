@@ -94,10 +94,10 @@ fn an_unfit_disk_is_refused_and_nothing_changes() {
 }
 
 #[test]
-fn an_encrypted_pool_takes_the_space_of_grown_disks_and_moves_its_map_to_them() {
+fn an_encrypted_pool_takes_the_space_of_grown_disks() {
     let mut service = Service::new(4);
     let key = service.folder.path().join("pool.key");
-    service.pool += &format!("\nmap_memory = \"8M\"\nkey_file = {:?}", key.display().to_string());
+    service.pool += &format!("\nkey_file = {:?}", key.display().to_string());
     service.configure();
     assert!(service.gemeld(&["key", "new", key.to_str().unwrap()]).status.success());
     service.format();
@@ -110,7 +110,7 @@ fn an_encrypted_pool_takes_the_space_of_grown_disks_and_moves_its_map_to_them() 
     assert!(service.refuse(&["pool", "expand"]).1.contains("disk-0"));
     grow(&service.disks[0]);
     service.succeed(&["disk", "spare", "add", &new_disk(service.folder.path(), "spare", LARGE)]);
-    assert_eq!(service.json(&["pool", "expand"])[0]["moves_map"], true);
+    assert_eq!(service.json(&["pool", "expand"])[0]["moves_map"], false);
     wait_until("the spare is reported as too small", || {
         service.succeed(&["event", "list"]).contains("spare-unusable")
     });
@@ -262,6 +262,7 @@ fn a_recreated_pool_keeps_its_tiers_or_says_what_to_change() {
 #[test]
 fn each_node_of_a_pair_grows_by_itself_and_the_status_names_the_smaller() {
     let (settings, folder) = (ClusterSettings::on_plain_files(), tempfile::tempdir().unwrap());
+    let settings = ClusterSettings { fewer_bytes_on_b: 64 << 20, ..settings };
     let (disk_bytes, cluster) = (settings.disk_bytes, Cluster::start(settings));
     let target = cluster.create_volume("data", "64M", &["--primary", "a"]);
     cluster.wait_in_sync("a", "data");
@@ -269,10 +270,9 @@ fn each_node_of_a_pair_grows_by_itself_and_the_status_names_the_smaller() {
         Load::start(vec![Host::new("host", &target, NODES.map(|node| cluster.portal(node)), 0..2000)], || {});
     load.settle();
     load.pace();
-    // Node b keeps its map on disk, so it starts with less capacity.
-    for (node, limiting) in [("b", "a"), ("a", "b")] {
+    for (node, bytes, limiting) in [("b", disk_bytes - (64 << 20), "a"), ("a", disk_bytes, "b")] {
         let [one, two, three] =
-            [1, 2, 3].map(|number| new_disk(folder.path(), &format!("{node}{number}"), disk_bytes));
+            [1, 2, 3].map(|number| new_disk(folder.path(), &format!("{node}{number}"), bytes));
         cluster.administer("a", &["pool", "expand", &one, &two, &three, "--node", node]);
         cluster.wait_until("the status says which node limits", || {
             let status = cluster.try_ask("a", &["status"]).unwrap_or_default();

@@ -73,13 +73,16 @@ fn thresholds_are_reported_and_the_full_date_is_estimated() {
 
 #[test]
 fn a_full_pair_accepts_overwrites_that_need_an_allocation_lookup() {
-    let cluster =
-        Cluster::start(ClusterSettings { disks: 3, disk_bytes: 128 << 20, ..ClusterSettings::default() });
+    let cluster = Cluster::start(ClusterSettings {
+        disks: 3,
+        disk_bytes: 128 << 20,
+        fewer_bytes_on_b: 52 << 20,
+        ..ClusterSettings::default()
+    });
     let capacity = |node: &str| {
         let pool = cluster.try_ask("a", &["pool", "show", "--node", node]).unwrap();
         (pool["capacity_bytes"].as_u64().unwrap(), pool["used_bytes"].as_u64().unwrap())
     };
-    // Node b has its map on its disks, and so less space.
     let blocks = capacity("b").0 / BLOCK_BYTES as u64;
     assert!(capacity("b").0 < capacity("a").0);
     let target = cluster.create_volume("data", "1G", &["--primary", "b"]);

@@ -70,7 +70,10 @@ fn snapshots_are_known_to_both_nodes_and_outlive_the_one_that_took_them() {
     }
     let shown = cluster.try_ask("b", &["volume", "show", VOLUME]).unwrap();
     assert_eq!(shown["snapshots"], 2, "{shown}");
-    assert!(shown["snapshot_bytes"].as_u64().unwrap() >= 48 << 12, "{shown}");
+    cluster.wait_until("a merge has counted the older versions", || {
+        cluster.try_ask("b", &["volume", "show", VOLUME]).unwrap()["snapshot_bytes"].as_u64().unwrap()
+            >= 48 << 12
+    });
 
     cluster.kill("a");
     cluster.wait_until("b serves", || cluster.volume("b", VOLUME, "primary") == "b");

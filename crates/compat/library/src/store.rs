@@ -1,5 +1,6 @@
 //! The log-structured store.
 
+mod lsm_map;
 mod open_store;
 mod options;
 
@@ -57,37 +58,23 @@ pub mod interface {
 }
 
 pub mod map {
-    pub use gemel_store::map::{
-        HoleContext, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition,
-        Uncounted, View,
-    };
+    pub use gemel_map_model::{HoleContext, Map, MemoryMap, SavePosition};
+    pub use gemel_store::map::{Lineage, MapEntry, MapExtent, MapValue, References, Uncounted, View};
 
     #[deprecated(note = "renamed to `HoleContext`")]
     pub use self::HoleContext as Covered;
 
     pub mod lsm {
+        pub use crate::store::lsm_map::LsmMap;
         pub use gemel_store::map::lsm::{
-            DataEntries, LsmMap, MergeStep, PendingReclaim, TAG_TREE, TableId, TableStorage, TreeOptions,
-            TreeUsage, VisibleBlock, is_intact,
+            DataEntries, MergeStep, PendingReclaim, TAG_TREE, TableId, TableStorage, TreeOptions, TreeUsage,
+            VisibleBlock, is_intact,
         };
 
         #[deprecated(note = "renamed to `PendingReclaim`")]
         pub type GivenUp = PendingReclaim;
         #[deprecated(note = "renamed to `MergeStep`")]
         pub type Turn = MergeStep;
-    }
-
-    #[doc(hidden)]
-    pub mod record {
-        pub use gemel_store::map::record::{
-            ENCODING_PLAIN, ENTRY_BYTES, HEAD_BYTES, MAX_ADDRESS, PACKED, PAGE_BLOCKS, Page, TAG_PACKED_PAGE,
-            TAG_PAGE, decode, encode,
-        };
-    }
-
-    #[doc(hidden)]
-    pub mod volume_map {
-        pub use gemel_store::map::volume_map::{Summed, VolumeMap};
     }
 }
 

@@ -40,12 +40,12 @@ fn max_bytes(config: &Config, available_bytes: u64) -> u64 {
 
 /// The store's default options, with the memory for the map.
 pub(super) fn store_options(pool: &PoolConfig, available_bytes: u64) -> StoreOptions {
-    // Every checkpoint writes an in-memory map whole, so the limit for such a map does not grow with the machine.
+    // The pool's capacity must not depend on the machine.
     let options = StoreOptions::default().with_map_memory(map_cache_bytes(pool, available_bytes));
     StoreOptions { map_memory_bytes: pool.map_memory.0, ..options }
 }
 
-/// The memory for an on-disk map: `pool.map_memory` if it is set. Otherwise a quarter of the available memory, raised
+/// The memory for the map: `pool.map_memory` if it is set. Otherwise a quarter of the available memory, raised
 /// to 512 MiB as far as half of the available memory allows.
 fn map_cache_bytes(pool: &PoolConfig, available_bytes: u64) -> u64 {
     if pool.is_map_memory_automatic() {
@@ -63,7 +63,6 @@ pub(super) fn cache_bytes(config: &Config, available_bytes: u64) -> u64 {
 }
 
 fn map_and_command_bytes(config: &Config, available_bytes: u64) -> u64 {
-    // The map is either in memory or on disk.
     let map = config.pool.map_memory.0.max(map_cache_bytes(&config.pool, available_bytes));
     map.saturating_add(command_bytes(config))
 }

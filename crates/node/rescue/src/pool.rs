@@ -159,7 +159,7 @@ fn explain(error: &PoolError, gaps: Option<String>) -> String {
     }
 }
 
-/// The cache of an on-disk map. An in-memory map is loaded whole, and is as large as it was in the service.
+/// The cache of the map. Tables that are converted from an earlier release's pages are in memory too.
 const MAP_CACHE_BYTES: u64 = 256 << 20;
 /// A shorter prefix could be a node's name.
 const MIN_UUID_PREFIX: usize = 4;

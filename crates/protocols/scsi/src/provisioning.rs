@@ -151,7 +151,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let (mut at, mut looks) = (address, 0u32);
         while at < end && mapped_left > 0 {
             looks += 1;
-            // Lookups in an in-memory map never yield, and a hole may span the whole volume.
+            // Cached lookups never yield, and a hole may span the whole volume.
             if looks.is_multiple_of(LBA_STATUS_WINDOWS_PER_YIELD) {
                 yield_now().await;
             }

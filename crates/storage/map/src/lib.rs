@@ -9,47 +9,27 @@
 //! A hole (tombstone) is an entry too. It hides older entries in later views and keeps them from reappearing. It is
 //! kept until replay starts after it and no snapshot needs the entries that it hides.
 //!
-//! The store uses only the trait [`Map`]. It is designed so that a map with bounded memory, stored in the same
-//! segments, can replace the in-memory one ([`MemoryMap`]):
+//! The map is an LSM tree with bounded memory ([`lsm`]):
 //! - Lookups are futures, because they may have to read. They borrow nothing, and their result is valid at the instant
 //!   they complete. A caller that needs a location to stay valid pins its segment before the next await.
 //! - Changes never wait, and need not read what they replace. The new location is counted immediately. The dead one may
 //!   be reported by a later call, but never too early. Live counts may thus be too high for a while, which only delays
 //!   cleaning.
-//! - A checkpoint saves the map's own records in pieces, and passes them back when it is loaded.
 
 mod bits;
 mod keyed_since;
 pub mod lsm;
-mod memory;
-#[doc(hidden)]
 pub mod mutant;
-mod older;
-#[doc(hidden)]
 pub mod record;
-#[doc(hidden)]
 pub mod savings;
-#[doc(hidden)]
 pub mod snapshots;
-#[doc(hidden)]
 pub mod volume_map;
 
-use std::future::Future;
-use std::ops::Range;
-
-use gemel_array::{Geometry, Location, SegmentIndex};
+use gemel_array::Location;
 use gemel_base::checksum::Crc32;
-use gemel_base::codec::{CutShort, Reader};
-use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_base::units::{Version, VolumeId};
 
-use gemel_store_api::{ChangedRun, Changes, StoreError};
 pub use keyed_since::KeyedSince;
-pub use memory::MemoryMap;
-
-/// The same allocator as in `gemeld`: random histories allocate heavily.
-#[cfg(test)]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The map's entry for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,206 +213,32 @@ impl Lineage {
     pub fn views(&self) -> impl Iterator<Item = View> {
         std::iter::once(self.view).chain(self.ancestors.iter().copied())
     }
+}
 
+/// The views of a lineage as layers, each of which shows the next where it has no entry.
+pub trait Layers {
     /// Appends an ancestor.
-    #[doc(hidden)]
-    pub fn push(&mut self, ancestor: View) {
+    fn push(&mut self, ancestor: View);
+
+    /// Makes the last view show the snapshot `to` of its volume, except for the entries after `mark`.
+    fn roll_back(&mut self, to: Version, mark: Version);
+
+    /// The views, each with the version up to which its entries are ignored.
+    fn layers(&self) -> impl Iterator<Item = (View, Option<Version>)>;
+}
+
+impl Layers for Lineage {
+    fn push(&mut self, ancestor: View) {
         self.ancestors.push(ancestor);
     }
 
-    /// Makes the last view show the snapshot `to` of its volume, except for the entries after `mark`.
-    #[doc(hidden)]
-    pub fn roll_back(&mut self, to: Version, mark: Version) {
+    fn roll_back(&mut self, to: Version, mark: Version) {
         self.floors.push((self.ancestors.len(), mark));
         self.push(View { at: to, ..*self.ancestors.last().unwrap_or(&self.view) });
     }
 
-    /// The views, each with the version up to which its entries are ignored.
     fn layers(&self) -> impl Iterator<Item = (View, Option<Version>)> {
         let floor = |index| self.floors.iter().find(|(own, _)| *own == index).map(|(_, floor)| *floor);
         self.views().enumerate().map(move |(index, view)| (view, floor(index)))
     }
-}
-
-/// The snapshots and ancestors that a hole must take into account.
-#[derive(Clone, Copy, Debug)]
-pub struct HoleContext<'a> {
-    /// The snapshots of the volume, ascending.
-    pub snapshots: &'a [Version],
-    /// The ancestor views of the volume, nearest first. One that was taken during a rollback is followed by its target.
-    pub ancestors: &'a [View],
-}
-
-/// The position at which saving the map continues.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SavePosition(VolumeId, u64);
-
-impl SavePosition {
-    /// The beginning.
-    pub const START: Self = Self(VolumeId(0), 0);
-}
-
-/// The interface that the store needs from its map.
-pub trait Map {
-    /// Calls `found` for each of `count` blocks, in order, with the entry that the lineage shows and the volume that
-    /// owns it. That is the newest settled version that is not newer than the view, or `None` if the block had not been
-    /// written. Versions may be missing in views other than those of snapshots and of the present
-    /// ([`Version::GREATEST`]).
-    fn look_up<F: FnMut(BlockAddress, Option<(VolumeId, MapEntry)>)>(
-        &self,
-        lineage: &Lineage,
-        address: BlockAddress,
-        count: u64,
-        found: F,
-    ) -> impl Future<Output = Result<(), StoreError>> + use<Self, F>;
-
-    /// The entry of a block with exactly this version, if it is kept.
-    fn look_up_version(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        version: Version,
-    ) -> impl Future<Output = Result<Option<MapEntry>, StoreError>> + use<Self>;
-
-    /// How many blocks starting at `address` have the same allocation state in the lineage, and that state. The count
-    /// is at least one, and may stop short of the end of the run.
-    fn run_from(
-        &self,
-        lineage: &Lineage,
-        address: BlockAddress,
-    ) -> impl Future<Output = Result<(u64, bool), StoreError>> + use<Self>;
-
-    /// Whether a new write to the block certainly needs no new space: the block has plain data that no snapshot keeps.
-    /// `newest` is the newest snapshot. This is called before each write, so it must never read from disk.
-    fn has_space(&self, volume: VolumeId, address: BlockAddress, newest: Option<Version>) -> bool;
-
-    /// [`Self::has_space`] of each of these blocks, in order.
-    fn have_space(
-        &self,
-        volume: VolumeId,
-        blocks: Range<u64>,
-        newest: Option<Version>,
-        found: impl FnMut(BlockAddress, bool),
-    );
-
-    /// Sets a volume's snapshots, ascending. Call it whenever they change, before any other change to the volume.
-    fn set_snapshots(&mut self, volume: VolumeId, snapshots: &[Version]);
-
-    /// Applies a log record for one block of a volume with these snapshots, ascending. It takes effect if some view
-    /// shows it.
-    fn apply(
-        &mut self,
-        volume: VolumeId,
-        address: BlockAddress,
-        entry: MapEntry,
-        snapshots: &[Version],
-        references: &mut impl References,
-    );
-
-    /// [`Self::apply`] for each block of an extent that starts at `address`.
-    fn apply_extent(
-        &mut self,
-        volume: VolumeId,
-        address: BlockAddress,
-        extent: MapExtent,
-        snapshots: &[Version],
-        references: &mut impl References,
-    );
-
-    /// Applies a move by the cleaner. It takes effect if the block still has exactly that version and that data.
-    fn apply_move(
-        &mut self,
-        volume: VolumeId,
-        address: BlockAddress,
-        entry: MapEntry,
-        references: &mut impl References,
-    );
-
-    /// Turns `count` blocks into holes of `version`, where another version exists or an ancestor shows data. Does a
-    /// bounded amount of work, and returns the remainder as first block and count.
-    fn apply_hole(
-        &mut self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-        version: Version,
-        covered: HoleContext<'_>,
-        references: &mut impl References,
-    ) -> Option<(BlockAddress, u64)>;
-
-    /// Releases the versions that none of the remaining `snapshots` shows, starting at block `from`. `dropped` is the
-    /// deleted snapshot, or [`Version::default`] if there may be several. Does a bounded amount of work, and returns
-    /// the address at which to continue.
-    fn drop_snapshot(
-        &mut self,
-        volume: VolumeId,
-        dropped: Version,
-        from: BlockAddress,
-        snapshots: &[Version],
-        references: &mut impl References,
-    ) -> Option<BlockAddress>;
-
-    /// Removes blocks of a volume. Does a bounded amount of work, and returns whether more remain.
-    fn drop_volume(&mut self, volume: VolumeId, references: &mut impl References) -> bool;
-
-    /// The currently allocated blocks of a volume.
-    fn mapped_blocks(&self, volume: VolumeId) -> u64;
-
-    /// The currently allocated blocks of all volumes.
-    fn total_mapped_blocks(&self) -> u64;
-
-    /// Blocks of a volume that only snapshots reference.
-    fn held_blocks(&self, volume: VolumeId) -> u64;
-
-    /// Blocks of all volumes that only snapshots reference.
-    fn total_held_blocks(&self) -> u64;
-
-    /// Every block version whose data is in a segment. The cleaner uses it when the segment's own headers are lost.
-    fn entries_in(
-        &self,
-        segment: SegmentIndex,
-    ) -> impl Future<Output = Result<Vec<(VolumeId, BlockAddress, MapEntry)>, StoreError>> + use<Self>;
-
-    /// The runs of blocks, starting at `from`, whose version in the view at `at` is not covered by `since`. See
-    /// [`ChangeLog::changed_since`](gemel_store_api::ChangeLog::changed_since).
-    fn changed_since(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        at: Version,
-        from: BlockAddress,
-        limit: usize,
-    ) -> impl Future<Output = Result<Changes, StoreError>> + use<Self>;
-
-    /// The entries of the blocks starting at `from` that `since` does not cover. See
-    /// [`ChangeLog::history_since`](gemel_store_api::ChangeLog::history_since).
-    fn history_since(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        from: BlockAddress,
-        count: u64,
-    ) -> impl Future<Output = Result<(Vec<ChangedRun>, BlockAddress), StoreError>> + use<Self>;
-
-    /// Appends the next piece of the map's checkpoint data, as whole records of bounded length. Returns the position at
-    /// which to continue; `None` at the end. Holes for which `may_forget` is true may be purged: no older data can
-    /// reappear, and no replica needs them.
-    fn save(
-        &mut self,
-        from: SavePosition,
-        may_forget: impl Fn(VolumeId, Version) -> bool,
-        bytes: &mut Vec<u8>,
-    ) -> Option<SavePosition>;
-
-    /// An upper bound on the total size of all pieces.
-    fn saved_bytes(&self) -> u64;
-
-    /// Loads a record that [`Self::save`] wrote. `format` is the version of its stream. Returns whether the record is
-    /// valid for this geometry.
-    ///
-    /// Saved older versions are kept until [`Self::drop_snapshot`] has checked whether a snapshot shows them.
-    ///
-    /// # Errors
-    /// [`CutShort`] if more must be read first. Nothing has changed in that case.
-    fn load(&mut self, reader: &mut Reader<'_>, format: u32, geometry: &Geometry) -> Result<bool, CutShort>;
 }

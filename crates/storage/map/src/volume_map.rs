@@ -36,16 +36,19 @@ impl<V: Summed<N>, const N: usize> VolumeMap<V, N> {
         std::array::from_fn(|index| self.closed.0[index] + open[index])
     }
 
+    /// The state of a volume, if it has any.
     pub fn get_mut(&mut self, volume: &VolumeId) -> Option<&mut V> {
         self.open(*volume);
         self.all.get_mut(volume)
     }
 
+    /// The state of a volume, which is created if it has none.
     pub fn get_or_default(&mut self, volume: VolumeId) -> &mut V {
         self.open(volume);
         self.all.entry(volume).or_default()
     }
 
+    /// Takes the state of a volume.
     pub fn remove(&mut self, volume: &VolumeId) -> Option<V> {
         self.open(*volume);
         self.all.remove(volume)

@@ -3,7 +3,7 @@
 use gemel_array::{Array, Geometry, MemberSet, Parity, Tier};
 
 use gemel_base::units::BLOCK_SIZE;
-use gemel_map::MemoryMap;
+use gemel_store_api::pool::DEFAULT_MAP_MEMORY_BYTES;
 
 /// The dimensions of a pool's capacity tier.
 #[derive(Clone, Copy)]
@@ -16,38 +16,29 @@ pub struct PoolShape {
     pub parity: Parity,
     /// Its segments.
     pub segments: u32,
-    /// Whether the map is an LSM tree on disk.
-    pub has_tree: bool,
-    /// For simulations: the size of its data disks that it behaves as if it had.
+    /// The configured memory for the map. More than the default extends the sizes that get the share of small pools.
+    pub map_memory_bytes: u64,
+    /// For tests: the size of its data disks that it behaves as if it had.
     pub nominal_bytes: Option<u64>,
 }
 
 impl PoolShape {
     /// The current dimensions of `array`.
-    pub fn of(array: &Array, has_tree: bool) -> Self {
+    pub fn of(array: &Array, map_memory_bytes: u64) -> Self {
         let (slots, segments) = (array.slots(Tier::Capacity), array.segment_count(Tier::Capacity));
         Self {
             geometry: array.geometry(),
             slots,
             parity: array.parity(),
             segments,
-            has_tree,
+            map_memory_bytes,
             nominal_bytes: None,
         }
     }
 
-    /// Whether a pass over its map or its segment table takes too long to be waited for.
-    pub fn is_large(&self) -> bool {
-        self.is_at_least(LARGE_BYTES)
-    }
-
     /// Whether it keeps only the smaller reserve.
     pub fn is_very_large(&self) -> bool {
-        self.is_at_least(VERY_LARGE_BYTES)
-    }
-
-    fn is_at_least(&self, bytes: u64) -> bool {
-        self.has_tree && self.nominal_bytes.unwrap_or_else(|| self.raw_blocks() * BLOCK_SIZE as u64) >= bytes
+        self.nominal_bytes.unwrap_or_else(|| self.raw_blocks() * BLOCK_SIZE as u64) >= VERY_LARGE_BYTES
     }
 
     /// The blocks of all segments, excluding parity.
@@ -61,12 +52,17 @@ impl PoolShape {
     /// After an expansion this holds at once, although older segments are narrower. Cleaning any segment frees a wide
     /// one, so the argument at [`USABLE_PERCENT`] does not depend on the width of the sealed segments.
     pub fn usable_blocks(&self) -> u64 {
-        let (reserved, percent) = match self.has_tree {
-            _ if self.is_very_large() => (0, USABLE_PERCENT_IF_VERY_LARGE),
-            false => (RESERVED_SEGMENTS, USABLE_PERCENT),
-            true => (RESERVED_SEGMENTS + TREE_SEGMENTS, USABLE_PERCENT_WITH_TREE),
-        };
-        u64::from(self.segments.saturating_sub(reserved)) * self.segment_blocks(self.slots) * percent / 100
+        if self.is_very_large() {
+            return self.raw_blocks() * USABLE_PERCENT_IF_VERY_LARGE / 100;
+        }
+        let segment_blocks = self.segment_blocks(self.slots);
+        let blocks = u64::from(self.segments.saturating_sub(RESERVED_SEGMENTS)) * segment_blocks;
+        let for_tables = u64::from(TREE_SEGMENTS) * segment_blocks;
+        // Beyond this, the capacity stays level until the smaller share has caught up. It never falls as a pool grows.
+        let max_small = for_tables + max_paged_blocks(self.map_memory_bytes.max(DEFAULT_MAP_MEMORY_BYTES));
+        (blocks.min(max_small) * USABLE_PERCENT)
+            .max(blocks.saturating_sub(for_tables) * USABLE_PERCENT_IF_LARGE)
+            / 100
     }
 
     /// The blocks of a segment across `members`, excluding parity.
@@ -76,15 +72,14 @@ impl PoolShape {
 
     /// The segments budgeted for SSTables, whether used or not.
     pub fn table_budget(&self) -> usize {
-        if self.has_tree { (TREE_SEGMENTS + self.segments / TREE_SHARE) as usize } else { 0 }
+        (MIN_TREE_SEGMENTS + self.segments / SMALL_TREE_SHARE).min(TREE_SEGMENTS + self.segments / TREE_SHARE)
+            as usize
     }
 
-    /// Whether a pool that may have been expanded needs its map on disk. An on-disk map costs capacity, so the map
-    /// stays in memory until the pool has more capacity with it than any new pool has without. A small expansion
-    /// across that limit can still reduce the capacity, which its plan shows.
-    pub fn outgrows_memory(&self, map_memory_bytes: u64) -> bool {
-        let blocks = Self { has_tree: true, ..*self }.usable_blocks();
-        blocks * MemoryMap::BLOCK_BYTES > map_memory_bytes / 100 * USABLE_PERCENT
+    /// Whether an earlier release may keep the whole map of such a pool in memory. With tables, it offers less capacity.
+    pub fn had_map_in_memory(&self) -> bool {
+        let segments = self.segments.saturating_sub(RESERVED_SEGMENTS + TREE_SEGMENTS);
+        u64::from(segments) * self.segment_blocks(self.slots) <= max_paged_blocks(self.map_memory_bytes)
     }
 
     /// The maximum number of segments that copies may pin. The argument at [`USABLE_PERCENT`] relies on this limit.
@@ -93,33 +88,41 @@ impl PoolShape {
     }
 }
 
+/// The unreserved blocks of the largest pool whose map earlier releases kept in `memory_bytes`, at 24 bytes a block.
+fn max_paged_blocks(memory_bytes: u64) -> u64 {
+    (memory_bytes / 100 * USABLE_PERCENT / 24 + 1).saturating_mul(100) / USABLE_PERCENT_IF_LARGE
+}
+
 /// Segments excluded from the usable capacity: the heads, the cleaner's reserve, and the smallest checkpoint.
 const RESERVED_SEGMENTS: u32 = 14;
 /// The share of the other segments that volumes may use. The rest is overprovisioning, which keeps cleaning cheap and
 /// holds batch headers and checkpoints.
 ///
-/// Cleaning always gains something while writes wait for space. Let S be the number of segments, and C those of a
-/// checkpoint. Writes wait when only C + `CLEANER_SEGMENTS` are free. The heads have 4, and C hold the last
-/// checkpoint (if it is smaller, the difference is left free), so S - 2C - 8 are sealed. The cleaner moves a segment's
-/// live blocks unless they fill more than 93 % of one (`cleaner::victims`). If all sealed segments were fuller, they
-/// would hold more than 0.93 (S - 2C - 8), but volumes hold at most 0.84 (S - 14). That is a contradiction when 0.09
-/// S > 1.86 C - 4.3. A checkpoint takes about one segment in a hundred, and at most 3 of 24.
+/// Cleaning always gains something while writes wait for space. Let S be the number of segments, T the budget for tables, and
+/// C the reserve for a checkpoint. Writes wait when only C + `CLEANER_SEGMENTS` and the rest of T are free. The heads have 4, and
+/// C - 1 hold the last checkpoint, so S - T - 2C - 7 are sealed. The cleaner moves a segment's live blocks unless they fill more
+/// than 93 % of one, and has the map merged if all seem to. If all were fuller, they would hold more than 0.93 (S - T - 2C - 7),
+/// but volumes hold at most 0.84 (S - 14). That is a contradiction when T + 2C < 0.096 S + 5.6. In a small pool C is 2, and T is
+/// 3 + S / 40.
 ///
-/// Copies in flight pin at most S / 16 segments (see above), which fits the margin when C is S / 100. If volumes
+/// Copies in flight pin at most S / 16 segments (see above), which may use up the margin until they end. If volumes
 /// hold so little that one disk fewer would suffice, writes wait earlier. They wait by twice the extra size of a
 /// checkpoint across fewer disks, at most 2 C, which is less than the space that volumes leave unused in that case.
 const USABLE_PERCENT: u64 = 84;
-/// The share with an LSM tree. The tree counts overwritten blocks as live until compaction reaches them, up to a
-/// sixteenth of the volumes' data, and its SSTables need space too.
-const USABLE_PERCENT_WITH_TREE: u64 = 78;
+/// The share from about 90 GiB on. Merges are rarer there, so up to a sixteenth of the data counts as live although it was
+/// overwritten.
+const USABLE_PERCENT_IF_LARGE: u64 = 78;
 /// The share of all segments from [`VERY_LARGE_BYTES`] on. Tables and the cleaner's free segments take a thirty-second, and pins
 /// less than a hundredth, so the other segments are 88.5 % full on average. Compaction keeps the overwritten blocks that still
 /// count as live from closing the gap to 93 % (`watermarks`).
 const USABLE_PERCENT_IF_VERY_LARGE: u64 = 85;
-const LARGE_BYTES: u64 = 1 << 40;
 const VERY_LARGE_BYTES: u64 = 16 << 40;
 /// Segments for partly filled SSTables: those of the newest runs, and those waiting for a checkpoint to free them.
 const TREE_SEGMENTS: u32 = 48;
 /// One in this many segments is budgeted for full SSTables: a 15-byte row per block, and twice that while the oldest
 /// run is merged.
 const TREE_SHARE: u32 = 64;
+/// The smallest budget: one table each for the bottom, a flush and their merge.
+const MIN_TREE_SEGMENTS: u32 = 3;
+/// It grows by one in this many segments. A smaller budget holds fewer runs, so they are merged sooner.
+const SMALL_TREE_SHARE: u32 = 40;

@@ -33,7 +33,7 @@ use gemel_base::units::BLOCK_SIZE;
 
 pub use capacity::PoolShape;
 pub use peer::PeerSpace;
-pub use pool_state::PoolState;
+pub use pool_state::{PoolState, TableSegments};
 pub use quotas::Quotas;
 pub use reclaim::Reclaim;
 pub use reserves::HeadReserves;
@@ -66,8 +66,10 @@ pub struct Space<P> {
     is_narrow: Cell<bool>,
     /// The segments budgeted for the newest checkpoint. The next checkpoint frees that many.
     last_checkpoint: Cell<usize>,
-    /// The next checkpoint may keep part of it.
+    /// The checkpoint in progress keeps part of it.
     keeps_base: Cell<bool>,
+    /// Until the next checkpoint, the cleaner may take the spare segment of its reserve.
+    lends_spare: Cell<bool>,
     /// Additional segments that hosts must leave free for moves in flight that free none.
     move_reserve: Cell<usize>,
     /// The blocks of one segment of the fast tier, if there is one.
@@ -89,8 +91,9 @@ impl<P: PoolState> Space<P> {
             copies: Default::default(),
             reclaim: Reclaim::default(),
             is_narrow: Cell::new(false),
-            last_checkpoint: Cell::new(checkpoint_segments),
+            last_checkpoint: Cell::new(checkpoint_segments + 1),
             keeps_base: Cell::new(false),
+            lends_spare: Cell::new(false),
             move_reserve: Cell::new(0),
             demotion_blocks: Cell::new(None),
             defragment_target: Cell::new(0),

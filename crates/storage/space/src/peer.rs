@@ -45,7 +45,7 @@ pub struct PeerSpace {
     reports_due: Cell<u8>,
     /// Notified when a report arrives.
     report_arrived: Signal,
-    /// When a full compaction was last requested for the peer's benefit.
+    /// When a merge was last requested for the peer's benefit.
     merged_at: Cell<Option<Instant>>,
 }
 
@@ -74,9 +74,9 @@ impl PeerSpace {
         if is_in_sync { &self.in_sync } else { &self.out_of_sync }.borrow_mut().insert(volume);
     }
 
-    /// Whether to request a full compaction before reporting `headroom`. The peer refuses host writes based on that
+    /// Whether to request a merge before reporting `headroom`. The peer refuses host writes based on that
     /// figure, which may still include overwritten blocks.
-    pub fn poll_full_merge(&self, headroom: Headroom, now: Instant) -> bool {
+    pub fn poll_merge(&self, headroom: Headroom, now: Instant) -> bool {
         let is_due = headroom.is_nearly_full()
             && self.merged_at.get().is_none_or(|at| now.since(at) >= MERGE_INTERVAL);
         if is_due {
@@ -153,7 +153,7 @@ impl PeerSpace {
     }
 }
 
-/// Minimum interval between full compactions for the peer's benefit.
+/// Minimum interval between merges for the peer's benefit.
 const MERGE_INTERVAL: Duration = Duration::from_secs(600);
 /// After this long without a report, the check is repeated anyway.
 const REPORT_POLL_INTERVAL: Duration = Duration::from_secs(1);

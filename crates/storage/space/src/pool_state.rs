@@ -21,12 +21,30 @@ pub trait PoolState {
     fn saved_blocks(&self, volume: Option<VolumeId>) -> u64;
     /// The segments that are available for allocation.
     fn free_segments(&self) -> usize;
-    /// The segments that hold SSTables.
-    fn table_segments(&self) -> usize;
+    /// The segments that SSTables take and need.
+    fn tables(&self) -> TableSegments;
     /// An upper bound on the size of a checkpoint.
     fn checkpoint_bytes(&self) -> u64;
-    /// Whether writes are stalled for compaction, and it has replaced no SSTable that a checkpoint could free.
-    fn needs_compaction(&self) -> bool;
     /// Called when new segments begin to leave out a failed disk.
     fn note_narrowed(&self);
+}
+
+/// The segments of the map's SSTables.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TableSegments {
+    /// Those that hold any.
+    pub used: usize,
+    /// Those of them that the next checkpoint frees.
+    pub retired: usize,
+    /// Those that the next flush takes.
+    pub for_flush: usize,
+    /// Those that a merge step takes.
+    pub for_step: usize,
+}
+
+impl TableSegments {
+    /// What lets flushes and merges continue: the live tables, one flush and one step.
+    pub(super) fn needed(self) -> usize {
+        self.used.saturating_sub(self.retired) + self.for_flush + self.for_step
+    }
 }

@@ -102,51 +102,68 @@ impl<P: PoolState> Space<P> {
     }
 
     /// Records that a checkpoint is durable, for which [`Self::checkpoint_segments`] was `segments`.
-    /// With `keeps_base`, later ones may store only the changes.
-    pub fn note_checkpoint(&self, segments: usize, keeps_base: bool) {
+    pub fn note_checkpoint(&self, segments: usize) {
         self.last_checkpoint.set(segments);
+        self.lends_spare.set(false);
+    }
+
+    /// Lets the cleaner take the one segment of a checkpoint's reserve that it does not fill. A pool that was converted in the middle
+    /// of a round may have no other.
+    pub fn lend_spare(&self) {
+        if !self.lends_spare.replace(true) {
+            self.work.notify();
+        }
+    }
+
+    /// Sets whether a checkpoint of changes is being written, so that the heads leave space for a whole one after it.
+    pub fn set_keeps_base(&self, keeps_base: bool) {
         self.keeps_base.set(keeps_base);
     }
 
-    /// Whether there is space for a checkpoint of changes, which frees hardly any, and then for a whole one.
+    /// Whether there is space for a checkpoint of changes, which frees hardly any, and then for a whole one. It takes segments that
+    /// the cleaner must replace only if they are a small part of the pool.
     pub fn has_room_for_changes(&self) -> bool {
-        self.pool.free_segments() >= self.keep_free()[CLEANING]
+        let checkpoint = self.checkpoint_segments();
+        let is_little = checkpoint * 256 <= self.shape().segments as usize;
+        self.watermarks().can_spare(checkpoint)
+            || is_little && self.pool.free_segments() >= self.keep_free()[CLEANING] + checkpoint
+    }
+
+    /// The size of the largest checkpoint that leaves the cleaner a segment, or takes no more than is reserved.
+    pub fn max_checkpoint_bytes(&self) -> u64 {
+        let spare = self.pool.free_segments().saturating_sub(self.keep_free()[CLEANING] + 1);
+        spare.max(self.checkpoint_segments() - 1) as u64 * self.segment_blocks() * BLOCK_SIZE as u64 * 9 / 10
     }
 
     /// The segments budgeted for SSTables. The map also has the blocks for which compression has made space.
     pub(super) fn table_budget(&self) -> usize {
-        let (shape, saved) = (self.shape(), self.pool.saved_blocks(None));
-        let more =
-            if shape.has_tree && saved > 0 { saved / 63 / shape.segment_blocks(shape.slots) } else { 0 };
-        shape.table_budget() + more as usize
+        let shape = self.shape();
+        shape.table_budget()
+            + (self.pool.saved_blocks(None) / 63 / shape.segment_blocks(shape.slots)) as usize
     }
 
-    /// Whether there is space for the SSTables of a range merge.
-    pub fn has_room_to_merge_range(&self) -> bool {
-        let free = self.pool.free_segments();
-        free >= 2 * SEGMENTS_PER_STEP + self.checkpoint_segments()
-            && self.pool.table_segments() + 2 * SEGMENTS_PER_STEP + MIN_TABLE_RESERVE <= self.table_budget()
+    /// Whether the live SSTables would leave too little of their budget for a flush and a merge step after `flushes` more flushes,
+    /// or the cleaner needs their segments.
+    pub fn are_tables_crowded(&self, flushes: usize) -> bool {
+        let tables = self.pool.tables();
+        tables.needed() + flushes * tables.for_flush > self.table_budget()
+            || tables.used <= FEW_TABLES
+                && self.pool.free_segments() + tables.retired
+                    <= self.keep_free()[CLEANING] + usize::from(self.lends_spare.get())
     }
 
-    /// Whether there is space for the SSTable that a compaction step writes. It may exceed the budget if nothing else
-    /// would bring the SSTables back within it.
+    /// Whether there is space for a merge step, and for the checkpoint that frees its inputs. It may exceed the budget if nothing
+    /// else would bring the SSTables back within it.
     pub fn has_room_to_merge(&self) -> bool {
-        let (free, taken) = (self.pool.free_segments(), self.pool.table_segments() + SEGMENTS_PER_STEP);
-        let may_exceed = || {
-            self.pool.needs_compaction()
-                && free >= SEGMENTS_PER_STEP + self.checkpoint_segments()
-                && !mutant::is(Mutant::CompactionStopsAtBudget)
-        };
-        free >= SEGMENTS_PER_STEP && (taken <= self.table_budget() || may_exceed())
+        let tables = self.pool.tables();
+        let may_exceed = tables.retired == 0 && !mutant::is(Mutant::CompactionStopsAtBudget);
+        self.has_room_for_step(tables.for_flush)
+            && (tables.used + tables.for_step + tables.for_flush <= self.table_budget() || may_exceed)
     }
 
-    /// Whether a checkpoint must wait, because its SSTable would take the last space in which compaction can work. The
-    /// cleaner's moves keep causing checkpoints while hosts are stalled.
-    pub fn checkpoint_waits_for_compaction(&self) -> bool {
-        self.pool.needs_compaction()
-            && self.pool.table_segments() + MIN_TABLE_RESERVE > self.table_budget()
-            && self.has_room_to_merge()
-            && !mutant::is(Mutant::CheckpointsStarveCompaction)
+    /// Whether a merge step leaves `more` free segments beyond those that a checkpoint fills.
+    pub fn has_room_for_step(&self, more: usize) -> bool {
+        self.pool.free_segments() + 1 >= self.pool.tables().for_step + self.checkpoint_segments() + more
     }
 
     /// The segments that each head must leave free. Both leave enough for one checkpoint. The foreground also leaves
@@ -156,12 +173,14 @@ impl<P: PoolState> Space<P> {
         let checkpoint = self.segments_for(bytes, members);
         let fewer = self.fewer_members().unwrap_or(members);
         // The unused part of the SSTable budget stays reserved.
-        let tables = self.table_budget().saturating_sub(self.pool.table_segments());
+        let own = self.pool.tables();
+        let tables = self.table_budget().max(own.needed()).saturating_sub(own.used).max(own.for_flush);
         let mut keep = [0; HEADS];
         keep[FOREGROUND] = self.segments_to_grow(bytes, members, fewer) + tables + CLEANER_SEGMENTS;
         // The cleaner must make progress even if that budget is not available, as in a pool that was full when its map
-        // was converted to a tree.
-        keep[CLEANING] = checkpoint + tables.min(MIN_TABLE_RESERVE);
+        // was converted.
+        keep[CLEANING] =
+            checkpoint + tables.min(own.for_flush + own.for_step) - usize::from(self.lends_spare.get());
         keep.map(|segments| segments + if self.keeps_base.get() { checkpoint } else { 0 })
     }
 
@@ -223,7 +242,5 @@ impl Drop for MoveReservation<'_> {
 
 /// Free segments that only the cleaner may take.
 pub(super) const CLEANER_SEGMENTS: usize = 4;
-/// The minimum that the cleaner leaves for SSTables: the segments for one checkpoint's flush and one compaction step.
-const MIN_TABLE_RESERVE: usize = 8;
-/// Maximum segments that one compaction step takes.
-const SEGMENTS_PER_STEP: usize = 2;
+/// Merging more tables than this takes too long to help a cleaner that waits.
+const FEW_TABLES: usize = 32;

@@ -10,9 +10,8 @@ use gemel_store_api::space::{Headroom, SpaceRule};
 
 use super::admission::Verdict;
 use super::capacity::PoolShape;
-use super::{PoolState, Space, bytes};
+use super::{PoolState, Space, TableSegments, bytes};
 use crate::{CLEANING, FOREGROUND};
-use gemel_map::MemoryMap;
 
 const VOLUME: VolumeId = VolumeId(1);
 const OTHER: VolumeId = VolumeId(2);
@@ -22,23 +21,48 @@ const USABLE: u64 = 46_872;
 #[test]
 fn capacity_excludes_parity_reserves_and_the_map() {
     let shape = space().shape();
-    assert_eq!((shape.usable_blocks(), shape.table_budget()), (USABLE, 0));
-    let with_tree = PoolShape { has_tree: true, ..shape };
-    assert_eq!((with_tree.usable_blocks(), with_tree.table_budget()), (138 * 300 * 78 / 100, 51));
+    assert_eq!((shape.usable_blocks(), shape.table_budget()), (USABLE, 8));
+    let large = PoolShape { segments: 128_000, ..shape };
+    assert_eq!((large.usable_blocks(), large.table_budget()), (127_938 * 300 * 78 / 100, 2048));
     assert_eq!(PoolShape { slots: MemberSet::first(3), ..shape }.usable_blocks(), USABLE / 3 * 2);
     assert_eq!(PoolShape { segments: 10, ..shape }.usable_blocks(), 0);
 }
 
 #[test]
-fn moving_the_map_to_disk_never_reduces_the_capacity() {
-    let (small, memory_bytes) = (space().shape(), 200_000 * MemoryMap::BLOCK_BYTES);
-    let shapes = (100..2000).map(|segments| PoolShape { segments, ..small });
-    let (on_disk, in_memory): (Vec<_>, Vec<_>) =
-        shapes.partition(|shape| shape.outgrows_memory(memory_bytes));
-    // The largest pool that any format keeps in memory.
-    let fits = |shape: &&PoolShape| u64::from(shape.segments) * shape.segment_blocks(shape.slots) <= 200_000;
-    let largest = in_memory.iter().rfind(fits).unwrap();
-    assert!(PoolShape { has_tree: true, ..on_disk[0] }.usable_blocks() >= largest.usable_blocks());
+fn no_pool_has_less_capacity_than_a_release_gave_it_and_growth_never_reduces_it() {
+    for (disks, map_memory_bytes) in
+        (1..=24).flat_map(|disks| [1, 64, 512, 4096].map(|mib| (disks, mib << 20)))
+    {
+        for rows in [16, 256, 512, 1024, 3072, 4096] {
+            let (geometry, mut before) = (Geometry { disk_count: disks, rows, segment_count: 0 }, 0);
+            let shape =
+                PoolShape { geometry, slots: MemberSet::first(disks), map_memory_bytes, ..space().shape() };
+            let sizes =
+                std::iter::successors(Some(Geometry::MIN_SEGMENTS), |count| Some(count + 1 + count / 256));
+            for segments in sizes.take_while(|count| *count < 10_000_000) {
+                let shape = PoolShape { segments, ..shape };
+                let (usable, (released, was_in_memory)) = (shape.usable_blocks(), released_capacity(&shape));
+                let case = (disks, rows, segments, map_memory_bytes);
+                assert!(usable >= released.max(std::mem::replace(&mut before, usable)), "{case:?}");
+                assert!(
+                    usable == released || !was_in_memory && bytes(shape.raw_blocks()) < 1 << 40,
+                    "{case:?}"
+                );
+                assert!(shape.had_map_in_memory() || !was_in_memory, "{case:?}");
+            }
+        }
+    }
+}
+
+/// The greatest capacity that a release gives a pool, expanded or not, and whether its map is then in memory.
+fn released_capacity(shape: &PoolShape) -> (u64, bool) {
+    let share = |reserved, percent| {
+        u64::from(shape.segments.saturating_sub(reserved)) * shape.segment_blocks(shape.slots) * percent / 100
+    };
+    let with_tree = if bytes(shape.raw_blocks()) >= 16 << 40 { share(0, 85) } else { share(62, 78) };
+    let is_in_memory = shape.raw_blocks() * 24 <= shape.map_memory_bytes
+        || with_tree * 24 <= shape.map_memory_bytes / 100 * 84;
+    (if is_in_memory { share(14, 84) } else { with_tree }, is_in_memory)
 }
 
 #[test]
@@ -119,8 +143,10 @@ fn hosts_leave_segments_for_the_cleaner_and_both_for_checkpoints() {
         space.pool.free_segments = free;
         assert_eq!([FOREGROUND, CLEANING].map(|head| space.has_free_segment(head)), heads, "{free} free");
     }
-    (space.pool.shape.has_tree, space.pool.table_segments) = (true, 11);
-    assert_eq!(space.keep_free(), [9 + 40, 3 + 8]);
+    space.pool.tables = TableSegments { used: 3, retired: 0, for_flush: 1, for_step: 2 };
+    assert_eq!(space.keep_free(), [9 + 5, 3 + 3]);
+    space.pool.tables.used = 20;
+    assert_eq!(space.keep_free(), [9 + 3, 3 + 3]);
 }
 
 #[test]
@@ -159,16 +185,16 @@ fn a_pool_of_two_disks_never_writes_to_one_alone() {
 }
 
 #[test]
-fn compaction_exceeds_its_budget_only_while_writes_wait_for_it() {
+fn a_merge_exceeds_the_budget_only_if_no_checkpoint_would_make_room() {
     let mut space = space();
-    (space.pool.shape.has_tree, space.pool.table_segments) = (true, 49);
+    space.pool.tables = TableSegments { used: 6, retired: 1, for_flush: 1, for_step: 1 };
     assert!(space.has_room_to_merge() && space.is_table_budget_short());
-    space.pool.table_segments = 50;
-    assert!(!space.has_room_to_merge() && !space.checkpoint_waits_for_compaction());
-    space.pool.needs_compaction = true;
-    assert!(space.has_room_to_merge() && space.checkpoint_waits_for_compaction());
-    space.pool.free_segments = 4;
-    assert!(!space.has_room_to_merge() && !space.checkpoint_waits_for_compaction());
+    space.pool.tables.used = 7;
+    assert!(!space.has_room_to_merge() && !space.are_tables_crowded(0) && space.are_tables_crowded(1));
+    space.pool.tables.retired = 0;
+    assert!(space.has_room_to_merge() && space.are_tables_crowded(0));
+    space.pool.free_segments = 3;
+    assert!(!space.has_room_to_merge() && space.has_room_for_step(0));
 }
 
 #[test]
@@ -207,15 +233,14 @@ fn space() -> Space<FakePool> {
             slots,
             parity: Default::default(),
             segments: 200,
-            has_tree: false,
+            map_memory_bytes: 0,
             nominal_bytes: None,
         },
         live: slots,
         is_starved: false,
         volumes: BTreeMap::new(),
         free_segments: 190,
-        table_segments: 0,
-        needs_compaction: false,
+        tables: TableSegments { used: 8, ..TableSegments::default() },
         narrowings: Cell::new(0),
     };
     let space = Space::new(pool, 3, Signal::default());
@@ -237,8 +262,7 @@ struct FakePool {
     is_starved: bool,
     volumes: BTreeMap<VolumeId, u64>,
     free_segments: usize,
-    table_segments: usize,
-    needs_compaction: bool,
+    tables: TableSegments,
     narrowings: Cell<u32>,
 }
 
@@ -271,16 +295,12 @@ impl PoolState for FakePool {
         self.free_segments
     }
 
-    fn table_segments(&self) -> usize {
-        self.table_segments
+    fn tables(&self) -> TableSegments {
+        self.tables
     }
 
     fn checkpoint_bytes(&self) -> u64 {
         bytes(500)
-    }
-
-    fn needs_compaction(&self) -> bool {
-        self.needs_compaction
     }
 
     fn note_narrowed(&self) {

@@ -60,7 +60,7 @@ impl<P: PoolState> Space<P> {
         bytes(marks.low.saturating_sub(marks.free + emptied) as u64 * self.segment_blocks())
     }
 
-    /// A checkpoint frees the empty segments but writes the whole map, so it should free this many, unless nothing else
+    /// A checkpoint frees the empty segments but writes a table and the manifest, so it should free this many, unless nothing else
     /// is left to do. crates/testing/store-sim/tests/store/amplification.rs shows what the threshold costs.
     pub fn worthwhile_segments(&self) -> usize {
         (self.shape().segments as usize / 32).max(2 * self.checkpoint_segments())
@@ -81,7 +81,7 @@ impl<P: PoolState> Space<P> {
 
     /// Whether SSTables take so much of their budget that the retired ones should be freed.
     pub fn is_table_budget_short(&self) -> bool {
-        self.pool.table_segments() * 4 > self.table_budget() * 3
+        self.pool.tables().used * 4 > self.table_budget() * 3 || !self.has_room_to_merge()
     }
 
     /// Whether less than an eighth of the capacity is free.
@@ -94,12 +94,5 @@ impl<P: PoolState> Space<P> {
     pub fn has_many_dead_blocks(&self, live_blocks: u64) -> bool {
         let shape = self.shape();
         shape.is_very_large() && live_blocks * 100 > shape.raw_blocks() * 89
-    }
-
-    /// If space is low, the number of unmapped blocks above which a full compaction should release them before any
-    /// write is refused.
-    pub fn max_unreleased_blocks(&self) -> Option<u64> {
-        let usable = self.shape().usable_blocks();
-        (self.pool.used_blocks() * 4 > usable * 3).then_some(usable / 64)
     }
 }

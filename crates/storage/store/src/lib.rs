@@ -9,11 +9,10 @@
 //!
 //! Versions and locks belong to `volume`, and redundancy and disks to `array`.
 //!
-//! The folders are layers: `base`, `format`, `state`, `io`, `services`, `policies` and `pool`. None names a later one, and the
+//! The folders are layers: `base`, `state`, `io`, `services`, `policies` and `pool`. None names a later one, and the
 //! modules of a layer form no circle. All parts belong to one thread, and no borrow is held across an await.
 
 mod base;
-mod format;
 mod io;
 mod policies;
 mod pool;

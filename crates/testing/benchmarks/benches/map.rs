@@ -23,12 +23,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use gemel_array::{Geometry, Location, SegmentIndex, Slot};
+use gemel_array::{Location, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::Reader;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_map::lsm::{LsmMap, TableId, TableStorage, TreeOptions};
-use gemel_map::{Lineage, Map, MapEntry, MapValue, References, SavePosition};
+use gemel_map::{Lineage, MapEntry, MapValue, References};
 use gemel_store_api::StoreError;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -61,18 +61,18 @@ fn main() {
 
 fn run(blocks: u64, options: &TreeOptions, is_random: bool) {
     let files = Files::new();
-    let mut tree = LsmMap::new(files.clone(), options.clone());
+    let tree = LsmMap::new(files.clone(), options.clone());
     let mut sequence = 0;
     println!("-- filled {}", if is_random { "at random" } else { "in sequence" });
     // An odd factor permutes a power-of-two range of blocks in a pseudo-random order.
     let scatter = |n: u64| if is_random { n.wrapping_mul(0x9e37_79b9_7f4a_7c15) % blocks } else { n };
-    fill(&mut tree, &files, ("fill", blocks), &mut sequence, scatter);
+    fill(&tree, &files, ("fill", blocks), &mut sequence, scatter);
     let mut random = 1u64;
     let mut next = move || {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (random >> 20) % blocks
     };
-    fill(&mut tree, &files, ("random overwrites", blocks / 4), &mut sequence, |_| next());
+    fill(&tree, &files, ("random overwrites", blocks / 4), &mut sequence, |_| next());
     look_up(&tree, &mut next);
     scan(&tree, blocks);
     let usage = tree.usage();
@@ -98,7 +98,7 @@ fn run(blocks: u64, options: &TreeOptions, is_random: bool) {
 
 /// Inserts `count` blocks at the addresses from `address`, and lets merges keep up.
 fn fill(
-    tree: &mut LsmMap<Files>,
+    tree: &LsmMap<Files>,
     files: &Files,
     (what, count): (&str, u64),
     sequence: &mut u64,
@@ -127,7 +127,7 @@ fn fill(
     );
 }
 
-fn insert(tree: &mut LsmMap<Files>, sequence: &mut u64, address: u64) {
+fn insert(tree: &LsmMap<Files>, sequence: &mut u64, address: u64) {
     *sequence += 1;
     // Where a log over seven data disks would put it.
     let row = *sequence;
@@ -179,7 +179,7 @@ fn scan(tree: &LsmMap<Files>, blocks: u64) {
 
 /// Times a restart: loading the manifest and replaying one memtable's worth of the log.
 fn reopen(
-    mut tree: LsmMap<Files>,
+    tree: LsmMap<Files>,
     files: &Files,
     options: &TreeOptions,
     sequence: &mut u64,
@@ -187,22 +187,18 @@ fn reopen(
 ) {
     tree.freeze();
     while tree.flush().now_or_never().unwrap().unwrap().is_some() {}
-    let (mut records, mut from) = (Vec::new(), Some(SavePosition::START));
-    while let Some(position) = from {
-        from = tree.save(position, |_, _| false, &mut records);
-    }
+    let records = tree.manifest().concat();
     drop(tree);
     let began = processor_time();
-    let mut tree = LsmMap::new(files.clone(), options.clone());
-    let geometry = Geometry { disk_count: 8, rows: 4096, segment_count: 1 << 20 };
+    let tree = LsmMap::new(files.clone(), options.clone());
     let mut reader = Reader::new(&records);
     while reader.remaining() > 0 {
         reader.u8().unwrap(); // the tag
-        assert_eq!(tree.load(&mut reader, 4, &geometry), Ok(true));
+        assert_eq!(tree.load(&mut reader), Ok(true));
     }
     let loaded = processor_time() - began;
     let statements = options.memtable_statements;
-    (0..statements).for_each(|_| insert(&mut tree, sequence, next()));
+    (0..statements).for_each(|_| insert(&tree, sequence, next()));
     println!(
         "open: manifest of {} KiB in {:.1} ms, {statements} log records in {:.0} ms",
         records.len() >> 10,

@@ -4,6 +4,7 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use futures::FutureExt;
 use gemel_array::geometry::StripeLayout;
 use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{Location, MemberSet, SegmentIndex, Slot, parity};
@@ -14,7 +15,8 @@ use gemel_disk::encrypted::cipher::{Cipher, DataKey};
 use gemel_format::batch::{BatchHeader, BatchKind, Content, Entry, SegmentUse};
 use gemel_iscsi::pdu::framing::append_pdu;
 use gemel_iscsi::pdu::{Cdb, Digests, InitiatorTaskTag, RawPdu, ScsiCommand, SerialNumber, TaskAttribute};
-use gemel_map::{Lineage, Map, MapEntry, MapValue, MemoryMap, References};
+use gemel_map::lsm::{LsmMap, MemoryTables, TreeOptions};
+use gemel_map::{Lineage, MapEntry, MapValue, References};
 
 fn checksums(criterion: &mut Criterion) {
     let block = vec![0x5au8; BLOCK_SIZE];
@@ -128,10 +130,12 @@ fn map(criterion: &mut Criterion) {
         version: Version { epoch: 1, sequence },
         value: MapValue::Data { place: Location::from_bits(sequence), checksum: Crc32(sequence as u32) },
     };
-    let mut map = MemoryMap::default();
+    let map = LsmMap::new(MemoryTables::default(), TreeOptions::default());
     for address in 0..MAP_BLOCKS {
         map.apply(volume, BlockAddress(address), entry(address), &[], &mut NoReferences);
     }
+    map.freeze();
+    assert!(matches!(map.flush().now_or_never(), Some(Ok(Some(_)))));
     let (mut state, mut sequence) = (1u64, MAP_BLOCKS);
     let mut random = move || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -140,7 +144,7 @@ fn map(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("map of 1 Mi blocks");
     group.bench_function("random lookup", |bencher| {
         let lineage = Lineage::newest(volume);
-        bencher.iter(|| drop(map.look_up(&lineage, random(), 1, |_, found| _ = black_box(found))));
+        bencher.iter(|| map.look_up(&lineage, random(), 1, |_, found| _ = black_box(found)).now_or_never());
     });
     group.bench_function("random overwrite", |bencher| {
         bencher.iter(|| {
@@ -149,6 +153,7 @@ fn map(criterion: &mut Criterion) {
         });
     });
     let snapshot = [entry(sequence).version];
+    map.set_snapshots(volume, &snapshot);
     group.bench_function("random overwrite under a snapshot", |bencher| {
         bencher.iter(|| {
             sequence += 1;

@@ -5,10 +5,10 @@ use gemel_test_support::search::Exercised;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Feature {
-    /// The pools keep their maps on disk.
+    /// The pools have tiny trees, which flush and merge all the time.
     Tree,
-    /// They behave as pools of 1 TiB.
-    Large,
+    /// Until they get their keys in an upgrade, their checkpoints have pages.
+    OlderMember,
     DoubleParity,
     /// The stores treat their disks as hard disks.
     HardDisks,
@@ -61,7 +61,7 @@ pub(super) const OF_MACHINES: &Chances = ALL.split_at(15).0;
 
 pub(super) const ALL: &Chances = &[
     (Feature::Tree, 30),
-    (Feature::Large, 20),
+    (Feature::OlderMember, 20),
     (Feature::DoubleParity, 35),
     (Feature::HardDisks, 35),
     (Feature::Encryption, 20),
@@ -93,7 +93,7 @@ pub(super) const ALL: &Chances = &[
 pub(super) fn draw(seed: u64, chances: &Chances) -> Vec<Feature> {
     let mut features = gemel_testkit::features::draw(seed, chances);
     let has = |feature| features.contains(&feature);
-    if (has(Feature::Large) || has(Feature::MapDamage)) && !has(Feature::Tree) {
+    if has(Feature::MapDamage) && !has(Feature::Tree) {
         features.push(Feature::Tree);
     }
     features

@@ -51,6 +51,9 @@ impl Room {
         let opened = Array::open(found, world.clone(), BufferPool::new(1 << 20), sink.clone()).await;
         let (array, _) = opened.map_err(|error| format!("open: {error}"))?;
         let is_stale = incarnation.verify_pool(&array)?;
+        if cluster.has(Feature::OlderMember) {
+            array.allow_format(gemel_array::superblock::LARGE_FORMAT);
+        }
         let opened = Store::open(array, world.clone(), self.options.clone(), sink).await;
         let (store, _) = opened.map_err(|error| format!("open: {error}"))?;
         self.is_formatted.set(true);
@@ -101,9 +104,6 @@ pub(super) fn options(seed: u64, features: &[Feature], random: &Random) -> Store
 
 /// Switches on the features that are settings of an open pool.
 pub(super) fn configure(store: &Store, features: &[Feature]) {
-    if features.contains(&Feature::Large) {
-        store.set_nominal_size(1 << 40);
-    }
     if features.contains(&Feature::Compression) {
         store.set_cold_age(Duration::from_millis(30));
         // Clones have the numbers after those of the first volumes.

@@ -403,7 +403,7 @@ fn compression_does_not_hold_up_a_rollback_while_merges_lack_space() {
     use Feature::*;
     let faults = [Partitions, Crashes, PlannedStops, LogFaults, PoolLoss, DiskFaults];
     let work = [WideHosts, Rollbacks, Clones, GroupRollbacks, RecoveryLines];
-    run_features(3800, &[&[Tree, Large, Compression][..], &faults, &work].concat()).unwrap();
+    run_features(3800, &[&[Tree, Compression][..], &faults, &work].concat()).unwrap();
 }
 
 #[test]

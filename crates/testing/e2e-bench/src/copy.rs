@@ -31,7 +31,7 @@ const PAUSE: Duration = Duration::from_secs(3);
 type Method = fn(&Portal, &Portal) -> Result<()>;
 const METHODS: [(&str, Method); 2] = [("EXTENDED COPY", copy_extended), ("tokens", copy_by_tokens)];
 
-/// Copies 10 GiB by EXTENDED COPY, and by tokens as Windows does. It does so in a pool with an in-memory map, in a
+/// Copies 10 GiB by EXTENDED COPY, and by tokens as Windows does. It does so in a small pool, in a
 /// large pool, and on a pair with large pools, each `ROUNDS` times in a new pool. Then it copies another 10 GiB, during
 /// which a large pool flushes the map entries of both copies to its tables. Prints a line for each.
 fn run(suite: &mut Suite, folder: &Path) -> Result<()> {

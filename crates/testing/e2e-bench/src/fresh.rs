@@ -1,4 +1,4 @@
-//! The best case: a half-empty pool with its map in memory and one flush for all disks, beside a pool in memory, tgtd
+//! The best case: a half-empty pool with its map cached and one flush for all disks, beside a pool in memory, tgtd
 //! in all its modes and the raw disk.
 
 use std::path::Path;

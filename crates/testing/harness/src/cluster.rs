@@ -34,6 +34,8 @@ pub const MEMBERS: [&str; 3] = ["a", "b", "w"];
 pub struct ClusterSettings {
     pub disks: usize,
     pub disk_bytes: u64,
+    /// How much smaller the disks of node b are.
+    pub fewer_bytes_on_b: u64,
     /// Extra bytes at the end of each disk, as a sparse hole.
     pub hole_bytes: u64,
     pub allocation: Allocation,
@@ -78,6 +80,7 @@ impl Default for ClusterSettings {
         Self {
             disks: 4,
             disk_bytes: 256 << 20,
+            fewer_bytes_on_b: 0,
             hole_bytes: 0,
             allocation: Allocation::Sparse,
             cpus: BTreeMap::new(),
@@ -241,9 +244,10 @@ impl Cluster {
     /// Creates a blank disk. The file must not exist.
     pub fn create_disk(&self, node: &str, number: usize) {
         let path = self.disk_path(node, number);
-        create(&path, self.settings.disk_bytes, self.settings.allocation).expect("a disk can be created");
+        let bytes = self.settings.disk_bytes - if node == "b" { self.settings.fewer_bytes_on_b } else { 0 };
+        create(&path, bytes, self.settings.allocation).expect("a disk can be created");
         let file = std::fs::File::options().write(true).open(&path).expect("it is there");
-        file.set_len(self.settings.disk_bytes + self.settings.hole_bytes).expect("it can grow");
+        file.set_len(bytes + self.settings.hole_bytes).expect("it can grow");
         self.devices.borrow_mut().extend(self.settings.setup.attach(&path));
     }
 
@@ -276,7 +280,7 @@ impl Cluster {
             _ => {
                 let disks: Vec<PathBuf> =
                     (0..self.settings.disks).map(|number| self.disk_path(member, number)).collect();
-                // By default, one node keeps its map in memory and the other on its disks.
+                // By default, one node has a small cache. Earlier releases keep only that node's map in tables.
                 let is_free = !self.settings.pool.contains("map_memory");
                 let map = if member == "b" && is_free { "map_memory = \"1M\"" } else { "" };
                 // Older releases do not know these keys.

@@ -39,7 +39,10 @@ impl PoolUnderTest {
     pub(super) async fn check_everything(&self, store: &Store, incarnation: u32) -> Result<(), String> {
         let found: Vec<u32> = store.volumes().iter().map(|(volume, _, _)| volume.0).collect();
         let existing = self.site.oracle.borrow_mut().settle_volumes(&found)?;
-        let mut is_whole = true;
+        let (mut is_whole, is_exact) = (
+            true,
+            incarnation % 3 == 2 && self.plan.theme != Theme::TwoFaults && store.merge_map().await.is_ok(),
+        );
         for (volume, blocks) in existing {
             let step = if self.site.is_dense() { BLOCKS_PER_READ } else { 1 };
             for address in (0..blocks).step_by(step as usize) {
@@ -48,7 +51,7 @@ impl PoolUnderTest {
                     .await;
                 is_whole &= checked.map_err(|problem| format!("incarnation {incarnation}: {problem}"))?;
             }
-            let checked = self.check_snapshots(store, volume, blocks, is_whole).await;
+            let checked = self.check_snapshots(store, volume, blocks, (is_whole, is_exact)).await;
             let has_whole_snapshots = checked
                 .map_err(|problem| format!("incarnation {incarnation}, volume {volume}: {problem}"))?;
             // Read both at the same instant, because a merge may find superseded versions at any time.
@@ -60,10 +63,10 @@ impl PoolUnderTest {
             if link == oracle::Link::Detached && store.origin(VolumeId(volume)).is_some() {
                 return Err(format!("incarnation {incarnation}: clone {volume} has its origin again"));
             }
-            let is_off = match store.map_usage() {
-                None => mapped * BLOCK_SIZE as u64 != used,
+            let is_off = match is_exact {
+                true => mapped * BLOCK_SIZE as u64 != used,
                 // Overwritten blocks may be counted until they are merged.
-                Some(_) => {
+                false => {
                     // The oracle cannot tell which version an unreadable block of a snapshot has.
                     let all = mapped
                         + u64::from(has_whole_snapshots) * self.site.oracle.borrow().held_blocks(volume);
@@ -80,7 +83,7 @@ impl PoolUnderTest {
         // A compressed block that is lost counts as a whole one again, so that there is space to restore it.
         let regrown =
             u64::from(self.plan.compresses) * store.statistics().lost_blocks.get() * BLOCK_SIZE as u64;
-        if usage.used_bytes > usage.capacity_bytes + regrown && store.map_usage().is_none() {
+        if usage.used_bytes > usage.capacity_bytes + regrown && is_exact {
             return Err(format!("incarnation {incarnation}: usage exceeds capacity: {usage:?}"));
         }
         store.audit().await.map_err(|problem| format!("incarnation {incarnation}: audit: {problem}"))

@@ -267,7 +267,7 @@ impl Client {
         let done = self.append(extent, sequence, vec![write]).await;
         if done == Err(StoreError::OutOfSpace) {
             self.site.oracle.borrow_mut().refuse(extent, sequence);
-            let is_unknown = self.site.theme == Theme::TwoFaults && self.store.map_usage().is_some();
+            let is_unknown = self.site.theme == Theme::TwoFaults;
             return match takes_no_space && !is_unknown {
                 true => Err(End::Problem(format!("sharing was refused, though {extent:?} had space"))),
                 false => Ok(()),
@@ -322,7 +322,7 @@ impl Client {
         let is_full = used > usage.capacity_bytes / BLOCK_SIZE as u64;
         let excuse = is_full || self.site.starved.get();
         // If a block's part of the map is unreadable, the store cannot know whether the block is mapped.
-        let is_unknown = self.site.theme == Theme::TwoFaults && self.store.map_usage().is_some();
+        let is_unknown = self.site.theme == Theme::TwoFaults;
         if takes_no_space && !is_unknown || !excuse {
             let problem = format!(
                 "write of {extent:?} was refused: mapped already {takes_no_space}, {pending} pending, {usage:?}"

@@ -7,8 +7,8 @@ use super::{Report, Theme};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // the fields of `Plan` describe them
 pub enum Feature {
-    Tree,
-    Large,
+    TinyTree,
+    OlderMember,
     Encryption,
     Compression,
     DoubleParity,
@@ -30,15 +30,18 @@ impl Feature {
     #[must_use]
     pub fn of(seed: u64) -> Vec<Self> {
         let mut features = gemel_testkit::features::draw(seed, &Self::CHANCES);
-        let bits =
-            [(TREE_SEEDS, Self::Tree), (ENCRYPTED_SEEDS, Self::Encryption), (GROWING_SEEDS, Self::Growth)];
+        let bits = [
+            (TREE_SEEDS, Self::TinyTree),
+            (ENCRYPTED_SEEDS, Self::Encryption),
+            (GROWING_SEEDS, Self::Growth),
+        ];
         features.extend(bits.into_iter().filter(|(bit, _)| seed & bit != 0).map(|(_, feature)| feature));
         features
     }
 
     const CHANCES: [(Self, u64); 16] = [
-        (Self::Tree, 30),
-        (Self::Large, 30),
+        (Self::TinyTree, 30),
+        (Self::OlderMember, 20),
         (Self::Encryption, 20),
         (Self::Compression, 30),
         (Self::DoubleParity, 40),
@@ -81,9 +84,9 @@ const EXERCISED: &[(&str, Condition)] = &[
     ("interrupted opens", |_, report| report.interrupted_openings > 0),
     ("slow reads", |plan, _| plan.slow_reads),
     ("forgeries", |plan, _| plan.forges),
-    ("map in memory", |plan, _| plan.tree.is_none()),
-    ("map on disk", |plan, _| plan.tree.is_some()),
-    ("large pool", |plan, _| plan.is_large),
+    ("scaled tree", |plan, _| plan.tree.is_none()),
+    ("tiny tree", |plan, _| plan.tree.is_some()),
+    ("older member", |plan, _| plan.has_older_member),
     ("encryption", |plan, _| plan.encrypts),
     ("compression", |_, report| report.saved_blocks > 0),
     ("double parity", |plan, _| plan.is_double),
@@ -105,16 +108,8 @@ const EXERCISED: &[(&str, Condition)] = &[
 /// No name of the first list occurs with another of the second, for the reason given.
 pub const IMPOSSIBLE_PAIRS: &[(&[&str], &[&str], &str)] = &[
     (THEMES, THEMES, "each theme requires another outcome"),
-    (
-        &["map in memory"],
-        &["map on disk", "large pool"],
-        "a pool has one map, and a large pool has it on disk",
-    ),
-    (
-        &["upgrade"],
-        &["double parity", "compression", "large pool"],
-        "a release without MACs cannot open their formats",
-    ),
+    (&["scaled tree"], &["tiny tree"], "a pool has one map"),
+    (&["upgrade"], &["double parity", "compression"], "a release without MACs cannot open their formats"),
     (&["upgrade"], &["forgeries"], "only MACs tell every forgery from a torn stripe"),
     (
         &["writes only"],
@@ -145,7 +140,7 @@ pub const IMPOSSIBLE_PAIRS: &[(&[&str], &[&str], &str)] = &[
 
 const THEMES: &[&str] = &["one fault", "two faults", "healing", "lost batch", "writes only"];
 
-/// Seeds with this bit always keep their map on disk.
+/// Seeds with this bit always have a tiny tree, which flushes and merges all the time.
 pub const TREE_SEEDS: u64 = 1 << 32;
 /// Seeds with this bit always use encrypted disks.
 pub const ENCRYPTED_SEEDS: u64 = 1 << 33;

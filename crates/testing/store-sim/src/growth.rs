@@ -48,7 +48,7 @@ impl PoolUnderTest {
             || array.slots(tier).width()
                 >= MAX_WIDTH + usize::from(self.plan.converts && tier == Tier::Capacity) * 5
         {
-            let bytes = SEGMENT_BYTES * if self.plan.later_tree.is_some() { 70 } else { 1 + random.below(8) };
+            let bytes = SEGMENT_BYTES * if random.below(4) == 0 { 70 } else { 1 + random.below(8) };
             let may_grow = self.media()[0].size_bytes() < MAX_DISK_BYTES;
             self.connected().iter().filter(|_| may_grow).for_each(|medium| medium.grow(bytes));
         } else {
@@ -67,13 +67,7 @@ impl PoolUnderTest {
                 new.disks.push((self.open_on(&medium, world).await, self.spare_disks.identity()));
             }
         }
-        let (before, had_tree) = (store.usage().capacity_bytes, store.map_usage().is_some());
-        // The service refuses a plan that reduces the capacity.
-        let properties = Vec::from_iter(new.disks.iter().map(|(disk, _)| disk.properties().clone()));
-        let plan = store.plan_expansion_with_parity((tier, adds_parity), &properties, 0);
-        if plan.is_ok_and(|plan| plan.moves_map && plan.capacity_bytes.1 < plan.capacity_bytes.0) {
-            return Ok(());
-        }
+        let before = store.usage().capacity_bytes;
         trace(|| format!("{:>9} expanding {tier:?} by {} disks", world.now().0 / 1000, new.disks.len()));
         self.note(|report| report.interrupted_expansions += 1);
         let expanded = store.expand_with_parity(new, adds_parity).await;
@@ -86,10 +80,7 @@ impl PoolUnderTest {
             Err(error) => return Err(format!("expansion: {error}")),
         }
         self.reached.set(Some(array.geometry()));
-        self.note(|report| {
-            report.expansions += 1;
-            report.converted_maps += u64::from(!had_tree && store.map_usage().is_some());
-        });
+        self.note(|report| report.expansions += 1);
         match store.usage().capacity_bytes {
             after if after < before => {
                 Err(format!("an expansion reduced the capacity from {before} to {after}"))

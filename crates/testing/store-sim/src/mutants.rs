@@ -21,7 +21,7 @@ fn every_mutant_is_found() {
 fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
     let run = |seed| {
         let mut features = Feature::of(seed);
-        features.extend(TREE_MUTANTS.contains(&mutant).then_some(Feature::Tree));
+        features.extend(TREE_MUTANTS.contains(&mutant).then_some(Feature::TinyTree));
         features.extend(GROWTH_MUTANTS.contains(&mutant).then_some(Feature::Growth));
         run_features(seed, theme_for(mutant), &features).map(drop)
     };
@@ -58,7 +58,7 @@ fn theme_for(mutant: Mutant) -> Theme {
     }
 }
 
-/// The mutants that need an on-disk map.
+/// The mutants that need frequent merges.
 const TREE_MUTANTS: [Mutant; 11] = [
     Mutant::DemotedBeforePromoted,
     Mutant::SharersNotMoved,

@@ -7,17 +7,16 @@ use futures::future::{Either, LocalBoxFuture, select};
 
 use super::oracle::VolumeState;
 use super::{
-    LOG_KEY, PoolUnderTest, SEGMENT_BYTES, SEGMENT_ROWS, Theme, VOLUMES, executor_sleep, faults, forger,
-    keying, plan, trace,
+    LOG_KEY, PoolUnderTest, SEGMENT_BYTES, Theme, VOLUMES, executor_sleep, faults, forger, keying, plan,
+    trace,
 };
-use gemel_array::superblock::{EXPANSION_FORMAT, FORMAT_VERSION, MIN_FORMAT, Uuid};
+use gemel_array::superblock::{EXPANSION_FORMAT, FORMAT_VERSION, LARGE_FORMAT, MIN_FORMAT, Uuid};
 use gemel_array::{Array, FormatOptions, MemberSet, OpenError};
 use gemel_base::buffer::BufferPool;
 use gemel_base::event::Event;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{Version, VolumeId};
 use gemel_disk::Disk;
-use gemel_store::map::MemoryMap;
 use gemel_store::root::Root;
 use gemel_store::{IdleThreshold, PoolError, RecoveryError, Store, StoreOptions};
 use gemel_store_api::StoreError;
@@ -142,23 +141,21 @@ impl PoolUnderTest {
         let mut options =
             StoreOptions { checkpoint_log_bytes: 2 << 20, discard, defragment, ..StoreOptions::default() };
         options.has_hard_disks = self.plan.has_hard_disks;
-        if let Some(tree) = &self.plan.later_tree {
-            let columns = (self.plan.disks - self.plan.fast_disks).max(2) as u64 - 1;
-            let blocks = self.plan.segments * SEGMENT_ROWS * columns;
-            (options.map_memory_bytes, options.tree) = (blocks * MemoryMap::BLOCK_BYTES + 100, tree.clone());
-        }
         if let Some(tree) = &self.plan.tree {
-            (options.map_memory_bytes, options.tree) = (0, tree.clone());
+            options.tree = tree.clone();
+        }
+        if self.plan.has_older_member {
+            // A release without MACs reads at most format 5.
+            array.allow_format(if self.plan.upgrades { EXPANSION_FORMAT } else { LARGE_FORMAT });
         }
         let (store, recovery) = Store::open(array, world.clone(), options, sink).await?;
-        // A release without MACs cannot open later formats.
-        store.array().allow_format(if self.plan.upgrades { EXPANSION_FORMAT } else { FORMAT_VERSION });
+        self.note(|report| {
+            report.converted_maps +=
+                u64::from(self.plan.has_older_member && store.statistics().checkpoints.get() > 0)
+        });
         store.confirm_unkeyed_reads(true);
         if self.plan.keyed_from == 0 {
             store.use_keyed_checksums(keying::SECRET).await;
-        }
-        if self.plan.is_large {
-            store.set_nominal_size(1 << 40);
         }
         if self.plan.compresses {
             store.set_cold_age(Duration::from_millis(60));

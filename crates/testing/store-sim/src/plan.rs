@@ -132,14 +132,12 @@ pub(super) struct Plan {
     pub(super) is_double: bool,
     /// The volumes are compressed.
     pub(super) compresses: bool,
-    /// The pool behaves as one of 1 TiB.
-    pub(super) is_large: bool,
+    /// Until the pool gets its key, checkpoints have pages, which each opening converts.
+    pub(super) has_older_member: bool,
     /// Expansions may add the second parity.
     pub(super) converts: bool,
     /// One more disk that gets faults, as soon as all data has double parity.
     pub(super) extra_victim: Option<usize>,
-    /// The map starts in memory, and becomes this tree if the pool grows enough.
-    pub(super) later_tree: Option<TreeOptions>,
 }
 
 impl Plan {
@@ -174,8 +172,8 @@ impl Plan {
         plan.defragments = has(Feature::Defragmentation) && may_read;
         plan.encrypts = has(Feature::Encryption);
         plan.compresses = has(Feature::Compression) && may_read && !plan.upgrades;
-        plan.is_large = has(Feature::Large) && !plan.upgrades;
-        if has(Feature::Tree) || plan.is_large {
+        plan.has_older_member = has(Feature::OlderMember) || plan.upgrades;
+        if has(Feature::TinyTree) {
             with_tree(&mut plan, random);
         }
         if has(Feature::Growth) && may_read && theme != Theme::LostBatch {
@@ -185,7 +183,7 @@ impl Plan {
         if has(Feature::DoubleParity) && !plan.upgrades {
             with_double_parity(&mut plan, random);
         }
-        if has(Feature::LateKey) || plan.upgrades {
+        if has(Feature::LateKey) || plan.has_older_member {
             plan.keyed_from = if may_read { 1 + (seed / 7) as u32 % plan.incarnations } else { u32::MAX };
         }
         plan
@@ -254,26 +252,30 @@ impl Plan {
             grows: false,
             fast_disks: 0,
             has_hard_disks: false,
-            later_tree: None,
             is_double: false,
             compresses: false,
-            is_large: false,
+            has_older_member: false,
             converts: false,
             extra_victim: None,
         }
     }
 }
 
-/// Gives the pool an on-disk map (an LSM tree) and extra segments for it.
+/// Gives the pool a tiny tree. Tables that leave most of their segments empty need extra ones, which a full pool does not have.
 fn with_tree(plan: &mut Plan, random: &Random) {
-    plan.segments = (plan.segments - 14) * 84 / 78 + 14 + 49;
-    plan.tree = Some(small_tree(random));
+    let mut tree = small_tree(random);
+    if plan.overfills {
+        TreeOptions { block_rows: tree.block_rows, table_blocks: tree.table_blocks, .. } =
+            TreeOptions::default();
+    } else {
+        plan.segments += 52;
+    }
+    plan.tree = Some(tree);
 }
 
 /// Lets the pool grow. Half of the pools have a fast tier from the start, which may be what gets the faults.
 fn with_growth(plan: &mut Plan, random: &Random) {
     (plan.grows, plan.has_hard_disks) = (true, random.coin());
-    plan.later_tree = (plan.tree.is_none() && random.coin()).then(|| small_tree(random));
     if random.coin() {
         plan.fast_disks = 2 + usize::from(random.below(4) == 0);
         if plan.theme.has_faults() && random.coin() {
@@ -316,7 +318,7 @@ fn small_tree(random: &Random) -> TreeOptions {
     }
 }
 
-/// The store options for a node in a simulated pair. Seeds with the [`super::TREE_SEEDS`] bit keep the map on disk.
+/// The store options for a node in a simulated pair. Seeds with the [`super::TREE_SEEDS`] bit have a tiny tree.
 #[must_use]
 pub fn options_in_a_pair(seed: u64, random: &Random) -> gemel_store::StoreOptions {
     let mut options = gemel_store::StoreOptions {

@@ -131,7 +131,7 @@ impl Report {
         [
             ("expansions", self.expansions),
             ("expansions that did not return", self.interrupted_expansions),
-            ("maps moved to the disks while in use", self.converted_maps),
+            ("maps converted from pages", self.converted_maps),
             ("blocks promoted", self.promoted_blocks),
             ("blocks demoted", self.demoted_blocks),
             ("emptied fast tiers that lost all disks", self.lost_fast_tiers),

@@ -8,13 +8,13 @@ use gemel_store_api::{BlockRun, SnapshotStore};
 
 impl PoolUnderTest {
     /// Checks the snapshots of a volume whose current blocks have been settled. `is_whole` says that all of those
-    /// blocks were readable. Returns whether those of the snapshots were too.
+    /// blocks were readable, and `is_exact` that the map is merged. Returns whether those of the snapshots were readable too.
     pub(super) async fn check_snapshots(
         &self,
         store: &Store,
         volume: u32,
         blocks: u64,
-        is_whole: bool,
+        (is_whole, is_exact): (bool, bool),
     ) -> Result<bool, String> {
         let found = store.snapshots(VolumeId(volume)).map_err(|error| error.to_string())?;
         let settled = self.site.oracle.borrow_mut().past_mut(volume).settle(&found)?;
@@ -40,8 +40,6 @@ impl PoolUnderTest {
             store.volume_snapshot_bytes(VolumeId(volume)) / BLOCK_SIZE as u64,
         );
         self.note(|report| report.held_blocks += held);
-        // An on-disk map counts live and snapshot blocks together, and may overcount.
-        let is_exact = store.map_usage().is_none();
         if is_exact && held != used && self.site.oracle.borrow().is_tracked(volume) {
             Err(format!("{held} blocks are held for snapshots, and {used} are used"))
         } else {

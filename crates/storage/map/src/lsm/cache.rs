@@ -25,6 +25,8 @@ pub(super) struct Cache {
     index_capacity: usize,
     /// Room for blocks beyond `capacity`, from another budget.
     extra_bytes: usize,
+    /// About twice the size of the map, once that is known. More blocks would only be those of replaced tables.
+    pub(super) max_blocks: usize,
     /// Each block, and whether it was used since it was last considered for eviction.
     blocks: HashMap<BlockKey, (Bytes, bool)>,
     eviction_order: VecDeque<BlockKey>,
@@ -49,11 +51,17 @@ impl Cache {
             indexed: VecDeque::new(),
             index_bytes: 0,
             extra_bytes: 0,
+            max_blocks: usize::MAX,
             block_reads: 0,
             index_reads: 0,
             hits: 0,
             misses: 0,
         }
+    }
+
+    /// Whether it has space for all blocks of the map.
+    pub(super) fn holds_map(&self) -> bool {
+        self.max_blocks <= self.capacity.saturating_sub(self.index_bytes) / CACHED_BLOCK_BYTES
     }
 
     /// Reduces the size limit by `bytes`.
@@ -85,8 +93,9 @@ impl Cache {
 
     fn bound_blocks(&mut self) {
         debug_assert!(self.blocks.len() <= self.eviction_order.len(), "a cached block cannot be evicted");
-        while self.blocks.len() * CACHED_BLOCK_BYTES
-            > self.capacity.saturating_sub(self.index_bytes) + self.extra_bytes
+        while self.blocks.len() > self.max_blocks
+            || self.blocks.len() * CACHED_BLOCK_BYTES
+                > self.capacity.saturating_sub(self.index_bytes) + self.extra_bytes
         {
             let Some(key) = self.eviction_order.pop_front() else { break };
             match self.blocks.get_mut(&key).is_some_and(|(_, is_used)| std::mem::take(is_used)) {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 
-use super::super::{Lineage, MapEntry, MapExtent, View};
+use super::super::{Layers, Lineage, MapEntry, MapExtent, View};
 use super::cache::{Cache, Pins, Unreadable};
 use super::collector::{Collector, Wanted};
 use super::index::Index;
@@ -21,7 +21,7 @@ use super::storage::{TableId, TableStorage};
 use super::sweep::{Blocks, Group, Missing, Source, Sweep};
 use super::table::Table;
 use super::tree::{BOTTOM, State};
-use super::{DataEntries, block};
+use super::{Entries, block};
 use gemel_array::SegmentIndex;
 use gemel_base::runtime::yield_now;
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
@@ -110,7 +110,7 @@ impl<S: TableStorage> Tree<S> {
         .await
     }
 
-    /// Implements [`Map::look_up`](super::super::Map::look_up).
+    /// Implements [`super::LsmMap::look_up`].
     pub(super) async fn look_up(
         &self,
         lineage: &Lineage,
@@ -134,7 +134,7 @@ impl<S: TableStorage> Tree<S> {
         error.map_or(Ok(()), Err)
     }
 
-    /// Implements [`Map::look_up_version`](super::super::Map::look_up_version).
+    /// Implements [`super::LsmMap::look_up_version`].
     pub(super) async fn look_up_version(
         &self,
         (volume, address): Key,
@@ -155,7 +155,7 @@ impl<S: TableStorage> Tree<S> {
     ) -> Result<Vec<Option<(MapEntry, bool)>>, StoreError> {
         let mut attempt = Attempt {
             tree: self,
-            pins: Pins::new(self.cache.clone(), false),
+            pins: Pins::new(self.cache.clone(), self.cache.borrow().holds_map()),
             bad: BTreeMap::new(),
             absent: RefCell::default(),
         };
@@ -197,7 +197,7 @@ impl<S: TableStorage> Tree<S> {
             table.meta.summary(volume).is_some_and(|summary| summary.greatest > version)
                 && table.index.borrow().as_ref().is_some_and(lists_it)
         };
-        let upper = state.runs.iter().filter(|run| run.level != BOTTOM);
+        let upper = state.runs.iter().skip(1).filter(|run| run.level != BOTTOM);
         let mut is_newer = is_in_memory;
         for run in upper {
             run.for_tables_of(volume, &blocks, |table, _| is_newer = is_newer || may_have_newer(table));
@@ -218,7 +218,7 @@ impl<S: TableStorage> Tree<S> {
         .await
     }
 
-    /// Implements [`Map::run_from`](super::super::Map::run_from).
+    /// Implements [`super::LsmMap::run_from`].
     pub(super) async fn run_from(
         &self,
         lineage: &Lineage,
@@ -238,7 +238,7 @@ impl<S: TableStorage> Tree<S> {
         .await
     }
 
-    /// Implements [`Map::changed_since`](super::super::Map::changed_since). A table that `since` covers entirely is
+    /// Implements [`super::LsmMap::changed_since`]. A table that `since` covers entirely is
     /// read only where other tables have changes.
     pub(super) async fn changed_since(
         &self,
@@ -252,7 +252,7 @@ impl<S: TableStorage> Tree<S> {
             .await
     }
 
-    /// Implements [`Map::history_since`](super::super::Map::history_since).
+    /// Implements [`super::LsmMap::history_since`].
     pub(super) async fn history_since(
         &self,
         (volume, from): Key,
@@ -276,7 +276,7 @@ impl<S: TableStorage> Tree<S> {
         .await
     }
 
-    /// Implements [`Map::entries_in`](super::super::Map::entries_in). It reads the whole map.
+    /// Implements [`super::LsmMap::entries_in`]. It reads the whole map.
     pub(super) async fn entries_in(
         &self,
         segment: SegmentIndex,
@@ -300,10 +300,10 @@ impl<S: TableStorage> Tree<S> {
         Ok(inside)
     }
 
-    /// For audits: the entries with data in a bounded part of the map starting at `from`, and the key at which to
+    /// The entries in a bounded part of the map starting at `from`, and the key at which to
     /// continue.
-    pub(super) async fn data_entries(&self, from: Key) -> Result<DataEntries, StoreError> {
-        self.attempt(|state, attempt| attempt.data_entries(state, from)).await
+    pub(super) async fn entries_from(&self, from: Key) -> Result<Entries, StoreError> {
+        self.attempt(|state, attempt| attempt.entries_from(state, from)).await
     }
 
     /// Looks up which of these blocks are allocated, and caches the result.
@@ -655,7 +655,7 @@ impl<S: TableStorage> Attempt<'_, S> {
         }
     }
 
-    fn data_entries(&self, state: &State, from: Key) -> Result<DataEntries, Stop> {
+    fn entries_from(&self, state: &State, from: Key) -> Result<Entries, Stop> {
         let (mut sweep, until) = self.sweep(state, from, ROWS_PER_MEMTABLE, |_| true);
         let (mut group, mut found, mut entries) = (Group::default(), Resolved::default(), Vec::new());
         loop {
@@ -669,8 +669,8 @@ impl<S: TableStorage> Attempt<'_, S> {
             sweep.step(&self.pins, &mut group).map_err(stop)?;
             let Some(volume_state) = state.volumes.get(&group.volume) else { continue };
             resolve(&mut group.records, &volume_state.history, true, &mut found);
-            let data = found.kept.iter().filter(|kept| kept.is_mapped() && !kept.is_move);
-            entries.extend(data.map(|kept| (group.volume, BlockAddress(group.start), kept.entry())));
+            let blocks = group.start..group.end.min(behind(until, group.volume));
+            entries.extend(found.kept.iter().map(|kept| (group.volume, blocks.clone(), kept.entry())));
         }
     }
 

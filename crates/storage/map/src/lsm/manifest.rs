@@ -88,15 +88,22 @@ pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
         }
     }
     let tagged = |tag: u8| move |bytes: Vec<u8>| [&[TAG_TREE, tag][..], &bytes].concat();
-    records.extend(state.hints.encode().map(tagged(HINT)).chain(state.damage.encode().map(tagged(SUSPECT))));
+    records.extend(
+        state
+            .hints
+            .encode()
+            .filter(|_| state.saves_hints)
+            .map(tagged(HINT))
+            .chain(state.damage.encode().map(tagged(SUSPECT))),
+    );
     records
 }
 
 /// An upper bound on the bytes of the records that only pool format 7 has, beyond those that [`History::saved_bytes`] includes.
 pub(super) fn extended_bytes(state: &State) -> u64 {
     let gaps = state.runs.iter().map(|run| run.gaps().len()).sum::<usize>();
-    let others =
-        state.hints.len() * (2 + HINT_BYTES) + state.damage.suspect_volumes().count() * (2 + SUSPECT_BYTES);
+    let others = usize::from(state.saves_hints) * state.hints.len() * (2 + HINT_BYTES)
+        + state.damage.suspect_volumes().count() * (2 + SUSPECT_BYTES);
     (gaps * 26 + others) as u64
 }
 
@@ -119,6 +126,10 @@ pub(super) fn load(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, C
             let Some(meta) = TableMeta::decode(reader)? else { return Ok(false) };
             let table = Rc::new(Table::new(meta, None, state.retired.clone()));
             state.count_older(&table, true);
+            // The snapshots of older versions may have been deleted.
+            let has_older = table.meta.volumes.iter().any(|summary| summary.older > 0);
+            state.inexact_changes +=
+                u64::from(has_older || state.runs.len() > 1 || !state.dropped.is_empty());
             let Some(run) = state.runs.last_mut() else { return Ok(false) };
             let is_behind = run.tables().last().is_none_or(|last| last.meta.last < table.meta.first);
             run.append(vec![table]);
@@ -176,7 +187,7 @@ fn load_volume(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutSh
     }
     snapshots.sort_unstable();
     let known = state.volumes.get_or_default(volume);
-    known.in_tables = in_tables;
+    (known.in_tables, known.space.is_partial) = (in_tables, in_tables > 0);
     known.history = History { snapshots, newest, ..History::default() };
     Ok(true)
 }

@@ -8,9 +8,8 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 
 use super::super::MapExtent;
-use super::super::older::is_kept;
 use super::extents::Extents;
-use super::record::{END_OF_KEYS, History, Key, LogRecord, Resolved, Row, resolve};
+use super::record::{END_OF_KEYS, History, Key, LogRecord, Resolved, Row, is_kept, resolve};
 use super::sorted_rows::SortedRows;
 
 /// Log records sorted by block, and within a block in log order.

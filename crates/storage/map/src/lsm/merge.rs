@@ -54,7 +54,7 @@ pub(super) struct MergeOutput {
     savings: BTreeMap<VolumeId, i64>,
     hints: Hints,
     pub(super) written_blocks: u64,
-    forgot_holes: bool,
+    pub(super) forgot_holes: bool,
 }
 
 impl MergeOutput {
@@ -68,7 +68,7 @@ impl MergeOutput {
         self.account_tables(state);
     }
 
-    fn account_tables(&self, state: &mut State) {
+    pub(super) fn account_tables(&self, state: &mut State) {
         self.tables.iter().for_each(|table| state.count_older(table, true));
         for (volume, change) in &self.savings {
             if let Some(volume) = state.volumes.get_mut(volume) {
@@ -126,19 +126,20 @@ pub(super) async fn flush<S: TableStorage>(
         may_forget: &|_: VolumeId, _: Version| false,
         state,
     };
-    let made = make(storage, cache, vec![Source::of_memtable(memtable.clone())], rules).await?;
+    let made =
+        make(storage, cache, vec![Source::of_memtable(memtable.clone())], rules, async || Ok(None)).await?;
     let mut state = state.borrow_mut();
     let is_there = state.frozen.front().is_some_and(|front| Arc::ptr_eq(front, &memtable));
     if !is_there || state.runs.is_empty() != is_all {
         return Ok(Some(discard(made))); // another flush finished first
     }
     state.frozen.pop_front();
-    let turn = state.restructure(|state| install_flush(state, &memtable, made, storage.merges_ranges()));
+    let turn = state.restructure(|state| install_flush(state, &memtable, made));
     note_indexes(&state, cache);
     Ok(Some(turn))
 }
 
-fn install_flush(state: &mut State, memtable: &Memtable, made: MergeOutput, keeps_hints: bool) -> MergeStep {
+fn install_flush(state: &mut State, memtable: &Memtable, made: MergeOutput) -> MergeStep {
     let mut in_tables: BTreeMap<VolumeId, u64> = BTreeMap::new();
     for summary in made.tables.iter().flat_map(|table| &table.meta.volumes) {
         *in_tables.entry(summary.volume).or_default() += summary.counted;
@@ -156,7 +157,7 @@ fn install_flush(state: &mut State, memtable: &Memtable, made: MergeOutput, keep
         let mut run = Run::new(state.next_run, 0);
         state.next_run += 1;
         // The first run hides nothing.
-        if keeps_hints && !state.runs.is_empty() {
+        if !state.runs.is_empty() {
             state.hints.absorb(made.hints, run.number);
         }
         run.append(made.tables);
@@ -193,14 +194,14 @@ pub(super) async fn merge<S: TableStorage>(
             kind: Kind::Step,
             is_all,
             has_presence: output.is_some_and(|run| run.level != BOTTOM),
-            oldest_above: oldest_above(&state_now, &job),
+            oldest_above: oldest_above(&state_now, |run| run != job.output && !job.inputs.contains(&run)),
             may_forget,
             state,
         };
         (job.clone(), from, sources.collect(), rules, state_now.late_records)
     };
     let discards = state.borrow().damage.discards;
-    let made = make(storage, cache, sources, rules).await?;
+    let made = make(storage, cache, sources, rules, async || Ok(None)).await?;
     let mut state = state.borrow_mut();
     let present = job.inputs.first().and_then(|number| state.run(*number)).map(|run| run.from);
     state.was_overtaken = made.forgot_holes && state.late_records != late;
@@ -224,8 +225,8 @@ pub(super) fn source(
     Source::of_run(tables.iter().map(|table| table.meta.clone()).collect(), parts)
 }
 
-/// Per volume, the oldest version among the records that are later in the log than a merge's inputs.
-fn oldest_above(state: &State, job: &Job) -> BTreeMap<VolumeId, Version> {
+/// Per volume, the oldest version among the memtables and the runs that `is_above` selects by number.
+pub(super) fn oldest_above(state: &State, is_above: impl Fn(u64) -> bool) -> BTreeMap<VolumeId, Version> {
     let mut oldest: BTreeMap<VolumeId, Version> = BTreeMap::new();
     let mut note = |volume: VolumeId, version: Version| {
         let known = oldest.entry(volume).or_insert(version);
@@ -237,7 +238,7 @@ fn oldest_above(state: &State, job: &Job) -> BTreeMap<VolumeId, Version> {
             .volumes()
             .for_each(|volume| memtable.oldest(volume).into_iter().for_each(|v| note(volume, v)));
     }
-    for run in state.runs.iter().filter(|run| run.number != job.output && !job.inputs.contains(&run.number)) {
+    for run in state.runs.iter().filter(|run| is_above(run.number)) {
         let summaries = run.tables().iter().flat_map(|table| &table.meta.volumes);
         summaries.for_each(|summary| note(summary.volume, summary.smallest));
     }
@@ -336,8 +337,8 @@ fn start(state: &mut State, inputs: Vec<u64>, level: u8) {
     });
 }
 
-/// Starts merging all runs into one, which makes the counts exact. Returns false if a merge is already in progress.
-pub(super) fn begin_all(state: &mut State) -> bool {
+/// Starts the merge into the bottom before it is due. Returns false if a merge is already in progress.
+pub(super) fn begin_bottom(state: &mut State) -> bool {
     if !state.jobs.is_empty() {
         return false;
     }
@@ -356,17 +357,20 @@ fn next_job(state: &State) -> Option<Job> {
 
 pub(super) fn note_indexes(state: &State, cache: &Rc<RefCell<Cache>>) {
     let mut cache = cache.borrow_mut();
+    cache.max_blocks = 2 * state.data_blocks as usize + 64;
     for table in state.tables().filter(|table| table.used.get() == NEW) {
         cache.note_index(table);
     }
 }
 
-/// Writes tables from sources: all of a flush, one of a merge step, or those of a range.
+/// Writes tables from sources: all of a flush, one of a merge step, or those of a range. At their end, `more` may give
+/// sources of higher keys.
 pub(super) async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
     storage: &S,
     cache: &Rc<RefCell<Cache>>,
     sources: Vec<Source<Arc<TableMeta>>>,
     rules: Rules<'_, F>,
+    mut more: impl AsyncFnMut() -> Result<Option<Vec<Source<Arc<TableMeta>>>>, StoreError>,
 ) -> Result<MergeOutput, StoreError> {
     let TreeOptions { table_blocks, block_rows, .. } = rules.state.borrow().options;
     let begin = || {
@@ -399,7 +403,10 @@ pub(super) async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
                 complete(&mut unfinished, &mut merger.builder, &mut made, rules.state).await?;
                 (merger.builder, unfinished) = begin();
             }
-            Need::End(until) => break until,
+            Need::End(until) => match more().await? {
+                Some(sources) => merger.continue_with(sources),
+                None => break until,
+            },
         }
     };
     complete(&mut unfinished, &mut merger.builder, &mut made, rules.state).await?;
@@ -491,3 +498,41 @@ const APPEND_BYTES: usize = 16 * BLOCK_SIZE;
 const BACKGROUND_APPEND_BYTES: usize = 2 * BLOCK_SIZE;
 /// Merging takes this many times as long as copying its output.
 const MERGING_COST: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::lsm::{LsmMap, MemoryTables};
+    use crate::{Lineage, MapEntry, MapValue, Uncounted};
+
+    const VOLUME: VolumeId = VolumeId(1);
+
+    #[test]
+    fn a_gap_in_the_output_of_a_merge_hides_no_rows_that_follow() {
+        let options = TreeOptions { block_rows: 4, table_blocks: 4, ..TreeOptions::default() };
+        let tree = LsmMap::new(MemoryTables::default(), options);
+        let entry = MapEntry { version: Version::default(), value: MapValue::Lost };
+        (0..400).for_each(|index| tree.apply(VOLUME, BlockAddress(2 * index), entry, &[], &mut Uncounted));
+        tree.freeze();
+        while tree.flush().now_or_never().unwrap().unwrap().is_some() {}
+        assert!(tree.begin_bottom_merge());
+        let step = || tree.merge(|_, _| false).now_or_never().unwrap().unwrap().is_some();
+        assert!(step());
+        // As a range merge leaves it, which had no limit.
+        let last = {
+            let mut state = tree.tree.state.borrow_mut();
+            let number = state.jobs[0].output;
+            let output = state.run_mut(number).unwrap();
+            let last = output.tables()[0].meta.last;
+            output.add_gap(last..END_OF_KEYS);
+            last.1
+        };
+        while step() {}
+        for address in (0..800).step_by(2).filter(|address| *address != last) {
+            let looking = tree.run_from(&Lineage::newest(VOLUME), BlockAddress(address));
+            assert!(looking.now_or_never().unwrap().unwrap().1, "block {address} is lost");
+        }
+    }
+}

@@ -20,6 +20,7 @@ use super::sweep::{Blocks, Group, Missing, Source, Sweep};
 use super::table::{TableBuilder, TableMeta};
 use crate::MapValue;
 use gemel_array::Location;
+use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 
 /// A flush or merge step in progress.
@@ -130,6 +131,11 @@ impl Merger {
         Need::Append
     }
 
+    /// Continues after [`Need::End`] with sources of higher keys.
+    pub(super) fn continue_with(&mut self, sources: Vec<Source<Arc<TableMeta>>>) {
+        self.sweep = Sweep::new(sources);
+    }
+
     /// Records whether a hole of this version may be purged, because no data that it hides can reappear.
     pub(super) fn answer_hole(&mut self, volume: VolumeId, version: Version, may_forget: bool) {
         let answers = self.holes.entry(volume).or_default();
@@ -174,6 +180,9 @@ impl Merger {
         resolve(&mut self.group.records, history, self.limits.is_all, &mut self.found);
         let forgotten = self.purgeable_holes(volume)?;
         self.forgot_holes |= forgotten > 0;
+        if mutant::is(Mutant::HoleForgottenOverHistory) && self.limits.is_all {
+            self.found.kept.pop_if(|kept| !kept.is_mapped());
+        }
         self.release();
         let sum = |records: &[LogRecord]| records.iter().map(LogRecord::savings).sum::<i64>();
         let is_flush = self.limits.kind == Kind::Flush;

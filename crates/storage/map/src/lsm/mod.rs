@@ -5,7 +5,7 @@
 //! ([`merge`]). Lookups read only what they need ([`lookup`]). A hole is a tombstone. docs/internals/map.md has the design, its
 //! costs and its limitations.
 //!
-//! Differences from the in-memory map, all of which [`super::Map`] allows:
+//! Blind writes have these consequences:
 //! - Dead locations are reported by flushes and merges, not when they are overwritten.
 //! - A volume's block count is too high until merges have found which writes were overwrites (account.md).
 //! - A hole is recorded even where there was no data.
@@ -18,6 +18,7 @@ mod cache;
 mod collector;
 mod damage;
 mod extents;
+mod import;
 mod index;
 mod invariants;
 mod lookup;
@@ -25,6 +26,7 @@ mod manifest;
 mod memtable;
 mod merge;
 mod merger;
+mod queries;
 mod range_merge;
 mod reclaimable;
 mod record;
@@ -43,42 +45,48 @@ use std::future::Future;
 use std::ops::Range;
 use std::rc::Rc;
 
-use super::{HoleContext, Lineage, Map, MapEntry, MapExtent, References, SavePosition};
+use super::{MapEntry, MapExtent, References};
 use crate::KeyedSince;
 pub use block::{is_intact, scramble_checksum};
 use cache::Cache;
-#[doc(hidden)]
 pub use damage::LostRows;
-use gemel_array::{Geometry, Location, SegmentIndex};
+use gemel_array::Location;
 use gemel_base::codec::{CutShort, Reader};
-use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
-use gemel_store_api::{ChangedRun, Changes, StoreError};
+use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_store_api::StoreError;
 use lookup::Tree;
 pub use lookup::VisibleBlock;
 pub use manifest::TAG_TREE;
 pub use merge::MergeStep;
-#[doc(hidden)]
 pub use reclaimable::Effort;
 use record::LogRecord;
-use space::AllocationCache;
-pub use storage::{TableId, TableStorage};
+pub use record::{ALL_KEYS, Key, keys_of};
+pub use references::Scan;
+pub use storage::{MemoryTables, TableId, TableStorage};
 use tree::State;
-pub use tree::TreeOptions;
+pub use tree::{TreeOptions, scaled};
 
-/// The map of all volumes, stored in SSTables.
+/// The map of all volumes, stored in SSTables. All clones refer to the same map.
 pub struct LsmMap<S> {
     tree: Rc<Tree<S>>,
-    /// The records of the save in progress.
-    saving: Vec<Vec<u8>>,
 }
 
-/// Deletions whose space only a full compaction reclaims.
+impl<S> Clone for LsmMap<S> {
+    fn clone(&self) -> Self {
+        Self { tree: self.tree.clone() }
+    }
+}
+
+/// Deletions whose space merges have yet to release.
 #[derive(Debug)]
 pub struct PendingReclaim {
     has_dropped: bool,
     unmapped: u64,
     unmapped_alone: u64,
 }
+
+/// Entries, each with its blocks, and the key at which to continue. Only a hole has more than one block.
+pub type Entries = (Vec<(VolumeId, Range<u64>, MapEntry)>, Option<Key>);
 
 /// Entries with data, and the key at which to continue.
 pub type DataEntries = (Vec<(VolumeId, BlockAddress, MapEntry)>, Option<(VolumeId, u64)>);
@@ -109,13 +117,13 @@ pub struct TreeUsage {
 }
 
 impl<S: TableStorage> LsmMap<S> {
-    /// An empty map; [`Map::load`] restores a saved one. Before any table is written, call [`Self::number_tables_from`]
+    /// An empty map; [`Self::load`] restores a saved one. Before any table is written, call [`Self::number_tables_from`]
     /// with a number from which on none has ever been used.
     #[must_use]
     pub fn new(storage: S, options: TreeOptions) -> Self {
         let cache = Rc::new(RefCell::new(Cache::new(options.cache_bytes, options.index_bytes)));
         let state = State::new(options);
-        Self { tree: Rc::new(Tree { storage, state: RefCell::new(state), cache }), saving: Vec::new() }
+        Self { tree: Rc::new(Tree { storage, state: RefCell::new(state), cache }) }
     }
 
     /// The records in memory, in units of full memtables. At one or more, a flush is due.
@@ -140,16 +148,48 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// Sets which moves convert a checksum. Call it after loading the tree, before any other use.
-    #[doc(hidden)]
     pub fn set_keyed_since(&self, since: KeyedSince) {
         let mut state = self.tree.state.borrow_mut();
         state.keyed_since = since;
         state.volumes.for_each_mut(|_, volume| volume.history.keyed_since = since);
     }
 
-    /// Sets [`TreeOptions::table_blocks`] for future tables.
-    pub fn set_table_blocks(&self, blocks: u32) {
-        self.tree.state.borrow_mut().options.table_blocks = blocks;
+    /// Changes the sizes of future memtables and tables, or adds levels.
+    pub fn resize(&self, change: impl FnOnce(&mut TreeOptions)) {
+        change(&mut self.tree.state.borrow_mut().options);
+    }
+
+    /// Sets whether manifests have the hints for range merges, which need pool format 7.
+    pub fn allow_hints(&self, is_allowed: bool) {
+        self.tree.state.borrow_mut().saves_hints = is_allowed;
+    }
+
+    /// Estimates of the tables that the memtables' rows would fill, and that those of all tables would.
+    pub fn tables_to_write(&self) -> (usize, usize) {
+        let state = self.tree.state.borrow();
+        let new_blocks = self.records_in_memory() as u64 / reclaimable::ROWS_PER_BLOCK;
+        let tables = |blocks: u64| 1 + (blocks / u64::from(state.options.table_blocks)) as usize;
+        (tables(new_blocks), tables(state.data_blocks))
+    }
+
+    /// The records in memtables.
+    pub fn records_in_memory(&self) -> usize {
+        self.tree.state.borrow().memtables().map(memtable::Memtable::len).sum()
+    }
+
+    /// The data blocks of all tables.
+    pub fn data_blocks(&self) -> u64 {
+        self.tree.state.borrow().data_blocks
+    }
+
+    /// The number of runs.
+    pub fn run_count(&self) -> usize {
+        self.tree.state.borrow().runs.len()
+    }
+
+    /// The number of changes so far after which only a merge makes the volumes' counts exact.
+    pub fn inexact_changes(&self) -> u64 {
+        self.tree.state.borrow().inexact_changes
     }
 
     /// Makes all future table numbers at least `first`.
@@ -163,33 +203,6 @@ impl<S: TableStorage> LsmMap<S> {
     #[must_use]
     pub fn storage(&self) -> &S {
         &self.tree.storage
-    }
-
-    /// For audits: the entries with data in a bounded part of the map starting at `from`, and the key at which to
-    /// continue.
-    ///
-    /// # Errors
-    /// The same as for lookups.
-    pub fn data_entries(
-        &self,
-        from: (VolumeId, u64),
-    ) -> impl Future<Output = Result<DataEntries, StoreError>> + use<S> {
-        let tree = self.tree.clone();
-        async move { tree.data_entries(from).await }
-    }
-
-    /// Like [`Map::look_up`], but keeps extents whole, and returns no partial result on an error.
-    pub fn show(
-        &self,
-        lineage: &Lineage,
-        address: BlockAddress,
-        count: u64,
-    ) -> impl Future<Output = Result<Vec<VisibleBlock>, StoreError>> + use<S> {
-        let (tree, lineage) = (self.tree.clone(), lineage.clone());
-        async move {
-            let (all, error) = tree.show(&lineage, address, count).await?;
-            error.map_or(Ok(all), Err)
-        }
     }
 
     /// Freezes the active memtable. Once [`Self::flush`] has nothing left to flush, all records so far are in tables.
@@ -207,7 +220,8 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// Runs one merge step. Dropping the future abandons only that step. Returns `None` if there is nothing to merge.
-    /// `may_forget` is as for [`Map::save`]; if it holds for a version, it must hold for all that this version covers.
+    /// Holes for which `may_forget` is true may be purged: no older data can reappear, and no replica needs them.
+    /// If it holds for a version, it must hold for all that this version covers.
     /// Calls must not overlap.
     ///
     /// # Errors
@@ -221,16 +235,15 @@ impl<S: TableStorage> LsmMap<S> {
         async move { merge::merge(&tree.storage, &tree.state, &tree.cache, &may_forget).await }
     }
 
-    /// Starts a full compaction, which the next steps carry out. Returns false and starts nothing if a merge is in
+    /// Starts the merge of all runs into the bottom before it is due. Returns false and starts nothing if a merge is in
     /// progress.
-    pub fn begin_full_merge(&self) -> bool {
-        merge::begin_all(&mut self.tree.state.borrow_mut())
+    pub fn begin_bottom_merge(&self) -> bool {
+        merge::begin_bottom(&mut self.tree.state.borrow_mut())
     }
 
-    /// Announces a full compaction of all records so far, and resets the counters of deletions. Returns their values
-    /// for [`Self::expect_no_full_merge`].
+    /// Resets the counters of deletions before a flush brings them into tables, and returns their values.
     #[must_use]
-    pub fn expect_full_merge(&self) -> PendingReclaim {
+    pub fn take_deletions(&self) -> PendingReclaim {
         let mut state = self.tree.state.borrow_mut();
         PendingReclaim {
             has_dropped: std::mem::take(&mut state.has_dropped),
@@ -239,27 +252,26 @@ impl<S: TableStorage> LsmMap<S> {
         }
     }
 
-    /// Restores the counters of deletions because the compaction misses some earlier records. Another one must reclaim
-    /// that space.
-    pub fn expect_no_full_merge(&self, given_up: &PendingReclaim) {
+    /// Restores them because that flush has failed.
+    pub fn restore_deletions(&self, given_up: &PendingReclaim) {
         let mut state = self.tree.state.borrow_mut();
         state.has_dropped |= given_up.has_dropped;
         state.unmapped = state.unmapped.saturating_add(given_up.unmapped);
         state.unmapped_alone += given_up.unmapped_alone;
     }
 
-    /// Per volume, the number of changes that may have hidden earlier entries. If it does not change during a full
-    /// compaction, the volume has no hidden entries left.
+    /// Per volume, the number of changes that may have hidden earlier entries. If it does not change while all its rows
+    /// are merged, the volume has no hidden entries left.
     #[must_use]
     pub fn changes(&self) -> BTreeMap<VolumeId, u64> {
         let state = self.tree.state.borrow();
         state.volumes.iter().map(|(volume, known)| (*volume, known.changes)).collect()
     }
 
-    /// Whether a full compaction would reclaim much: snapshots or volumes were deleted, or more than `max_unmapped`
+    /// Whether merges would release much: snapshots or volumes were deleted, or more than `max_unmapped`
     /// blocks were unmapped.
     #[must_use]
-    pub fn has_given_up(&self, max_unmapped: u64) -> bool {
+    pub fn has_deleted(&self, max_unmapped: u64) -> bool {
         let state = self.tree.state.borrow();
         state.has_dropped || state.unmapped.saturating_add(state.unmapped_alone) > max_unmapped
     }
@@ -268,49 +280,6 @@ impl<S: TableStorage> LsmMap<S> {
     #[must_use]
     pub fn is_merging_oldest(&self) -> bool {
         self.tree.state.borrow().oldest_job().is_some()
-    }
-
-    /// Looks up which of `count` blocks are allocated, so that [`Map::has_space`] knows.
-    ///
-    /// # Errors
-    /// The same as for lookups.
-    pub fn learn_space(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-    ) -> impl Future<Output = Result<(), StoreError>> + use<S> {
-        let tree = self.tree.clone();
-        async move { tree.learn_space((volume, address.0), count).await }
-    }
-
-    /// The version of the block's entry that follows `version`.
-    ///
-    /// # Errors
-    /// The same as for lookups.
-    pub fn next_version(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        version: Version,
-    ) -> impl Future<Output = Result<Option<Version>, StoreError>> + use<S> {
-        let tree = self.tree.clone();
-        async move { tree.next_version((volume, address.0), version).await }
-    }
-
-    /// For each block version: its entry if it is kept, and whether a newer one exists. It leaves the cache as it is.
-    pub fn look_up_versions(
-        &self,
-        blocks: Vec<BlockIdentity>,
-    ) -> impl Future<Output = Result<Vec<Option<(MapEntry, bool)>>, StoreError>> + use<S> {
-        let tree = self.tree.clone();
-        async move { tree.look_up_versions(&blocks).await }
-    }
-
-    /// Whether a lookup is likely to find a newer version that no merge has applied to this one yet. It reads nothing:
-    /// it consults the memtables, and those filters that are in memory. The answer may be wrong either way.
-    pub fn may_be_overwritten(&self, block: BlockIdentity) -> bool {
-        self.tree.may_be_overwritten(block)
     }
 
     /// Begins a scan of the locations that the current tables reference.
@@ -348,7 +317,7 @@ impl<S: TableStorage> LsmMap<S> {
         state.runs.len() <= 1 && state.memtables().all(|memtable| memtable.len() == 0)
     }
 
-    /// Whether a full compaction would barely change the counts: nothing was deleted, and little is outside the oldest
+    /// Whether merging all rows would barely change the counts: nothing was deleted, and little is outside the oldest
     /// run and the inputs being merged into it.
     #[must_use]
     pub fn is_nearly_exact(&self) -> bool {
@@ -402,17 +371,11 @@ impl<S: TableStorage> LsmMap<S> {
 }
 
 /// Compression, range merges and the repair of tables, which need pool format 7.
-#[doc(hidden)]
 impl<S: TableStorage> LsmMap<S> {
     /// Whether its manifest needs that format.
     pub fn is_extended(&self) -> bool {
         let state = self.tree.state.borrow();
         state.totals().savings > 0 || manifest::extended_bytes(&state) > 0
-    }
-
-    /// Sets [`TreeOptions::tiers`], which may only grow.
-    pub fn set_tiers(&self, tiers: u8) {
-        self.tree.state.borrow_mut().options.tiers = tiers;
     }
 
     /// The [savings](crate::savings) of a volume, or of all. They count once a merge has found that the blocks are live.
@@ -432,7 +395,6 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// A number that grows with each new run.
-    #[doc(hidden)]
     pub fn runs_created(&self) -> u64 {
         self.tree.state.borrow().next_run
     }
@@ -444,12 +406,13 @@ impl<S: TableStorage> LsmMap<S> {
 
     /// Merges all runs for the first of `keys`, and returns the key before which the counts are now exact. Otherwise like
     /// [`Self::merge`], with whose calls it must not overlap. It writes up to three tables.
-    pub fn merge_range(
+    pub fn merge_range<F: Fn(VolumeId, Version) -> bool>(
         &self,
-        keys: Range<(VolumeId, u64)>,
-    ) -> impl Future<Output = Result<(MergeStep, (VolumeId, u64)), StoreError>> + use<S> {
+        keys: Range<Key>,
+        may_forget: F,
+    ) -> impl Future<Output = Result<(MergeStep, Key), StoreError>> + use<S, F> {
         let tree = self.tree.clone();
-        async move { range_merge::step((&tree.storage, &tree.state, &tree.cache), keys).await }
+        async move { range_merge::step((&tree.storage, &tree.state, &tree.cache), keys, &may_forget).await }
     }
 
     /// Records that part of a table could not be read.
@@ -497,60 +460,17 @@ impl<S: TableStorage> LsmMap<S> {
     }
 }
 
-impl<S: TableStorage> Map for LsmMap<S> {
-    fn look_up<F: FnMut(BlockAddress, Option<(VolumeId, MapEntry)>)>(
-        &self,
-        lineage: &Lineage,
-        address: BlockAddress,
-        count: u64,
-        found: F,
-    ) -> impl Future<Output = Result<(), StoreError>> + use<S, F> {
-        let (tree, lineage) = (self.tree.clone(), lineage.clone());
-        async move { tree.look_up(&lineage, address, count, found).await }
-    }
-
-    fn look_up_version(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        version: Version,
-    ) -> impl Future<Output = Result<Option<MapEntry>, StoreError>> + use<S> {
-        let tree = self.tree.clone();
-        async move { tree.look_up_version((volume, address.0), version).await }
-    }
-
-    fn run_from(
-        &self,
-        lineage: &Lineage,
-        address: BlockAddress,
-    ) -> impl Future<Output = Result<(u64, bool), StoreError>> + use<S> {
-        let (tree, lineage) = (self.tree.clone(), lineage.clone());
-        async move { tree.run_from(&lineage, address).await }
-    }
-
-    fn has_space(&self, volume: VolumeId, address: BlockAddress, newest: Option<Version>) -> bool {
-        let state = self.tree.state.borrow();
-        state.volumes.get(&volume).is_some_and(|known| known.space.has(address.0, newest))
-    }
-
-    fn have_space(
-        &self,
-        volume: VolumeId,
-        blocks: Range<u64>,
-        newest: Option<Version>,
-        mut found: impl FnMut(BlockAddress, bool),
-    ) {
-        let (state, nothing) = (self.tree.state.borrow(), AllocationCache::default());
-        let space = state.volumes.get(&volume).map_or(&nothing, |known| &known.space);
-        space.have(blocks, newest, |address, has_space| found(BlockAddress(address), has_space));
-    }
-
-    fn set_snapshots(&mut self, volume: VolumeId, snapshots: &[Version]) {
+/// Log records, counts and the manifest.
+impl<S: TableStorage> LsmMap<S> {
+    /// Sets a volume's snapshots, ascending. Call it whenever they change, before any other change to the volume.
+    pub fn set_snapshots(&self, volume: VolumeId, snapshots: &[Version]) {
         self.tree.state.borrow_mut().set_snapshots(volume, snapshots);
     }
 
-    fn apply(
-        &mut self,
+    /// Applies a log record for one block of a volume with these snapshots, ascending. It takes effect if some view
+    /// shows it.
+    pub fn apply(
+        &self,
         volume: VolumeId,
         address: BlockAddress,
         entry: MapEntry,
@@ -561,8 +481,9 @@ impl<S: TableStorage> Map for LsmMap<S> {
         state.apply((volume, address.0), [LogRecord::of(entry)], Some(snapshots), references);
     }
 
-    fn apply_extent(
-        &mut self,
+    /// [`Self::apply`] for each block of an extent that starts at `address`.
+    pub fn apply_extent(
+        &self,
         volume: VolumeId,
         address: BlockAddress,
         extent: MapExtent,
@@ -572,8 +493,9 @@ impl<S: TableStorage> Map for LsmMap<S> {
         self.tree.state.borrow_mut().apply_extent((volume, address.0), extent, snapshots, references);
     }
 
-    fn apply_move(
-        &mut self,
+    /// Applies a move by the cleaner. It takes effect if the block still has exactly that version and that data.
+    pub fn apply_move(
+        &self,
         volume: VolumeId,
         address: BlockAddress,
         entry: MapEntry,
@@ -589,107 +511,59 @@ impl<S: TableStorage> Map for LsmMap<S> {
         );
     }
 
-    /// Inserts one record for any number of blocks, so nothing is ever left to do.
-    fn apply_hole(
-        &mut self,
+    /// Turns blocks into holes of `version`, with one record for any number of them.
+    pub fn apply_hole(
+        &self,
         volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
+        blocks: Range<u64>,
         version: Version,
-        covered: HoleContext<'_>,
-        references: &mut impl References,
-    ) -> Option<(BlockAddress, u64)> {
-        let blocks = (address.0, address.0 + count);
-        self.tree.state.borrow_mut().apply_hole(volume, blocks, version, covered.snapshots, references);
-        None
-    }
-
-    /// Merges release the snapshot's blocks later.
-    fn drop_snapshot(
-        &mut self,
-        volume: VolumeId,
-        _: Version,
-        _: BlockAddress,
         snapshots: &[Version],
-        _: &mut impl References,
-    ) -> Option<BlockAddress> {
-        self.set_snapshots(volume, snapshots);
-        None
+        references: &mut impl References,
+    ) {
+        self.tree.state.borrow_mut().apply_hole(
+            volume,
+            (blocks.start, blocks.end),
+            version,
+            snapshots,
+            references,
+        );
     }
 
-    /// Merges release the volume's blocks later.
-    fn drop_volume(&mut self, volume: VolumeId, _: &mut impl References) -> bool {
+    /// Deletes a volume. Merges release its blocks later.
+    pub fn drop_volume(&self, volume: VolumeId) {
         self.tree.state.borrow_mut().drop_volume(volume);
-        false
     }
 
-    /// The sum of this and [`Map::held_blocks`] is never too low. The split between them is only as accurate as the
-    /// last merges.
-    fn mapped_blocks(&self, volume: VolumeId) -> u64 {
+    /// The currently allocated blocks of a volume. The sum of this and [`Self::held_blocks`] is never too low. The split between
+    /// them is only as accurate as the last merges.
+    pub fn mapped_blocks(&self, volume: VolumeId) -> u64 {
         let state = self.tree.state.borrow();
         state.volumes.get(&volume).map_or(0, |known| known.counted().saturating_sub(known.older))
     }
 
-    fn total_mapped_blocks(&self) -> u64 {
+    /// The currently allocated blocks of all volumes.
+    pub fn total_mapped_blocks(&self) -> u64 {
         self.tree.state.borrow().totals().mapped_blocks
     }
 
-    fn held_blocks(&self, volume: VolumeId) -> u64 {
+    /// Blocks of a volume that only snapshots reference.
+    pub fn held_blocks(&self, volume: VolumeId) -> u64 {
         let state = self.tree.state.borrow();
         state.volumes.get(&volume).map_or(0, tree::VolumeState::held)
     }
 
-    fn total_held_blocks(&self) -> u64 {
+    /// Blocks of all volumes that only snapshots reference.
+    pub fn total_held_blocks(&self) -> u64 {
         self.tree.state.borrow().totals().held_blocks
     }
 
-    fn entries_in(
-        &self,
-        segment: SegmentIndex,
-    ) -> impl Future<Output = Result<Vec<(VolumeId, BlockAddress, MapEntry)>, StoreError>> + use<S> {
-        let tree = self.tree.clone();
-        async move { tree.entries_in(segment).await }
+    /// The records of the manifest, each with its tag.
+    pub fn manifest(&self) -> Vec<Vec<u8>> {
+        manifest::encode(&self.tree.state.borrow())
     }
 
-    fn changed_since(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        at: Version,
-        from: BlockAddress,
-        limit: usize,
-    ) -> impl Future<Output = Result<Changes, StoreError>> + use<S> {
-        let tree = self.tree.clone();
-        async move { tree.changed_since(volume, since, at, from, limit).await }
-    }
-
-    fn history_since(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        from: BlockAddress,
-        count: u64,
-    ) -> impl Future<Output = Result<(Vec<ChangedRun>, BlockAddress), StoreError>> + use<S> {
-        let tree = self.tree.clone();
-        async move { tree.history_since((volume, from.0), since, count).await }
-    }
-
-    /// Saves the manifest as of the request for the first piece. Holes are purged by merges instead.
-    fn save(
-        &mut self,
-        from: SavePosition,
-        _: impl Fn(VolumeId, Version) -> bool,
-        bytes: &mut Vec<u8>,
-    ) -> Option<SavePosition> {
-        if from == SavePosition::START {
-            self.saving = manifest::encode(&self.tree.state.borrow());
-        }
-        let record = self.saving.get(from.1 as usize)?;
-        bytes.extend_from_slice(record);
-        Some(SavePosition(VolumeId(0), from.1 + 1))
-    }
-
-    fn saved_bytes(&self) -> u64 {
+    /// An upper bound on the size of the manifest.
+    pub fn saved_bytes(&self) -> u64 {
         let state = self.tree.state.borrow();
         let jobs = state.jobs.iter().map(|job| 16 + 8 * job.inputs.len() as u64);
         let heads = 64 + 4 * state.dropped.len() as u64 + 32 * state.runs.len() as u64;
@@ -700,13 +574,14 @@ impl<S: TableStorage> Map for LsmMap<S> {
             + manifest::extended_bytes(&state)
     }
 
-    fn load(&mut self, reader: &mut Reader<'_>, _: u32, _: &Geometry) -> Result<bool, CutShort> {
+    /// Loads a record of a manifest, after its tag. Returns whether it is valid.
+    ///
+    /// # Errors
+    /// [`CutShort`] if more must be read first.
+    pub fn load(&self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
         manifest::load(&mut self.tree.state.borrow_mut(), reader)
     }
 }
 
 /// The counts are nearly exact if the newer rows are at most the oldest run's rows divided by this.
 const NEARLY_EXACT_DIVISOR: u64 = 64;
-
-#[cfg(test)]
-mod tests;

@@ -2,12 +2,11 @@
 //! of the map.
 //!
 //! A step rewrites about one table of the oldest run. The newer runs keep their tables, and get a gap for the range. It purges
-//! no holes.
+//! only holes that are older than all rows of those runs.
 //!
 //! Invariant: for every key, the order of the runs is still log order, because no run is left out.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -38,6 +37,7 @@ struct Plan {
 pub(super) async fn step<S: TableStorage>(
     (storage, state, cache): (&S, &RefCell<State>, &Rc<RefCell<Cache>>),
     keys: Range<Key>,
+    may_forget: &impl Fn(VolumeId, Version) -> bool,
 ) -> Result<(MergeStep, Key), StoreError> {
     let (plan, sources, rules) = {
         let now = state.borrow();
@@ -57,8 +57,8 @@ pub(super) async fn step<S: TableStorage>(
             kind: Kind::Range(plan.keys.start),
             is_all: true,
             has_presence: target.level != BOTTOM,
-            oldest_above: BTreeMap::new(),
-            may_forget: &|_: VolumeId, _: Version| false,
+            oldest_above: merge::oldest_above(&now, |run| plan.newer.contains(&run)),
+            may_forget,
             state,
         };
         let sources =
@@ -66,10 +66,11 @@ pub(super) async fn step<S: TableStorage>(
         let sources = sources.collect();
         (plan, sources, rules)
     };
-    let discards = state.borrow().damage.discards;
-    let made = merge::make(storage, cache, sources, rules).await?;
+    let (discards, late) = (state.borrow().damage.discards, state.borrow().late_records);
+    let made = merge::make(storage, cache, sources, rules, async || Ok(None)).await?;
     let mut state = state.borrow_mut();
-    if state.damage.discards != discards {
+    state.was_overtaken = made.forgot_holes && state.late_records != late;
+    if state.was_overtaken || state.damage.discards != discards {
         return Ok((merge::discard(made), plan.keys.start));
     }
     let done = state.restructure(|state| plan.install(state, made));

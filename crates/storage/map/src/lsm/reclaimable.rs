@@ -155,6 +155,6 @@ const WHOLE: u64 = 1 << 20;
 const MIN_CHEAP: u64 = WHOLE / 16;
 const MIN_THOROUGH: u64 = WHOLE / 512;
 /// A typical lower bound on the rows in a block of a table.
-const ROWS_PER_BLOCK: u64 = 256;
+pub(super) const ROWS_PER_BLOCK: u64 = 256;
 const MAX_HINTS: usize = 1 << 16;
 pub(super) const HINT_BYTES: usize = 36;

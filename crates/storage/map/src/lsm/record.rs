@@ -1,7 +1,7 @@
 //! Log records for blocks, and the rules for which records of a block survive.
 //!
 //! Lookups, merges and the memtable all use [`resolve`]. From one block's records in log order, it computes the same
-//! entries that the in-memory map would have ([`super::super::older`]). A record can therefore be inserted without a
+//! entries that applying them one by one would give. A record can therefore be inserted without a
 //! lookup. Records that cannot be resolved yet, because older ones are elsewhere, are kept: a move waits for the
 //! version that it moves.
 //!
@@ -13,8 +13,8 @@ use gemel_array::Location;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 
-use super::super::older::is_kept;
 use super::super::{KeyedSince, MapEntry, MapValue};
+use gemel_store_api::is_shown;
 
 /// A log record for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl Row {
 }
 
 /// A block's key.
-pub(super) type Key = (VolumeId, u64);
+pub type Key = (VolumeId, u64);
 
 /// The key that follows another in its volume.
 pub(super) fn after((volume, address): Key) -> Key {
@@ -94,9 +94,13 @@ pub(super) fn after((volume, address): Key) -> Key {
 }
 
 /// The keys of a volume. No block has the greatest address.
-pub(super) fn keys_of(volume: VolumeId) -> std::ops::Range<Key> {
+#[must_use]
+pub fn keys_of(volume: VolumeId) -> std::ops::Range<Key> {
     (volume, 0)..(volume, u64::MAX)
 }
+
+/// The keys of all volumes.
+pub const ALL_KEYS: std::ops::Range<Key> = (VolumeId(0), 0)..END_OF_KEYS;
 
 /// Greater than every key.
 pub(super) const END_OF_KEYS: Key = (VolumeId(u32::MAX), u64::MAX);
@@ -239,6 +243,17 @@ fn release_unshown(history: &History, found: &mut Resolved) {
             next = Some(record.version);
         }
     }
+}
+
+/// Whether the entry of version `entry`, followed by one of version `next`, is kept for these snapshots.
+pub(super) fn is_kept(snapshots: &[Version], entry: Version, next: Version) -> bool {
+    if mutant::is(Mutant::OlderVersionFreed) {
+        return snapshots.iter().any(|snapshot| entry < *snapshot && *snapshot < next);
+    }
+    if mutant::is(Mutant::DropFreesShared) {
+        return snapshots.iter().filter(|snapshot| (entry..next).contains(snapshot)).count() == 1;
+    }
+    is_shown(snapshots, entry, next)
 }
 
 /// The entry that the view at `at` shows, given the result of resolving all records.

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::Version;
 
 /// The blocks of a volume that are certainly allocated.
@@ -24,14 +25,16 @@ pub(super) struct AllocationCache {
     mixed: BTreeMap<u64, Box<[u64; WORDS]>>,
     /// The next candidate for eviction.
     forget_next: u64,
+    /// A block without a mark may have data.
+    pub(super) is_partial: bool,
 }
 
 impl AllocationCache {
     /// Sets the volume's newest snapshot. Overwriting older data then needs new space, so a newer snapshot clears the
     /// marks. If the newest snapshot was deleted, the marks stay valid.
     pub(super) fn set_floor(&mut self, newest: Option<Version>) {
-        if newest > self.floor {
-            *self = Self::default();
+        if newest > self.floor && !mutant::is(Mutant::OlderVersionNotReserved) {
+            self.forget_all();
         }
         self.floor = newest;
     }
@@ -156,6 +159,11 @@ impl AllocationCache {
         self.mixed.len()
     }
 
+    /// Clears all marks.
+    pub(super) fn forget_all(&mut self) {
+        *self = Self { floor: self.floor, is_partial: true, ..Self::default() };
+    }
+
     /// Evicts `count` partly known regions.
     pub(super) fn forget(&mut self, count: usize) {
         (0..count.min(self.mixed.len())).for_each(|_| self.forget_one(NO_REGION));
@@ -166,7 +174,7 @@ impl AllocationCache {
         let mut in_turn = self.mixed.range(self.forget_next..).chain(&self.mixed).map(|(number, _)| *number);
         if let Some(number) = in_turn.find(|number| *number != but) {
             self.mixed.remove(&number);
-            self.forget_next = number + 1;
+            (self.forget_next, self.is_partial) = (number + 1, true);
         }
     }
 

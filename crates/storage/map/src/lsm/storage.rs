@@ -3,10 +3,13 @@
 //! A table is written once, from its first block to its last, and is immutable. Its number is never reused. The pool
 //! stores each table in segments. The tree does not depend on a runtime: it waits only for the futures of this trait.
 
-use std::future::Future;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::{Future, ready};
 
 use bytes::Bytes;
 
+use gemel_base::units::BLOCK_SIZE;
 use gemel_store_api::StoreError;
 
 /// The number of a table. It is never reused within a pool.
@@ -34,18 +37,11 @@ pub trait TableStorage: 'static {
         _bytes: usize,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        std::future::ready(work())
+        ready(work())
     }
 
     /// Whether new tables may store runs of blocks as one row, which earlier releases cannot read.
-    #[doc(hidden)]
     fn allows_runs(&self) -> bool {
-        false
-    }
-
-    /// Whether the caller merges ranges, so that flushes must note where that pays. Earlier releases cannot read those notes.
-    #[doc(hidden)]
-    fn merges_ranges(&self) -> bool {
         false
     }
 
@@ -54,4 +50,39 @@ pub trait TableStorage: 'static {
 
     /// Finishes a table, and completes when it is readable. It need not be durable until a manifest that lists it is.
     fn finish(&self, table: TableId) -> impl Future<Output = Result<(), StoreError>> + 'static;
+}
+
+/// Tables in memory, for a map whose disks must not be written.
+#[derive(Default)]
+pub struct MemoryTables(RefCell<BTreeMap<TableId, Vec<u8>>>);
+
+impl TableStorage for MemoryTables {
+    fn read(
+        &self,
+        table: TableId,
+        first: u32,
+        count: u32,
+    ) -> impl Future<Output = Result<Bytes, StoreError>> + 'static {
+        let (tables, start) = (self.0.borrow(), first as usize * BLOCK_SIZE);
+        let blocks = tables.get(&table).and_then(|all| all.get(start..start + count as usize * BLOCK_SIZE));
+        ready(blocks.map(Bytes::copy_from_slice).ok_or(StoreError::Offline))
+    }
+
+    fn append(
+        &self,
+        table: TableId,
+        blocks: Bytes,
+    ) -> impl Future<Output = Result<(), StoreError>> + 'static {
+        self.0.borrow_mut().entry(table).or_default().extend_from_slice(&blocks);
+        ready(Ok(()))
+    }
+
+    fn abandon(&self, table: TableId) {
+        self.0.borrow_mut().remove(&table);
+    }
+
+    fn finish(&self, table: TableId) -> impl Future<Output = Result<(), StoreError>> + 'static {
+        self.0.borrow_mut().entry(table).or_default().shrink_to_fit();
+        ready(Ok(()))
+    }
 }

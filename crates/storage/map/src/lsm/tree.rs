@@ -86,22 +86,22 @@ impl TreeOptions {
 
     /// Adds levels until a merge into the bottom, which rewrites all of `blocks`, brings a fair share of them. Fewer levels than
     /// usual are a deliberate choice, and stay.
-    #[doc(hidden)]
     #[must_use]
-    pub fn with_levels_for(mut self, blocks: u64) -> Self {
+    pub fn with_levels_for(self, blocks: u64) -> Self {
         /// The bottom is at most this many times as large as the levels above can get.
         const MAX_BOTTOM_RATIO: u64 = 16;
         const MAX_TIERS: u8 = 8;
+        let mut tree = self;
         let held = |tree: &Self| {
             (tree.memtable_statements * tree.last_tier_runs) as u64
                 * (tree.tier_runs as u64).pow(u32::from(tree.tiers) - 1)
         };
-        while (Self::default().tiers..MAX_TIERS).contains(&self.tiers)
-            && held(&self) * MAX_BOTTOM_RATIO < blocks
+        while (Self::default().tiers..MAX_TIERS).contains(&tree.tiers)
+            && held(&tree) * MAX_BOTTOM_RATIO < blocks
         {
-            self.tiers += 1;
+            tree.tiers += 1;
         }
-        self
+        tree
     }
 
     /// The maximum memory of a tree with `blocks` blocks.
@@ -121,6 +121,20 @@ impl TreeOptions {
     fn memtable_bytes(&self) -> usize {
         Self::MAX_MEMTABLES * self.memtable_statements * LOG_RECORD_BYTES
     }
+}
+
+/// Scales `options` to a pool for `blocks` blocks of volumes, whose segments hold `segment_blocks` each.
+///
+/// A table fits in one segment, and a memtable maps a small part of the pool.
+#[must_use]
+pub fn scaled(options: &TreeOptions, blocks: u64, segment_blocks: u64) -> TreeOptions {
+    TreeOptions {
+        // The footer is at most a twelfth.
+        table_blocks: ((segment_blocks * 7 / 8) as u32).clamp(1, options.table_blocks),
+        memtable_statements: options.memtable_statements.min((blocks as usize / 12).max(1024)),
+        ..options.clone()
+    }
+    .with_levels_for(blocks)
 }
 
 /// A merge in progress. The output run precedes its inputs in the list of runs.
@@ -211,7 +225,13 @@ pub(super) struct State {
     pub(super) retired: Retired,
     /// The size of the tables' records in a manifest.
     pub(super) table_bytes: u64,
-    /// Whether snapshots or volumes were deleted since a full compaction was last announced.
+    /// The data blocks of all tables.
+    pub(super) data_blocks: u64,
+    /// Whether every release that may open the pool reads hints.
+    pub(super) saves_hints: bool,
+    /// The number of changes after which only a merge makes the volumes' counts exact.
+    pub(super) inexact_changes: u64,
+    /// Whether snapshots or volumes were deleted since the deletions were last taken.
     pub(super) has_dropped: bool,
     /// Blocks covered by multi-block holes since then.
     pub(super) unmapped: u64,
@@ -241,6 +261,9 @@ impl State {
             was_overtaken: false,
             retired: Retired::default(),
             table_bytes: 0,
+            data_blocks: 0,
+            saves_hints: false,
+            inexact_changes: 0,
             has_dropped: false,
             unmapped: 0,
             unmapped_alone: 0,
@@ -270,6 +293,7 @@ impl State {
         known.changes += u64::from(has_gone);
         self.has_dropped |= has_gone;
         if has_gone {
+            self.inexact_changes += 1;
             known.snapshot_dropped_at = self.next_table;
         }
         known.space.set_floor(known.history.newest_snapshot());
@@ -295,6 +319,7 @@ impl State {
             // constantly.
             self.late_records += u64::from(is_late && !record.is_move);
             state.changes += u64::from(!record.is_move);
+            state.space.is_partial |= is_late && !record.is_move || record.value.is_compressed();
             if record.value.is_compressed() {
                 state.space.clear(address, address + 1, limit);
                 record.counts = !record.is_move;
@@ -311,6 +336,8 @@ impl State {
                 record.counts = !(state.history.snapshots.is_empty() && state.space.has(address, None));
                 state.in_memory += u64::from(record.counts);
             }
+            let is_plain = record.place().is_some_and(|place| !place.is_packed());
+            self.inexact_changes += u64::from(!is_plain || record.counts && state.space.is_partial);
             record.place().into_iter().for_each(|place| references.gained(place));
             let row = Row { volume, start: address, end: address + 1, order: 0, record };
             self.active.insert(row, &state.history, &mut self.found);
@@ -342,6 +369,7 @@ impl State {
         state.changes += 1;
         state.space.mark_all(blocks, extent.version, self.options.mixed_regions);
         state.in_memory += extent.blocks() - with_space;
+        self.inexact_changes += u64::from(with_space == 0 && state.space.is_partial);
         references.gained_rows(extent.place, extent.blocks() as u32);
         self.active.insert_extent((volume, first), extent, with_space == 0);
         self.bound_space();
@@ -365,7 +393,10 @@ impl State {
         }
         let limit = self.options.mixed_regions;
         let state = self.volumes.get_or_default(volume);
-        self.late_records += u64::from(state.observe(version, Some(snapshots)));
+        let is_late = state.observe(version, Some(snapshots));
+        self.late_records += u64::from(is_late);
+        state.space.is_partial |= is_late;
+        self.inexact_changes += 1;
         if !mutant::is(Mutant::SpaceKnownUnderHole) {
             state.space.clear(start, end, limit);
         }
@@ -393,6 +424,7 @@ impl State {
 
     pub(super) fn drop_volume(&mut self, volume: VolumeId) {
         self.has_dropped |= self.volumes.remove(&volume).is_some();
+        self.inexact_changes += 1;
         self.dropped.insert(volume);
         self.damage.trust(volume);
     }
@@ -434,17 +466,13 @@ impl State {
     /// Accounts for a table that was added to or removed from the tree: its older versions, and its size in the
     /// manifest.
     pub(super) fn count_older(&mut self, table: &Table, is_there: bool) {
-        let bytes = table.meta.saved_bytes();
-        self.table_bytes =
-            if is_there { self.table_bytes + bytes } else { self.table_bytes.saturating_sub(bytes) };
+        let count =
+            |sum: &mut u64, own: u64| *sum = if is_there { *sum + own } else { sum.saturating_sub(own) };
+        count(&mut self.table_bytes, table.meta.saved_bytes());
+        count(&mut self.data_blocks, table.meta.data_blocks.into());
         for summary in &table.meta.volumes {
             if let Some(state) = self.volumes.get_mut(&summary.volume) {
-                let older = if is_there {
-                    state.older + summary.older
-                } else {
-                    state.older.saturating_sub(summary.older)
-                };
-                state.older = older;
+                count(&mut state.older, summary.older);
             }
         }
     }

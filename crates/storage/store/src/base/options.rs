@@ -23,9 +23,9 @@ pub struct StoreOptions {
     /// The version through which holes may be purged, for volumes without a call to [`crate::Store::keep_holes_after`].
     /// Use the greatest version if no peer resyncs from this store, and the least if one may.
     pub forget_holes_through: Version,
-    /// The map is kept on disk if a full pool's map would need more memory than this.
+    /// The configured memory for the map. See [`gemel_space::PoolShape::map_memory_bytes`].
     pub map_memory_bytes: u64,
-    /// The settings of the on-disk map.
+    /// The settings of the map. Its memtables and tables are scaled down in a small pool.
     pub tree: TreeOptions,
     /// Whether the capacity tier's disks have to seek. The store then reads ahead, writes tall stripes, and does its
     /// background work in large pieces.
@@ -33,7 +33,7 @@ pub struct StoreOptions {
 }
 
 impl StoreOptions {
-    /// Sets the memory for the map. It holds the whole map if that fits, and otherwise caches for the on-disk map.
+    /// Sets the memory for the map's memtables and caches.
     #[must_use]
     pub fn with_map_memory(self, bytes: u64) -> Self {
         Self { map_memory_bytes: bytes, tree: TreeOptions::within(bytes), ..self }

@@ -16,13 +16,13 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::batch::{BatchHeader, BatchKind};
+use gemel_format::block::Block;
+use gemel_format::frames::{bytes_of, recover};
 use gemel_format::headers::{Found, HeaderSearch};
 use gemel_format::mac::Authenticator;
+use gemel_format::pack;
 
 use crate::base::env::Env;
-use crate::format::block::Block;
-use crate::format::frames::{bytes_of, recover};
-use crate::format::pack;
 use crate::state::segments::{Segment, SegmentState};
 
 /// The columns of one segment.

@@ -13,7 +13,7 @@ use std::rc::{Rc, Weak};
 use gemel_array::Location;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_map::{Lineage, Map};
+use gemel_map::Lineage;
 use gemel_store_api::StoreError;
 
 use crate::base::budget::Share;
@@ -75,7 +75,7 @@ impl Defragmenter {
                 }
                 let turn = self.env.budget.turn(SHARE);
                 let map_changes =
-                    self.contents.borrow().map.changed_since(volume, since, Version::GREATEST, at, 1);
+                    self.contents.borrow().map.tree.changed_since(volume, since, Version::GREATEST, at, 1);
                 let changes = map_changes.await?;
                 next = changes.next;
                 if let Some(changed) = changes.runs.first().filter(|run| run.is_mapped) {

@@ -8,7 +8,7 @@ use super::Store;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Activity {
-    /// Blocks of an on-disk map that lookups found in the cache. The cleaner's lookups do not count.
+    /// Blocks of the map that lookups found in the cache. The cleaner's lookups do not count.
     pub map_cache_hits: u64,
     /// Blocks that they had to read.
     pub map_cache_misses: u64,
@@ -24,8 +24,7 @@ impl Store {
     pub fn activity(&self) -> Activity {
         let parts = self.parts();
 
-        let lookups = parts.contents.borrow().tree().map(|map| map.tree().cache_counts());
-        let (map_cache_hits, map_cache_misses) = lookups.unwrap_or_default();
+        let (map_cache_hits, map_cache_misses) = parts.contents.borrow().tree().cache_counts();
         Activity {
             map_cache_hits,
             map_cache_misses,

@@ -14,15 +14,14 @@ use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_format::batch::{Content, Entry};
-use gemel_map::Map;
+use gemel_format::block::{Item, aligned, record_block};
 use gemel_map::lsm::Effort;
 use gemel_store_api::{BlockWrite, MAX_SNAPSHOT_RECORD_BYTES, StoreError};
 
 use super::Store;
 use crate::base::statistics::add;
-use crate::format::block::{Item, aligned, record_block};
 use crate::io::log::Record;
-use crate::state::contents::{VolumeState, has_tree};
+use crate::state::contents::VolumeState;
 use crate::state::copies::PinnedBlocks;
 
 impl Store {
@@ -45,7 +44,7 @@ impl Store {
         written: impl Iterator<Item = Range<u64>> + Clone,
     ) {
         // Loading one region may evict another.
-        for round in (0..MAX_SPACE_LOOKUPS).filter(|_| has_tree(&self.parts().contents)) {
+        for round in 0..MAX_SPACE_LOOKUPS {
             let margin = if round == 0 { self.parts().space.margin(volume) } else { 0 };
             let unknown = self.unknown_space(volume, written.clone(), margin);
             if unknown.is_empty() {
@@ -53,11 +52,10 @@ impl Store {
             }
             let learn = |blocks: Range<u64>| {
                 let contents = self.parts().contents.borrow();
-                let map = contents.tree()?.tree();
-                Some(map.learn_space(volume, BlockAddress(blocks.start), blocks.end - blocks.start))
+                contents.tree().learn_space(volume, BlockAddress(blocks.start), blocks.end - blocks.start)
             };
             // A block whose lookup fails counts as new. Boxed, because its state would enlarge every write's future.
-            let _ = Box::pin(join_all(unknown.into_iter().filter_map(learn))).await;
+            let _ = Box::pin(join_all(unknown.into_iter().map(learn))).await;
         }
     }
 
@@ -67,9 +65,11 @@ impl Store {
         volume: VolumeId,
         written: impl Iterator<Item = Range<u64>> + Clone,
     ) {
-        let lacking =
-            || self.unknown_space(volume, written.clone(), 0).iter().map(|new| new.end - new.start).sum();
+        let lacking = || {
+            self.unknown_space(volume, written.clone(), 0).iter().map(|new| new.end - new.start).sum::<u64>()
+        };
         let parts = self.parts();
+        parts.compaction.wait_for_counts(|| lacking() > 0).await;
         // Overwritten compressed blocks count until a merge.
         let is_releasing = || {
             let has_savings = parts.contents.borrow().saved_blocks(None) > 0;
@@ -88,7 +88,7 @@ impl Store {
         }
     }
 
-    /// Overwritten compressed blocks count until the write has settled, and in an on-disk map until a merge. A quota or a
+    /// Overwritten compressed blocks count until the write has settled, and then until a merge. A quota or a
     /// reservation must not fail a write for that, so it waits. So does an overwrite that needs space only at the peer.
     async fn wait_for_release(
         &self,
@@ -105,7 +105,8 @@ impl Store {
                 && lacking() == 0
         };
         let awaits_release = |is_allocating: bool| {
-            is_allocating || self.volume_saved_bytes(volume) > 0 && parts.compaction.request_release(volume)
+            is_allocating
+                || self.volume_saved_bytes(volume) > 0 && parts.compaction.request_merge(Effort::Thorough)
         };
         while written > 0
             && (space.is_allocating(volume).is_some() || awaits_peer())
@@ -135,7 +136,7 @@ impl Store {
         let newest = state.snapshots.newest();
         for address in written.flatten() {
             match unknown.last_mut() {
-                _ if contents.map.has_space(volume, BlockAddress(address), newest) => {}
+                _ if contents.map.tree.has_space(volume, BlockAddress(address), newest) => {}
                 Some(last) if last.end == address => last.end += 1,
                 _ => unknown.push(address..address + 1),
             }
@@ -187,7 +188,7 @@ impl Store {
         let (mut demand, mut binder, mut written) = (Demand::default(), Binder::default(), 0);
         let mut count_new = |state: &VolumeState, blocks: Range<u64>| {
             let before = demand.reserved;
-            contents.map.have_space(volume, blocks, newest, |address, has_space| {
+            contents.map.tree.have_space(volume, blocks, newest, |address, has_space| {
                 demand.add(state, address, is_current && has_space)
             });
             (demand.reserved - before) as u32

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, HashMap};
 use gemel_array::{Location, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, BlockIdentity, VolumeId};
-use gemel_map::{Map, MapEntry, MapValue, MemoryMap, savings};
-use gemel_store_api::{StoreError, is_shown};
+use gemel_map::{MapEntry, MapValue, savings};
+use gemel_store_api::StoreError;
 
 use super::Store;
-use crate::state::contents::{Contents, has_tree};
+use crate::state::contents::Contents;
 use crate::state::segments::{Segment, SegmentState, SegmentTable};
 
 impl Store {
@@ -18,30 +18,23 @@ impl Store {
     /// # Errors
     /// A description of the first inconsistency.
     pub async fn audit(&self) -> Result<(), String> {
-        let is_tree = {
-            let contents = self.parts().contents.borrow();
-            if let Some(map) = contents.map.memory() {
-                audit_map(&contents, &self.parts().segments.table(), map)?;
-            }
-            audit_sums(&contents)?;
-            contents.tree().is_some()
-        };
+        audit_sums(&self.parts().contents.borrow())?;
         let last_number = self.parts().log.position().last_number;
         for (index, segment) in self.parts().segments.table().iter() {
             if segment.last_batch > last_number {
                 return Err(format!("{index:?} holds batch {} of {last_number}", segment.last_batch));
             }
         }
-        if is_tree { self.audit_tree(false).await } else { Ok(()) }
+        self.audit_tree(false).await
     }
 
-    /// Like [`Store::audit`], but requires exact counts from an on-disk map. Call it right after a full compaction.
+    /// Like [`Store::audit`], but requires exact counts. Call it right after [`Store::merge_map`].
     ///
     /// # Errors
     /// As [`Store::audit`].
     pub async fn audit_exactly(&self) -> Result<(), String> {
         self.audit().await?;
-        if has_tree(&self.parts().contents) { self.audit_tree(true).await } else { Ok(()) }
+        self.audit_tree(true).await
     }
 
     /// Checks that the tree's entries point into segments in use, that no location is used twice, and that no segment's
@@ -55,10 +48,7 @@ impl Store {
         let (mut live, mut places, mut lost) = (BTreeMap::new(), SeenLocations::default(), 0);
         let mut next = Some((VolumeId(0), 0));
         while let Some(from) = next {
-            let part = match self.parts().contents.borrow().tree() {
-                Some(map) => map.data_entries(from),
-                None => return Ok(()),
-            };
+            let part = self.parts().contents.borrow().tree().data_entries(from);
             let (entries, rest) = match part.await {
                 Ok(part) => part,
                 // An unreadable map cannot be audited.
@@ -66,7 +56,6 @@ impl Store {
                 Err(error) => return Err(error.to_string()),
             };
             let (contents, segments) = (self.parts().contents.borrow(), self.parts().segments.table());
-            let Some(map) = contents.tree() else { return Ok(()) };
             for (volume, address, entry) in entries {
                 if !contents.volumes.contains_key(&volume) {
                     return Err(format!("{address:?} belongs to {volume:?}, which does not exist"));
@@ -75,7 +64,7 @@ impl Store {
                     lost += 1;
                     continue;
                 }
-                let Some(place) = map.location_of(&entry) else {
+                let Some(place) = contents.map.location_of(&entry) else {
                     return Err(format!("{volume:?} {address:?} is in a past generation of its segment"));
                 };
                 let may_lie_there = places.take(&segments, (volume, address), &entry, place);
@@ -95,14 +84,14 @@ impl Store {
             return Ok(());
         }
         let (contents, segments) = (self.parts().contents.borrow(), self.parts().segments.table());
-        let is_exact = is_exact && contents.tree().is_some_and(|map| map.tree().is_one_run());
+        let is_exact = is_exact && contents.tree().is_one_run();
         for (index, segment) in segments.iter().filter(|(_, segment)| !segment.is_emptied) {
             let referenced: u32 = live.get(&index).copied().unwrap_or(0);
             if segment.live_blocks < referenced || is_exact && segment.live_blocks > referenced {
                 return Err(format!("{index:?} counts {} blocks, has {referenced}", segment.live_blocks));
             }
         }
-        let used = contents.map.total_mapped_blocks() + contents.map.total_held_blocks();
+        let used = contents.map.tree.total_mapped_blocks() + contents.map.tree.total_held_blocks();
         let shown = places.entries + lost;
         if used < shown || is_exact && used > shown {
             return Err(format!("{used} blocks are counted, but {shown} exist"));
@@ -155,58 +144,18 @@ impl SeenLocations {
     }
 }
 
-fn audit_map(contents: &Contents, segments: &SegmentTable, map: &MemoryMap) -> Result<(), String> {
-    let mut live: BTreeMap<SegmentIndex, u32> = BTreeMap::new();
-    let mut places = SeenLocations::default();
-    for (volume, address, entry, place) in map.data_entries() {
-        if !places.take(segments, (volume, address), &entry, place) {
-            return Err(format!("{place:?} of {volume:?} {address:?} is used twice"));
-        }
-        if !contents.volumes.contains_key(&volume) {
-            return Err(format!("{address:?} belongs to {volume:?}, which does not exist"));
-        }
-        *live.entry(place.segment()).or_default() += 1;
-    }
-    if segments.savings() != places.savings || contents.volumes.totals()[1] > places.savings {
-        return Err(format!(
-            "segments save {}, volumes {:?}, blocks {}",
-            segments.savings(),
-            contents.volumes.totals(),
-            places.savings
-        ));
-    }
-    for (volume, address, entry) in map.older_entries() {
-        let version = entry.version;
-        let snapshots = contents.volumes.get(&volume).map_or(&[][..], |state| state.snapshots.versions());
-        let next = map.next_version(volume, address, version);
-        if !next.is_some_and(|next| is_shown(snapshots, version, next)) {
-            return Err(format!(
-                "{version:?} of {volume:?} {address:?} is kept, next {next:?}, for none of {snapshots:?}"
-            ));
-        }
-    }
-    for (index, segment) in segments.iter() {
-        let referenced = live.get(&index).copied().unwrap_or(0);
-        if segment.live_blocks != referenced {
-            return Err(format!("{index:?} counts {} blocks, has {referenced}", segment.live_blocks));
-        }
-        let may_be_live = matches!(segment.state, SegmentState::Open | SegmentState::Sealed);
-        if referenced > 0 && !may_be_live {
-            return Err(format!("{index:?} is {:?} and holds {referenced} blocks", segment.state));
-        }
-    }
-    Ok(())
-}
-
 /// Checks that the per-volume counts add up to the totals.
 fn audit_sums(contents: &Contents) -> Result<(), String> {
-    let mapped: u64 = contents.volumes.keys().map(|volume| contents.map.mapped_blocks(*volume)).sum();
-    let held: u64 = contents.volumes.keys().map(|volume| contents.map.held_blocks(*volume)).sum();
-    if held != contents.map.total_held_blocks() {
-        return Err(format!("{held} blocks are held by volume, {} in all", contents.map.total_held_blocks()));
+    let mapped: u64 = contents.volumes.keys().map(|volume| contents.map.tree.mapped_blocks(*volume)).sum();
+    let held: u64 = contents.volumes.keys().map(|volume| contents.map.tree.held_blocks(*volume)).sum();
+    if held != contents.map.tree.total_held_blocks() {
+        return Err(format!(
+            "{held} blocks are held by volume, {} in all",
+            contents.map.tree.total_held_blocks()
+        ));
     }
-    if mapped != contents.map.total_mapped_blocks() {
-        return Err(format!("{mapped} blocks by volume, {} in all", contents.map.total_mapped_blocks()));
+    if mapped != contents.map.tree.total_mapped_blocks() {
+        return Err(format!("{mapped} blocks by volume, {} in all", contents.map.tree.total_mapped_blocks()));
     }
     Ok(())
 }

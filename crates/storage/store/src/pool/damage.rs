@@ -61,9 +61,10 @@ impl Store {
         for (volume, blocks) in record.blocks.into_iter().filter(|(_, blocks)| !blocks.is_empty()) {
             self.parts().damage.noted.borrow_mut().entry(volume).or_default().insert(blocks);
         }
-        if let Some(map) = self.parts().contents.borrow().tree() {
-            record.tables.into_iter().for_each(|table| map.tree().note_damaged(TableId(table)));
-        }
+        record
+            .tables
+            .into_iter()
+            .for_each(|table| self.parts().contents.borrow().tree().note_damaged(TableId(table)));
     }
 
     /// Gives each clone the blocks of its ancestors too, and leaves out volumes that no longer exist.

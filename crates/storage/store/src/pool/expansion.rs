@@ -1,4 +1,4 @@
-//! Expands an open pool, and moves a map that has outgrown its memory to the disks.
+//! Expands an open pool.
 //!
 //! `array::expansion` commits the new geometry. The new space can be used at once (`space`), and `restripe` rewrites
 //! the existing data across all disks.
@@ -9,15 +9,11 @@ use gemel_array::{ExpandError, NewDisks, Tier};
 use gemel_base::event::Severity;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::DiskProperties;
-use gemel_map::lsm::TreeOptions;
 use gemel_message::message;
 use gemel_space::PoolShape;
 
 use super::{Parts, Store};
-use crate::state::contents::has_tree;
-use crate::state::conversion::{Conversion, keeps_tree, tree_options};
-use crate::state::map::StoreMap;
-use crate::state::tables::first_table;
+use crate::state::map::tree_options;
 
 /// What an expansion changes. Pairs are the values before and after.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +35,7 @@ pub struct Expansion {
     pub restripe_bytes: u64,
     /// The space of all disks that stays unused, because another disk of their tier is smaller.
     pub unused_bytes: u64,
-    /// Whether the map moves from memory to the disks.
+    /// Always false: the map is on the disks at every size.
     pub moves_map: bool,
     /// Whether earlier releases can open the pool before, but not after.
     pub raises_format: bool,
@@ -70,9 +66,7 @@ impl Store {
         let record = array.plan_expansion((tier, adds_parity), new, unused_bytes)?;
         let (geometry, slots) = (record.geometry, record.slots(Tier::Capacity));
         let segments = record.segment_count(Tier::Capacity);
-        let mut planned =
-            PoolShape { geometry, slots, parity: record.parity, segments, ..parts.space.shape() };
-        planned.has_tree |= planned.outgrows_memory(parts.env.options.map_memory_bytes);
+        let planned = PoolShape { geometry, slots, parity: record.parity, segments, ..parts.space.shape() };
         let fast_bytes =
             |slots, segments| u64::from(segments) * planned.segment_blocks(slots) * BLOCK_SIZE as u64;
         let parity =
@@ -93,7 +87,7 @@ impl Store {
             ),
             restripe_bytes: if disks.1 > disks.0 { usage.used_bytes } else { 0 },
             unused_bytes: sizes.iter().map(|(tier, bytes)| bytes - smallest(*tier).unwrap_or(*bytes)).sum(),
-            moves_map: planned.has_tree && !has_tree(&parts.contents),
+            moves_map: false,
             raises_format: array.format_version() < record.format,
         })
     }
@@ -119,9 +113,6 @@ impl Store {
         let parts = self.parts();
         let _one_at_a_time = self.lock_expansion().await;
         parts.env.array.expand(new, adds_parity, || parts.adopt_geometry()).await?;
-        if !has_tree(&parts.contents) && keeps_tree(&parts.env.array, &parts.env.options) {
-            parts.convert_map().await;
-        }
         parts.env.report(
             Severity::Info,
             "pool-expanded",
@@ -136,41 +127,11 @@ impl Parts {
     fn adopt_geometry(self: &Rc<Self>) {
         let array = &self.env.array;
         self.segments.grow(array);
-        if let Some(map) = self.contents.borrow().tree() {
-            let TreeOptions { table_blocks, tiers, .. } = tree_options(array, &self.env.options);
-            map.tree().set_table_blocks(table_blocks);
-            map.tree().set_tiers(tiers);
-        }
+        self.contents.borrow().tree().resize(|options| *options = tree_options(array, &self.env.options));
         self.bitmaps.enable();
         self.restripe.start();
         self.tiering.start();
         self.env.work.notify();
         self.env.progress.notify();
-    }
-
-    /// Converts the map of an open pool. Reads continue, and writes wait.
-    async fn convert_map(self: &Rc<Self>) {
-        let _no_checkpoint = self.checkpoints.lock().await;
-        let _paused = self.log.pause();
-        self.env.progress.until(|| !self.log.has_batches_in_flight() || self.env.is_stopped()).await;
-        let mut conversion = Conversion::begin(
-            &self.contents.borrow(),
-            &mut self.segments.references(),
-            &self.env.array,
-            &self.env.options,
-        );
-        while conversion.step(&self.contents.borrow(), &mut self.segments.references()) {
-            self.env.runtime.give_way().await;
-        }
-        if self.env.is_stopped() {
-            return;
-        }
-        let tree = conversion.tree;
-        tree.tables().attach(&self.compaction);
-        tree.tree().number_tables_from(first_table(self.log.position().incarnation, &*self.env.runtime));
-        self.contents.borrow_mut().map = StoreMap::Tree(tree);
-
-        self.bitmaps.enable();
-        self.compaction.start();
     }
 }

@@ -7,17 +7,20 @@
 
 use bytes::Bytes;
 
+use futures::FutureExt;
 use gemel_array::{Geometry, Location};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
-use gemel_format::batch::{BatchHeader, HeaderError, sign};
+use gemel_format::batch::{BatchHeader, HeaderError, SegmentUse, sign};
 use gemel_format::root::Root;
-use gemel_map::{Map, MemoryMap, SavePosition};
+use gemel_map::MapEntry;
+use gemel_map::lsm::{ALL_KEYS, Key, TreeOptions};
 
-use crate::state::codec::{CapturedTable, Decoder, encode_end, encode_volumes};
+use crate::state::codec::{CapturedTable, Decoder, PageEncoder, encode_end, encode_volumes};
 use crate::state::contents::Contents;
 use crate::state::map::StoreMap;
 use crate::state::segments::SegmentTable;
+use crate::state::tables::PoolTables;
 
 /// Fuzzes a superblock and its root. The first byte selects whether the checksum is corrected, and whether the rest is
 /// only the root.
@@ -41,39 +44,51 @@ pub fn batch_header(data: &[u8]) {
         return;
     }
     assert!(places.iter().all(|place| place.is_within(&GEOMETRY)));
-    let segments = SegmentTable::new(&GEOMETRY).iter().map(|(_, segment)| *segment).collect();
-    let (mut contents, mut segments) = (Contents::blank(), SegmentTable::restore(segments, 1));
-    segments.observe(header.place, header.members, header.number);
+    let mut segments = SegmentTable::new(&GEOMETRY);
+    let mut contents = Contents::new(StoreMap::new(PoolTables::default(), TreeOptions::default(), &segments));
     for next in header.heads.iter().filter_map(|head| head.next) {
         segments.observe(next, header.members, 0);
     }
+    segments.observe(header.place, header.members, header.number);
     replay(&mut contents, &mut segments, &header);
-    assert_eq!(segments.recount(references(&contents.map).into_iter()), None);
     replay(&mut contents, &mut segments, &header);
-    assert_counts(&contents, &segments);
+    assert_counts(&contents, &mut segments, Vec::new());
 }
 
 /// Fuzzes the byte stream of a checkpoint. The first byte selects the size of the pieces in which it is read.
 pub fn checkpoint(data: &[u8]) {
     let Some((choice, stream)) = data.split_first() else { return };
-    let mut in_pieces = contents(stream, 1 + usize::from(*choice) * 16);
-    let mut at_once = contents(stream, stream.len().max(1));
+    let (in_pieces, at_once) =
+        (contents(stream, 1 + usize::from(*choice) * 16), contents(stream, stream.len().max(1)));
     for is_packed in [false, true] {
-        let encode =
-            |(contents, segments): &mut (Contents, SegmentTable)| encode(contents, segments, is_packed);
-        let encoded = at_once.as_mut().map(encode);
-        assert_eq!(in_pieces.as_mut().map(encode), encoded);
+        let encode = |decoded: &Decoded| encode(decoded, is_packed);
+        let encoded = at_once.as_ref().map(encode);
+        assert_eq!(in_pieces.as_ref().map(encode), encoded);
         let Some(encoded) = encoded else { return };
-        let again = contents(&encoded, BLOCK_SIZE);
-        assert!(again.is_some_and(|mut again| encode(&mut again) == encoded));
+        assert!(contents(&encoded, BLOCK_SIZE).is_some_and(|again| encode(&again) == encoded));
     }
-    let Some((mut found, mut segments)) = at_once else { return };
-    assert!(references(&found.map).iter().all(|place| place.is_within(&GEOMETRY)));
-    found.release_unshown(&mut segments);
-    if segments.recount(references(&found.map).into_iter()).is_none() {
-        assert_counts(&found, &segments);
+    // Only a stream with pages has entries. The rows of the others are on the disks.
+    let Some((found, mut segments, entries)) = at_once.filter(|(.., entries)| !entries.is_empty()) else {
+        return;
+    };
+    assert!(
+        entries.iter().filter_map(|(_, entry)| entry.value.place()).all(|place| place.is_within(&GEOMETRY))
+    );
+    // The map tells segments apart by their generations.
+    for (index, segment) in
+        Vec::from_iter(segments.iter().map(|(index, segment)| (index, *segment))).repeat(2)
+    {
+        segments.observe(
+            SegmentUse { segment: index, generation: u64::from(index.0) + 1 },
+            segment.members,
+            0,
+        );
     }
+    assert_counts(&found, &mut segments, entries);
 }
+
+/// A checkpoint, and the entries of its pages.
+type Decoded = (Contents, SegmentTable, Vec<(Key, MapEntry)>);
 
 fn root(bytes: &[u8], geometry: &Geometry) -> Option<Root> {
     let root = Root::decode(bytes)?;
@@ -117,44 +132,47 @@ fn position(header: &BatchHeader, place: Location) -> (usize, u32) {
 fn replay(contents: &mut Contents, segments: &mut SegmentTable, header: &BatchHeader) {
     let payload = Bytes::from_static(&[0; BLOCK_SIZE]);
     for (entry, place) in header.entries_with_places() {
-        let mut rest = Some(entry.clone());
-        while let Some(entry) = rest {
-            rest = contents.apply(&entry, place, Some(&payload), segments);
-        }
+        contents.apply(entry, place, Some(&payload), segments);
     }
 }
 
-fn contents(stream: &[u8], piece_bytes: usize) -> Option<(Contents, SegmentTable)> {
-    let mut decoder = Decoder::new(GEOMETRY, None);
+fn contents(stream: &[u8], piece_bytes: usize) -> Option<Decoded> {
+    let (mut decoder, mut entries) = (Decoder::new(GEOMETRY, Default::default()), Vec::new());
     for piece in stream.chunks(piece_bytes) {
         decoder.feed(piece).ok()?;
+        entries.extend(decoder.take_entries());
     }
-    decoder.finish()
+    decoder.finish().map(|(contents, segments)| (contents, segments, entries))
 }
 
-fn encode(contents: &mut Contents, segments: &SegmentTable, is_packed: bool) -> Vec<u8> {
-    contents.map.allow_packing(is_packed);
-    let mut bytes: Vec<u8> = CapturedTable::of(contents, segments, &[]).pieces().flatten().collect();
-    let table_bytes = bytes.len();
-    let mut next = Some(SavePosition::START);
+fn encode((contents, segments, entries): &Decoded, is_packed: bool) -> Vec<u8> {
+    let mut bytes = Vec::from_iter(CapturedTable::of(contents, segments, &[]).for_pages().pieces().flatten());
+    let (mut encoder, mut next) = (PageEncoder::default(), Some(ALL_KEYS.start));
+    encoder.may_pack = is_packed;
     while let Some(from) = next {
-        next = contents.map.save(from, |_, _| false, &mut bytes);
+        let rest = entries
+            .iter()
+            .filter(|(key, _)| *key >= from)
+            .map(|&((volume, at), entry)| (volume, at..at + 1, entry));
+        next = encoder.encode((rest.collect(), None), |_, _| false, &mut bytes);
     }
-    assert!((bytes.len() - table_bytes) as u64 <= contents.map.saved_bytes());
     encode_volumes(&mut bytes, contents);
     encode_end(&mut bytes);
     bytes
 }
 
-fn references(map: &StoreMap) -> Vec<Location> {
-    map.memory().into_iter().flat_map(MemoryMap::places).collect()
-}
-
-/// Asserts that the segments' live counts match the map.
-fn assert_counts(contents: &Contents, segments: &SegmentTable) {
-    let live: u64 = segments.iter().map(|(_, segment)| u64::from(segment.live_blocks)).sum();
-    assert_eq!(live, references(&contents.map).len() as u64);
-    assert!(live <= contents.used_blocks());
+/// Imports `entries`, and asserts that the segments' live counts match the map.
+fn assert_counts(contents: &Contents, segments: &mut SegmentTable, mut entries: Vec<(Key, MapEntry)>) {
+    let map = &contents.map;
+    map.adopt(&mut entries, segments);
+    let step = map.tree.import(async || Ok(std::mem::take(&mut entries))).now_or_never();
+    map.apply_merge_step(&step.and_then(Result::ok).expect("tables in memory work at once"), segments);
+    let (mut scan, mut references) = (map.tree.scan_references(), 0);
+    while let Some(Ok(Some(found))) = scan.next().now_or_never() {
+        references += found.places.into_iter().filter_map(|place| map.physical(place)).count() as u64;
+    }
+    assert_eq!(segments.iter().map(|(_, segment)| u64::from(segment.live_blocks)).sum::<u64>(), references);
+    assert!(references <= map.tree.total_mapped_blocks() + map.tree.total_held_blocks());
 }
 
 const REPAIR: u8 = 1;

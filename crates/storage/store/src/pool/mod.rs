@@ -27,7 +27,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_format::batch::{Content, Entry};
-use gemel_map::Map;
+use gemel_format::block::{Item, record_block};
 use gemel_map::lsm::TreeUsage;
 use gemel_message::{Message, ToMessage};
 use gemel_read_cache::ReadCache;
@@ -36,7 +36,6 @@ use gemel_store_api::{BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, 
 
 use crate::base::env::Env;
 use crate::base::statistics::Statistics;
-use crate::format::block::{Item, record_block};
 use crate::io::log::Log;
 use crate::io::read::BlockReader;
 use crate::io::unkeyed::UnkeyedReads;
@@ -162,7 +161,10 @@ impl Store {
         self.parts.env.stop();
         self.parts.env.array.changed().notify();
         if !self.parts.env.array.is_offline() {
-            let _ = self.parts.checkpoints.write().await;
+            // Pages can leave out only the holes that an earlier checkpoint has passed.
+            for _ in 0..=u8::from(self.parts.checkpoints.needs_pages()) {
+                let _ = self.parts.checkpoints.write().await;
+            }
         }
         // A late discard would destroy data written after the pool is reopened.
         let is_quiet = || !self.parts.segments.is_discarding();
@@ -254,16 +256,16 @@ impl Store {
     /// The currently allocated bytes of a volume. For a clone, only the data written to the clone itself.
     #[must_use]
     pub fn volume_used_bytes(&self, volume: VolumeId) -> u64 {
-        self.parts.contents.borrow().map.mapped_blocks(volume) * BLOCK_SIZE as u64
+        self.parts.contents.borrow().map.tree.mapped_blocks(volume) * BLOCK_SIZE as u64
     }
 
     /// Bytes that only a volume's snapshots reference.
     #[must_use]
     pub fn volume_snapshot_bytes(&self, volume: VolumeId) -> u64 {
-        self.parts.contents.borrow().map.held_blocks(volume) * BLOCK_SIZE as u64
+        self.parts.contents.borrow().map.tree.held_blocks(volume) * BLOCK_SIZE as u64
     }
 
-    /// Compacts an on-disk map into one run, after which all counts are exact. This reads and writes the whole map.
+    /// Compacts the map into one run, after which all counts are exact. This reads and writes the whole map.
     ///
     /// # Errors
     /// If the pool is offline or has too little space.
@@ -271,10 +273,10 @@ impl Store {
         self.parts.compaction.merge_all().await
     }
 
-    /// The memory and disk usage of an on-disk map.
+    /// The memory and disk usage of the map.
     #[must_use]
     pub fn map_usage(&self) -> Option<TreeUsage> {
-        self.parts.contents.borrow().tree().map(|map| map.tree().usage())
+        Some(self.parts.contents.borrow().tree().usage())
     }
 
     /// Counts since the pool was opened.

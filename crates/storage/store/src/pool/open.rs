@@ -69,7 +69,7 @@ impl Store {
         let identity = (array.pool(), array.log_key());
         let chain =
             Chain::new(identity, authenticator.clone(), &recovered.position, (segments, array.parity()));
-        let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES;
+        let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES || recovered.pages.is_some();
         let replayed_blocks = root
             .replay
             .map_or(0, |start| blocks_between(&recovered.segments, &array, &start, &recovered.position));
@@ -82,21 +82,22 @@ impl Store {
             root.joints.push(recovered.position);
         }
         let replay_from = root.replay.map_or(0, |start| start.last_number);
-        recovered.contents.map.allow_packing(array.allows(gemel_array::superblock::SHARING_FORMAT));
         let env = Env::new(array, runtime, options, events);
         let parts = Rc::new(Parts::connect(env, recovered.contents, recovered.segments, chain, replay_from));
         // The replayed log counts, because the next recovery would replay it again.
         parts.log.add_log_bytes(due_bytes.max(replayed_blocks * BLOCK_SIZE as u64));
+        parts.contents.borrow().map.tables().attach(&parts.compaction);
+        parts.rebuilder.resume();
+        if let Some(reference) = &recovered.pages {
+            let importing = recovery::import_pages(&parts.env.array, &parts.checkpoints, reference);
+            recovered.salvage.is_map_inconsistent = Box::pin(importing).await?;
+        }
         let store = Self {
             parts: parts.clone(),
             salvage: recovered.salvage,
             may_share: Rc::new(true.into()),
             expanding: Rc::default(),
         };
-        if let Some(map) = parts.contents.borrow().tree() {
-            map.tables().attach(&parts.compaction);
-        }
-        parts.rebuilder.resume();
         if parts.env.array.is_read_only() {
             return Ok((store, report));
         }
@@ -168,7 +169,7 @@ impl Parts {
         let reader = BlockReader::new(&env, &contents, &segments, &damage, &tiers, &unkeyed);
         let checkpoints = Checkpoints::new(&env, &contents, &segments, &space, &holes, &log, replay_from.into());
         let map_repair = MapRepair::new(&env, &contents, &segments, &log, &checkpoints);
-        let compaction = Compaction::new(&env, &contents, &segments, &space, &holes, &tiers, &log, &checkpoints, &map_repair);
+        let compaction = Compaction::new(&env, &contents, &segments, &space, &tiers, &log, &checkpoints, &map_repair);
         let checkpointer = Checkpointer::new(&env, &contents, &segments, &space, &log, &checkpoints, &map_repair, &compaction);
         let bitmaps = Bitmaps::new(&env, &contents, &segments, &space);
         let sharing = Sharing::new(&env, &contents, &segments, &space, &log, &reader);

@@ -16,11 +16,11 @@ use gemel_array::Location;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_format::batch::{Content, Entry};
-use gemel_map::{Lineage, Map, MapEntry, MapValue};
+use gemel_format::block::{Item, aligned};
+use gemel_map::{Lineage, MapEntry, MapValue};
 use gemel_store_api::StoreError;
 
 use super::Store;
-use crate::format::block::{Item, aligned};
 use crate::state::contents;
 use crate::state::map::StoreMap;
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
-use gemel_map::Map;
 use gemel_map::lsm::Effort;
 use gemel_space::{PoolState, bytes};
 use gemel_store_api::outlook::SpaceOutlook;
@@ -35,7 +34,7 @@ impl Store {
         PoolUsage {
             capacity_bytes: space.headroom().capacity_bytes,
             used_bytes: bytes(space.pool.used_blocks()),
-            snapshot_bytes: bytes(self.parts().contents.borrow().map.total_held_blocks()),
+            snapshot_bytes: bytes(self.parts().contents.borrow().map.tree.total_held_blocks()),
             free_segments: space.pool.free_segments() as u64,
             segments: space.shape().segments.into(),
         }
@@ -77,7 +76,7 @@ impl Store {
         let headroom = space.headroom();
         // The peer refuses writes in this pool's place, so no refusal here would ask for the space of deletions.
         let is_refusing = headroom.is_nearly_full();
-        if space.peer.poll_full_merge(headroom, self.parts().env.runtime.now())
+        if space.peer.poll_merge(headroom, self.parts().env.runtime.now())
             || is_refusing && self.parts().compaction.has_deleted(0)
         {
             self.parts().compaction.request_merge(Effort::Thorough);
@@ -121,11 +120,6 @@ impl Store {
     #[must_use]
     pub fn space_outlook(&self) -> SpaceOutlook {
         self.space().outlook()
-    }
-
-    /// For simulations: makes the pool reserve space, merge and write checkpoints as if its data disks had `bytes`.
-    pub fn set_nominal_size(&self, bytes: u64) {
-        self.space().pool.nominal_bytes.set(Some(bytes));
     }
 
     fn space(&self) -> &Space {

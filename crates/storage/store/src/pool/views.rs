@@ -10,7 +10,7 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::batch::Content;
-use gemel_map::{Lineage, Map};
+use gemel_map::Lineage;
 use gemel_store_api::{
     BlockRun, BlockWrite, ChangeLog, ChangedRun, Changes, LocalStore, MAX_ANCESTORS, Restore, SnapshotEntry,
     SnapshotStore, SnapshotSummary, StoreError, set_aside_of,
@@ -206,7 +206,7 @@ impl Store {
         let version = at.unwrap_or(Version::GREATEST);
         let contents = &self.parts().contents;
         let mut changes =
-            query(contents, volume, at, |map, _| map.changed_since(volume, since, version, from, limit))
+            query(contents, volume, at, |map, _| map.tree.changed_since(volume, since, version, from, limit))
                 .await?;
         let rollback = at.and_then(|at| contents.borrow().volumes.get(&volume)?.snapshots.rollback_at(at));
         if let Some(rollback) = rollback {
@@ -228,7 +228,7 @@ impl Store {
         let (mut offset, mut steps) = (0, 0u32);
         while offset < count {
             steps += 1;
-            // Yield regularly: lookups in an in-memory map never wait, and runs may be single blocks.
+            // Yield regularly: cached lookups never wait, and runs may be single blocks.
             if steps.is_multiple_of(RUNS_PER_SLICE) {
                 self.parts().env.runtime.give_way().await;
             }
@@ -236,8 +236,8 @@ impl Store {
             let run = query(&self.parts().contents, volume, at, |map, lineage| {
                 let is_undone = || lineage.views().nth(1).is_some_and(|next| next.volume == volume);
                 match mutant::is(Mutant::RollbackAllocationNotShown) && is_undone() {
-                    true => map.run_from(&Lineage::newest(volume), block),
-                    false => map.run_from(lineage, block),
+                    true => map.tree.run_from(&Lineage::newest(volume), block),
+                    false => map.tree.run_from(lineage, block),
                 }
             });
             let (length, mapped) = run.await?;
@@ -288,7 +288,7 @@ impl ChangeLog for Store {
         let history = {
             let contents = self.parts().contents.borrow();
             contents.view(volume, None)?;
-            contents.map.history_since(volume, since, from, count)
+            contents.map.tree.history_since(volume, since, from, count)
         };
         history.await
     }

@@ -19,10 +19,9 @@ part! {
 }
 
 impl Bitmaps {
-    /// Sets the budget for bitmaps if the map is on disk, and takes it from the map's cache. Indexes have priority.
+    /// Sets the budget for bitmaps, and takes it from the map's cache. Indexes have priority.
     pub(crate) fn enable(&self) {
         let (geometry, contents) = (self.env.array.geometry(), self.contents.borrow());
-        let Some(map) = contents.map.tree() else { return };
         let words = (geometry.disk_count * geometry.rows as usize).div_ceil(64);
         let bitmap_bytes = words * 8 + size_of::<(SegmentIndex, Tracked)>();
         let index_bytes = (self.space.shape().usable_blocks() / BLOCKS_PER_INDEX_BYTE) as usize;
@@ -33,7 +32,7 @@ impl Bitmaps {
         // This is called again after an expansion.
         let more = (liveness.max_bitmaps * bitmap_bytes).saturating_sub(liveness.budget_bytes);
         liveness.budget_bytes += more;
-        map.tree().shrink_cache(more);
+        contents.tree().shrink_cache(more);
     }
 
     /// Starts the scan that rebuilds bitmaps, if `segment` lacks one and the scan is due.
@@ -69,17 +68,19 @@ impl Bitmaps {
     async fn scan(&self) -> bool {
         let mut tables = {
             let (contents, mut segments) = (self.contents.borrow(), self.segments.references());
-            let Some(map) = contents.tree() else { return false };
             for index in (0..segments.count() as u32).map(SegmentIndex) {
                 if matches!(segments.get(index).state, SegmentState::Open | SegmentState::Sealed) {
                     segments.liveness.track(index, false);
                 }
             }
-            map.places_in_memory().for_each(|(first, rows)| segments.liveness.add_scanned(first, rows));
-            map.tree().scan_references()
+            contents
+                .map
+                .places_in_memory()
+                .for_each(|(first, rows)| segments.liveness.add_scanned(first, rows));
+            contents.tree().scan_references()
         };
         // The scan keeps merged tables from being freed, so it gives up before they can block compaction.
-        while !self.env.is_stopped() && self.space.has_room_to_merge() {
+        while !self.env.is_stopped() && self.space.has_room_for_step(1) {
             let found = match tables.next().await {
                 Ok(Some(found)) => found,
                 Ok(None) => return true,
@@ -87,7 +88,7 @@ impl Bitmaps {
             };
             {
                 let (contents, mut segments) = (self.contents.borrow(), self.segments.references());
-                let places = found.places.into_iter().filter_map(|place| contents.tree()?.physical(place));
+                let places = found.places.into_iter().filter_map(|place| contents.map.physical(place));
                 places.for_each(|place| segments.liveness.add_scanned(place, 1));
                 found
                     .with_lost_blocks

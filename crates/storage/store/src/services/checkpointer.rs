@@ -21,7 +21,6 @@ use crate::services::compaction::Compaction;
 use crate::services::map_repair::MapRepair;
 use crate::state::codec::SEGMENT_BYTES;
 use crate::state::contents::Contents;
-use crate::state::map::TreeMap;
 use crate::state::segments::Segments;
 use crate::state::space::Space;
 
@@ -55,7 +54,7 @@ impl Checkpointer {
     /// Writes a checkpoint if `is_wanted` holds, and still holds after any checkpoint in progress. Returns whether the
     /// caller should look for more work immediately.
     pub(crate) async fn write_if(self: &Rc<Self>, is_wanted: impl Fn() -> bool) -> bool {
-        if !is_wanted() || self.space.checkpoint_waits_for_compaction() {
+        if !is_wanted() || self.compaction.holds_off_checkpoints() {
             return false;
         }
         if self.checkpoints.is_locked() {
@@ -83,7 +82,7 @@ impl Checkpointer {
 
     /// Whether a checkpoint is being written or about to be.
     pub(crate) fn is_pending(&self) -> bool {
-        self.checkpoints.is_locked() || self.is_due() || self.space.checkpoint_waits_for_compaction()
+        self.checkpoints.is_locked() || self.is_due() || self.compaction.holds_off_checkpoints()
     }
 
     fn is_due(&self) -> bool {
@@ -93,18 +92,17 @@ impl Checkpointer {
     /// Whether a checkpoint is due regardless of free space.
     fn is_due_for_log(&self) -> bool {
         let contents = self.contents.borrow();
-        let is_due_for = |map: &TreeMap| {
-            // Compaction is waiting for its retired SSTables to be freed.
-            let is_short = self.space.is_table_budget_short();
-            // Copies fill a memtable with very little log, and each checkpoint lists all segments, which takes megabytes in
-            // a large pool.
-            let list_bytes = (self.segments.table().count() * SEGMENT_BYTES) as u64;
-            let is_worth_it = self.log.log_bytes() >= LOG_TO_TABLE_RATIO * list_bytes;
-            let memtables = if is_worth_it { 1 } else { TreeOptions::PRESSING_MEMTABLES };
-            map.tree().memtables() >= memtables || (is_short && map.tree().retired_tables() > 0)
-        };
+        // Compaction is waiting for its retired SSTables to be freed.
+        let is_short =
+            contents.retired_tables() > 0 && self.compaction.has_work() && self.space.is_table_budget_short();
+        // Copies fill a memtable with very little log, and each checkpoint lists all segments, which takes megabytes in
+        // a large pool.
+        let list_bytes = (self.segments.table().count() * SEGMENT_BYTES) as u64;
+        let is_worth_it = self.log.log_bytes() >= LOG_TO_TABLE_RATIO * list_bytes;
+        let memtables = if is_worth_it { 1 } else { TreeOptions::PRESSING_MEMTABLES };
         self.log.log_bytes() >= self.env.options.checkpoint_log_bytes
-            || contents.tree().is_some_and(is_due_for)
+            || contents.tree().memtables() >= memtables
+            || is_short
     }
 
     /// Whether free segments are short, and a checkpoint would free enough of them or hosts are about to run out.
@@ -130,9 +128,15 @@ impl Checkpointer {
     /// discards, or for reads in emptied segments; no new reads start there, and the disk timeout bounds each. `head` is
     /// the log head that lacks space: the cleaner's if its moves are waiting.
     pub(crate) fn report_if_stuck(&self, head: usize) {
+        if head == CLEANING {
+            self.space.lend_spare();
+        }
+        self.compaction.note_no_victims();
         let is_in_need = self.log.is_stalled(FOREGROUND) && !self.log.is_idle();
-        let will_merge =
-            || self.compaction.request_merge(Effort::Exhaustive) && self.space.has_room_to_merge();
+        let will_merge = || {
+            self.compaction.request_merge(Effort::Exhaustive)
+                && (self.space.has_room_to_merge() || self.checkpoints.is_busy())
+        };
         if !is_in_need || will_merge() {
             return;
         }

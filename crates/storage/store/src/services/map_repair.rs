@@ -18,6 +18,7 @@ use gemel_base::event::Severity;
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_format::batch::{Content, Entry};
+use gemel_format::block::Item;
 use gemel_map::MapValue;
 use gemel_map::lsm::{LostRows, TableId};
 use gemel_message::message;
@@ -26,7 +27,6 @@ use gemel_store_api::pool::MapDamage;
 
 use crate::base::env::Env;
 use crate::base::part;
-use crate::format::block::Item;
 use crate::io::log::Log;
 use crate::services::checkpoint::Checkpoints;
 use crate::state::contents::Contents;
@@ -68,7 +68,7 @@ impl MapRepair {
     }
 
     pub(crate) fn volumes_with_damaged_map(&self) -> Vec<VolumeId> {
-        let mut all = self.contents.borrow().tree().map_or(Vec::new(), |map| map.tree().suspect_volumes());
+        let mut all = self.contents.borrow().tree().suspect_volumes();
         all.extend(self.replaceable().iter().map(|rows| rows.volume));
         all.sort_unstable();
         all.dedup();
@@ -89,10 +89,15 @@ impl MapRepair {
     pub(crate) fn damaged_rows(&self) -> Vec<(VolumeId, Range<u64>)> {
         let mut all =
             Vec::from_iter(self.lost.borrow().iter().map(|rows| (rows.volume, rows.blocks.clone())));
-        if let Some(map) = self.contents.borrow().tree() {
-            for volume in BTreeSet::from_iter(map.tree().suspect_volumes()) {
-                all.extend(map.tree().suspect_blocks(volume).into_iter().map(|blocks| (volume, blocks)));
-            }
+        for volume in BTreeSet::from_iter(self.contents.borrow().tree().suspect_volumes()) {
+            all.extend(
+                self.contents
+                    .borrow()
+                    .tree()
+                    .suspect_blocks(volume)
+                    .into_iter()
+                    .map(|blocks| (volume, blocks)),
+            );
         }
         all
     }
@@ -109,7 +114,7 @@ impl MapRepair {
     /// Looks for the unreadable rows of `table`, and of the tables at which merges have failed.
     pub(crate) fn note_damaged(self: &Rc<Self>, table: Option<TableId>) {
         let contents = self.contents.borrow();
-        table.zip(contents.tree()).into_iter().for_each(|(table, map)| map.tree().note_damaged(table));
+        table.into_iter().for_each(|table| contents.tree().note_damaged(table));
         let is_needed = |rows: &LostRows| contents.volumes.contains_key(&rows.volume);
         if table.is_some() || !self.lost.borrow().iter().any(is_needed) {
             self.look_again();
@@ -133,9 +138,7 @@ impl MapRepair {
     /// Updates the list of unreadable rows.
     pub(crate) async fn locate(&self) -> Result<(), StoreError> {
         let _turn = self.searching.lock().await;
-        let Some(locating) = self.contents.borrow().tree().map(|map| map.tree().locate_damage()) else {
-            return Ok(());
-        };
+        let locating = self.contents.borrow().tree().locate_damage();
         let lost = locating.await?;
         // Disks that answer no read at all may come back.
         if !lost.is_empty() && self.env.array.is_silent().await {
@@ -154,9 +157,7 @@ impl MapRepair {
 
     pub(crate) fn discard_if(&self, is_meant: impl Fn(&LostRows) -> bool) {
         let (meant, others): (Vec<_>, Vec<_>) = self.lost.take().into_iter().partition(is_meant);
-        if let Some(map) = self.contents.borrow().tree() {
-            meant.iter().for_each(|rows| map.tree().discard(rows));
-        }
+        meant.iter().for_each(|rows| self.contents.borrow().tree().discard(rows));
         if others.is_empty() && !meant.is_empty() {
             self.note_repaired();
             self.env.progress.notify();
@@ -166,8 +167,7 @@ impl MapRepair {
 
     /// Implements [`LocalStore::suspect_blocks`](gemel_store_api::LocalStore::suspect_blocks).
     pub(crate) fn suspect_blocks(&self, volume: VolumeId) -> Vec<Range<u64>> {
-        let mut all =
-            self.contents.borrow().tree().map_or(Vec::new(), |map| map.tree().suspect_blocks(volume));
+        let mut all = self.contents.borrow().tree().suspect_blocks(volume);
         all.extend(
             self.replaceable().into_iter().filter(|rows| rows.volume == volume).map(|rows| rows.blocks),
         );
@@ -181,8 +181,7 @@ impl MapRepair {
         since: Version,
         blocks: Range<u64>,
     ) -> Result<(), StoreError> {
-        let lost =
-            self.contents.borrow().tree().map_or(Vec::new(), |map| map.tree().lost_changes(volume, since));
+        let lost = self.contents.borrow().tree().lost_changes(volume, since);
         let common = lost.into_iter().map(|lost| lost.start.max(blocks.start)..lost.end.min(blocks.end));
         let first = common.filter(|common| !common.is_empty()).map(|common| common.start).min();
         first.map_or(Ok(()), |first| Err(StoreError::Medium { volume, address: BlockAddress(first) }))
@@ -219,19 +218,16 @@ impl MapRepair {
         for suspect in blocks {
             let mut next = Some(suspect.start);
             while let Some(from) = next.filter(|from| suspect.contains(from)) {
-                let Some(lookup) = self.contents.borrow().tree().map(|map| map.data_entries((volume, from)))
-                else {
-                    break;
-                };
+                let lookup = self.contents.borrow().tree().data_entries((volume, from));
                 let (mut entries, rest) = lookup.await?;
                 entries.retain(|(_, address, entry)| {
                     let contents = self.contents.borrow();
-                    let Some(map) = contents.tree() else { return false };
+                    let map = &contents.map;
                     let is_gone = map.location_of(entry).map(|place| place.segment()).is_none_or(|segment| {
                         // The cleaner may have found the block dead before the rows were discarded.
                         let is_victim = self.segments.victims().contains(&segment);
                         self.segments.get(segment).is_emptied
-                            || is_victim && map.tree().is_suspect(volume, *address, entry.version)
+                            || is_victim && map.tree.is_suspect(volume, *address, entry.version)
                     });
                     suspect.contains(&address.0) && entry.value != MapValue::Lost && is_gone
                 });
@@ -258,13 +254,8 @@ impl MapRepair {
 
     /// Implements [`LocalStore::trust_map`](gemel_store_api::LocalStore::trust_map).
     pub(crate) async fn trust(self: &Rc<Self>, volume: VolumeId) -> Result<(), StoreError> {
-        let Some(blocks) = self.contents.borrow().tree().map(|map| {
-            let blocks = map.tree().suspect_blocks(volume);
-            map.tree().trust(volume);
-            blocks
-        }) else {
-            return Ok(());
-        };
+        let blocks = self.contents.borrow().tree().suspect_blocks(volume);
+        self.contents.borrow().tree().trust(volume);
         self.prepared.borrow_mut().remove(&volume);
         self.checkpoints.write_changes().await?;
         if let Some(first) = blocks.iter().map(|blocks| blocks.start).min() {

@@ -26,7 +26,7 @@ use gemel_array::{Array, Location, SegmentIndex};
 use gemel_base::block_key::{BlockKey, BlockSecret};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
-use gemel_map::{Map, MapEntry, MapValue};
+use gemel_map::{MapEntry, MapValue};
 use gemel_store_api::{MAX_SHARED_BLOCKS, Prepared, SharedBlocks, StoreError};
 
 use crate::base::env::Env;

@@ -8,10 +8,10 @@ use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::codec::{Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_format::batch::{Content, Entry};
+use gemel_format::block::record_block;
 use gemel_map::MapExtent;
 use gemel_store_api::SharedBlocks;
 
-use crate::format::block::record_block;
 use crate::state::runs::{Run, Source};
 use crate::state::segments::CopyPin;
 

@@ -2,7 +2,6 @@
 
 pub(crate) mod codec;
 pub(crate) mod contents;
-pub(crate) mod conversion;
 pub(crate) mod copies;
 pub mod damage;
 pub(crate) mod holes;

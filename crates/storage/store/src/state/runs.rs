@@ -3,9 +3,8 @@
 use gemel_array::Location;
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
+use gemel_format::frames::Frames;
 use gemel_map::{MapEntry, MapExtent, MapValue};
-
-use crate::format::frames::Frames;
 
 /// Consecutive blocks that one operation reads.
 #[derive(Clone)]

@@ -22,7 +22,7 @@ use gemel_base::runtime::{Runtime, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 use gemel_format::batch::{SegmentUse, put_segment_use, read_segment_use};
 use gemel_format::stripe::zero_block;
-use gemel_map::lsm::{TableId, TableStorage, is_intact, scramble_checksum};
+use gemel_map::lsm::{MemoryTables, TableId, TableStorage, is_intact, scramble_checksum};
 use gemel_store_api::StoreError;
 
 use crate::base::env::Env;
@@ -30,7 +30,8 @@ use crate::base::statistics::add;
 use crate::state::segments::{SegmentState, SegmentTable};
 
 /// The SSTables of a pool. Cheap to clone; all clones share the same state.
-#[derive(Clone)]
+/// The default has no disks.
+#[derive(Clone, Default)]
 pub(crate) struct PoolTables(Rc<Inner>);
 
 /// What tables need from the open pool.
@@ -40,14 +41,15 @@ pub(crate) trait TableOwner {
     fn allocate(&self) -> Option<(SegmentUse, MemberSet)>;
     /// Frees a segment of a table that was not completed.
     fn abandon(&self, segment: SegmentIndex);
-    /// As [`TableStorage::merges_ranges`].
-    fn merges_ranges(&self) -> bool;
     /// Handles a block that parity could not repair.
     fn note_unreadable(&self, table: TableId, block: u32);
 }
 
+#[derive(Default)]
 struct Inner {
-    array: Array,
+    array: Option<Array>,
+    /// The tables that were made without writable disks.
+    in_memory: MemoryTables,
     /// The pool that segments are allocated from, once it is open.
     owner: RefCell<Option<Weak<dyn TableOwner>>>,
     whole: RefCell<BTreeMap<TableId, Layout>>,
@@ -167,8 +169,15 @@ impl Layout {
 impl PoolTables {
     /// An empty set of tables.
     pub(crate) fn new(array: Array) -> Self {
-        let (owner, whole, begun, retired) = Default::default();
-        Self(Rc::new(Inner { array, owner, whole, begun, retired }))
+        Self(Rc::new(Inner { array: Some(array), ..Inner::default() }))
+    }
+
+    fn array(&self) -> &Array {
+        self.0.array.as_ref().expect("only a pool with disks has tables in segments")
+    }
+
+    fn is_writable(&self) -> bool {
+        self.0.array.as_ref().is_some_and(|array| !array.is_read_only())
     }
 
     /// Attaches the open pool, after which tables can be written.
@@ -214,7 +223,11 @@ impl PoolTables {
             let Some(at) = at.filter(|at| at.is_within(geometry) && members != MemberSet::EMPTY) else {
                 return Ok(false);
             };
-            parts.push(TableSegment { at, members, parity: self.0.array.parity() });
+            parts.push(TableSegment {
+                at,
+                members,
+                parity: self.0.array.as_ref().map(Array::parity).unwrap_or_default(),
+            });
         }
         let capacity: u64 = parts.iter().map(|part| u64::from(part.capacity(geometry))).sum();
         let is_used = |part: &TableSegment| segments.get(part.at.segment).state != SegmentState::Free;
@@ -255,7 +268,7 @@ impl PoolTables {
 
     /// The complete table that occupies a segment, and its stripes there.
     pub(crate) fn stripes_in(&self, segment: SegmentIndex) -> Option<(TableId, Vec<TableStripe>)> {
-        let (whole, geometry) = (self.0.whole.borrow(), self.0.array.geometry());
+        let (whole, geometry) = (self.0.whole.borrow(), self.array().geometry());
         whole.iter().find_map(|(table, layout)| {
             let mut shares = layout.shares(&geometry);
             let (part, first, blocks) = shares.find(|(part, ..)| part.at.segment == segment)?;
@@ -269,10 +282,10 @@ impl PoolTables {
     async fn write(&self, table: TableId, is_end: bool) -> Result<(), StoreError> {
         while let Some((stripe, segment, blocks)) = self.next_stripe(table, is_end)? {
             let (columns, height) = (stripe.layout.data_columns(), stripe.height as usize);
-            let mut buffer = self.0.array.buffers().get(blocks.len() * BLOCK_SIZE);
+            let mut buffer = self.array().buffers().get(blocks.len() * BLOCK_SIZE);
             for (target, block) in buffer.chunks_mut(BLOCK_SIZE).zip(&blocks) {
                 target.copy_from_slice(block);
-                if self.0.array.block_key().is_set() {
+                if self.array().block_key().is_set() {
                     scramble_checksum(target);
                 }
             }
@@ -286,7 +299,7 @@ impl PoolTables {
             if let Some(owner) = self.owner() {
                 add(&owner.env().statistics.table_blocks, (columns * height) as u64);
             }
-            let writing = self.0.array.write_stripe(segment, stripe.first_row, stripe.layout, data);
+            let writing = self.array().write_stripe(segment, stripe.first_row, stripe.layout, data);
             writing.await.map_err(|_| StoreError::Offline)?;
         }
         Ok(())
@@ -299,7 +312,7 @@ impl PoolTables {
         table: TableId,
         is_end: bool,
     ) -> Result<Option<(TableStripe, SegmentIndex, Vec<Bytes>)>, StoreError> {
-        let geometry = self.0.array.geometry();
+        let geometry = self.array().geometry();
         let mut begun = self.0.begun.borrow_mut();
         let PartialTable { layout, pending } = begun.entry(table).or_default();
         if pending.is_empty() {
@@ -331,12 +344,12 @@ impl PoolTables {
             return Err(StoreError::Offline); // there may be no disks left to stripe across
         }
         let (at, members) = owner.allocate().ok_or(StoreError::OutOfSpace)?;
-        Ok(TableSegment { at, members, parity: self.0.array.parity() })
+        Ok(TableSegment { at, members, parity: self.array().parity() })
     }
 
     /// Reads blocks of a complete table, and repairs corrupt ones from parity if possible.
     async fn read_blocks(&self, table: TableId, blocks: Range<u32>) -> Result<Bytes, StoreError> {
-        let (array, geometry) = (&self.0.array, self.0.array.geometry());
+        let (array, geometry) = (self.array(), self.array().geometry());
         let places: Vec<(Location, TableRow)> = {
             let whole = self.0.whole.borrow();
             let layout = whole.get(&table).ok_or(StoreError::Offline)?;
@@ -399,7 +412,7 @@ impl PoolTables {
         (place, stripe): (Location, TableRow),
         is_good: impl Fn(&[u8]) -> bool + Copy + Send + 'static,
     ) -> Option<Bytes> {
-        let (array, segment, slot, row) = (&self.0.array, place.segment(), place.slot(), place.row());
+        let (array, segment, slot, row) = (self.array(), place.segment(), place.slot(), place.row());
         if mutant::is(Mutant::TableNotRepaired) {
             return None;
         }
@@ -428,7 +441,12 @@ impl TableStorage for PoolTables {
         count: u32,
     ) -> impl Future<Output = Result<Bytes, StoreError>> + 'static {
         let this = self.clone();
-        async move { this.read_blocks(table, first..first + count).await }
+        async move {
+            if this.0.whole.borrow().is_empty() {
+                return this.0.in_memory.read(table, first, count).await;
+            }
+            this.read_blocks(table, first..first + count).await
+        }
     }
 
     fn append(
@@ -437,13 +455,12 @@ impl TableStorage for PoolTables {
         blocks: Bytes,
     ) -> impl Future<Output = Result<(), StoreError>> + 'static {
         let this = self.clone();
-        {
-            let mut begun = this.0.begun.borrow_mut();
-            let pieces =
-                (0..blocks.len() / BLOCK_SIZE).map(|n| blocks.slice(n * BLOCK_SIZE..(n + 1) * BLOCK_SIZE));
-            begun.entry(table).or_default().pending.extend(pieces);
-        }
         async move {
+            if !this.is_writable() {
+                return this.0.in_memory.append(table, blocks).await;
+            }
+            let pieces = blocks.chunks(BLOCK_SIZE).map(|block| blocks.slice_ref(block));
+            this.0.begun.borrow_mut().entry(table).or_default().pending.extend(pieces);
             // Yield, because building one stripe of a table takes milliseconds.
             let turn = this.owner().map(|owner| owner.env().runtime.give_way());
             OptionFuture::from(turn).await;
@@ -463,11 +480,7 @@ impl TableStorage for PoolTables {
     }
 
     fn allows_runs(&self) -> bool {
-        self.owner().is_some_and(|owner| owner.env().allows_dense_format())
-    }
-
-    fn merges_ranges(&self) -> bool {
-        self.owner().is_some_and(|owner| owner.merges_ranges())
+        self.0.array.as_ref().is_none_or(|array| array.allows(DENSE_FORMAT))
     }
 
     fn abandon(&self, table: TableId) {
@@ -479,9 +492,12 @@ impl TableStorage for PoolTables {
     fn finish(&self, table: TableId) -> impl Future<Output = Result<(), StoreError>> + 'static {
         let this = self.clone();
         async move {
+            if !this.is_writable() {
+                return this.0.in_memory.finish(table).await;
+            }
             this.write(table, true).await?;
             if this.allows_runs() {
-                this.0.array.require_format(DENSE_FORMAT).await.map_err(|_| StoreError::Offline)?;
+                this.array().require_format(DENSE_FORMAT).await.map_err(|_| StoreError::Offline)?;
             }
             let begun = this.0.begun.borrow_mut().remove(&table).unwrap_or_default();
             this.0.whole.borrow_mut().insert(table, begun.layout);

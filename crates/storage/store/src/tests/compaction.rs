@@ -18,7 +18,7 @@ use crate::services::relocation::{self, LookupTime};
 
 const VOLUME: VolumeId = VolumeId(1);
 
-/// In a full pool, checkpoints follow each other without a pause while a full compaction waits for its own.
+/// In a full pool, checkpoints follow each other without a pause while a merge waits for its own.
 #[test]
 fn back_to_back_checkpoints_do_not_starve_compaction() {
     const MAX_CHECKPOINTS: u64 = 2000;
@@ -63,7 +63,7 @@ fn overwrites_after_a_restart_leave_the_rest_of_a_quota_to_new_writes() {
 pub(super) fn writes_resume_after_compaction_could_not_read() {
     let pool = pool_with_unreadable_map(200, async |parts| _ = parts.checkpointer.write_if(|| true).await);
     let parts = pool.store.parts();
-    assert!(parts.segments.table().table_count() < parts.space.shape().table_budget());
+    assert!(parts.segments.table().table_count() <= 2 * pool.options.tree.tier_runs);
     pool.write(VOLUME, 0..1000).unwrap();
     pool.read(0..1000);
 }

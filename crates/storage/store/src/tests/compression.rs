@@ -10,6 +10,7 @@ use gemel_array::Slot;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_format::pack::{self, SECTORS};
 use gemel_map::Lineage;
 use gemel_store_api::outlook::Compression;
 use gemel_store_api::space::SpaceRule;
@@ -20,31 +21,25 @@ use super::dense::{headers, scrub};
 use super::hostile::{invisible_difference, open_read_only, overwrite, peek};
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};
 use crate::base::options::StoreOptions;
-use crate::format::pack::{self, SECTORS};
 use crate::services::relocation::{self, LookupTime};
 
 #[test]
 fn the_saving_is_free_space() {
-    for options in both_maps() {
-        let mut pool = compressing(4, options);
-        write(&pool, VOLUME, 0..4000, MIXED).unwrap();
-        write(&pool, OTHER, 0..500, MIXED).unwrap();
-        compress(&pool);
-        // Each eight blocks take 1 + 2 + ... + 8 of their 64 sectors. A directory lists 128 blocks, and a 64th of
-        // the saving is kept for the larger map.
-        let (usage, saved) = (pool.store.compression(), (4000 * 28 / 64 - 3500 / 128) * 63 / 64);
-        assert!((usage.saved_bytes / 4096).abs_diff(saved) <= 2 && usage.pending_bytes == 0, "{usage:?}");
-        assert_eq!(pool.used_blocks(), 4500 - usage.saved_bytes / 4096);
-        assert_eq!(
-            [VOLUME, OTHER].map(|volume| pool.store.volume_saved_bytes(volume)),
-            [usage.saved_bytes, 0]
-        );
-        pool.block_on(pool.store.renew_checkpoint()).unwrap();
-        pool.restart();
-        assert_eq!(pool.store.compression().saved_bytes, usage.saved_bytes);
-        check(&pool, 0..4000, MIXED);
-        pool.block_on(pool.store.audit_exactly()).unwrap();
-    }
+    let mut pool = compressing(4, StoreOptions::default());
+    write(&pool, VOLUME, 0..4000, MIXED).unwrap();
+    write(&pool, OTHER, 0..500, MIXED).unwrap();
+    compress(&pool);
+    // Each eight blocks take 1 + 2 + ... + 8 of their 64 sectors. A directory lists 128 blocks, and a 64th of
+    // the saving is kept for the larger map.
+    let (usage, saved) = (pool.store.compression(), (4000 * 28 / 64 - 3500 / 128) * 63 / 64);
+    assert!((usage.saved_bytes / 4096).abs_diff(saved) <= 2 && usage.pending_bytes == 0, "{usage:?}");
+    assert_eq!(pool.used_blocks(), 4500 - usage.saved_bytes / 4096);
+    assert_eq!([VOLUME, OTHER].map(|volume| pool.store.volume_saved_bytes(volume)), [usage.saved_bytes, 0]);
+    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    pool.restart();
+    assert_eq!(pool.store.compression().saved_bytes, usage.saved_bytes);
+    check(&pool, 0..4000, MIXED);
+    pool.block_on(pool.store.audit_exactly()).unwrap();
 }
 
 #[test]
@@ -63,6 +58,15 @@ pub(super) fn compressed_blocks_survive_a_power_cut() {
     let mut pool = compressing(4, StoreOptions::default());
     write(&pool, VOLUME, 0..1000, MIXED).unwrap();
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    // The first cut comes before a checkpoint has the moves.
+    let savings = |pool: &Pool| pool.store.parts().segments.table().savings();
+    while savings(&pool) == 0 {
+        pool.within(Duration::from_micros(100), pool.store.compress());
+    }
+    let logged = savings(&pool);
+    pool.restart();
+    assert!(savings(&pool) >= logged);
+    pool.store.set_compression(VOLUME, Compression::On);
     compress(&pool);
     let saved = pool.store.compression().saved_bytes;
     pool.world.crash();
@@ -93,58 +97,50 @@ fn incompressible_blocks_stay_in_place_and_are_read_once() {
 
 #[test]
 fn a_sweep_releases_the_compressed_blocks_that_incompressible_ones_have_replaced() {
-    for pool in (0..3).map(with_map) {
-        for sectors in [2..3, 8..9] {
-            write(&pool, VOLUME, 0..800, sectors).unwrap();
-            compress(&pool);
-        }
-        assert_eq!(
-            (pool.store.volume_used_bytes(VOLUME), pool.store.compression().saved_bytes),
-            (800 * 4096, 0)
-        );
+    let pool = compressing(4, StoreOptions::default());
+    for sectors in [2..3, 8..9] {
+        write(&pool, VOLUME, 0..800, sectors).unwrap();
+        compress(&pool);
     }
+    assert_eq!((pool.store.volume_used_bytes(VOLUME), pool.store.compression().saved_bytes), (800 * 4096, 0));
 }
 
 #[test]
 fn a_snapshot_keeps_its_blocks_in_compressed_form() {
-    for options in both_maps() {
-        let pool = compressing(4, options);
-        write(&pool, VOLUME, 0..800, 2..3).unwrap();
-        let snapshot = pool.append(VOLUME, vec![BlockWrite::Snapshot { record: "snapshot".into() }]).unwrap();
-        write(&pool, VOLUME, 0..800, 8..9).unwrap();
-        compress(&pool);
-        assert!(pool.used_blocks() < 1020, "{}", pool.used_blocks());
-        let kept = pool.block_on(pool.store.read_at(VOLUME, snapshot, BlockAddress(0), 800));
-        assert!(kept.unwrap().concat() == contents(0..800, 2..3));
-        pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot }]).unwrap();
-        pool.wait(Duration::from_secs(10));
-        pool.block_on(pool.store.merge_map()).unwrap();
-        assert_eq!((pool.used_blocks(), pool.store.compression().saved_bytes), (800, 0));
-    }
+    let pool = compressing(4, StoreOptions::default());
+    write(&pool, VOLUME, 0..800, 2..3).unwrap();
+    let snapshot = pool.append(VOLUME, vec![BlockWrite::Snapshot { record: "snapshot".into() }]).unwrap();
+    write(&pool, VOLUME, 0..800, 8..9).unwrap();
+    compress(&pool);
+    assert!(pool.used_blocks() < 1020, "{}", pool.used_blocks());
+    let kept = pool.block_on(pool.store.read_at(VOLUME, snapshot, BlockAddress(0), 800));
+    assert!(kept.unwrap().concat() == contents(0..800, 2..3));
+    pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot }]).unwrap();
+    pool.wait(Duration::from_secs(10));
+    pool.block_on(pool.store.merge_map()).unwrap();
+    assert_eq!((pool.used_blocks(), pool.store.compression().saved_bytes), (800, 0));
 }
 
 /// The cleaner has the least to gain when blocks save one sector, and pads the most on many disks.
 #[test]
 fn a_pool_that_overwrites_fill_refuses_them_and_can_be_emptied() {
     for (disks, sectors) in [(4, 1..2), (12, 7..8), (5, MIXED)] {
-        for options in both_maps() {
-            let pool = compressing(disks, options);
-            let end = fill(&pool, &sectors);
-            assert!(end > pool.capacity_blocks(), "{end} blocks");
-            let scattered = (0..end / 8).map(|index| index * 7919 % (end / 8) * 8);
-            let mut overwrites = scattered.map(|first| write(&pool, VOLUME, first..first + 8, 8..9));
-            assert_eq!(overwrites.find_map(Result::err), Some(StoreError::OutOfSpace), "{disks} disks");
-            pool.append(VOLUME, vec![BlockWrite::Hole { address: BlockAddress(0), count: end }]).unwrap();
-            assert!(fill(&pool, &(8..9)) >= pool.capacity_blocks() - 64);
-            assert!(!pool.was_reported("pool-stuck"));
-        }
+        let pool = compressing(disks, StoreOptions::default());
+        let end = fill(&pool, &sectors);
+        assert!(end > pool.capacity_blocks(), "{end} blocks");
+        let scattered = (0..end / 8).map(|index| index * 7919 % (end / 8) * 8);
+        let mut overwrites = scattered.map(|first| write(&pool, VOLUME, first..first + 8, 8..9));
+        assert_eq!(overwrites.find_map(Result::err), Some(StoreError::OutOfSpace), "{disks} disks");
+        pool.append(VOLUME, vec![BlockWrite::Hole { address: BlockAddress(0), count: end }]).unwrap();
+        assert!(fill(&pool, &(8..9)) >= pool.capacity_blocks() - 64);
+        assert!(!pool.was_reported("pool-stuck"));
     }
 }
 
 #[test]
 fn a_reservation_and_a_quota_keep_room_for_overwrites() {
-    for (map, quota_bytes) in (0..3).flat_map(|map| [(map, 0), (map, 4000 * 4096)]) {
-        let pool = with_map(map);
+    for quota_bytes in [0, 4000 * 4096] {
+        let pool = compressing(4, StoreOptions::default());
         pool.store.set_space_rule(VOLUME, SpaceRule { quota_bytes, reserved_bytes: 4000 * 4096 });
         [VOLUME, OTHER].into_iter().for_each(|volume| pool.store.bind_space(volume, true));
         write(&pool, VOLUME, 0..4000, 4..5).unwrap();
@@ -160,10 +156,7 @@ fn a_reservation_and_a_quota_keep_room_for_overwrites() {
         for first in (0..4000).step_by(400) {
             let written = pool.block_on(try_join_all((first..first + 400).step_by(50).map(&overwrite)));
             let (used, saved) = (pool.store.volume_used_bytes(VOLUME), pool.store.volume_saved_bytes(VOLUME));
-            assert!(
-                written.is_ok(),
-                "map {map}, quota {quota_bytes}, at {first}: {used} used, {saved} saved"
-            );
+            assert!(written.is_ok(), "quota {quota_bytes}, at {first}: {used} used, {saved} saved");
         }
         pool.read(0..4000);
         assert_eq!(write(&pool, VOLUME, 4000..4600, 8..9), Err(StoreError::OutOfSpace));
@@ -209,50 +202,46 @@ pub(super) fn the_cleaner_moves_the_blocks_of_a_lost_directory() {
     pool.block_on(pool.store.audit()).unwrap();
 }
 
-/// Until a merge, an on-disk map does not tell the cleaner that the plain blocks are dead.
+/// Until a merge, the map does not tell the cleaner that the plain blocks are dead.
 #[test]
 fn a_late_move_of_the_plain_block_does_not_undo_compression() {
-    for options in both_maps() {
-        let pool = compressing(4, options);
-        write(&pool, VOLUME, 0..100, 1..2).unwrap();
-        let parts = pool.store.parts();
-        let blocks = pool
-            .block_on(relocation::find(&parts.contents, Lineage::newest(VOLUME), BlockAddress(0), 100))
-            .unwrap();
-        let moves = pool.block_on(parts.relocator.read(&blocks, LookupTime::now(&parts.relocator)));
-        compress(&pool);
-        let used = pool.used_blocks();
-        pool.block_on(parts.relocator.move_down(moves, LookupTime::now(&parts.relocator))).unwrap();
-        pool.block_on(pool.store.merge_map()).unwrap();
-        assert!(pool.used_blocks() == used && used < 20);
-        check(&pool, 0..100, 1..2);
-    }
+    let pool = compressing(4, StoreOptions::default());
+    write(&pool, VOLUME, 0..100, 1..2).unwrap();
+    let parts = pool.store.parts();
+    let blocks = pool
+        .block_on(relocation::find(&parts.contents, Lineage::newest(VOLUME), BlockAddress(0), 100))
+        .unwrap();
+    let moves = pool.block_on(parts.relocator.read(&blocks, LookupTime::now(&parts.relocator)));
+    compress(&pool);
+    let used = pool.used_blocks();
+    pool.block_on(parts.relocator.move_down(moves, LookupTime::now(&parts.relocator))).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    assert!(pool.used_blocks() == used && used < 20);
+    check(&pool, 0..100, 1..2);
 }
 
 #[test]
 fn a_block_with_the_same_checksum_in_a_reused_segment_is_not_moved() {
-    for options in both_maps() {
-        let pool = Pool::with_format((4, 32, 150), options, true);
-        write(&pool, VOLUME, 0..1000, MIXED).unwrap();
-        let parts = pool.store.parts();
-        let found_at = LookupTime::now(&parts.relocator);
-        let found = relocation::find(&parts.contents, Lineage::newest(VOLUME), BlockAddress(0), 1);
-        let blocks = pool.block_on(found).unwrap();
-        assert_eq!(pool.block_on(parts.relocator.read(&blocks, found_at)).len(), 1);
+    let pool = Pool::with_format((4, 32, 150), StoreOptions::default(), true);
+    write(&pool, VOLUME, 0..1000, MIXED).unwrap();
+    let parts = pool.store.parts();
+    let found_at = LookupTime::now(&parts.relocator);
+    let found = relocation::find(&parts.contents, Lineage::newest(VOLUME), BlockAddress(0), 1);
+    let blocks = pool.block_on(found).unwrap();
+    assert_eq!(pool.block_on(parts.relocator.read(&blocks, found_at)).len(), 1);
 
-        let (place, mut other) = (blocks[0].place, peek(&pool, blocks[0].place));
-        let generation = || parts.segments.get(place.segment()).generation;
-        let before = generation();
-        assert!(pool.block_on(parts.relocator.clean(vec![place.segment()])));
-        pool.block_on(pool.store.renew_checkpoint()).unwrap();
-        while generation() == before || !pool.full_segments().contains(&place.segment()) {
-            pool.write(OTHER, 0..500).unwrap();
-        }
-        other.iter_mut().zip(invisible_difference(1)).for_each(|(byte, difference)| *byte ^= difference);
-        assert_eq!(Crc32::of(&other), blocks[0].plain_checksum());
-        overwrite(&pool, place.slot(), pool.store.array().offset(place.segment(), place.row()), &other);
-        assert!(pool.block_on(parts.relocator.read(&blocks, found_at)).is_empty());
+    let (place, mut other) = (blocks[0].place, peek(&pool, blocks[0].place));
+    let generation = || parts.segments.get(place.segment()).generation;
+    let before = generation();
+    assert!(pool.block_on(parts.relocator.clean(vec![place.segment()])));
+    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    while generation() == before || !pool.full_segments().contains(&place.segment()) {
+        pool.write(OTHER, 0..500).unwrap();
     }
+    other.iter_mut().zip(invisible_difference(1)).for_each(|(byte, difference)| *byte ^= difference);
+    assert_eq!(Crc32::of(&other), blocks[0].plain_checksum());
+    overwrite(&pool, place.slot(), pool.store.array().offset(place.segment(), place.row()), &other);
+    assert!(pool.block_on(parts.relocator.read(&blocks, found_at)).is_empty());
 }
 
 #[test]
@@ -275,43 +264,26 @@ fn repairs_of_one_row_do_not_undo_each_other() {
 
 #[test]
 fn a_compressed_block_beyond_parity_is_restored_from_a_copy() {
-    for options in both_maps() {
-        let pool = compressing(4, options);
-        write(&pool, VOLUME, 0..100, 4..5).unwrap();
-        let snapshot = pool.append(VOLUME, vec![BlockWrite::Snapshot { record: "snapshot".into() }]).unwrap();
-        compress(&pool);
-        let found =
-            relocation::find(&pool.store.parts().contents, Lineage::newest(VOLUME), BlockAddress(50), 1);
-        let place = pool.block_on(found).unwrap()[0].place;
-        let offset = pool.store.array().offset(place.segment(), place.row());
-        (0..4).for_each(|slot| overwrite(&pool, Slot(slot), offset, &[slot + 1; BLOCK_SIZE]));
-        let read = || pool.block_on(pool.store.read_at(VOLUME, snapshot, BlockAddress(50), 1));
-        assert!(read().is_err());
-        let data = contents(50..51, 4..5);
-        assert_eq!(
-            pool.block_on(pool.store.restore(VOLUME, snapshot, BlockAddress(50), data.clone().into())),
-            Ok(true)
-        );
-        assert!(read().unwrap().concat() == data);
-    }
+    let pool = compressing(4, StoreOptions::default());
+    write(&pool, VOLUME, 0..100, 4..5).unwrap();
+    let snapshot = pool.append(VOLUME, vec![BlockWrite::Snapshot { record: "snapshot".into() }]).unwrap();
+    compress(&pool);
+    let found = relocation::find(&pool.store.parts().contents, Lineage::newest(VOLUME), BlockAddress(50), 1);
+    let place = pool.block_on(found).unwrap()[0].place;
+    let offset = pool.store.array().offset(place.segment(), place.row());
+    (0..4).for_each(|slot| overwrite(&pool, Slot(slot), offset, &[slot + 1; BLOCK_SIZE]));
+    let read = || pool.block_on(pool.store.read_at(VOLUME, snapshot, BlockAddress(50), 1));
+    assert!(read().is_err());
+    let data = contents(50..51, 4..5);
+    assert_eq!(
+        pool.block_on(pool.store.restore(VOLUME, snapshot, BlockAddress(50), data.clone().into())),
+        Ok(true)
+    );
+    assert!(read().unwrap().concat() == data);
 }
 
-fn both_maps() -> [StoreOptions; 2] {
-    [StoreOptions::default(), options_with_tree()]
-}
-
-/// A pool with its map in memory, on disk, or as in a large pool.
-pub(super) fn with_map(kind: usize) -> Pool {
-    let pool = compressing(4, both_maps()[kind.min(1)].clone());
-    if kind == 2 {
-        pool.store.set_nominal_size(1 << 40);
-    }
-    pool
-}
-
-fn compressing(disks: u64, options: StoreOptions) -> Pool {
-    let segments = if options.map_memory_bytes == 0 { 150 } else { 100 };
-    let pool = Pool::new(disks, 32, segments, options);
+pub(super) fn compressing(disks: u64, options: StoreOptions) -> Pool {
+    let pool = Pool::new(disks, 32, 100, options);
     pool.store.set_compression(VOLUME, Compression::On);
     pool
 }

@@ -4,12 +4,12 @@ use bytes::Bytes;
 
 use gemel_array::Location;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_format::block::Block;
 use gemel_map::Lineage;
 use gemel_store_api::{BlockStore, BlockWrite};
 
 use super::pool::{Pool, VOLUME, options_with_tree};
 use crate::base::options::StoreOptions;
-use crate::format::block::Block;
 use crate::services::relocation::{self, LookupTime};
 
 const LOST: u64 = 20;

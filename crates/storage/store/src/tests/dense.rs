@@ -227,9 +227,7 @@ fn every_own_mutant_is_found() {
             Mutant::RebuildIgnoresSpareParity => {
                 double_parity::a_rebuild_corrects_bad_blocks_on_the_other_disks
             }
-            Mutant::TablesNotConverted => {
-                double_parity::a_full_pool_is_converted_and_then_loses_any_two_disks
-            }
+            Mutant::TablesNotConverted => double_parity::tables_are_converted_although_no_merge_is_due,
             Mutant::ConvertedWithoutMac => keying::a_conversion_repairs_an_old_page,
             Mutant::ConvertedWithoutParity => keying::without_a_mac_a_row_that_contradicts_its_parity_is_lost,
             Mutant::RepairNeedsSpareSegments | Mutant::SurvivorsNotMoved => {

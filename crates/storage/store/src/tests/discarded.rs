@@ -28,7 +28,7 @@ pub(super) fn the_cleaner_does_not_take_a_discarded_stripe_for_the_last_batch() 
     }
 }
 
-/// The checkpoint of an on-disk map lists batches that came after its replay position.
+/// The checkpoint of the map lists batches that came after its replay position.
 #[test]
 pub(super) fn a_discarded_stripe_that_a_checkpoint_lists_is_no_damage_after_a_second_recovery() {
     let mut pool = Pool::new(12, 16, 120, options_with_tree());

@@ -145,7 +145,17 @@ fn two_disconnected_disks_return_with_their_contents() {
 }
 
 #[test]
-pub(super) fn a_full_pool_is_converted_and_then_loses_any_two_disks() {
+pub(super) fn tables_are_converted_although_no_merge_is_due() {
+    let mut pool = Pool::new(4, 16, 1000, StoreOptions::default());
+    pool.write(VOLUME, 0..BLOCKS).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    add_parity(&mut pool).unwrap();
+    pool.wait(Duration::from_secs(600));
+    survives_without(&mut pool, [Slot(0), Slot(1)]);
+}
+
+#[test]
+fn a_full_pool_is_converted_and_then_loses_any_two_disks() {
     let mut pool = Pool::new(4, 16, 160, options_with_tree());
     pool.write(VOLUME, 0..BLOCKS).unwrap();
     pool.fill(OTHER, 0);

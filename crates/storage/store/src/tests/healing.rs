@@ -296,7 +296,8 @@ pub(crate) fn the_cleaner_repairs_the_corrupt_blocks_that_it_moves() {
         let start = first_row(full).start;
         pool.media[rotten].rot(start..start + ROWS * BLOCK_SIZE as u64);
         assert!(pool.block_on(pool.store.parts().relocator.clean(vec![full])));
-        assert_eq!(pool.store.segments()[full.index()].1.live_blocks, 0);
+        assert!(pool.store.segments()[full.index()].1.is_empty());
+        pool.block_on(pool.store.renew_checkpoint()).unwrap();
         pool.read(0..200);
     }
 }
@@ -314,7 +315,9 @@ fn the_cleaner_reports_unrecoverable_blocks() {
         medium.make_unreadable(start + 4 * BLOCK_SIZE as u64..start + 30 * BLOCK_SIZE as u64);
     }
     overwrite_most(&pool);
-    let damaged = pool.store.take_damaged();
+    let mut damaged = pool.store.take_damaged();
+    // The others may have been overwritten since.
+    damaged.retain(|(_, address)| address.0 % 32 == 0);
     assert!(!damaged.is_empty());
     for address in 0..1200 {
         let read = pool.block_on(pool.store.read(VOLUME, BlockAddress(address), 1));

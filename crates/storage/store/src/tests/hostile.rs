@@ -281,7 +281,7 @@ pub(super) fn a_table_is_not_read_from_old_blocks_made_for_it() {
         pool.block_on(pool.store.renew_checkpoint()).unwrap();
         let [segment] = segments(&pool, SegmentState::Table)[..] else { panic!("not one table") };
         let parts = pool.store.parts().clone();
-        let (_, stripes) = parts.contents.borrow().tree().unwrap().tables().stripes_in(segment).unwrap();
+        let (_, stripes) = parts.contents.borrow().map.tables().stripes_in(segment).unwrap();
         let (stripe, predicted) = (&stripes[0], parts.log.position().incarnation << 32);
         for (column, row) in (0..3).flat_map(|column| (0..stripe.height).map(move |row| (column, row))) {
             let Some(number) = stripe.block_at(column, row) else { continue };

@@ -13,6 +13,9 @@ use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_disk::Operation;
+use gemel_format::block::Block;
+use gemel_format::frame;
+use gemel_format::frames::bytes_of;
 use gemel_format::root::Root;
 use gemel_map::Lineage;
 use gemel_store_api::outlook::Compression;
@@ -24,9 +27,6 @@ use gemel_testkit::medium::SimulatedMedium;
 use super::hostile::overwrite;
 use super::pool::{OTHER, Pool, SECRET, VOLUME, options_with_tree};
 use crate::base::options::StoreOptions;
-use crate::format::block::Block;
-use crate::format::frame;
-use crate::format::frames::bytes_of;
 use crate::services::relocation::{self, Round};
 
 #[test]
@@ -52,7 +52,7 @@ fn the_conversion_replaces_every_table_of_the_map() {
     let [_, pool] = pools();
     write_all(&pool, 0);
     pool.block_on(pool.store.merge_map()).unwrap();
-    let tables = || pool.store.parts().contents.borrow().tree().unwrap().tree().tables();
+    let tables = || pool.store.parts().contents.borrow().tree().tables();
     let old = tables();
     convert(&pool);
     assert!(!old.is_empty() && tables().iter().all(|table| !old.contains(table)));
@@ -149,8 +149,7 @@ fn a_full_pool_is_converted() {
 /// A second disk adds redundancy, but no space.
 #[test]
 pub(super) fn a_pool_without_spare_segments_is_converted_and_restriped() {
-    let pool = Pool::with_format((1, 16, 112), options_with_tree(), true);
-    pool.store.set_nominal_size(1 << 40);
+    let pool = Pool::with_format((1, 16, 60), options_with_tree(), true);
     write_all(&pool, 0);
     assert!((0..1000).any(|address| pool.write(OTHER, address..address + 1).is_err()));
     convert(&pool);
@@ -312,7 +311,7 @@ fn moves_from_before_the_key_leave_no_block_unconverted() {
     }
 }
 
-/// Pools without a key: with the map in memory, and on disk.
+/// Pools without a key: with the default tree, and with small memtables.
 fn pools() -> [Pool; 2] {
     [StoreOptions::default(), options_with_tree()]
         .map(|options| Pool::with_format((4, 16, 120), options, true))

@@ -25,7 +25,7 @@ fn a_recovery_reads_no_more_than_the_tops_of_free_segments() {
     let (rows, segments) = (32, 200);
     let mut pool = Pool::new(4, rows, segments, StoreOptions::default());
     (0..24).for_each(|_| pool.write(VOLUME, 0..1024).unwrap());
-    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
     let parts = pool.store.parts().clone();
     let take = || parts.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
     assert!(std::iter::from_fn(take).count() > 150);
@@ -116,6 +116,7 @@ fn a_long_read_without_one_disk_reads_each_row_of_the_others_once() {
         let healthy = pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 256)).unwrap().concat();
         pool.block_on(pool.store.array().fail(gemel_array::Slot(slot), "test")).unwrap();
         pool.wait(Duration::from_secs(1));
+        pool.read(0..256); // caches the map
         let reads = pool.store.array().counters().reads.get();
         let read = bytes_read_by(&mut pool, |pool| {
             assert!(
@@ -143,6 +144,8 @@ fn tall_segments_are_scrubbed_cleaned_and_replayed_around_what_can_not_be_read()
     pool.restart();
     let scrubbed = pool.block_on(pool.store.scrub_segment(full[0])).unwrap();
     assert_eq!((scrubbed.found, scrubbed.repaired), (20, 20));
+    // No checkpoint frees them before they are checked.
+    let _pins = Vec::from_iter(full[1..4].iter().map(|segment| pool.store.parts().segments.pin(*segment)));
     assert!(pool.block_on(pool.store.parts().relocator.clean(full[1..4].to_vec())));
     assert!(full[1..4].iter().all(|segment| pool.store.segments()[segment.index()].1.is_empty()));
     pool.read(0..blocks);

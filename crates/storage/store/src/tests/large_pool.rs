@@ -128,7 +128,7 @@ fn large(rows: u64, segments: u64, tebibytes: u64) -> Pool {
     let mut options = options_with_tree();
     (options.tree.table_blocks, options.tree.memtable_statements) = (12, 4096);
     let pool = Pool::new(4, rows, segments, options);
-    pool.store.set_nominal_size(tebibytes << 40);
+    pool.store.parts().space.pool.nominal_bytes.set(Some(tebibytes << 40));
     pool
 }
 

@@ -15,7 +15,7 @@ const BLOCKS: u64 = 8000;
 /// A pool whose first segments are half dead, with a compacted map of many blocks.
 fn half_overwritten() -> Pool {
     let mut options = options_with_tree();
-    options.tree.block_rows = 16;
+    (options.tree.block_rows, options.tree.cache_bytes) = (16, 256 << 10);
     let pool = Pool::new(4, 32, 400, options);
     pool.write(VOLUME, 0..BLOCKS).unwrap();
     pool.write(VOLUME, (0..1000).step_by(2)).unwrap();

@@ -98,8 +98,7 @@ fn a_block_that_cannot_be_decoded_is_lost_despite_its_checksum() {
     pool.write(VOLUME, 0..2000).unwrap();
     pool.block_on(pool.store.merge_map()).unwrap();
     let segment = tables(&pool)[0];
-    let (table, stripes) =
-        pool.store.parts().contents.borrow().tree().unwrap().tables().stripes_in(segment).unwrap();
+    let (table, stripes) = pool.store.parts().contents.borrow().map.tables().stripes_in(segment).unwrap();
     let rest = [0xff; 4092];
     let checksum = Crc32::of(&[&table.0.to_le_bytes()[..], &[0; 4], &rest].concat());
     let nonsense = [&checksum.0.to_le_bytes()[..], &rest].concat();
@@ -210,7 +209,7 @@ fn the_sum_of_three_blocks_of_a_table_is_not_taken_for_the_fourth() {
     pool.block_on(pool.store.merge_map()).unwrap();
     let (table, reading) = {
         let contents = pool.store.parts().contents.borrow();
-        let tree = contents.tree().unwrap().tree();
+        let tree = contents.tree();
         (tree.tables()[0], tree.storage().read(tree.tables()[0], 0, 3))
     };
     let blocks = pool.block_on(reading).unwrap();

@@ -223,7 +223,7 @@ impl Pool {
         self.write(volume, scattered).unwrap();
     }
 
-    /// Writes new blocks starting at `first` until a write is refused even after a full compaction.
+    /// Writes new blocks starting at `first` until a write is refused even after a merge.
     pub(super) fn fill(&self, volume: VolumeId, first: u64) {
         let mut at = first;
         for _ in 0..2 {

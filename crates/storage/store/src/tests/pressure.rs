@@ -10,23 +10,22 @@ use gemel_store_api::outlook::{Compression, CopyTarget};
 use gemel_store_api::space::Headroom;
 use gemel_store_api::{BlockStore, BlockWrite, StoreError};
 
-use super::compression::{check, compress, fill, with_map, write};
+use super::compression::{check, compress, compressing, fill, write};
 use super::pool::{OTHER, Pool, VOLUME, block};
 use crate::base::options::StoreOptions;
 
 #[test]
 pub(super) fn writes_wait_for_the_space_that_compression_frees() {
-    for pool in (0..3).map(serving) {
-        let capacity = pool.capacity_blocks();
-        pool.write(VOLUME, 0..capacity * 2).unwrap();
-        pool.write(OTHER, 0..capacity / 2).unwrap();
-        pool.read(0..capacity * 2);
-    }
+    let pool = serving();
+    let capacity = pool.capacity_blocks();
+    pool.write(VOLUME, 0..capacity * 2).unwrap();
+    pool.write(OTHER, 0..capacity / 2).unwrap();
+    pool.read(0..capacity * 2);
 }
 
 #[test]
 fn writes_in_flight_count_as_compressible() {
-    let pool = serving(0);
+    let pool = serving();
     pool.write(OTHER, 0..pool.capacity_blocks() - 600).unwrap();
     let version = pool.next_version();
     drop(pool.store.append(VOLUME, version, (0..512).map(|address| block(address, version)).collect()));
@@ -36,20 +35,20 @@ fn writes_in_flight_count_as_compressible() {
 
 #[test]
 fn space_is_short_only_if_compression_cannot_free_it() {
-    for (map, sectors) in (0..3).flat_map(|map| [(map, 1), (map, 8)]) {
-        let pool = serving(map);
+    for sectors in [1, 8] {
+        let pool = serving();
         write(&pool, VOLUME, 0..pool.capacity_blocks() * 2 / 3, sectors..sectors + 1).unwrap();
         let half = pool.store.usage().capacity_bytes / 2;
         let has_half = || [pool.store.shortage_bytes(half) == 0, pool.store.has_room(OTHER, half)];
         assert!(has_half() == [true; 2] && pool.store.is_freeing_space());
         pool.wait(Duration::from_secs(4));
-        assert!(has_half() == [sectors == 1; 2] && !pool.store.is_freeing_space(), "map {map}");
+        assert!(has_half() == [sectors == 1; 2] && !pool.store.is_freeing_space());
     }
 }
 
 #[test]
 fn overwrites_of_incompressible_data_do_not_keep_a_full_pool_from_refusing() {
-    let pool = serving(0);
+    let pool = serving();
     let end = fill(&pool, &(8..9));
     write(&pool, VOLUME, 0..500, 8..9).unwrap();
     let began = pool.world.now();
@@ -59,23 +58,23 @@ fn overwrites_of_incompressible_data_do_not_keep_a_full_pool_from_refusing() {
 
 #[test]
 pub(super) fn a_copy_leaves_room_for_hosts_and_ends_compressed() {
-    for (map, setting) in (0..3).flat_map(|map| [(map, Compression::On), (map, Compression::Formerly)]) {
-        let pool = serving(map);
+    for setting in [Compression::On, Compression::Formerly] {
+        let pool = serving();
         pool.store.set_compression(VOLUME, setting);
         let capacity = pool.capacity_blocks();
         for first in (0..capacity * 2).step_by(256) {
             pool.block_on(pool.store.pace_copy(VOLUME, 256, CopyTarget::Volume));
             pool.write(VOLUME, first..first + 256).unwrap();
-            assert!(pool.used_blocks() < capacity * 85 / 100, "map {map}, {setting:?}, at {first}");
+            assert!(pool.used_blocks() < capacity * 85 / 100, "{setting:?}, at {first}");
         }
         pool.wait(Duration::from_secs(30));
-        assert!(pool.used_blocks() < capacity * 2 / 5, "map {map}, {setting:?}");
+        assert!(pool.used_blocks() < capacity * 2 / 5, "{setting:?}");
     }
 }
 
 #[test]
 fn a_clone_that_fits_only_compressed_is_detached() {
-    let (pool, clone) = (serving(0), VolumeId(3));
+    let (pool, clone) = (serving(), VolumeId(3));
     let blocks = pool.capacity_blocks() * 3 / 2;
     pool.write(VOLUME, 0..blocks).unwrap();
     compress(&pool);
@@ -89,7 +88,7 @@ fn a_clone_that_fits_only_compressed_is_detached() {
 #[test]
 fn with_compression_off_only_what_the_peer_may_hold_compressed_is_swept() {
     for (is_in_sync, peer_percent, is_swept) in [(true, 90, false), (true, 15, true), (false, 15, true)] {
-        let pool = with_map(0);
+        let pool = compressing(4, Default::default());
         pool.store.set_compression(VOLUME, Compression::Formerly);
         pool.store.set_on_both(VOLUME, is_in_sync);
         let capacity_bytes = pool.store.usage().capacity_bytes;
@@ -102,7 +101,7 @@ fn with_compression_off_only_what_the_peer_may_hold_compressed_is_swept() {
 
 #[test]
 fn a_resync_and_a_write_wait_while_the_peer_compresses() {
-    let pool = serving(0);
+    let pool = serving();
     [VOLUME, OTHER].into_iter().for_each(|volume| pool.store.set_on_both(volume, volume == OTHER));
     let is_paused = || {
         pool.within(Duration::from_millis(100), pool.store.pace_copy(VOLUME, 256, CopyTarget::Peer)).is_none()
@@ -126,7 +125,7 @@ fn a_resync_and_a_write_wait_while_the_peer_compresses() {
 
 #[test]
 fn a_full_peer_refuses_overwrites_only_if_it_has_compressed_more() {
-    let pool = serving(0);
+    let pool = serving();
     pool.store.set_on_both(VOLUME, true);
     write(&pool, VOLUME, 0..1000, 8..9).unwrap();
     report(&pool, 1000 * 4096, 0);
@@ -155,8 +154,8 @@ pub(super) fn the_cleaner_comes_to_rest_on_poorly_compressible_data() {
     check(&pool, 0..1000, 7..8);
 }
 
-fn serving(map: usize) -> Pool {
-    let pool = with_map(map);
+fn serving() -> Pool {
+    let pool = compressing(4, Default::default());
     [VOLUME, OTHER].into_iter().for_each(|volume| pool.store.bind_space(volume, true));
     pool
 }

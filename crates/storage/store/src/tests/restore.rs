@@ -75,7 +75,7 @@ fn lost_snapshot_data_is_restored() {
             pool.restart();
             pool.block_on(pool.store.renew_checkpoint()).unwrap();
         }
-        // An on-disk map counts a replayed record twice if a table has it too, until they are merged.
+        // The map counts a replayed record twice if a table has it too, until they are merged.
         pool.block_on(pool.store.merge_map()).unwrap();
         assert_eq!(pool.used_blocks(), used);
         pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: at }]).unwrap();

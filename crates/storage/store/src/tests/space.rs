@@ -51,7 +51,7 @@ pub(crate) fn hosts_that_outrun_the_cleaner_cost_no_checkpoint_for_each_segment(
 }
 
 #[test]
-fn a_full_pool_with_its_map_on_disk_gets_back_what_dropped_snapshots_kept() {
+fn a_full_pool_gets_back_what_dropped_snapshots_kept() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     let capacity = pool.capacity_blocks();
     let part = capacity * 3 / 10;
@@ -69,7 +69,6 @@ fn a_full_pool_with_its_map_on_disk_gets_back_what_dropped_snapshots_kept() {
     pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: snapshots[0] }]).unwrap();
     pool.wait(Duration::from_secs(60));
     assert!(pool.used_blocks() <= full - part, "nobody has to be refused for it: {}", pool.used_blocks());
-    // That is not repeated so soon, unless a write is refused.
     pool.fill(VOLUME, capacity * 2);
     pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: snapshots[1] }]).unwrap();
     let _ = pool.write(VOLUME, capacity * 3..capacity * 3 + 64);
@@ -79,7 +78,7 @@ fn a_full_pool_with_its_map_on_disk_gets_back_what_dropped_snapshots_kept() {
 }
 
 #[test]
-fn a_full_pool_with_its_map_on_disk_reclaims_a_large_unmap() {
+fn a_full_pool_reclaims_a_large_unmap() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     let capacity = pool.capacity_blocks();
     pool.fill(VOLUME, 0);
@@ -102,7 +101,7 @@ fn unmapped_space_is_reclaimed_before_a_write_is_refused() {
         pool.wait(Duration::from_secs(60));
     };
     unmap(0, capacity / 100);
-    assert_eq!(pool.used_blocks(), full, "that is not worth a merge of all");
+    assert_eq!(pool.used_blocks(), full - capacity / 100);
     unmap(capacity / 2, capacity / 4);
     assert!(pool.used_blocks() <= full - capacity / 4, "{} of {full}", pool.used_blocks());
     pool.assert_no_alarm();
@@ -118,7 +117,7 @@ fn unmapped_space_is_reclaimed_after_a_failed_checkpoint() {
     let take = || parts.segments.allocate(Tier::Capacity, SegmentState::Open, MemberSet::first(4));
     let taken: Vec<_> = std::iter::from_fn(take).collect();
     assert!(parts.compaction.request_merge(Effort::Thorough));
-    pool.block_on(parts.compaction.begin_full_merge());
+    pool.wait(Duration::from_secs(5));
     taken.iter().for_each(|taken| parts.segments.abandon(taken.segment));
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
     pool.wait(Duration::from_secs(60));
@@ -143,8 +142,8 @@ fn writes_go_on_in_the_space_of_a_dropped_volume_that_lies_everywhere() {
 }
 
 #[test]
-fn a_full_pool_that_gets_its_map_on_disk_goes_on() {
-    let mut pool = Pool::new(3, 16, 1500, StoreOptions::default());
+fn a_full_pool_goes_on_after_its_pages_are_converted() {
+    let mut pool = Pool::with_format((3, 16, 1500), StoreOptions::default(), false);
     pool.write(VOLUME, 0..SCATTERED).unwrap();
     while pool.store.statistics().stalls.get() < 100 {
         pool.overwrite(VOLUME, 1024);
@@ -152,8 +151,8 @@ fn a_full_pool_that_gets_its_map_on_disk_goes_on() {
     pool.block_on(pool.store.close());
     pool.options = options_with_tree();
     pool.restart();
+    assert!(pool.store.statistics().table_blocks.get() > 0);
     pool.overwrite(VOLUME, SCATTERED);
-    assert!(pool.store.map_usage().is_some());
     pool.assert_no_alarm();
 }
 
@@ -162,7 +161,7 @@ fn a_full_pool_goes_on_when_its_first_checkpoint_comes_late() {
     let pool = Pool::new(3, 16, 1500, StoreOptions::default());
     pool.write(VOLUME, 0..SCATTERED).unwrap();
     // Cleaning is slow, so writes have used all their space by the time it frees the first segments.
-    let slow = Fault::always(Operation::Read, Effect::Stall(Duration::from_secs(1)));
+    let slow = Fault::always(Operation::Read, Effect::Stall(Duration::from_millis(200)));
     pool.media.iter().for_each(|medium| medium.inject(slow.clone()));
     pool.overwrite(VOLUME, SCATTERED / 4);
     pool.assert_no_alarm();
@@ -374,13 +373,9 @@ pub(crate) fn a_late_snapshot_shows_only_retained_data() {
     let version = pool.append(VOLUME, snapshot()).unwrap();
     write_scattered();
     pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: version }]).unwrap();
-    // The snapshot's blocks are cleaned away, and the map does not know that yet.
-    for _ in 0..300 {
-        pool.write(OTHER, 0..64).unwrap();
-        pool.wait(Duration::from_millis(10));
-    }
+    // No merge has dropped the snapshot's entries yet.
     let is_prepared = |_: &i32| {
-        pool.wait(Duration::from_secs(1));
+        pool.wait(Duration::from_millis(5));
         pool.store.takes_late_snapshots(VOLUME)
     };
     assert!((0..60).any(|turn| is_prepared(&turn)));

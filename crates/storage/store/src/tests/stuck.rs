@@ -8,14 +8,13 @@ use gemel_store_api::BlockStore;
 
 use super::pool::{Pool, block, options_with_tree};
 use crate::base::options::StoreOptions;
-use crate::state::contents::has_tree;
 use crate::state::segments::SegmentState;
 
 const VOLUME: VolumeId = VolumeId(1);
 
 #[test]
 fn a_pool_without_a_free_segment_says_that_it_is_stuck() {
-    // With overwritten segments, a checkpoint would free some, but cannot be written. With the map on disk, compaction
+    // With overwritten segments, a checkpoint would free some, but cannot be written. Compaction
     // might find some, but cannot run.
     for options in [StoreOptions::default(), options_with_tree()] {
         for passes in [1, 2] {
@@ -32,7 +31,7 @@ fn a_pool_without_a_free_segment_says_that_it_is_stuck() {
             let writes = (768..1024).map(|address| block(address, version)).collect();
             let mut waiting = Box::pin(pool.store.append(VOLUME, version, writes));
             assert_eq!(pool.within(Duration::from_secs(5), &mut waiting), None);
-            assert!(pool.was_reported("pool-stuck"), "{passes} passes, tree: {}", has_tree(&parts.contents));
+            assert!(pool.was_reported("pool-stuck"), "{passes} passes");
             pool.read(0..768);
 
             taken.iter().for_each(|taken| parts.segments.abandon(taken.segment));

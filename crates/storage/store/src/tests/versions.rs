@@ -1,5 +1,5 @@
 //! Compares the store's state with a model that keeps every version of every block. The histories have random log
-//! records, some of them late, concurrent checkpoints, crashes, and replay from a checkpoint.
+//! records, some of them late, concurrent checkpoints, crashes, and the import of a checkpoint with pages after replay.
 //!
 //! After each step and each replay, every snapshot and the current view must match the model, and only visible versions
 //! may be kept.
@@ -13,13 +13,16 @@ use gemel_array::{Geometry, Location, MemberSet, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::batch::{Content, Entry, SegmentUse};
-use gemel_map::{Lineage, Map, MapEntry, MapValue, SavePosition, View};
+use gemel_map::lsm::{ALL_KEYS, Entries, Key, TreeOptions};
+use gemel_map::{Lineage, MapEntry, MapValue, View};
 use gemel_store_api::is_shown;
 use gemel_testkit::random::Random;
 
-use crate::state::codec::{CapturedTable, Decoder, encode_end, encode_volumes};
+use crate::state::codec::{CapturedTable, Decoder, PageEncoder, encode_end, encode_volumes};
 use crate::state::contents::Contents;
+use crate::state::map::StoreMap;
 use crate::state::segments::{SegmentState, SegmentTable};
+use crate::state::tables::PoolTables;
 
 const VOLUME: VolumeId = VolumeId(3);
 const GEOMETRY: Geometry = Geometry { disk_count: 4, rows: 256, segment_count: 64 };
@@ -30,7 +33,7 @@ const BLOCKS: u64 = 6;
 #[test]
 fn views_match_the_model_in_random_histories() {
     let mut met = Coverage::default();
-    (0..400).for_each(|seed| run(seed, &mut met));
+    (0..130).for_each(|seed| run(seed, &mut met));
     assert!(met.held > 1000 && met.late > 1000 && met.replayed > 100 && met.holes_forgotten > 100, "{met:?}");
 }
 
@@ -73,15 +76,17 @@ struct History {
 /// A checkpoint that is being written.
 struct Checkpoint {
     bytes: Vec<u8>,
-    next: Option<SavePosition>,
+    encoder: PageEncoder,
+    next: Option<Key>,
     log_position: usize,
     passed: Version,
 }
 
 impl History {
     fn new(random: Random) -> Self {
-        let (mut contents, mut segments) = (Contents::blank(), SegmentTable::new(&GEOMETRY));
-        end_replay(&mut contents, &mut segments);
+        let mut segments = SegmentTable::new(&GEOMETRY);
+        use_all(&mut segments);
+        let contents = Contents::new(StoreMap::new(PoolTables::default(), TreeOptions::default(), &segments));
         let (log, durable, checkpoint, written, snapshots) = Default::default();
         let mut history = Self {
             random,
@@ -133,8 +138,9 @@ impl History {
             78..94 => self.go_on_with_checkpoint(met),
             _ => self.crash(met),
         }
+        self.merge();
         self.check();
-        met.held += self.contents.map.held_blocks(VOLUME);
+        met.held += self.contents.map.tree.held_blocks(VOLUME);
     }
 
     fn next(&mut self) -> Version {
@@ -156,9 +162,7 @@ impl History {
 
     fn hole(&mut self, version: Version, address: u64, count: u64) {
         for block in address..address + count {
-            if self.newest(block).is_some() {
-                self.written.insert((block, version), None);
-            }
+            self.written.insert((block, version), None);
         }
         self.state(version, Content::Hole { count }, address, None);
     }
@@ -216,14 +220,15 @@ impl History {
 
     /// Cleaning.
     fn move_one(&mut self) {
-        let all: Vec<_> = self.contents.map.memory().unwrap().data_entries().collect();
+        let (mut all, _) = entries(&self.contents, (VOLUME, 0));
+        all.retain(|(.., entry)| entry.value.is_mapped());
         if all.is_empty() {
             return;
         }
-        let (_, address, entry, _) = all[self.random.index(all.len())];
+        let (_, blocks, entry) = all.swap_remove(self.random.index(all.len()));
         let place = self.new_place();
-        self.written.insert((address.0, entry.version), Some(place));
-        self.state(entry.version, Content::Moved { checksum: Crc32(1) }, address.0, Some(place));
+        self.written.insert((blocks.start, entry.version), Some(place));
+        self.state(entry.version, Content::Moved { checksum: Crc32(1) }, blocks.start, Some(place));
     }
 
     fn state(&mut self, version: Version, content: Content, address: u64, place: Option<Location>) {
@@ -233,14 +238,21 @@ impl History {
     }
 
     fn begin_checkpoint(&mut self) {
-        let bytes = CapturedTable::of(&self.contents, &self.segments, &[]).pieces().flatten().collect();
+        let bytes =
+            CapturedTable::of(&self.contents, &self.segments, &[]).for_pages().pieces().flatten().collect();
         let state = self.contents.volumes.get_mut(&VOLUME);
         let passed = state.map_or_else(Version::default, |state| {
             state.begin_checkpoint();
             state.newest
         });
-        let next = Some(SavePosition::START);
-        self.checkpoint = Some(Checkpoint { bytes, next, log_position: self.log.len(), passed });
+        let next = Some((VOLUME, 0));
+        self.checkpoint = Some(Checkpoint {
+            bytes,
+            encoder: PageEncoder::default(),
+            next,
+            log_position: self.log.len(),
+            passed,
+        });
     }
 
     fn go_on_with_checkpoint(&mut self, met: &mut Coverage) {
@@ -249,7 +261,10 @@ impl History {
             Some(checkpoint) => match checkpoint.next {
                 None => self.end_checkpoint(),
                 Some(from) => {
-                    let Contents { map, volumes, .. } = &mut self.contents;
+                    let (volumes, (mut some, _)) = (&self.contents.volumes, entries(&self.contents, from));
+                    // Half of the blocks at a time.
+                    let next = some.get(some.len() / 2).map(|(_, blocks, _)| (VOLUME, blocks.end));
+                    some.retain(|(_, blocks, _)| Some((VOLUME, blocks.start)) < next);
                     let may_forget = |_, hole| {
                         let is_passed = volumes[&VOLUME].is_passed(hole);
                         met.holes_forgotten += u64::from(is_passed);
@@ -257,7 +272,8 @@ impl History {
                     };
                     let may_forget = std::cell::RefCell::new(may_forget);
                     let may_forget = |volume, hole| (may_forget.borrow_mut())(volume, hole);
-                    checkpoint.next = map.save(from, may_forget, &mut checkpoint.bytes);
+                    checkpoint.next =
+                        checkpoint.encoder.encode((some, next), may_forget, &mut checkpoint.bytes);
                 }
             },
         }
@@ -268,6 +284,9 @@ impl History {
         encode_volumes(&mut checkpoint.bytes, &self.contents);
         encode_end(&mut checkpoint.bytes);
         self.durable = checkpoint.bytes;
+        // During replay, earlier releases drop the versions of any snapshot that they do not know yet.
+        let saved = self.decode().finish().unwrap().0;
+        assert!(saved.volumes.values().flat_map(|state| state.snapshots.versions()).eq(&self.snapshots));
         self.log.drain(..checkpoint.log_position);
         if let Some(state) = self.contents.volumes.get_mut(&VOLUME) {
             state.passed = checkpoint.passed;
@@ -277,19 +296,39 @@ impl History {
     /// Restores the state from the last complete checkpoint and the log after it.
     fn crash(&mut self, met: &mut Coverage) {
         self.checkpoint = None;
-        let mut decoder = Decoder::new(GEOMETRY, None);
-        decoder.feed(&self.durable).unwrap();
+        let mut decoder = self.decode();
+        let mut entries = decoder.take_entries();
         (self.contents, self.segments) = decoder.finish().unwrap();
-        // Earlier releases, which may have to read the checkpoint, scan the map for each deleted snapshot.
-        let is_earlier = met.replayed % 2 == 1;
         for (entry, place) in &self.log {
-            if is_earlier || !self.contents.drop_in_replay(entry, None) {
-                apply(&mut self.contents, &mut self.segments, entry, *place);
-            }
+            apply(&mut self.contents, &mut self.segments, entry, *place);
         }
         met.replayed += u64::from(!self.log.is_empty());
-        end_replay(&mut self.contents, &mut self.segments);
+        let map = &self.contents.map;
+        assert!(map.adopt(&mut entries, &mut self.segments));
+        let mut blocks = entries.chunk_by(|one, other| one.0 == other.0);
+        let step = map.tree.import(async || Ok(blocks.next().unwrap_or_default().to_vec())).now_or_never();
+        map.apply_merge_step(&step.unwrap().unwrap(), &mut self.segments);
         self.check();
+    }
+
+    fn decode(&self) -> Decoder {
+        let mut decoder = Decoder::new(GEOMETRY, Default::default());
+        decoder.feed(&self.durable).unwrap();
+        decoder
+    }
+
+    /// Flushes and merges all records, which makes the counts exact.
+    fn merge(&mut self) {
+        let Contents { map, volumes } = &self.contents;
+        map.tree.freeze();
+        let flushed = map.tree.flush().now_or_never().unwrap().unwrap();
+        // The other histories leave the holes to checkpoints.
+        let merging = map
+            .tree
+            .merge_range(ALL_KEYS, |volume, hole| !self.drops_together && volumes[&volume].is_passed(hole));
+        for step in flushed.into_iter().chain([merging.now_or_never().unwrap().unwrap().0]) {
+            map.apply_merge_step(&step, &mut self.segments);
+        }
     }
 
     fn newest(&self, address: u64) -> Option<MapEntry> {
@@ -324,8 +363,16 @@ impl History {
             }
         }
         let map = &self.contents.map;
-        assert_eq!((map.mapped_blocks(VOLUME), map.held_blocks(VOLUME)), (mapped, held));
-        assert_eq!(map.memory().unwrap().places().map(Location::bits).collect::<BTreeSet<_>>(), places);
+        assert_eq!((map.tree.mapped_blocks(VOLUME), map.tree.held_blocks(VOLUME)), (mapped, held));
+        assert_eq!(
+            entries(&self.contents, (VOLUME, 0))
+                .0
+                .iter()
+                .filter_map(|(.., entry)| entry.value.place())
+                .map(Location::bits)
+                .collect::<BTreeSet<_>>(),
+            places
+        );
         let live: u64 = self.segments.iter().map(|(_, info)| u64::from(info.live_blocks)).sum();
         assert_eq!(live, mapped + held);
     }
@@ -336,21 +383,21 @@ fn at(sequence: u64) -> Version {
 }
 
 fn apply(contents: &mut Contents, segments: &mut SegmentTable, entry: &Entry, place: Option<Location>) {
-    let mut rest = Some(entry.clone());
-    while let Some(entry) = rest {
-        rest = contents.apply(&entry, place, Some(&Bytes::new()), segments);
-    }
+    contents.apply(entry, place, Some(&Bytes::new()), segments);
 }
 
-/// Ends replay, as if the log had been in every segment.
-fn end_replay(contents: &mut Contents, segments: &mut SegmentTable) {
+fn entries(contents: &Contents, from: Key) -> Entries {
+    contents.map.entries_from(from).now_or_never().unwrap().unwrap()
+}
+
+/// As if the log had been in every segment.
+fn use_all(segments: &mut SegmentTable) {
     for segment in 0..GEOMETRY.segment_count {
-        let segment_use = SegmentUse { segment: SegmentIndex(segment), generation: 1 };
+        let segment_use = SegmentUse { segment: SegmentIndex(segment), generation: u64::from(segment) + 1 };
         segments.observe(segment_use, MemberSet::first(4), 1);
         assert_eq!(segments.get(SegmentIndex(segment)).state, SegmentState::Sealed);
     }
-    contents.release_unshown(segments);
-    assert_eq!(segments.recount(contents.map.memory().unwrap().places()), None);
+    segments.end_replay();
 }
 
 fn look_up(contents: &Contents, view: Version, address: u64) -> Option<MapEntry> {

@@ -19,7 +19,7 @@ const LAYERS: &[&[&str]] = &[
     &["store-api", "disk", "iscsi", "test-support", "client"],
     &["array", "volume", "testkit", "initiator", "counterparts"],
     &["map"],
-    &["space", "read-cache"],
+    &["space", "read-cache", "map-model"],
     &["format"],
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "replication", "rpc", "peer", "store-sim", "authentication", "nvme"],

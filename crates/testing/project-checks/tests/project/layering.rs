@@ -69,6 +69,7 @@ const FOR_TESTS: &[&str] = &[
     "cluster-sim",
     "rescue-sim",
     "protocol-model",
+    "map-model",
     "counterparts",
     "harness",
     "site",

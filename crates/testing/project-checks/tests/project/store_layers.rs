@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gemel_test_support::sources;
 
-const LAYERS: [&str; 7] = ["base", "format", "state", "io", "services", "policies", "pool"];
+const LAYERS: [&str; 6] = ["base", "state", "io", "services", "policies", "pool"];
 
 #[test]
 fn the_modules_of_the_store_depend_on_each_other_one_way() {

@@ -16,7 +16,7 @@ pub struct Subject {
 pub const LAYOUTS: &[(u32, &str)] = &[
     (20, "with (encryption|encryption|encryption-on-$node)"),
     (20, "with double-parity"),
-    (35, "with map-on-disk"),
+    (35, "with small-map-cache"),
     (20, "with io-threads"),
     (30, "with read-cache"),
 ];

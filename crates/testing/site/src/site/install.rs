@@ -150,7 +150,7 @@ impl Site {
             listen("replication.listen", REPLICATION_PORT),
         ];
         lines.extend(layout.has("double-parity").then(|| "pool.parity = 2".to_owned()));
-        lines.extend(layout.has("map-on-disk").then(|| "pool.map_memory = '1M'".to_owned()));
+        lines.extend(layout.has("small-map-cache").then(|| "pool.map_memory = '1M'".to_owned()));
         lines.extend(layout.is_encrypted(name).then(|| format!("pool.key_file = '{key}'")));
         lines.push(match mistake.as_str() {
             "certificate" => format!("console.certificate = '{secret}'\nconsole.key = '{secret}'"),

@@ -165,7 +165,7 @@ impl Site {
     pub fn blank(&self, path: &str) {
         File::create(path)
             .unwrap()
-            .set_len(if self.layout.has("map-on-disk") { 96 << 20 } else { 28 << 20 })
+            .set_len(if self.layout.has("small-map-cache") { 96 << 20 } else { 28 << 20 })
             .unwrap();
     }
 

@@ -55,7 +55,7 @@ fn the_cleaner_lets_hot_blocks_be_overwritten_first() {
     assert!(skewed < uniform);
 }
 
-/// 70 % of the *raw* segment space is live. That is 84 % of the usable capacity, and over 90 % with the map on disk.
+/// 70 % of the *raw* segment space is live. That is 84 % of the usable capacity.
 /// Hosts outrun the cleaner at this level. Any pool needs about 70 free segments, so this small one costs a little more
 /// than others. `SEGMENTS` enlarges it; each segment takes 1 MiB of simulated disks.
 #[test]
@@ -64,14 +64,14 @@ fn live_data_in_most_of_all_segments_costs_more() {
     let segments = std::env::var("SEGMENTS").map_or(1200, |segments| segments.parse().unwrap());
     let mut tree = with_tree();
     tree.tree.memtable_statements *= (segments as usize / 1200).max(1);
-    for (map, options) in [("on the disks", tree), ("in memory", StoreOptions::default())] {
+    for (map, options) in [("with small memtables", tree), ("as scaled", StoreOptions::default())] {
         let cost = measure(Full::OfAll(70), false, segments, options);
         println!("70% of all {segments} segments, the map {map}: {cost:.2?}");
         assert!(cost.written <= 2.8, "{cost:?}");
     }
 }
 
-/// The same for a pool with its map on disk, as all but small pools have, and the cost of a read with a cold map cache:
+/// The same for a pool with several levels of tables, and the cost of a read with a cold map cache:
 /// `cargo test -p gemel-store-sim a_map_on_the_disks -- --ignored --nocapture`. The pool is larger, to fit the map's
 /// tables.
 #[test]
@@ -100,10 +100,10 @@ fn a_map_on_the_disks_costs_little_more() {
     }
 }
 
-/// The map is on the disks, and has memtables in proportion to the pool.
+/// Memtables are as small a part of the pool as at a site.
 fn with_tree() -> StoreOptions {
     let tree = TreeOptions { memtable_statements: 4096, ..TreeOptions::within(64 << 20) };
-    StoreOptions { map_memory_bytes: 0, tree, ..StoreOptions::default() }
+    StoreOptions { tree, ..StoreOptions::default() }
 }
 
 /// The percentage of live data.

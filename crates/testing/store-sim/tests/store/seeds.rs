@@ -25,8 +25,8 @@ fn random_seeds_lose_nothing() {
 }
 
 fn counts(report: &Report, features: &[&str]) -> Vec<(&'static str, u64)> {
-    let is_typical = ["large pool", "double parity", "hard disks"].iter().all(|name| features.contains(name));
-    let typical = ("large pools with double parity on hard disks", u64::from(is_typical));
+    let is_typical = ["double parity", "hard disks"].iter().all(|name| features.contains(name));
+    let typical = ("pools with double parity on hard disks", u64::from(is_typical));
     [&report.counts()[..], &report.growth_counts(), &[typical]].concat()
 }
 
@@ -66,7 +66,7 @@ fn writes_resume_after_a_flush_that_frees_no_segment() {
 fn an_old_header_in_a_full_stripe_does_not_prevent_a_reconstruction() {
     use Feature::*;
     let features = [
-        Large,
+        TinyTree,
         Encryption,
         Compression,
         DoubleParity,

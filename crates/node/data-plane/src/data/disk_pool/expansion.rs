@@ -16,7 +16,6 @@ use gemel_disk::DiskProperties;
 use gemel_disk::encrypted::record::DATA_START;
 use gemel_message::{ToMessage, message};
 use gemel_node::engine::{ExpandRequest, ExpansionPlan};
-use gemel_rpc::size::show as size;
 
 impl DiskPool {
     pub(super) async fn expand_pool(
@@ -49,10 +48,6 @@ impl DiskPool {
             .store
             .plan_expansion_with_parity((tier, adds_parity), &properties, new.unused_bytes)
             .map_err(refusal)?;
-        if plan.capacity_bytes.1 < plan.capacity_bytes.0 {
-            let (from, to) = (size(plan.capacity_bytes.0), size(plan.capacity_bytes.1));
-            return Err(message!("pool-expand-reduces-capacity", from, to).into());
-        }
         if !is_fast {
             let (geometry, data_disks) = (self.store.array().geometry(), plan.disks.1 - plan.parity.1);
             // Volumes get 85 % of a pool of such a size.

@@ -9,11 +9,11 @@ use gemel_base::checksum::Crc32;
 use gemel_format::batch::{
     BatchHeader, Content, Entry, block_place, header_blocks, is_directory, put_data_entries, put_entry,
 };
+use gemel_format::block::{Block, Item};
+use gemel_format::pack;
 use gemel_store_api::Checksums;
 
 use super::pending::Record;
-use crate::format::block::{Block, Item};
-use crate::format::pack;
 
 /// A log record that takes effect when its batch is durable.
 pub(super) struct Settling {

@@ -6,10 +6,10 @@ use std::rc::Rc;
 use gemel_array::superblock::LogKey;
 use gemel_format::batch::{MAX_ENTRIES, header_blocks, height};
 use gemel_format::mac::MAC_ENTRIES;
+use gemel_format::pack::{BatchSize, Packing, SECTORS};
 
 use super::MAX_BATCH_BLOCKS;
 use super::pending::{Pending, Record, Tracker};
-use crate::format::pack::{BatchSize, Packing, SECTORS};
 
 /// The contents of a batch that is being built.
 pub(crate) struct BatchContents {
@@ -183,10 +183,10 @@ fn is_isolated_move(moves: &VecDeque<Record>) -> bool {
 mod tests {
     use super::*;
     use crate::batch::{Content, Entry};
-    use crate::format::block::Item;
     use crate::io::log::Completion;
     use gemel_base::checksum::Crc32;
     use gemel_base::units::{BlockAddress, Version, VolumeId};
+    use gemel_format::block::Item;
     use gemel_format::stripe::zero_block;
 
     fn waiting(addresses: &[u64]) -> (VecDeque<Pending>, Completion) {

@@ -1,7 +1,7 @@
 //! Backpressure: throttles hosts that write faster than the cleaner frees space, shortly before they would exhaust it.
 //!
-//! Cleaned segments are freed by a checkpoint, which costs the same for one segment as for a thousand: it writes the
-//! whole in-memory map, or an SSTable and the segment table. If hosts took every free segment, fewer and fewer would be
+//! Cleaned segments are freed by a checkpoint, which costs the same for one segment as for a thousand: it writes
+//! an SSTable and the segment table. If hosts took every free segment, fewer and fewer would be
 //! cleaned between checkpoints, until checkpoints dominated all writes. Some segments are therefore kept in reserve
 //! (`gemel_space::Watermarks`). While the reserve is short, hosts may write only part of what each round of cleaning gains.
 //! They get that credit in small steps as the round proceeds, so that they are slowed down evenly.

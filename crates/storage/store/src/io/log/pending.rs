@@ -9,9 +9,9 @@ use futures::channel::oneshot;
 
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::batch::{Content, Entry};
+use gemel_format::block::Item;
 use gemel_store_api::{Checksums, StoreError};
 
-use crate::format::block::Item;
 use crate::state::copies::PinnedBlocks;
 
 /// Queued log records that are acknowledged together.

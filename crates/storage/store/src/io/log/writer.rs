@@ -12,7 +12,6 @@ use futures::future::{Either, select};
 use gemel_array::Tier;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::EXPANSION_FORMAT;
-use gemel_base::runtime::yield_now;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::batch::{Content, Entry};
 use gemel_map::MapExtent;
@@ -24,7 +23,6 @@ use super::chain::{Batch, BatchResources};
 use super::staging::{StagedPayload, header_rows};
 use super::{Log, PROMOTION};
 use crate::base::statistics::add;
-use crate::state::contents::has_tree;
 use crate::state::space::Space;
 
 impl Log {
@@ -135,8 +133,7 @@ impl Log {
                 || self.segments.table().has_unconverted(&self.segments.get(segment))
                 || (head == FOREGROUND && fast.is_misplaced(self.env.array.tier_of(segment)))
         };
-        // A slower cleaner needs more checkpoints, which are cheap only if the map is on disk.
-        let may_slow_down = queue == CLEANING && has_tree(&self.contents) && !self.is_cleaning_urgent();
+        let may_slow_down = queue == CLEANING && !self.is_cleaning_urgent();
         let has_short_moves = may_slow_down
             && self
                 .segments
@@ -259,19 +256,12 @@ impl Log {
                 if self.contents.borrow_mut().drop_with_next(&item.entry, next) {
                     continue;
                 }
-                let apply = |entry: &Entry, payload| {
-                    self.contents.borrow_mut().apply(
-                        entry,
-                        item.place,
-                        payload,
-                        &mut self.segments.references(),
-                    )
-                };
-                let mut rest = apply(&item.entry, item.payload.as_ref());
-                while let Some(entry) = rest {
-                    yield_now().await;
-                    rest = apply(&entry, None);
-                }
+                self.contents.borrow_mut().apply(
+                    &item.entry,
+                    item.place,
+                    item.payload.as_ref(),
+                    &mut self.segments.references(),
+                );
                 if let Content::Hole { count } = item.entry.content {
                     self.contents.borrow_mut().hole_settled(item.entry.volume, item.entry.address, count);
                 }

@@ -237,9 +237,7 @@ impl BlockReader {
         read_ahead.fetched.take();
         read_ahead.by_age.take();
         read_ahead.bytes.set(0);
-        if let Some(map) = self.contents.borrow().tree() {
-            map.tree().extend_cache(if now.is_some() { MAP_BYTES } else { 0 });
-        }
+        self.contents.borrow().tree().extend_cache(if now.is_some() { MAP_BYTES } else { 0 });
     }
 
     /// Looks up `blocks` for the stream that began at `began`, and starts to read them.

@@ -13,13 +13,13 @@ use gemel_array::{Location, MemberSet, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::compute;
 use gemel_base::units::BLOCK_SIZE;
+use gemel_format::frame::DECOMPRESSION_COST;
+use gemel_format::frames::{Frames, bytes_of, recover};
 use gemel_format::headers::HeaderSearch;
+use gemel_format::pack::SECTORS;
 
 use super::BlockReader;
 use crate::base::statistics::add;
-use crate::format::frame::DECOMPRESSION_COST;
-use crate::format::frames::{Frames, bytes_of, recover};
-use crate::format::pack::SECTORS;
 
 impl BlockReader {
     /// The verified blocks, unless one of them needs [`Self::repair_frame`]. Their segment must be pinned.

@@ -14,12 +14,12 @@ use gemel_base::block_key::BlockKey;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::batch::{BatchHeader, BatchKind, SegmentUse};
+use gemel_format::frame;
+use gemel_format::frames::bytes_of;
 use gemel_format::stripe::StoredStripe;
 
 use super::Wanted;
 use crate::base::mutant::{self, Mutant};
-use crate::format::frame;
-use crate::format::frames::bytes_of;
 use crate::io::image::SegmentImage;
 use crate::state::segments::Segment;
 

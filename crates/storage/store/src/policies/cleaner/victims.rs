@@ -10,10 +10,10 @@ use gemel_array::{MemberSet, SegmentIndex, Tier};
 use gemel_base::runtime::Instant;
 use gemel_format::batch::height;
 use gemel_format::mac::MAC_ENTRIES;
+use gemel_format::pack;
 use gemel_space::FOREGROUND;
 
 use super::Cleaner;
-use crate::format::pack;
 use crate::io::log::MAX_BATCH_BLOCKS;
 use crate::state::segments::{Segment, SegmentState, SegmentTable};
 

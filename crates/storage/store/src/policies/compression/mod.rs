@@ -19,12 +19,12 @@ use std::time::Duration;
 
 use gemel_base::signal::Signal;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_format::backlog::Backlog;
 use gemel_store_api::StoreError;
 use gemel_store_api::outlook::{Compression, CompressionUsage};
 
 use crate::base::env::Env;
 use crate::base::part;
-use crate::format::backlog::Backlog;
 use crate::services::compaction::Compaction;
 use crate::services::relocation::Relocator;
 use crate::state::contents::Contents;

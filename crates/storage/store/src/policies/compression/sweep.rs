@@ -12,15 +12,14 @@ use futures::future::select;
 use gemel_array::Tier;
 use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
+use gemel_format::backlog::{Backlog, Writes};
+use gemel_format::block::Block;
 use gemel_store_api::StoreError;
 use gemel_store_api::outlook::Compression;
 
 use super::{Compressor, Urgency};
 use crate::base::budget::Share;
-use crate::format::backlog::{Backlog, Writes};
-use crate::format::block::Block;
 use crate::services::relocation::{Destination, LookupTime};
-use crate::state::contents::has_tree;
 
 /// When a volume's generation was closed, and how long the pass before it took.
 #[derive(Clone, Copy)]
@@ -65,7 +64,7 @@ impl Compressor {
         }
     }
 
-    /// Merges an on-disk map if that would correct the space of more than `min_blocks`.
+    /// Merges the map if that would correct the space of more than `min_blocks`.
     async fn count_savings(self: &Rc<Self>, min_blocks: u64) {
         let unmerged = &self.pressure.unmerged;
         if unmerged.get() > min_blocks {
@@ -121,11 +120,14 @@ impl Compressor {
                 if !self.is_chosen(volume, is_urgent) {
                     return;
                 }
+                // Its moves fill memtables as writes do, and the log holds back only those.
+                self.env
+                    .progress
+                    .until(|| !self.contents.borrow().is_map_behind() || self.env.is_stopped())
+                    .await;
                 let Ok(count) = self.step(volume, &writes).await else { return };
                 timing.last_pass = self.env.runtime.now().since(began);
-                if has_tree(&self.contents) {
-                    self.pressure.unmerged.update(|blocks| blocks + count);
-                }
+                self.pressure.unmerged.update(|blocks| blocks + count);
                 if self.space.is_nearly_full() {
                     // Writes cannot wait for the end of a long pass.
                     self.count_savings(self.space.shape().usable_blocks() / MERGE_PART).await;

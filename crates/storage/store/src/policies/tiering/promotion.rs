@@ -7,7 +7,7 @@ use futures::future::select;
 
 use gemel_array::Tier;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_map::{Lineage, Map};
+use gemel_map::Lineage;
 use gemel_store_api::StoreError;
 use gemel_store_api::pool::TierPolicy;
 
@@ -78,7 +78,7 @@ impl Tiering {
             if tier == Tier::Fast && !self.tiers.state().is_ample {
                 return Err(StoreError::OutOfSpace);
             }
-            let changes = self.contents.borrow().map.changed_since(
+            let changes = self.contents.borrow().map.tree.changed_since(
                 volume,
                 Version::default(),
                 Version::GREATEST,
@@ -109,7 +109,7 @@ impl Tiering {
     pub(super) async fn promote_map(self: Rc<Self>) {
         let is_due = {
             let (contents, array) = (self.contents.borrow(), &self.env.array);
-            let blocks = contents.tree().map_or(0, |map| map.tree().usage().table_blocks);
+            let blocks = contents.tree().usage().table_blocks;
             self.segments.table().tables_of(Tier::Capacity) > 0
                 && blocks * 4 <= crate::state::tiers::fast_blocks(array)
                 && array.is_whole()

@@ -1,19 +1,16 @@
 //! Checkpoints: the segment table, the volumes and the map, written to dedicated segments.
 //!
-//! A checkpoint lets replay start after batch P. An on-disk map first flushes all settled records to an SSTable; the
-//! segment table and the manifest are then captured at the same instant. The pages of an in-memory map are captured
-//! while the log advances, so some are newer than P. Replay from P corrects that, because applying log records is
-//! idempotent.
-//!
-//! The volumes and their snapshots are captured last. If a page keeps a version for a snapshot, that snapshot therefore
-//! follows in the stream, unless it was deleted in the meantime. In that case nothing of it remains after replay.
+//! A checkpoint lets replay start after batch P. It first flushes all settled records to an SSTable; the segment table and the
+//! manifest are then captured at the same instant, and the volumes last. All may be newer than P, because replay is idempotent.
 //!
 //! A checkpoint takes effect when the superblock generation that names it is durable. Only then are segments freed:
 //! those that were empty at P and end before it, and those of the previous checkpoint.
 //!
-//! In a large pool, most checkpoints have only the changes to the segment table (`saved_table`). They keep their base.
+//! Most checkpoints have only the changes to the segment table (`saved_table`). They keep their base.
 
+mod legacy;
 mod stream;
+mod tables;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -25,7 +22,6 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::LARGE_FORMAT;
 use gemel_format::batch::SegmentUse;
 use gemel_format::root::{CheckpointReference, Root};
-use gemel_map::{Map, SavePosition};
 use gemel_store_api::StoreError;
 
 use crate::base::env::Env;
@@ -47,6 +43,8 @@ part! {
     pub(crate) struct Checkpoints {
         // Serializes checkpoints: each frees the segments that only the previous one needed.
         writing: Mutex<()>,
+        // Serializes merge steps, which compaction and checkpoints both run.
+        merging: Mutex<()>,
         base: RefCell<Option<Rc<Base>>>,
     }
     uses {
@@ -94,6 +92,10 @@ impl Checkpoints {
 
     async fn write_with(self: &Rc<Self>, may_use_base: bool) -> Result<(), StoreError> {
         let _one_at_a_time = self.lock().await;
+        // The checkpoint that closes the pool is the last.
+        if may_use_base && self.env.is_stopped() {
+            return Err(StoreError::Offline);
+        }
         let position = self.log.position();
         let log_bytes = self.log.log_bytes();
         let reached = || self.log.durable() >= position.last_number || self.env.is_stopped();
@@ -101,122 +103,136 @@ impl Checkpoints {
         if self.env.is_stopped() && self.log.durable() < position.last_number {
             return Err(StoreError::Offline);
         }
-        let releasable = self.segments.releasable(position.last_number);
+        let mut releasable = self.segments.releasable(position.last_number);
         let passed = {
             let mut contents = self.contents.borrow_mut();
 
             contents.volumes.for_each_mut(|_, volume| volume.begin_checkpoint());
             let passed: Vec<_> = contents.volumes.iter().map(|(id, volume)| (*id, volume.newest)).collect();
-            if let Some(map) = contents.tree() {
-                map.tree().freeze();
-            }
+            contents.tree().freeze();
             passed
         };
         let early = mutant::is(Mutant::SegmentsBeforeTablesInCheckpoint)
             .then(|| CapturedTable::of(&self.contents.borrow(), &self.segments.table(), &releasable));
         self.flush_map().await?;
-        let (head, retired) = self.encode_head(&releasable, early);
-        let segments = self.space.checkpoint_segments();
-        let mut releasable = if mutant::is(Mutant::ReuseBeforeCheckpoint) {
-            self.release(releasable, &[]);
-            Vec::new()
-        } else {
-            releasable
-        };
-        let keeps_base = self.space.pool.is_large() && self.env.array.is_whole();
-        let base = self.base.borrow().clone().filter(|base| {
-            let is_worthwhile = base.budget_bytes.get() > 0 && self.space.has_room_for_changes();
-            may_use_base && keeps_base && is_worthwhile && head.table.is_like(&base.table)
-        });
-        let mut writer = CheckpointWriter::new(self.clone());
-        let written = self.write_contents(&mut writer, (&head, base.as_deref())).await;
-        let (reference, table_bytes) = match written {
-            Ok(written) => written,
-            Err(error) => {
-                writer.abandon();
-                return Err(error);
-            }
-        };
-        self.env.array.flush().await.map_err(|_| StoreError::Offline)?;
-        if head.is_extended
-            || base.is_some()
-            || self.contents.borrow().volumes.values().any(|state| state.backlog.is_some())
-        {
-            self.env.array.require_format(LARGE_FORMAT).await.map_err(|_| StoreError::Offline)?;
+        self.add_released(&mut releasable, position.last_number);
+        let (map, head) = (self.map(), self.capture(&releasable, early));
+        let (mut retired, segments) =
+            (map.tables().retire(map.tree.take_retired()), self.space.checkpoint_segments());
+        if mutant::is(Mutant::ReuseBeforeCheckpoint) {
+            self.release(std::mem::take(&mut releasable), &[]);
         }
+        let written = self.write_stream(head, may_use_base).await?;
+        self.env.array.flush().await.map_err(|_| StoreError::Offline)?;
+
         let late = mutant::is(Mutant::CheckpointPositionAfterMap);
         let position = if late { self.log.position() } else { position };
-        let root = Root { checkpoint: Some(reference), replay: Some(position), joints: Vec::new() };
+        let root = Root { checkpoint: Some(written.reference), replay: Some(position), joints: Vec::new() };
         let encoded = self.log.authenticator().encode_root(&root);
         self.env.array.commit(encoded).await.map_err(|_| StoreError::Offline)?;
         self.replay_from.set(position.last_number);
         self.log.note_checkpoint(log_bytes);
-        self.space.note_checkpoint(segments, keeps_base);
-        let mut used = writer.used;
-        if let Some(base) = base {
-            base.budget_bytes.update(|left| left.saturating_sub(table_bytes));
-            used.extend(base.segments.iter().filter(|_| !is_own(OwnMutant::BaseFreed)));
-        } else {
-            let base = Base {
-                table: head.table,
-                reference,
-                segments: used.clone(),
-                budget_bytes: Cell::new(table_bytes),
-            };
-            self.base.replace(keeps_base.then(|| Rc::new(base)));
-        }
+        self.space.note_checkpoint(segments);
+        self.base.replace(written.base);
         for (volume, newest) in passed {
             if let Some(volume) = self.contents.borrow_mut().volumes.get_mut(&volume) {
                 volume.passed = newest;
             }
         }
         add(&self.env.statistics.checkpoints, 1);
-        if let Some(map) = self.contents.borrow().tree() {
-            let retired = match mutant::is(Mutant::TablesFreedTooEarly) {
-                true => map.tables().retire(map.tree().take_retired()),
-                false => retired,
-            };
-            releasable.extend(map.tables().forget_retired(retired));
+        if mutant::is(Mutant::TablesFreedTooEarly) {
+            retired = map.tables().retire(map.tree.take_retired());
         }
-        self.release(releasable, &used);
+        releasable.extend(map.tables().forget_retired(retired));
+        self.release(releasable, &written.segments);
         Ok(())
     }
 
-    /// Flushes the frozen memtables of an on-disk map to SSTables.
-    async fn flush_map(self: &Rc<Self>) -> Result<(), StoreError> {
-        loop {
-            let flushing = match self.contents.borrow().tree() {
-                Some(map) => map.tree().flush(),
-                None => return Ok(()),
-            };
-            let Some(step) = flushing.await? else { return Ok(()) };
-            self.contents.borrow_mut().apply_merge_step(&step, &mut self.segments.references());
-            // Writes may have been waiting for the memtable.
-            self.env.work.notify();
-        }
+    /// Adds the segments whose last references flushes and merges have released meanwhile. Replay may refer to shared blocks.
+    fn add_released(&self, releasable: &mut Vec<SegmentIndex>, replay_from: u64) {
+        let table = self.segments.table();
+        let is_released = |index: &SegmentIndex| {
+            table.get(*index).live_blocks == 0 && table.sharers().of(*index).next().is_none()
+        };
+        releasable.extend(self.segments.releasable(replay_from).into_iter().filter(is_released));
+        releasable.sort_unstable();
+        releasable.dedup();
     }
 
-    /// Encodes the part of the stream that must be captured atomically: the segments with their live counts, and the map's
-    /// SSTables. Also returns how many SSTables the map had retired by then.
-    fn encode_head(&self, releasable: &[SegmentIndex], early: Option<CapturedTable>) -> (Head, usize) {
-        let mut contents = self.contents.borrow_mut();
+    fn capture(&self, releasable: &[SegmentIndex], early: Option<CapturedTable>) -> Head {
+        let (contents, mut map) = (self.contents.borrow(), Vec::new());
         let table = early.unwrap_or_else(|| CapturedTable::of(&contents, &self.segments.table(), releasable));
-        let (mut bytes, mut retired) = (Vec::new(), 0);
-        if let Some(map) = contents.tree() {
-            retired = map.tables().retire(map.tree().take_retired());
-            map.tables().save(&map.tree().tables(), &mut bytes);
-        }
-        let next = save_piece(&self.holes, &mut contents, SavePosition::START, &mut bytes);
-        let is_extended = contents.tree().is_some_and(|map| map.tree().is_extended());
-        (Head { table, bytes, next, is_extended }, retired)
+        contents.map.tables().save(&contents.tree().tables(), &mut map);
+        map.extend(contents.tree().manifest().into_iter().flatten());
+        Head { table, map, is_extended: contents.tree().is_extended() }
     }
 
-    /// Also returns the bytes that the segment table took.
-    async fn write_contents(
+    async fn write_stream(self: &Rc<Self>, head: Head, may_use_base: bool) -> Result<Written, StoreError> {
+        if self.needs_pages()
+            && let Ok(written) =
+                self.write_around(false, async |writer| self.write_pages(writer, &head.table).await).await
+        {
+            return Ok(written);
+        }
+        let keeps_base = self.env.array.allows(LARGE_FORMAT) && self.env.array.is_whole();
+        let base = self.base.borrow().clone().filter(|base| {
+            let is_worthwhile = base.budget_bytes.get() > 0 && self.space.has_room_for_changes();
+            may_use_base && keeps_base && is_worthwhile && head.table.is_like(&base.table)
+        });
+        let mut table_bytes = 0;
+        self.space.set_keeps_base(base.is_some());
+        let written = self.write_around(head.is_extended || base.is_some(), async |writer| {
+            table_bytes = self.write_table(writer, &head, base.as_deref()).await?;
+            writer.put(&head.map).await
+        });
+        let written = written.await;
+        self.space.set_keeps_base(false);
+        let Written { reference, mut segments, .. } = written?;
+        let base = match base {
+            Some(base) => {
+                base.budget_bytes.update(|left| left.saturating_sub(table_bytes));
+                segments.extend(base.segments.iter().filter(|_| !is_own(OwnMutant::BaseFreed)));
+                base
+            }
+            None => Rc::new(Base {
+                table: head.table,
+                reference,
+                segments: segments.clone(),
+                budget_bytes: Cell::new(table_bytes),
+            }),
+        };
+        Ok(Written { reference, segments, base: keeps_base.then_some(base) })
+    }
+
+    /// Writes a stream of what `begin` writes and the volumes. After an error, its segments are free again.
+    async fn write_around(
         self: &Rc<Self>,
+        is_extended: bool,
+        begin: impl AsyncFnOnce(&mut CheckpointWriter) -> Result<(), StoreError>,
+    ) -> Result<Written, StoreError> {
+        let (mut writer, mut end) = (CheckpointWriter::new(self.clone()), Vec::new());
+        let writing = async {
+            begin(&mut writer).await?;
+            encode_volumes(&mut end, &self.contents.borrow());
+            encode_sharers(&mut end, &self.segments.table());
+            encode_end(&mut end);
+            if is_extended || self.contents.borrow().volumes.values().any(|state| state.backlog.is_some()) {
+                self.env.array.require_format(LARGE_FORMAT).await.map_err(|_| StoreError::Offline)?;
+            }
+            writer.put(&end).await?;
+            writer.finish().await
+        };
+        let reference = writing.await.inspect_err(|_| writer.abandon())?;
+        Ok(Written { reference, segments: writer.used, base: None })
+    }
+
+    /// Writes the segment table or its changes, and returns their size.
+    async fn write_table(
+        &self,
         writer: &mut CheckpointWriter,
-        (head, base): (&Head, Option<&Base>),
-    ) -> Result<(CheckpointReference, usize), StoreError> {
+        head: &Head,
+        base: Option<&Base>,
+    ) -> Result<usize, StoreError> {
         let pieces: Box<dyn Iterator<Item = Vec<u8>>> = match base {
             Some(base) => Box::new(head.table.changes(&base.table, base.reference)),
             None => Box::new(head.table.pieces()),
@@ -229,19 +245,7 @@ impl Checkpoints {
                 self.env.runtime.give_way().await;
             }
         }
-        writer.put(&head.bytes).await?;
-        let (mut next, mut piece) = (head.next, Vec::new());
-        while let Some(from) = next {
-            piece.clear();
-            next = save_piece(&self.holes, &mut self.contents.borrow_mut(), from, &mut piece);
-            writer.put(&piece).await?;
-        }
-        piece.clear();
-        encode_volumes(&mut piece, &self.contents.borrow());
-        encode_sharers(&mut piece, &self.segments.table());
-        encode_end(&mut piece);
-        writer.put(&piece).await?;
-        Ok((writer.finish().await?, table_bytes))
+        Ok(table_bytes)
     }
 
     /// Frees the `releasable` segments, except those that the new checkpoint has `used`.
@@ -255,23 +259,22 @@ impl Checkpoints {
     }
 }
 
-/// The beginning of a stream, and the position at which saving the map continues.
+/// The part of a stream that is captured at one instant.
 struct Head {
     table: CapturedTable,
-    bytes: Vec<u8>,
-    next: Option<SavePosition>,
+    /// The locations of the SSTables, and the manifest.
+    map: Vec<u8>,
     /// Whether the map's records need pool format 7. Compressed blocks have raised the format when they were written.
     is_extended: bool,
 }
 
-fn save_piece(
-    holes: &HoleRetention,
-    contents: &mut Contents,
-    from: SavePosition,
-    piece: &mut Vec<u8>,
-) -> Option<SavePosition> {
-    let Contents { map, volumes, .. } = contents;
-    map.save(from, |volume, hole| holes.may_forget(volumes, volume, hole), piece)
+/// A stream that has been written.
+struct Written {
+    reference: CheckpointReference,
+    /// Its segments, and those of its base.
+    segments: Vec<SegmentUse>,
+    /// The base for the next checkpoint.
+    base: Option<Rc<Base>>,
 }
 
 /// Pieces of the segment table that are encoded before yielding to other tasks.

@@ -148,9 +148,11 @@ impl CheckpointWriter {
         };
         let place = match self.next.take() {
             Some(next) => next,
-            None => take()?,
+            None if self.first.is_none() => take()?,
+            None => return Err(StoreError::OutOfSpace),
         };
-        self.next = Some(take()?);
+        // Without one, the checkpoint fails only if it does not end here.
+        self.next = take().ok();
         self.checkpoints.segments.open(place.segment, members);
         self.first.get_or_insert(place);
         Ok((place, members, 0))
@@ -182,14 +184,14 @@ pub(crate) enum LoadError {
     Offline,
 }
 
-/// Reads a checkpoint and its base, and marks the segments that they occupy.
+/// Reads a checkpoint and its base, and marks the segments that they occupy. Also returns whether the map has yet to be imported from
+/// its pages.
 pub(crate) async fn load(
     array: &Array,
     reference: &CheckpointReference,
-    tables: &PoolTables,
-    options: &TreeOptions,
-) -> Result<(Contents, SegmentTable), LoadError> {
-    let tree = Some((tables.clone(), options.clone()));
+    options: TreeOptions,
+) -> Result<(Contents, SegmentTable, bool), LoadError> {
+    let tree = (PoolTables::new(array.clone()), options);
     let mut decoder = Decoder::new(array.geometry(), tree);
     let (mut reader, mut used) = (CheckpointReader::new(array, reference), Vec::new());
     let mut blocks = reader.next_segment(&mut used).await?;
@@ -206,16 +208,18 @@ pub(crate) async fn load(
         some.iter().try_for_each(|block| decoder.feed(block)).map_err(|Malformed| reader.damaged())?;
         blocks = reader.next_segment(&mut used).await?;
     }
+    let has_pages = decoder.has_pages();
     let (contents, mut segments) = decoder.finish().ok_or(reader.damaged())?;
     for (place, members) in used {
         segments.observe(place, members, 0);
         segments.get_mut(place.segment).state = SegmentState::Checkpoint;
     }
-    Ok((contents, segments))
+    Ok((contents, segments, has_pages))
 }
 
 /// Follows the segments of one checkpoint.
-struct CheckpointReader<'a> {
+#[derive(Clone)]
+pub(super) struct CheckpointReader<'a> {
     array: &'a Array,
     reference: CheckpointReference,
     next: Option<SegmentUse>,
@@ -224,7 +228,7 @@ struct CheckpointReader<'a> {
 }
 
 impl<'a> CheckpointReader<'a> {
-    fn new(array: &'a Array, reference: &CheckpointReference) -> Self {
+    pub(super) fn new(array: &'a Array, reference: &CheckpointReference) -> Self {
         Self { array, reference: *reference, next: Some(reference.first), number: 0 }
     }
 
@@ -233,7 +237,7 @@ impl<'a> CheckpointReader<'a> {
     }
 
     /// The blocks of the next segment, which it adds to `used`; `None` at the end.
-    async fn next_segment(
+    pub(super) async fn next_segment(
         &mut self,
         used: &mut Vec<(SegmentUse, MemberSet)>,
     ) -> Result<Option<Vec<Bytes>>, LoadError> {

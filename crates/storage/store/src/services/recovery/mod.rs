@@ -26,16 +26,16 @@ use gemel_base::checksum::Crc32;
 use gemel_base::runtime::Runtime;
 use gemel_format::batch::{BatchHeader, Content, Entry, is_directory};
 use gemel_format::mac::KeyRecord;
-use gemel_format::root::{LogPosition, PackedRow, Root};
+use gemel_format::pack;
+use gemel_format::root::{CheckpointReference, LogPosition, PackedRow, Root};
 use gemel_message::{Message, ToMessage, message};
+use gemel_store_api::StoreError;
 
 use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::base::options::StoreOptions;
-use crate::format::pack;
-use crate::services::checkpoint::{self, LoadError};
+use crate::services::checkpoint::{self, Checkpoints, LoadError};
 use crate::state::contents::Contents;
-use crate::state::conversion::{self, tree_options};
-use crate::state::map::StoreMap;
+use crate::state::map::{StoreMap, tree_options};
 use crate::state::segments::{SegmentState, SegmentTable};
 use crate::state::tables::{PoolTables, first_table};
 use walk::{KeptBatches, Walk};
@@ -112,6 +112,8 @@ pub(crate) struct Recovered {
     /// The replayed records in which the cleaner marked blocks as lost.
     pub(crate) lost_entries: Vec<Entry>,
     pub(crate) salvage: Salvage,
+    /// The checkpoint, if the map has yet to be imported from its pages.
+    pub(crate) pages: Option<CheckpointReference>,
 }
 
 /// Recovers the contents of the pool on `array`. Nothing of the new incarnation is durable yet.
@@ -120,14 +122,8 @@ pub(crate) async fn recover(
     runtime: &dyn Runtime,
     options: &StoreOptions,
 ) -> Result<Recovered, RecoveryError> {
-    let mut recovered = recover_contents(array, options).await?;
-    let contents = &mut recovered.contents;
-    if !array.is_read_only() {
-        conversion::convert_map_on_opening(contents, &mut recovered.segments, array, options);
-    }
-    if let Some(map) = contents.tree() {
-        map.tree().number_tables_from(first_table(recovered.position.incarnation, runtime));
-    }
+    let recovered = recover_contents(array, options).await?;
+    recovered.contents.tree().number_tables_from(first_table(recovered.position.incarnation, runtime));
     Ok(recovered)
 }
 
@@ -137,14 +133,11 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
     };
     let root = Root::decode(&array.root()).filter(is_sound).ok_or(RecoveryError::Root)?;
     let keyed = KeyRecord::of(array).inspect(|record| array.block_key().set(record.secret));
-    let (mut contents, mut segments) = match &root.checkpoint {
+    let (mut contents, mut segments, has_pages) = match &root.checkpoint {
         Some(reference) => {
             let mut rereads = 0;
             loop {
-                let tables = PoolTables::new(array.clone());
-                let loading =
-                    checkpoint::load(array, reference, &tables, &tree_options(array, options)).await;
-                match loading {
+                match checkpoint::load(array, reference, tree_options(array, options)).await {
                     Ok(loaded) => break loaded,
                     Err(LoadError::Damaged { .. }) => check_disks_readable(array).await?,
                     Err(LoadError::Offline) => return Err(RecoveryError::Offline),
@@ -155,13 +148,14 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
                 }
             }
         }
-        None => (Contents::blank(), SegmentTable::new(&array.geometry())),
+        None => {
+            let (segments, tables) = (SegmentTable::new(&array.geometry()), PoolTables::new(array.clone()));
+            (Contents::new(StoreMap::new(tables, tree_options(array, options), &segments)), segments, false)
+        }
     };
     segments.grow(array.geometry().segment_count as usize, array.layout());
     contents.set_keyed_since(keyed.map(|record| record.since).unwrap_or_default(), &mut segments);
-    if contents.tree().is_some() {
-        segments.go_on_counting();
-    }
+    let pages = root.checkpoint.filter(|_| has_pages);
     let Some(start) = root.replay else { return first_opening(array, contents, segments, root) };
     let mut walk = Walk::new(array, start, &root.joints);
     walk.observe_heads(&mut segments, &start);
@@ -188,15 +182,12 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
             segments.get_mut(empty.segment).members = array.slots(tier);
         }
     }
-    match finish(&mut contents, &mut segments, &position) {
-        Err(_) if array.is_read_only() => salvage.is_map_inconsistent = true,
-        finished => finished?,
-    }
+    finish(&mut segments, &position);
     // The kept batches may be only in a disk's cache, if a killed process left them there.
     if !mutant::is(Mutant::TailNotFlushed) {
         array.flush().await.map_err(offline)?;
     }
-    Ok(Recovered { contents, segments, root, position, report, lost_entries, salvage })
+    Ok(Recovered { contents, segments, root, position, report, lost_entries, salvage, pages })
 }
 
 /// Opens a new pool: allocates the segments of both heads.
@@ -214,16 +205,12 @@ fn first_opening(
             segment.ok_or(RecoveryError::TooSmall)?;
         }
     }
-    let (report, lost_entries, salvage) = Default::default();
-    Ok(Recovered { contents, segments, root, position, report, lost_entries, salvage })
+    let (report, lost_entries, salvage, pages) = Default::default();
+    Ok(Recovered { contents, segments, root, position, report, lost_entries, salvage, pages })
 }
 
 /// Corrects the segments' states and counts after replay.
-fn finish(
-    contents: &mut Contents,
-    segments: &mut SegmentTable,
-    position: &LogPosition,
-) -> Result<(), RecoveryError> {
+fn finish(segments: &mut SegmentTable, position: &LogPosition) {
     for head in &position.heads {
         for segment in [head.current, head.next].into_iter().flatten() {
             segments.get_mut(segment.segment).state = SegmentState::Open;
@@ -234,19 +221,7 @@ fn finish(
     if !mutant::is(Mutant::DiscardedBatchCounts) {
         segments.end_at(position.last_number);
     }
-    contents.release_unshown(segments);
-    match &contents.map {
-        StoreMap::Tree(_) => segments.end_replay(),
-        StoreMap::Memory(map) => {
-            if segments.recount(map.places()).is_some() {
-                return Err(RecoveryError::Inconsistent);
-            }
-        }
-    }
-    if segments.savings() > 0 {
-        contents.recount_savings();
-    }
-    Ok(())
+    segments.end_replay();
 }
 
 /// Applies a kept batch.
@@ -259,7 +234,7 @@ async fn apply(
 ) -> Result<(), RecoveryError> {
     let mut entries = header.entries_with_places().peekable();
     while let Some((entry, place)) = entries.next() {
-        if contents.drop_in_replay(entry, entries.peek().map(|(next, _)| *next)) {
+        if contents.drop_with_next(entry, entries.peek().map(|(next, _)| *next)) {
             continue;
         }
         let mut payload = None;
@@ -284,7 +259,7 @@ async fn apply(
                 let listed = payload.and_then(|directory| pack::listed(header, &directory));
                 for block in listed.into_iter().flatten().filter(|_| !is_own(OwnMutant::DirectoryNotReplayed))
                 {
-                    let _ = contents.apply(&block.as_move(), Some(block.place), None, segments);
+                    contents.apply(&block.as_move(), Some(block.place), None, segments);
                 }
                 continue;
             }
@@ -308,12 +283,25 @@ async fn apply(
             Content::Snapshot { .. } => mutant::is(Mutant::SnapshotForgottenAtReplay),
             _ => false,
         };
-        let mut rest = (!forgotten).then(|| entry.clone());
-        while let Some(entry) = rest {
-            rest = contents.apply(&entry, place, payload.as_ref(), segments);
+        if !forgotten {
+            contents.apply(entry, place, payload.as_ref(), segments);
         }
     }
     Ok(())
+}
+
+/// Completes the map from a checkpoint's pages. Returns whether it is inconsistent, which only a read-only array may be.
+pub(crate) async fn import_pages(
+    array: &Array,
+    checkpoints: &Checkpoints,
+    reference: &CheckpointReference,
+) -> Result<bool, RecoveryError> {
+    match checkpoints.import_pages(reference).await {
+        Ok(false) if !array.is_read_only() => Err(RecoveryError::Inconsistent),
+        Ok(is_consistent) => Ok(!is_consistent),
+        Err(StoreError::OutOfSpace) => Err(RecoveryError::TooSmall),
+        Err(_) => check_disks_readable(array).await.and(Err(RecoveryError::Checkpoint)),
+    }
 }
 
 /// Fails if the disks are completely unreadable. Call it before treating unreadable data as lost.

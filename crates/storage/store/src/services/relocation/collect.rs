@@ -14,18 +14,17 @@ use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::compute;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_format::batch::{BatchHeader, Content, is_directory};
-use gemel_map::{Map, MapEntry, MapValue};
+use gemel_format::block::{Block, Item};
+use gemel_format::frame::DECOMPRESSION_COST;
+use gemel_map::{MapEntry, MapValue};
 use gemel_store_api::StoreError;
 
 use super::Relocator;
 use super::sparse::{self, End, Victim};
 use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
 use crate::base::statistics::add;
-use crate::format::block::{Block, Item};
-use crate::format::frame::DECOMPRESSION_COST;
 use crate::io::image::SegmentImage;
 use crate::io::unkeyed::Verdicts;
-use crate::state::contents::has_tree;
 use crate::state::segments::Segment;
 
 /// The live blocks of a segment.
@@ -85,35 +84,23 @@ impl Relocator {
         };
         let (mut referenced, unknown) = self.drop_dead(segment, listed, has_unkeyed);
         // On hard disks, a lookup takes a seek, which costs more than the move that it may save.
-        if self.segments.is_mostly_live(array, segment) && !self.env.options.has_hard_disks {
+        let has_many = referenced.len() as u64 * 3 > array.data_blocks(info.members);
+        if has_many && !self.env.options.has_hard_disks {
             referenced = self.without_overwritten(&referenced).await;
         }
         let (mut live, older) = self.look_up(&unknown).await?;
         if !mutant::is(Mutant::SharersNotMoved) {
             live.extend(self.sharing.live_in(segment).await?.into_iter().filter_map(Block::of_entry));
         }
-        let is_all = match has_tree(&self.contents) {
-            // The live count is not exact here.
-            true => has_all_headers,
-            // Some may have been overwritten since they were found.
-            false => live.len() as u64 >= u64::from(self.segments.get(segment).live_blocks),
-        };
-        if !is_all {
+        if !has_all_headers {
             // A header is unrecoverable, but the map still knows the contents of the segment.
             referenced.clear();
-            match self.scans.found_in(self, segment)? {
-                Some(found) => {
-                    live.extend(self.look_up(&found).await?.0);
-                    live.sort_unstable_by_key(|block| {
-                        (block.identity.volume, block.identity.address, block.identity.version)
-                    });
-                    live.dedup_by_key(|block| block.identity);
-                }
-                None => {
-                    let inside = self.contents.borrow().map.entries_in(segment);
-                    live = inside.await?.into_iter().filter_map(Block::of_entry).collect();
-                }
-            }
+            let found = self.scans.found_in(self, segment)?;
+            live.extend(self.look_up(&found).await?.0);
+            live.sort_unstable_by_key(|block| {
+                (block.identity.volume, block.identity.address, block.identity.version)
+            });
+            live.dedup_by_key(|block| block.identity);
         }
         let not_looked_up = referenced.chunk_by(|one, other| one.identity.volume == other.identity.volume);
         let not_looked_up = not_looked_up.map(|blocks| blocks[0].identity.volume).collect();
@@ -168,9 +155,7 @@ impl Relocator {
 
     /// Drops referenced blocks that are dead, although no merge has released them yet. Only the likely ones are looked up.
     async fn without_overwritten(&self, blocks: &[Block]) -> Vec<Block> {
-        let is_likely = |block: &Block| {
-            self.contents.borrow().tree().is_some_and(|map| map.tree().may_be_overwritten(block.identity))
-        };
+        let is_likely = |block: &Block| self.contents.borrow().tree().may_be_overwritten(block.identity);
         let (mut kept, mut likely) = (Vec::with_capacity(blocks.len()), Vec::new());
         for some in blocks.chunks(BLOCKS_PER_SLICE) {
             for block in some {

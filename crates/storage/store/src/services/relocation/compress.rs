@@ -5,13 +5,12 @@ use std::time::Duration;
 use gemel_array::Location;
 use gemel_base::runtime::compute;
 use gemel_base::units::{BLOCK_SIZE, BlockIdentity};
-use gemel_map::Map;
+use gemel_format::block::{Block, Item};
+use gemel_format::frame;
 use gemel_map::lsm::Effort;
 use gemel_store_api::StoreError;
 
 use super::{LookupTime, Relocator};
-use crate::format::block::{Block, Item};
-use crate::format::frame;
 use crate::io::read::read_verified;
 
 impl Relocator {

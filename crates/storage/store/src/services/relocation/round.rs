@@ -12,14 +12,13 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::{MemberSet, SegmentIndex};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_format::batch::{Content, Entry};
+use gemel_format::block::Item;
 use gemel_space::CLEANING;
 use gemel_store_api::StoreError;
 
 use super::{LookupTime, Relocator};
 use crate::base::statistics::add;
-use crate::format::block::Item;
 use crate::io::log::{Completion, Meter};
-use crate::state::contents::has_tree;
 use crate::state::segments::{MAX_PAUSE as MAX_DEFERRAL, Victims};
 
 /// A round in progress. Its victims count as being cleaned until it is dropped.
@@ -148,11 +147,9 @@ impl<'a> Round<'a> {
             || !self.relocator.segments.table().liveness.with_lost_blocks().is_disjoint(&self.not_looked_up)
     }
 
-    /// An on-disk map drops the old locations only later, during compaction.
+    /// The map drops the old locations only later, during compaction.
     fn mark_emptied(&self) {
-        if has_tree(&self.relocator.contents) {
-            self.collected.iter().for_each(|victim| self.victims.mark_emptied(*victim));
-        }
+        self.collected.iter().for_each(|victim| self.victims.mark_emptied(*victim));
     }
 
     /// Waits for `count` moves, and returns whether they are durable.

@@ -1,5 +1,5 @@
-//! Finds the blocks of segments whose headers are lost, in a large pool. That takes a scan of the whole map, and so many hours
-//! that the cleaner must not wait for it.
+//! Finds the blocks of segments whose headers are lost. That takes a scan of the whole map, and hours in a large pool, so the
+//! cleaner does not wait for it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,11 +9,10 @@ use futures::lock::Mutex;
 
 use gemel_array::SegmentIndex;
 use gemel_base::units::{BlockAddress, VolumeId};
-use gemel_map::Map;
+use gemel_format::block::Block;
 use gemel_store_api::StoreError;
 
 use super::Relocator;
-use crate::format::block::Block;
 
 /// A segment and its generation.
 type Generation = (SegmentIndex, u64);
@@ -28,7 +27,7 @@ pub(crate) struct Scans {
 }
 
 impl Scans {
-    /// The blocks that were live in a segment during its scan. `None` in a pool so small that the caller can scan.
+    /// The blocks that were live in a segment during its scan.
     ///
     /// # Errors
     /// Until the scan has ended. The first call starts it.
@@ -36,17 +35,14 @@ impl Scans {
         &self,
         relocator: &Rc<Relocator>,
         segment: SegmentIndex,
-    ) -> Result<Option<Vec<Block>>, StoreError> {
-        if !relocator.space.pool.is_large() {
-            return Ok(None);
-        }
+    ) -> Result<Vec<Block>, StoreError> {
         let (mut all, key) = (self.found.borrow_mut(), (segment, relocator.segments.get(segment).generation));
         all.retain(|(segment, generation), _| relocator.segments.get(*segment).generation == *generation);
         let found = all.entry(key).or_insert_with(|| {
             relocator.env.runtime.spawn(Box::pin(relocator.clone().scan(key)));
             None
         });
-        found.clone().map(Some).ok_or(StoreError::Medium { volume: VolumeId(0), address: BlockAddress(0) })
+        found.clone().ok_or(StoreError::Medium { volume: VolumeId(0), address: BlockAddress(0) })
     }
 }
 

@@ -10,11 +10,11 @@ use futures::future::join_all;
 use gemel_array::{Array, MemberSet, SegmentIndex, Slot};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::batch::{BatchHeader, BatchKind, Content};
+use gemel_format::block::{Block, Item};
 use gemel_format::headers::HeaderSearch;
 use gemel_format::shape::Shape;
 
 use crate::base::mutant::{self, Mutant};
-use crate::format::block::{Block, Item};
 use crate::state::segments::Segment;
 
 /// A pinned victim.

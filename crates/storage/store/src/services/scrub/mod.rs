@@ -17,17 +17,17 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Location, MemberSet, SegmentIndex};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_format::batch::{BatchHeader, BatchKind, Content, Entry};
+use gemel_format::block::Block;
 use gemel_format::narrow::taken_after;
 use gemel_format::root::{HeadPosition, PackedRow};
 use gemel_format::stripe::{StoredStripe, zero_block};
 use gemel_map::lsm::{TableId, is_intact};
-use gemel_map::{Map, MapEntry, MapValue};
+use gemel_map::{MapEntry, MapValue};
 use gemel_store_api::StoreError;
 
 use crate::base::env::Env;
 use crate::base::part;
 use crate::base::statistics::add;
-use crate::format::block::Block;
 use crate::io::image::SegmentImage;
 use crate::io::log::Log;
 use crate::io::read::{BlockReader, read_verified};
@@ -35,7 +35,7 @@ use crate::services::checkpoint::Checkpoints;
 use crate::services::map_repair::MapRepair;
 use crate::services::relocation::{LookupTime, Relocator};
 use crate::services::sharing::Sharing;
-use crate::state::contents::{Contents, has_tree};
+use crate::state::contents::Contents;
 use crate::state::damage::KnownDamage;
 use crate::state::segments::{Segment, SegmentState, Segments};
 use crate::state::tables::TableStripe;
@@ -234,10 +234,8 @@ impl<'a> Scope<'a> {
         let mut heads = scrubber.log.position().heads.into_iter();
         let head = heads.find(|head| head.current.is_some_and(|open| open.segment == index));
         let contents = scrubber.contents.borrow();
-        let stripes = contents
-            .tree()
-            .filter(|_| info.state == SegmentState::Table)
-            .and_then(|map| map.tables().stripes_in(index));
+        let stripes =
+            (info.state == SegmentState::Table).then(|| contents.map.tables().stripes_in(index)).flatten();
         Some(Self {
             scrubber,
             index,
@@ -265,29 +263,25 @@ impl<'a> Scope<'a> {
             return Ok(true);
         }
         let is_checkpoint = info.state == SegmentState::Checkpoint;
-        let (mut live_blocks, mut has_directories) = (0, true);
+        let mut has_directories = true;
         let (mut last_batch, mut end, mut taken, mut lost) = (0, 0, 0, Vec::new());
         for header in self.chain(image) {
             (last_batch, end, taken) =
                 (header.number, header.first_row + header.height, taken_after(&header));
-            live_blocks += scrub_batch(&rows, &header, report, &mut lost).await;
-            match check_compressed(&rows, (&header, info.members), report, &lost).await {
-                Some(live) => live_blocks += live,
-                None => has_directories = false,
-            }
+            scrub_batch(&rows, &header, report, &mut lost).await;
+            has_directories &=
+                lost.is_empty() || check_compressed(&rows, (&header, info.members), report, &lost).await;
             scrubber.note_lost_blocks(&header.entries).await;
             if end / ROWS_PER_SLICE > header.first_row / ROWS_PER_SLICE {
                 scrubber.env.runtime.give_way().await;
             }
         }
         for (volume, address, entry) in tolerate_map_damage(scrubber.sharing.live_in(index).await, report)? {
-            live_blocks += 1;
             if matches!(entry.value, MapValue::Data { place, .. } if lost.contains(&place)) {
                 report.unrecoverable.push((volume, address));
             }
         }
         let is_missing = match head {
-            _ if !has_tree(&scrubber.contents) => live_blocks < info.live_blocks,
             // The last settled batch in this segment is unknown. The next scrub will check it.
             _ if through < info.last_batch => false,
             Some(head) => (end, taken) < (head.free_row(), head.taken()),
@@ -359,14 +353,13 @@ async fn scrub_table(rows: &Rows<'_>, table: TableId, stripes: &[TableStripe], r
     }
 }
 
-/// Scrubs a batch, and adds unrecoverable locations to `lost`. With an in-memory map, returns how many of the header's blocks
-/// are live.
+/// Scrubs a batch, and adds unrecoverable locations to `lost`.
 async fn scrub_batch(
     rows: &Rows<'_>,
     header: &BatchHeader,
     report: &mut ScrubReport,
     lost: &mut Vec<Location>,
-) -> u32 {
+) {
     let (scrubber, layout, height) = (rows.scrubber, header.layout(), header.height as usize);
     let blocks = rows.image.blocks();
     let stripe = StoredStripe::new(header, &blocks, rows.image.key());
@@ -378,47 +371,33 @@ async fn scrub_batch(
         let exact = |column: usize| Some(authentic.as_ref()?[column][row].clone());
         rows.scrub((layout, header.first_row + row as u32), (is_right, exact), report, lost).await;
     }
-    let mut live_blocks = 0;
     for (entry, place) in header.entries_with_places() {
-        // An on-disk map would need one read per block.
-        let Some(place) = place.filter(|place| !has_tree(&scrubber.contents) || lost.contains(place)) else {
-            continue;
-        };
+        let Some(place) = place.filter(|place| lost.contains(place)) else { continue };
         if is_live(&scrubber.contents, entry.volume, entry.address, entry.version, place).await {
-            live_blocks += 1;
-            if lost.contains(&place) {
-                report.unrecoverable.push((entry.volume, entry.address));
-            }
+            report.unrecoverable.push((entry.volume, entry.address));
         }
     }
-    live_blocks
 }
 
-/// Reports the live compressed blocks of a scrubbed batch that are in `lost` rows. With an in-memory map, returns how many are
-/// live. `None` if a directory is lost.
+/// Reports the live compressed blocks of a scrubbed batch that are in `lost` rows. Returns false if a directory is lost.
 async fn check_compressed(
     rows: &Rows<'_>,
     (header, members): (&BatchHeader, MemberSet),
     report: &mut ScrubReport,
     lost: &[Location],
-) -> Option<u32> {
-    let (scrubber, mut live_blocks) = (rows.scrubber, 0);
-    if has_tree(&scrubber.contents) && lost.is_empty() {
-        return Some(0);
-    }
-    for block in rows.image.compressed_blocks(members, header)? {
+) -> bool {
+    let Some(blocks) = rows.image.compressed_blocks(members, header) else { return false };
+    for block in blocks {
         let (place, BlockIdentity { volume, address, version }) = (block.place, block.identity);
         let is_hit = (0..place.rows()).any(|offset| lost.contains(&place.first_row().down(offset)));
-        if (is_hit || !has_tree(&scrubber.contents))
-            && is_live(&scrubber.contents, volume, address, version, place).await
+        if is_hit
+            && is_live(&rows.scrubber.contents, volume, address, version, place).await
+            && rows.image.frame(members, place, block.plain_checksum()).is_none()
         {
-            live_blocks += 1;
-            if is_hit && rows.image.frame(members, place, block.plain_checksum()).is_none() {
-                report.unrecoverable.push((volume, address));
-            }
+            report.unrecoverable.push((volume, address));
         }
     }
-    Some(live_blocks)
+    true
 }
 
 /// Whether the map references this location.

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use gemel_array::{Location, parity};
 use gemel_format::batch::BatchHeader;
+use gemel_format::block::Block;
 
 use super::{Scope, ScrubReport, is_live};
-use crate::format::block::Block;
 use crate::io::image::SegmentImage;
 use crate::services::relocation::{Destination, LookupTime};
 

@@ -12,27 +12,27 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Geometry, SegmentIndex};
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_map::lsm::{TAG_TREE, TreeOptions};
-use gemel_map::record::{PACKED, TAG_PACKED_PAGE, TAG_PAGE};
-use gemel_map::{Map, MemoryMap, View};
+use gemel_format::backlog::Backlog;
+use gemel_map::lsm::{Key, TAG_TREE, TreeOptions};
+use gemel_map::{MapEntry, View};
 use gemel_store_api::MAX_SNAPSHOT_RECORD_BYTES;
 
-use crate::format::backlog::Backlog;
 use crate::state::contents::{Contents, VolumeState, Volumes};
-use crate::state::map::{StoreMap, TreeMap};
+use crate::state::map::StoreMap;
 use crate::state::segments::{SegmentState, SegmentTable, SharedRange};
 use crate::state::tables::{PoolTables, TAG_TABLE_LOCATION};
+use gemel_format::pages::PageDecoder;
+pub(crate) use gemel_format::pages::PageEncoder;
 use saved_table::SavedTable;
 
 pub(crate) use saved_table::{CapturedTable, SEGMENT_BYTES, base_of};
 
 /// Version 1 stores neither encoding nor origin for a block. Version 2 has no snapshots, and its volumes precede the
-/// map. Version 3 holds an in-memory map. Version 4 holds the locations of the SSTables, the LSM tree's records, and
-/// each segment's live block count. Version 5 adds each segment's savings, and is written only if there are any. An in-memory map is
-/// written as version 3.
+/// map. Version 3 holds the map as `pages`. Version 4 holds the locations of the SSTables, the LSM tree's records, and
+/// each segment's live block count. Version 5 adds each segment's savings, and is written only if there are any.
 pub(crate) const STREAM_VERSION_WITH_SAVINGS: u32 = 5;
 pub(crate) const STREAM_VERSION: u32 = 4;
-pub(crate) const STREAM_VERSION_IN_MEMORY: u32 = 3;
+pub(crate) const STREAM_VERSION_WITH_PAGES: u32 = 3;
 pub(crate) const TAG_TABLE: u8 = 1;
 /// These two take the place of the table in a checkpoint of changes.
 pub(crate) const TAG_BASE: u8 = 11;
@@ -122,9 +122,10 @@ pub(crate) struct Decoder {
     saved: Option<SavedTable>,
     segments: Option<SegmentTable>,
     volumes: Volumes,
-    map: StoreMap,
-    /// The storage and options for the LSM tree, in case the stream holds one.
+    map: Option<StoreMap>,
+    /// The storage and options for the map, until it is created.
     tree: Option<(PoolTables, TreeOptions)>,
+    pages: PageDecoder,
     ended: bool,
 }
 
@@ -134,10 +135,30 @@ enum Step {
 }
 
 impl Decoder {
-    pub(crate) fn new(geometry: Geometry, tree: Option<(PoolTables, TreeOptions)>) -> Self {
-        let (pending, version, segments, volumes, ended) = Default::default();
-        let map = StoreMap::Memory(MemoryMap::default());
-        Self { geometry, pending, version, saved: None, segments, volumes, map, tree, ended }
+    pub(crate) fn new(geometry: Geometry, tree: (PoolTables, TreeOptions)) -> Self {
+        let (pending, version, segments, volumes, map, pages, ended) = Default::default();
+        Self {
+            geometry,
+            pending,
+            version,
+            saved: None,
+            segments,
+            volumes,
+            map,
+            tree: Some(tree),
+            pages,
+            ended,
+        }
+    }
+
+    /// Whether the stream has the map as pages. They are not loaded: the caller imports them after replay.
+    pub(crate) fn has_pages(&self) -> bool {
+        self.version < STREAM_VERSION
+    }
+
+    /// The entries of the pages that the last piece has completed, sorted by key.
+    pub(crate) fn take_entries(&mut self) -> Vec<(Key, MapEntry)> {
+        std::mem::take(&mut self.pages.entries)
     }
 
     /// Takes the next piece of the checkpoint whose segment table the stream changes. The rest of that one is ignored.
@@ -155,6 +176,7 @@ impl Decoder {
 
     /// Takes the next piece.
     pub(crate) fn feed(&mut self, piece: &[u8]) -> Result<(), Malformed> {
+        self.pages.entries.clear();
         if self.ended {
             return Ok(()); // padding of the last block
         }
@@ -173,10 +195,10 @@ impl Decoder {
         Ok(())
     }
 
-    /// The contents and the segment table, if the stream was complete. Live blocks are not counted yet.
+    /// The contents and the segment table, if the stream was complete.
     pub(crate) fn finish(self) -> Option<(Contents, SegmentTable)> {
         let segments = self.segments.filter(|_| self.ended)?;
-        let mut contents = Contents { map: self.map, volumes: self.volumes };
+        let mut contents = Contents { map: self.map?, volumes: self.volumes };
         contents.announce_snapshots();
         Some((contents, segments))
     }
@@ -201,21 +223,14 @@ impl Decoder {
             Ok(TAG_VOLUME) => self.read_volume(&mut reader),
             Ok(TAG_PARENT) => self.read_parent(&mut reader),
             Ok(TAG_SNAPSHOT) => self.read_snapshot(&mut reader),
-            Ok(TAG_PAGE) if self.version < STREAM_VERSION => {
-                self.map.load(&mut reader, self.version, &self.geometry)
-            }
-            Ok(TAG_PACKED_PAGE) if self.version < STREAM_VERSION => {
-                self.map.load(&mut reader, PACKED, &self.geometry)
-            }
-            Ok(TAG_TREE) if self.version >= STREAM_VERSION => {
-                self.map.load(&mut reader, self.version, &self.geometry)
-            }
-            Ok(TAG_TABLE_LOCATION) if self.version >= STREAM_VERSION => self.read_table_location(&mut reader),
+            Ok(TAG_TREE) if !self.has_pages() => self.map.as_ref().ok_or(Malformed)?.tree.load(&mut reader),
+            Ok(TAG_TABLE_LOCATION) if !self.has_pages() => self.read_table_location(&mut reader),
             Ok(TAG_SHARER) => self.read_sharer(&mut reader),
             Ok(TAG_END) => {
                 self.ended = true;
                 Ok(true)
             }
+            Ok(tag) if self.has_pages() => self.pages.read(&mut reader, (tag, self.version), &self.geometry),
             _ => return Err(Malformed),
         };
         match read {
@@ -229,11 +244,10 @@ impl Decoder {
     fn restore_table(&mut self) -> Result<(), Malformed> {
         let Some(saved) = self.saved.take() else { return Ok(()) };
         self.version = saved.version();
-        let segments = saved.restore(&self.geometry);
-        if self.version >= STREAM_VERSION {
-            let (tables, options) = self.tree.take().ok_or(Malformed)?;
-            self.map = StoreMap::Tree(TreeMap::new(tables, options, segments.uses()));
-        }
+        let (mut segments, (tables, options)) =
+            (saved.restore(&self.geometry), self.tree.take().ok_or(Malformed)?);
+        segments.go_on_counting();
+        self.map = Some(StoreMap::new(tables, options, &segments));
         self.segments = Some(segments);
         Ok(())
     }
@@ -244,7 +258,7 @@ impl Decoder {
     }
 
     fn read_table_location(&mut self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
-        let (Some(segments), Some(map)) = (&mut self.segments, self.map.tree()) else { return Ok(false) };
+        let (Some(segments), Some(map)) = (&mut self.segments, &self.map) else { return Ok(false) };
         map.tables().load(reader, segments, &self.geometry)
     }
 

@@ -15,7 +15,7 @@ use gemel_format::root::CheckpointReference;
 use gemel_map::savings;
 
 use super::{
-    STREAM_VERSION, STREAM_VERSION_IN_MEMORY, STREAM_VERSION_WITH_SAVINGS, TAG_BASE, TAG_CHANGES, TAG_TABLE,
+    STREAM_VERSION, STREAM_VERSION_WITH_PAGES, STREAM_VERSION_WITH_SAVINGS, TAG_BASE, TAG_CHANGES, TAG_TABLE,
     put_volumes,
 };
 use crate::base::mutant::{Mutant as OwnMutant, is as is_own};
@@ -26,13 +26,14 @@ use crate::state::segments::{CHUNK_SEGMENTS, Chunk, Segment, SegmentState, Segme
 pub(crate) const SEGMENT_BYTES: usize = USE_BYTES + 4 + 4;
 
 /// The segment table at one instant. It starts the stream.
+#[derive(Clone)]
 pub(crate) struct CapturedTable {
     version: u32,
     next_generation: u64,
     count: usize,
     chunks: Vec<Chunk>,
     released: Vec<SegmentIndex>,
-    /// With an on-disk map: the blocks that only memtables reference, and their savings. They are left out, because replay
+    /// The blocks that only memtables reference, and their savings. They are left out, because replay
     /// counts them again.
     in_memory: BTreeMap<SegmentIndex, (u32, u32)>,
     tail: Vec<u8>,
@@ -59,26 +60,27 @@ impl CapturedTable {
     pub(crate) fn of(contents: &Contents, segments: &SegmentTable, released: &[SegmentIndex]) -> Self {
         assert!(released.is_sorted());
         let (mut in_memory, mut tail) = (BTreeMap::<_, (u32, u32)>::new(), Vec::new());
-        for (place, rows) in contents.tree().into_iter().flat_map(|map| map.places_in_memory()) {
+        for (place, rows) in contents.map.places_in_memory() {
             let own = in_memory.entry(place.segment()).or_default();
             *own = (own.0 + rows, own.1 + savings::of(place) as u32 * rows);
         }
         if mutant::is(Mutant::SnapshotsBeforeMapInCheckpoint) {
             put_volumes(&mut tail, contents);
         }
-        let version = match contents.tree() {
-            Some(_) if segments.savings() > 0 => STREAM_VERSION_WITH_SAVINGS,
-            Some(_) => STREAM_VERSION,
-            None => STREAM_VERSION_IN_MEMORY,
-        };
+        let version = if segments.savings() > 0 { STREAM_VERSION_WITH_SAVINGS } else { STREAM_VERSION };
         let (next_generation, count, chunks) =
             (segments.next_generation(), segments.count(), segments.capture());
         Self { version, next_generation, count, chunks, released: released.to_vec(), in_memory, tail }
     }
 
+    /// The same table for a stream with pages, which has no counts.
+    pub(crate) fn for_pages(&self) -> Self {
+        Self { version: STREAM_VERSION_WITH_PAGES, ..self.clone() }
+    }
+
     /// Whether changes since `base` can describe it.
     pub(crate) fn is_like(&self, base: &Self) -> bool {
-        self.count == base.count && self.version.min(base.version) >= STREAM_VERSION
+        self.count == base.count
     }
 
     /// Its encoding, in pieces.
@@ -279,7 +281,7 @@ fn read_reference(reader: &mut Reader<'_>) -> Result<Option<CheckpointReference>
 
 /// How many of a segment's live blocks and savings a version of the stream has.
 fn count_fields(version: u32) -> usize {
-    version.saturating_sub(STREAM_VERSION_IN_MEMORY) as usize
+    version.saturating_sub(STREAM_VERSION_WITH_PAGES) as usize
 }
 
 fn segments_of(chunk: usize) -> Range<SegmentIndex> {

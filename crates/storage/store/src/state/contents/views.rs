@@ -6,7 +6,7 @@ use std::future::Future;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 use gemel_map::snapshots::Rollback;
-use gemel_map::{Lineage, View};
+use gemel_map::{Layers, Lineage, View};
 use gemel_store_api::{MAX_ANCESTORS, StoreError};
 
 use super::{Contents, VolumeState};
@@ -55,17 +55,6 @@ impl Contents {
     pub(crate) fn ancestors(&self, volume: VolumeId) -> Vec<View> {
         let parent = |volume| self.volumes.get(&volume)?.parent;
         std::iter::successors(parent(volume), |view| parent(view.volume)).take(MAX_ANCESTORS).collect()
-    }
-
-    /// The same, each followed by the targets of the rollbacks that it shows.
-    pub(crate) fn ancestors_and_targets(&self, volume: VolumeId) -> Vec<View> {
-        let target = |view: &View| {
-            Some(View { at: self.volumes.get(&view.volume)?.snapshots.rollback_at(view.at)?.to, ..*view })
-        };
-        self.ancestors(volume)
-            .into_iter()
-            .flat_map(|view| std::iter::successors(Some(view), target))
-            .collect()
     }
 
     /// An existing or pending clone of a volume, or of this snapshot of it.

@@ -1,4 +1,4 @@
-//! Liveness bitmaps: which blocks of a segment an on-disk map references. With one, the cleaner needs no lookups.
+//! Liveness bitmaps: which blocks of a segment the map references. With one, the cleaner needs no lookups.
 //!
 //! A bit is toggled whenever its location gains or loses a reference. A bitmap is used only if the number of set bits
 //! equals the segment's reference count. Then no location has two references, and a clear bit means none.

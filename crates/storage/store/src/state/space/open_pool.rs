@@ -5,8 +5,7 @@ use std::rc::Rc;
 
 use gemel_array::{MemberSet, Tier};
 use gemel_base::units::VolumeId;
-use gemel_map::Map;
-use gemel_space::{PoolShape, PoolState};
+use gemel_space::{PoolShape, PoolState, TableSegments};
 
 use crate::base::env::Env;
 use crate::state::codec::{SEGMENT_BYTES, SHARER_BYTES};
@@ -26,18 +25,13 @@ impl OpenPool {
     pub(crate) fn new(env: Rc<Env>, contents: Rc<RefCell<Contents>>, segments: Rc<Segments>) -> Self {
         Self { env, contents, segments, nominal_bytes: Cell::new(None) }
     }
-
-    /// Whether the pool merges ranges of its map, and writes checkpoints of changes. Earlier releases cannot read either.
-    pub(crate) fn is_large(&self) -> bool {
-        self.env.allows_dense_format() && self.shape().is_large()
-    }
 }
 
 impl PoolState for OpenPool {
     fn shape(&self) -> PoolShape {
         PoolShape {
             nominal_bytes: self.nominal_bytes.get(),
-            ..PoolShape::of(&self.env.array, self.contents.borrow().tree().is_some())
+            ..PoolShape::of(&self.env.array, self.env.options.map_memory_bytes)
         }
     }
 
@@ -65,22 +59,29 @@ impl PoolState for OpenPool {
         self.segments.table().free_count()
     }
 
-    fn table_segments(&self) -> usize {
-        self.segments.table().table_count()
+    fn tables(&self) -> TableSegments {
+        /// A range merge writes up to three tables, and one may not fit a narrow segment.
+        const MAX_STEP_SEGMENTS: usize = 4;
+        let (contents, used) = (self.contents.borrow(), self.segments.table().table_count());
+        let (for_flush, for_all) = contents.tree().tables_to_write();
+        TableSegments {
+            used,
+            retired: contents.retired_tables(),
+            for_flush,
+            for_step: for_all.min(MAX_STEP_SEGMENTS),
+        }
     }
 
     fn checkpoint_bytes(&self) -> u64 {
         let (contents, segments) = (self.contents.borrow(), self.segments.table());
         let table = u64::from(self.env.array.geometry().segment_count) * SEGMENT_BYTES as u64;
-        let [volumes, _] = contents.volumes.totals();
-        let bytes = contents.map.saved_bytes() + table + volumes + (1 << 16);
+        let [volumes] = contents.volumes.totals();
+        // It may grow before it is written.
+        let growth = (u64::from(self.env.array.geometry().rows) << 10).min(1 << 16);
+        let bytes = contents.map.tree.saved_bytes() + table + volumes + growth;
         let tables =
             Tier::ALL.map(|tier| segments.tables_of(tier)).iter().sum::<usize>() * TABLE_LOCATION_BYTES;
         bytes + (tables + segments.sharers().len() * SHARER_BYTES) as u64
-    }
-
-    fn needs_compaction(&self) -> bool {
-        self.contents.borrow().needs_compaction()
     }
 
     fn note_narrowed(&self) {

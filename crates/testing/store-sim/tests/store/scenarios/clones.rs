@@ -53,6 +53,7 @@ fn clones_of_clones_show_what_is_behind_them_and_keep_it() {
     rig.block_on(store.append(child, rig.version(), dropped(second))).unwrap();
     rig.block_on(store.drop_volume(child)).unwrap();
     rig.block_on(store.append(VOLUME, rig.version(), dropped(first))).unwrap();
+    rig.wait_for_counts();
     assert_eq!((store.usage().snapshot_bytes, rig.block_on(store.audit())), (0, Ok(())));
 }
 

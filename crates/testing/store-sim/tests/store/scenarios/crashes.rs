@@ -39,6 +39,7 @@ fn scenario_29_what_was_unmapped_reads_zeros_after_a_crash() {
                 let expected = if (10..60).contains(&address) { 0 } else { 1 };
                 assert_eq!(rig.read_round(&store, address), Ok(expected), "seed {seed}");
             }
+            rig.wait_for_counts();
             assert_eq!(store.volume_used_bytes(VOLUME), 50 * BLOCK_SIZE as u64);
             store = rig.restart(store);
         }
@@ -78,72 +79,27 @@ fn an_acknowledged_batch_that_is_destroyed_is_never_dropped_silently() {
     }
 }
 
+/// The power fails before, during or after the merge that releases the blocks.
 #[test]
-fn a_huge_unmap_or_drop_yields_and_is_atomic_after_a_crash() {
-    for drops in [false, true] {
-        let (mut max_seen, mut is_cut) = (0, false);
-        // The seed decides the task order.
-        for seed in 19..23 {
-            // The removal takes effect at one instant of virtual time. The first run finds that instant, and the others
-            // observe it.
-            let (when, _) = remove_everything(seed, drops, Duration::from_secs(3600), false);
-            let (_, seen) = remove_everything(seed, drops, when, false);
-            assert!(seen.is_sorted_by(|a, b| a > b), "{seen:?}");
-            max_seen = max_seen.max(seen.len());
-            let (_, seen) = remove_everything(seed, drops, when, true);
-            is_cut |= seen.last() > Some(&0);
+fn a_huge_unmap_or_drop_is_atomic_after_a_crash() {
+    for (drops, delay_us) in
+        [0, 1000, 1_001_000, 1_003_000].into_iter().flat_map(|delay| [(false, delay), (true, delay)])
+    {
+        let rig = Rig::new(19, 3);
+        let store = rig.open();
+        let blocks = store.usage().capacity_bytes / BLOCK_SIZE as u64 - 100;
+        (0..blocks).for_each(|n| rig.write(&store, n * 64, 1, 1));
+        let hole = BlockWrite::Hole { address: BlockAddress(0), count: blocks * 64 };
+        match drops {
+            true => rig.block_on(store.drop_volume(VOLUME)).unwrap(),
+            false => rig.block_on(store.append(VOLUME, rig.version(), vec![hole])).unwrap(),
         }
-        assert!(max_seen > 3, "in several steps: {max_seen}");
-        assert!(is_cut, "the power failed in between");
+        rig.wait(Duration::from_micros(delay_us));
+        let store = rig.restart(store);
+        (0..blocks).for_each(|n| assert_eq!(rig.read_round(&store, n * 64), Ok(0)));
+        rig.wait_for_counts();
+        assert_eq!((store.usage().used_bytes, rig.block_on(store.audit_exactly())), (0, Ok(())));
     }
-}
-
-/// Unmaps or drops a volume with more map pages than one step removes. Returns when that took effect, and the mapped
-/// block counts seen between steps from `look_after` on. With `cuts`, the power fails at the first intermediate step.
-fn remove_everything(seed: u64, drops: bool, look_after: Duration, cuts: bool) -> (Duration, Vec<u64>) {
-    let rig = Rig::new(seed, 3);
-    let store = rig.open();
-    let blocks = store.usage().capacity_bytes / BLOCK_SIZE as u64 - 100;
-    (0..blocks).for_each(|n| rig.write(&store, n * 64, 1, 1));
-    let start = rig.executor.now();
-    let seen: Rc<RefCell<Vec<u64>>> = Rc::default();
-    let (watched, log, world) = (store.clone(), seen.clone(), rig.world.borrow().clone());
-    rig.world.borrow().spawn(Box::pin(async move {
-        world.sleep(look_after).await;
-        loop {
-            let used = watched.usage().used_bytes / BLOCK_SIZE as u64;
-            if log.borrow().last() != Some(&used) {
-                log.borrow_mut().push(used);
-            }
-            if used == 0 || (cuts && used < blocks) {
-                return if cuts {
-                    world.crash()
-                };
-            }
-            yield_now().await;
-        }
-    }));
-    let (removing, version, executor) = (store.clone(), rig.version(), rig.world.borrow().clone());
-    let hole = BlockWrite::Hole { address: BlockAddress(0), count: blocks * 64 };
-    let finished = Rc::new(std::cell::Cell::new(Duration::ZERO));
-    let noted = finished.clone();
-    rig.world.borrow().spawn(Box::pin(async move {
-        let done = match drops {
-            true => removing.drop_volume(VOLUME).await,
-            false => removing.append(VOLUME, version, vec![hole]).await,
-        };
-        done.unwrap();
-        noted.set(executor.now().since(start));
-    }));
-    rig.wait(Duration::from_secs(1));
-    let store = rig.restart(store);
-    assert_eq!(
-        (store.usage().used_bytes, rig.block_on(store.audit())),
-        (0, Ok(())),
-        "the removal is logged, so it is complete"
-    );
-    (0..blocks).for_each(|n| assert_eq!(rig.read_round(&store, n * 64), Ok(0)));
-    (finished.get(), seen.take())
 }
 
 #[test]

@@ -148,6 +148,7 @@ fn a_lost_block_is_an_error_until_it_is_overwritten() {
     }
     rig.write(&store, 0, 21, 2);
     assert_eq!((rig.read_round(&store, 3), rig.read_round(&store, 20)), (Ok(2), Ok(2)));
+    rig.wait_for_counts();
     assert_eq!(store.usage().used_bytes, 21 * BLOCK_SIZE as u64);
 }
 

@@ -109,7 +109,8 @@ fn a_rebuild_resumes_after_a_power_cut() {
     let (total, done) = progress();
     let store = rig.restart(store);
     let left = store.array().unproven_count_on(store.array().rebuilding()) as u64;
-    assert!(left <= total - done + 8, "{done} of {total} segments were done, and {left} are left");
+    let tables = store.map_usage().unwrap().tables as u64;
+    assert!(left <= total - done + 8 + tables, "{done} of {total} segments were done, and {left} are left");
     rig.wait_until_rebuilt(&store);
     rig.block_on(store.array().fail(Slot(0), "another one")).unwrap();
     (0..2176).for_each(|address| assert_eq!(rig.read_round(&store, address), Ok(1), "{address}"));

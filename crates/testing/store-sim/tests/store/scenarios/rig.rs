@@ -119,6 +119,11 @@ impl Rig {
         self.executor.run_for(duration).unwrap();
     }
 
+    /// Waits until the pool has made its counts exact by itself.
+    pub(super) fn wait_for_counts(&self) {
+        self.wait(Duration::from_secs(2));
+    }
+
     pub(super) fn version(&self) -> Version {
         self.sequence.set(self.sequence.get() + 1);
         Version { epoch: 1, sequence: self.sequence.get() }
@@ -131,17 +136,11 @@ impl Rig {
         count: u64,
         round: u64,
     ) -> impl Future<Output = Result<(), StoreError>> + 'static {
-        let write = |address: u64| {
-            let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
-            data[..8].copy_from_slice(&address.to_le_bytes());
-            data[8..16].copy_from_slice(&round.to_le_bytes());
-            let data = data.freeze();
-            BlockWrite::block(BlockAddress(address), data)
-        };
-        store.append(VOLUME, self.version(), (address..address + count).map(write).collect())
+        store.append(VOLUME, self.version(), writes(address, count, round))
     }
 
     pub(super) fn write(&self, store: &Store, address: u64, count: u64, round: u64) {
+        let _prepared = self.block_on(store.prepare(VOLUME, &writes(address, count, round)));
         self.block_on(self.append(store, address, count, round)).unwrap();
     }
 
@@ -188,4 +187,15 @@ impl Rig {
         });
         places.filter(|(slot, at)| self.media[*slot].peek(*at..*at + 16) == wanted).collect()
     }
+}
+
+fn writes(address: u64, count: u64, round: u64) -> Vec<BlockWrite> {
+    let write = |address: u64| {
+        let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
+        data[..8].copy_from_slice(&address.to_le_bytes());
+        data[8..16].copy_from_slice(&round.to_le_bytes());
+        let data = data.freeze();
+        BlockWrite::block(BlockAddress(address), data)
+    };
+    (address..address + count).map(write).collect()
 }

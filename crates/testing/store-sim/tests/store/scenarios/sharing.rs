@@ -16,6 +16,7 @@ fn a_snapshot_keeps_what_it_shows_until_it_is_dropped() {
     rig.block_on(store.append(VOLUME, version, vec![hole])).unwrap();
     // The snapshot's blocks take space of their own, so a full pool refuses to overwrite them.
     let capacity = store.usage().capacity_bytes / BLOCK_SIZE as u64;
+    rig.wait_for_counts();
     let used = store.usage().used_bytes / BLOCK_SIZE as u64;
     assert_eq!((used, store.volume_snapshot_bytes(VOLUME)), (80 + 70, 70 * BLOCK_SIZE as u64));
     (0..capacity - used).step_by(8).for_each(|n| {
@@ -37,6 +38,7 @@ fn a_snapshot_keeps_what_it_shows_until_it_is_dropped() {
     let version = rig.version();
     let dropped = BlockWrite::SnapshotDropped { snapshot };
     rig.block_on(store.append(VOLUME, version, vec![dropped])).unwrap();
+    rig.wait_for_counts();
     assert_eq!((store.usage().snapshot_bytes, rig.block_on(store.audit())), (0, Ok(())));
     let gone = StoreError::NoSuchSnapshot { volume: VOLUME, snapshot };
     assert_eq!(rig.block_on(store.read_at(VOLUME, snapshot, BlockAddress(0), 1)), Err(gone));
@@ -58,6 +60,7 @@ fn copies_share_blocks_until_they_diverge() {
     rig.share(&store, VOLUME, 300, 100);
     assert_eq!(store.statistics().written_blocks.get(), written, "no data was written");
     // Space is reserved for the copies to diverge.
+    rig.wait_for_counts();
     assert_eq!(store.usage().used_bytes, (246 + 246 + 90) * BLOCK_SIZE as u64);
     rig.write(&store, 0, 128, 2);
     let expected = |address: u64| if (30..40).contains(&address) { 0 } else { 1 };

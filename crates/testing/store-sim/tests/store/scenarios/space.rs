@@ -1,5 +1,7 @@
 //! Full pools, quotas and reservations, and the space that holes take.
 
+use futures::FutureExt;
+
 use super::*;
 
 #[test]
@@ -59,17 +61,19 @@ fn fill_up_and_reclaim(rig: &Rig, store: &Store, capacity: u64) {
     let mut met = 0;
     for round in 2..60 {
         let hole = BlockWrite::Hole { address: BlockAddress(0), count: 10 };
-        let unmapped = store.append(VOLUME, rig.version(), vec![hole]);
+        let mut unmapped = Box::pin(store.append(VOLUME, rig.version(), vec![hole]));
         rig.wait(Duration::from_micros(10 * round));
-        let before = used_blocks();
-        let overwritten = rig.append(store, 0, 10, round);
-        rig.block_on(unmapped).unwrap();
-        if used_blocks() == capacity - 10 {
-            met += u64::from(before == capacity);
+        if unmapped.as_mut().now_or_never().is_some() {
+            rig.write(store, 0, 10, round);
+        } else {
+            let overwritten = rig.append(store, 0, 10, round);
+            rig.block_on(unmapped).unwrap();
+            met += u64::from(rig.read_round(store, 0) == Ok(0));
             let elsewhere = rig.block_on(rig.append(store, capacity, 10, round));
             assert_eq!(elsewhere, Err(StoreError::OutOfSpace), "the space is reserved");
+            rig.block_on(overwritten).unwrap();
         }
-        rig.block_on(overwritten).unwrap();
+        rig.wait_for_counts();
         assert_eq!((used_blocks(), rig.read_round(store, 0)), (capacity, Ok(round)));
     }
     assert!(met > 3, "the hole settled {met} times while the following write was in flight");
@@ -136,7 +140,7 @@ fn quotas_and_reservations_limit_only_new_blocks() {
     rig.block_on(write(VOLUME, 0, 100)).unwrap();
     let hole = vec![BlockWrite::Hole { address: BlockAddress(0), count: 10 }];
     rig.block_on(store.append(VOLUME, rig.version(), hole)).unwrap();
-    rig.block_on(write(VOLUME, 100, 10)).unwrap();
+    rig.write(&store, 100, 10, 1);
     // Snapshots count towards the volume's quota.
     let taken = vec![BlockWrite::Snapshot { record: b""[..].into() }];
     rig.block_on(store.append(VOLUME, rig.version(), taken)).unwrap();
@@ -232,7 +236,9 @@ fn holes_take_no_space_once_checkpoints_have_passed_them() {
         let hole = BlockWrite::Hole { address: BlockAddress(turn * blocks), count: blocks };
         rig.block_on(store.append(VOLUME, rig.version(), vec![hole])).unwrap();
     }
+    rig.wait_for_counts();
     assert_eq!(store.usage().used_bytes, 0);
+    assert!(store.map_usage().unwrap().rows < 5, "{:?}", store.map_usage());
     for _ in 0..2 {
         rig.block_on(store.close());
     }

@@ -5,33 +5,34 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::headers::HeaderSearch;
+use crate::stripe::Blocks;
 use gemel_array::{Location, MemberSet};
 use gemel_base::block_key::BlockKey;
 use gemel_base::buffer::BufferPool;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
-use gemel_format::headers::HeaderSearch;
-use gemel_format::stripe::Blocks;
 
-use crate::format::frame::{self, SECTOR_BYTES};
-use crate::format::pack::SECTORS;
+use crate::frame::{self, SECTOR_BYTES};
+use crate::pack::SECTORS;
 
 /// Compressed blocks that follow each other in one column, so that one disk read fetches them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Frames {
+pub struct Frames {
     /// There is at least one.
-    pub(crate) places: Vec<Location>,
+    pub places: Vec<Location>,
     /// Of the plain blocks.
-    pub(crate) checksums: Vec<Crc32>,
+    pub checksums: Vec<Crc32>,
 }
 
 impl Frames {
-    pub(crate) fn one(place: Location, checksum: Crc32) -> Self {
+    /// A single frame.
+    pub fn one(place: Location, checksum: Crc32) -> Self {
         Self { places: vec![place], checksums: vec![checksum] }
     }
 
     /// Adds a block if it follows closely enough. Older versions of the blocks may lie in between.
-    pub(crate) fn join(&mut self, place: Location, checksum: Crc32) -> bool {
+    pub fn join(&mut self, place: Location, checksum: Crc32) -> bool {
         let (first, end) = (self.places[0], self.sectors().end);
         let is_near = (first.segment(), first.slot()) == (place.segment(), place.slot())
             && (end..=end + 2 * SECTORS as u32).contains(&place.sectors().start);
@@ -43,22 +44,23 @@ impl Frames {
     }
 
     /// Whether nothing lies between them. The first location then determines the others.
-    pub(crate) fn are_adjacent(&self) -> bool {
+    pub fn are_adjacent(&self) -> bool {
         self.places.windows(2).all(|pair| pair[0].sectors().end == pair[1].sectors().start)
     }
 
     /// The first of their rows, and the number.
-    pub(crate) fn rows(&self) -> (Location, u32) {
+    pub fn rows(&self) -> (Location, u32) {
         let first = self.places[0].first_row();
         (first, self.sectors().end.div_ceil(SECTORS as u32) - first.row())
     }
 
-    pub(crate) fn sectors(&self) -> Range<u32> {
+    /// The sectors that they take.
+    pub fn sectors(&self) -> Range<u32> {
         self.places[0].sectors().start..self.places[self.places.len() - 1].sectors().end
     }
 
     /// The verified blocks, given their rows.
-    pub(crate) fn decode(&self, rows: &[u8], key: &BlockKey, buffers: &BufferPool) -> Option<Bytes> {
+    pub fn decode(&self, rows: &[u8], key: &BlockKey, buffers: &BufferPool) -> Option<Bytes> {
         let (mut plain, first) = (buffers.get(self.places.len() * BLOCK_SIZE), self.places[0].row());
         let mut blocks = self.places.iter().zip(&self.checksums).zip(plain.chunks_mut(BLOCK_SIZE));
         let are_good = blocks.all(|((place, checksum), block)| {
@@ -70,13 +72,13 @@ impl Frames {
 }
 
 /// The bytes of a location among rows that begin with `first_row`.
-pub(crate) fn bytes_of(place: Location, first_row: u32) -> Range<usize> {
+pub fn bytes_of(place: Location, first_row: u32) -> Range<usize> {
     let offset = |sector: u32| sector as usize * SECTOR_BYTES - first_row as usize * BLOCK_SIZE;
     offset(place.sectors().start)..offset(place.sectors().end)
 }
 
 /// The rows of a compressed block, each as read or as reconstructed, in which its frame is intact.
-pub(crate) fn recover(
+pub fn recover(
     search: &HeaderSearch,
     blocks: Blocks<'_>,
     members: MemberSet,

@@ -1,22 +1,21 @@
-//! The in-memory map: 24 bytes per block plus its page, and about 70 per older version that a snapshot shows. Each
-//! checkpoint saves all of it.
+//! The in-memory map: 24 bytes per block plus its page, and about 70 per older version that a snapshot shows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, ready};
 use std::ops::Range;
 
-use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Geometry, Location, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
-use super::older::{OlderEntries, is_kept};
-use super::record::{self, PAGE_BLOCKS};
+use super::older::{OlderEntries, is_move_of};
 use super::{
     HoleContext, Lineage, Map, MapEntry, MapExtent, MapValue, References, SavePosition, Uncounted, View,
 };
-use gemel_store_api::{ChangedRun, Changes, StoreError};
+use gemel_map::Layers;
+use gemel_map::record::{self, PAGE_BLOCKS};
+use gemel_store_api::{ChangedRun, Changes, StoreError, is_shown};
 
 /// The map of all volumes, in memory.
 #[derive(Default)]
@@ -175,21 +174,6 @@ impl MemoryMap {
         entries.skip_while(move |(own, block, _)| (*own, *block) < (volume, address))
     }
 
-    /// All entries of a volume's next thousand blocks that have any, and the address at which to continue.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn entries_from(
-        &self,
-        volume: VolumeId,
-        from: BlockAddress,
-    ) -> (Vec<(VolumeId, BlockAddress, MapEntry)>, Option<u64>) {
-        let mut newest = self.newest_entries_from(volume, from).take_while(|(own, ..)| *own == volume);
-        let mut all = Vec::from_iter(newest.by_ref().take(1024));
-        let count = all.last().map_or(0, |(_, last, _)| last.0 + 1 - from.0);
-        all.extend(self.older.range(volume, from, count).map(|(address, entry)| (volume, address, entry)));
-        (all, newest.next().map(|(_, next, _)| next.0))
-    }
-
     /// Every location that the map references, once each.
     pub fn places(&self) -> impl Iterator<Item = Location> {
         self.data_entries().map(|(_, _, _, place)| place)
@@ -211,10 +195,7 @@ impl MemoryMap {
     /// Purges the holes of a page that `may_forget` allows and that hide nothing.
     fn forget_holes(&mut self, key: PageKey, may_forget: impl Fn(VolumeId, Version) -> bool) {
         let first = BlockAddress(key.1 * PAGE_BLOCKS as u64);
-        let mut shadowed = self.older.forget_holes(key.0, first, PAGE_BLOCKS as u64, &may_forget);
-        if mutant::is(Mutant::HoleForgottenOverHistory) {
-            shadowed = 0;
-        }
+        let shadowed = self.older.forget_holes(key.0, first, PAGE_BLOCKS as u64, &may_forget);
         let Some(page) = self.pages.get_mut(&key) else { return };
         let goes = |entry: &MapEntry| entry.value == MapValue::Hole && may_forget(key.0, entry.version);
         for (index, slot) in page.iter_mut().enumerate() {
@@ -287,8 +268,9 @@ impl PageCursor<'_> {
 /// Whether overwriting this entry frees a whole block, because it is plain and no snapshot keeps it. `newest` is the newest snapshot.
 fn frees_space(entry: Option<MapEntry>, newest: Option<Version>) -> bool {
     let is_kept = |entry: &MapEntry| newest.is_some_and(|newest| entry.version <= newest);
-    let is_kept = |entry: &MapEntry| is_kept(entry) && !mutant::is(Mutant::OlderVersionNotReserved);
-    entry.is_some_and(|entry| entry.value.is_whole_block() && !is_kept(&entry))
+    entry.is_some_and(|entry| {
+        entry.value.is_mapped() && !entry.value.place().is_some_and(Location::is_packed) && !is_kept(&entry)
+    })
 }
 
 impl Map for MemoryMap {
@@ -365,8 +347,7 @@ impl Map for MemoryMap {
         let (key, index) = locate(volume, address);
         let page = self.pages.entry(key).or_insert_with(|| Box::new([Slot::ABSENT; PAGE_BLOCKS]));
         let old = page[index].unpack();
-        let always = mutant::is(Mutant::MoveAppliedAlways);
-        if let Some(newest) = old.filter(|old| old.version > entry.version && !always) {
+        if let Some(newest) = old.filter(|old| old.version > entry.version) {
             self.older.apply((volume, address), entry, newest.version, snapshots, references);
             return;
         }
@@ -374,7 +355,7 @@ impl Map for MemoryMap {
         self.count(volume, old, Some(entry));
         entry.value.place().into_iter().for_each(|place| references.gained(place));
         let Some(old) = old else { return };
-        if old.version < entry.version && is_kept(snapshots, old.version, entry.version) {
+        if old.version < entry.version && is_shown(snapshots, old.version, entry.version) {
             self.older.keep(volume, address, old);
         } else {
             old.value.place().into_iter().for_each(|place| references.lost(place));
@@ -389,28 +370,8 @@ impl Map for MemoryMap {
         snapshots: &[Version],
         references: &mut impl References,
     ) {
-        let mut done = 0;
-        while done < extent.blocks() {
-            let (key, index) = locate(volume, address.offset(done));
-            let count = (extent.blocks() - done).min((PAGE_BLOCKS - index) as u64);
-            let page = self.pages.entry(key).or_insert_with(|| Box::new([Slot::ABSENT; PAGE_BLOCKS]));
-            let (slots, offsets) = (&mut page[index..index + count as usize], done..done + count);
-            if slots.iter().all(|slot| slot.place == ABSENT) {
-                // Nothing is replaced.
-                slots
-                    .iter_mut()
-                    .zip(offsets)
-                    .for_each(|(slot, offset)| *slot = Slot::pack(&extent.entry(offset)));
-                references.gained_rows(extent.place.down(done as u32), count as u32);
-                self.entry_count += count;
-                *self.mapped_blocks.entry(volume).or_default() += count;
-                self.total_mapped_blocks += count;
-            } else {
-                for offset in offsets {
-                    self.apply(volume, address.offset(offset), extent.entry(offset), snapshots, references);
-                }
-            }
-            done += count;
+        for (offset, entry) in (0..).zip(extent.entries()) {
+            self.apply(volume, address.offset(offset), entry, snapshots, references);
         }
     }
 
@@ -423,8 +384,8 @@ impl Map for MemoryMap {
     ) {
         let newest = self.get(volume, address);
         let is_there =
-            newest.is_some_and(|old| old.version == entry.version && old.value.may_move_as(&entry.value));
-        if is_there || mutant::is(Mutant::MoveAppliedAlways) {
+            newest.is_some_and(|old| old.version == entry.version && is_move_of(entry.value, old.value));
+        if is_there {
             self.apply(volume, address, entry, &[], references);
         } else {
             self.older.apply_move(volume, address, entry, references);
@@ -448,7 +409,6 @@ impl Map for MemoryMap {
         let hole = MapEntry { version, value: MapValue::Hole };
         let end = match covered.ancestors {
             [] => all,
-            _ if mutant::is(Mutant::CloneHoleNotRecorded) => all,
             ancestors => self.shadow(volume, address.0..all, hole, ancestors),
         };
         let first_page = (volume, address.0 / PAGE_BLOCKS as u64);
@@ -470,7 +430,7 @@ impl Map for MemoryMap {
                 }
                 unmapped += u64::from(old.value.is_mapped());
                 *slot = Slot::pack(&hole);
-                if old.version < version && is_kept(snapshots, old.version, version) {
+                if old.version < version && is_shown(snapshots, old.version, version) {
                     self.older.keep(volume, block, old);
                 } else {
                     old.value.place().into_iter().for_each(|place| references.lost(place));

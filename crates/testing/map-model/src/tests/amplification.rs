@@ -2,16 +2,16 @@
 
 use futures::FutureExt;
 
-use super::super::{LsmMap, TableId, TreeOptions};
-use super::MemoryStorage;
-use crate::{Lineage, Map, MapEntry, MapValue, Uncounted};
+use super::{MemoryStorage, new_tree};
 use gemel_array::{Location, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_map::lsm::{LsmMap, TableId, TreeOptions};
+use gemel_map::{Lineage, MapEntry, MapValue, Uncounted};
 use gemel_testkit::random::Random;
 
 /// Writes `count` blocks in the given order, merging as needed. Returns the table bytes written per block.
-fn write(tree: &mut LsmMap<MemoryStorage>, storage: &MemoryStorage, from: u64, order: &[u64]) -> f64 {
+fn write(tree: &LsmMap<MemoryStorage>, storage: &MemoryStorage, from: u64, order: &[u64]) -> f64 {
     let before = storage.written_blocks.get();
     for (sequence, address) in (from..).zip(order) {
         let row = sequence % (1 << 34);
@@ -37,19 +37,23 @@ fn write(tree: &mut LsmMap<MemoryStorage>, storage: &MemoryStorage, from: u64, o
 
 fn measure(blocks: u64, memtable: usize) {
     let storage = MemoryStorage::default();
-    let options = TreeOptions { memtable_statements: memtable, table_blocks: 64, ..TreeOptions::default() };
-    let mut tree = LsmMap::new(storage.clone(), options);
+    let options = TreeOptions {
+        memtable_statements: memtable,
+        table_blocks: 64,
+        cache_bytes: 0,
+        ..TreeOptions::default()
+    };
+    let tree = new_tree(storage.clone(), options);
     let random = Random::new(1);
     let mut order: Vec<u64> = (0..blocks).collect();
     random.shuffle(&mut order);
-    let fill = write(&mut tree, &storage, 1, &order);
+    let fill = write(&tree, &storage, 1, &order);
     let order: Vec<u64> = (0..2 * blocks).map(|_| random.below(blocks)).collect();
-    let overwrite = write(&mut tree, &storage, 1 + blocks, &order);
+    let overwrite = write(&tree, &storage, 1 + blocks, &order);
     let usage = tree.usage();
     let lookups = 2000;
     let mut max_reads = 0;
     for _ in 0..lookups {
-        tree.tree.cache.replace(super::super::cache::Cache::new(0, usize::MAX));
         let before = tree.usage().block_reads;
         let address = BlockAddress(random.below(blocks));
         let looking =
@@ -57,11 +61,7 @@ fn measure(blocks: u64, memtable: usize) {
         looking.now_or_never().unwrap().unwrap();
         max_reads = max_reads.max(tree.usage().block_reads - before);
     }
-    let index: usize = {
-        let state = tree.tree.state.borrow();
-        let tables = state.runs.iter().flat_map(|run| run.tables().iter());
-        tables.map(|table| table.index.borrow().as_ref().map_or(0, |index| index.memory())).sum()
-    };
+    let index = usage.index_bytes;
     let bytes = usage.table_blocks as f64 * 4096.0 / usage.rows as f64;
     println!(
         "{blocks} blocks, memtable {memtable}: {bytes:.1} bytes a row on disk, {:.2} rows a block; fill {fill:.0} bytes a \
@@ -84,7 +84,7 @@ fn random_writes_cost_little() {
     measure(50_000, 500);
 }
 
-/// `cargo test -p gemel-map what_random_writes_cost -- --ignored --nocapture`
+/// `cargo test -p gemel-map-model what_random_writes_cost -- --ignored --nocapture`
 #[test]
 #[ignore = "takes minutes"]
 fn what_random_writes_cost() {

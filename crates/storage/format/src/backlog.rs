@@ -8,35 +8,39 @@ use gemel_base::units::Version;
 
 /// Two generations of writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Backlog {
+pub struct Backlog {
     /// Those that are getting cold, or being examined.
-    pub(crate) closed: Option<Writes>,
+    pub closed: Option<Writes>,
     /// Those since then.
     open: Option<Writes>,
 }
 
 /// Bounds on some writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Writes {
-    pub(crate) blocks: Range<u64>,
-    pub(crate) versions: (Version, Version),
-    pub(crate) count: u64,
+pub struct Writes {
+    /// The range that has all of them.
+    pub blocks: Range<u64>,
+    /// Their oldest and newest versions.
+    pub versions: (Version, Version),
+    /// Their number of blocks.
+    pub count: u64,
 }
 
 impl Backlog {
     /// The most that [`Self::encode`] writes.
-    pub(crate) const BYTES: u64 = 2 * 49;
+    pub const BYTES: u64 = 2 * 49;
 
     /// For a volume of which nothing has been examined.
-    pub(crate) fn of_all(newest: Version, count: u64) -> Self {
+    pub fn of_all(newest: Version, count: u64) -> Self {
         Self {
             closed: None,
             open: Some(Writes { blocks: 0..u64::MAX, versions: (Version::default(), newest), count }),
         }
     }
 
+    /// Adds a write to the open generation.
     #[inline]
-    pub(crate) fn note_write(&mut self, blocks: Range<u64>, version: Version) {
+    pub fn note_write(&mut self, blocks: Range<u64>, version: Version) {
         let open = self.open.get_or_insert(Writes {
             blocks: blocks.clone(),
             versions: (version, version),
@@ -48,18 +52,19 @@ impl Backlog {
     }
 
     /// Closes the open generation if the one before it is done. Returns whether it did.
-    pub(crate) fn close(&mut self) -> bool {
+    pub fn close(&mut self) -> bool {
         let closes = self.closed.is_none() && self.open.is_some();
         self.closed = self.closed.take().or_else(|| self.open.take());
         closes
     }
 
     /// An upper bound on its blocks.
-    pub(crate) fn blocks(&self) -> u64 {
+    pub fn blocks(&self) -> u64 {
         self.closed.iter().chain(&self.open).fold(0, |sum, writes| writes.count.saturating_add(sum))
     }
 
-    pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
+    /// Appends its record in a checkpoint.
+    pub fn encode(&self, bytes: &mut Vec<u8>) {
         for writes in [&self.closed, &self.open] {
             bytes.put_u8(writes.is_some().into());
             let Some(Writes { blocks, versions, count }) = writes else { continue };
@@ -71,7 +76,8 @@ impl Backlog {
         }
     }
 
-    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, CutShort> {
+    /// Reads that record.
+    pub fn decode(reader: &mut Reader<'_>) -> Result<Self, CutShort> {
         let mut writes = || {
             if reader.u8()? == 0 {
                 return Ok(None);

@@ -14,7 +14,7 @@ use gemel_base::units::BLOCK_SIZE;
 /// The frame of a block; `None` unless it saves a sector. The first compressor gives up early on data without repetitions.
 ///
 /// LZ4 decompresses four times as fast, so Zstandard is used only where it saves much more.
-pub(crate) fn compress(block: &[u8]) -> Option<Bytes> {
+pub fn compress(block: &[u8]) -> Option<Bytes> {
     let (mut dense, mut fast) = ([0; MAX_COMPRESSED_BYTES], [0; MAX_COMPRESSED_BYTES]);
     let length = COMPRESSOR.with_borrow_mut(|context| context.compress2(&mut dense[..], block)).ok()?;
     let dense = framed(&dense[..length], 0);
@@ -35,7 +35,7 @@ fn framed(compressed: &[u8], flag: u16) -> Bytes {
 }
 
 /// Fills `block` from a frame, which may be anything. Returns whether the result has `checksum`.
-pub(crate) fn decompress(frame: &[u8], block: &mut [u8], (key, checksum): (&BlockKey, Crc32)) -> bool {
+pub fn decompress(frame: &[u8], block: &mut [u8], (key, checksum): (&BlockKey, Crc32)) -> bool {
     let Some((length, rest)) = frame.split_first_chunk() else { return false };
     let length = u16::from_le_bytes(*length);
     let Some(frame) = rest.get(..usize::from(length & !LZ4)) else { return false };
@@ -47,7 +47,7 @@ pub(crate) fn decompress(frame: &[u8], block: &mut [u8], (key, checksum): (&Bloc
 }
 
 /// Whether a frame gives a block with `checksum`.
-pub(crate) fn is_intact(frame: &[u8], checksum: (&BlockKey, Crc32)) -> bool {
+pub fn is_intact(frame: &[u8], checksum: (&BlockKey, Crc32)) -> bool {
     decompress(frame, &mut [0; BLOCK_SIZE], checksum)
 }
 
@@ -64,9 +64,10 @@ thread_local! {
     static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
-pub(crate) const SECTOR_BYTES: usize = 512;
+/// The unit in which frames are stored.
+pub const SECTOR_BYTES: usize = 512;
 /// Decompressing a block takes as long as copying this many.
-pub(crate) const DECOMPRESSION_COST: usize = 16;
+pub const DECOMPRESSION_COST: usize = 16;
 const LENGTH_BYTES: usize = 2;
 const LEVEL: i32 = 3;
 const MAX_COMPRESSED_BYTES: usize = BLOCK_SIZE - SECTOR_BYTES - LENGTH_BYTES;

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
 
 use gemel_array::Location;
-use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
 use super::{MapEntry, MapValue, References};
@@ -27,12 +26,14 @@ type Key = (VolumeId, BlockAddress, Version);
 
 const _: () = assert!(size_of::<(Key, MapValue)>() == 48);
 
-/// Whether the entry of version `entry`, followed by one of version `next`, is kept for these snapshots.
-pub(super) fn is_kept(snapshots: &[Version], entry: Version, next: Version) -> bool {
-    if mutant::is(Mutant::OlderVersionFreed) {
-        return snapshots.iter().any(|snapshot| entry < *snapshot && *snapshot < next);
+/// Whether `moved` has the data of `old`, as far as is known, and does not undo its compression.
+pub(super) fn is_move_of(moved: MapValue, old: MapValue) -> bool {
+    match (old, moved) {
+        (MapValue::Data { place: from, checksum }, MapValue::Data { place: to, checksum: other }) => {
+            checksum == other && (to.is_packed() || !from.is_packed())
+        }
+        _ => old.is_mapped(),
     }
-    is_shown(snapshots, entry, next)
 }
 
 impl OlderEntries {
@@ -110,7 +111,7 @@ impl OlderEntries {
         let is_there = self.entries.contains_key(&key);
         let behind = (Excluded(key), Included((volume, address, Version::GREATEST)));
         let next = self.entries.range(behind).next().map_or(newest, |((.., version), _)| *version);
-        if !is_there && !is_kept(snapshots, entry.version, next) {
+        if !is_there && !is_shown(snapshots, entry.version, next) {
             return;
         }
         entry.value.place().into_iter().for_each(|place| references.gained(place));
@@ -119,7 +120,7 @@ impl OlderEntries {
         // The previous entry is now visible only up to this one, so it may no longer be needed.
         let before = self.entries.range((volume, address, Version::default())..key).next_back();
         let before = before.map(|(key, _)| *key);
-        if let Some(before) = before.filter(|(.., version)| !is_kept(snapshots, *version, entry.version)) {
+        if let Some(before) = before.filter(|(.., version)| !is_shown(snapshots, *version, entry.version)) {
             self.remove(before, references);
         }
     }
@@ -132,13 +133,12 @@ impl OlderEntries {
         entry: MapEntry,
         references: &mut impl References,
     ) {
-        let old = self.get(volume, address, entry.version).filter(|old| old.value.may_move_as(&entry.value));
+        let old = self.get(volume, address, entry.version).filter(|old| is_move_of(entry.value, old.value));
         let Some(old) = old else { return };
         entry.value.place().into_iter().for_each(|place| references.gained(place));
         old.value.place().into_iter().for_each(|place| references.lost(place));
-        if !mutant::is(Mutant::MoveOfOlderVersionIgnored) {
-            self.keep(volume, address, entry);
-        }
+
+        self.keep(volume, address, entry);
     }
 
     /// Releases the versions that no snapshot shows, among about `limit` entries starting at a block of a volume.
@@ -174,8 +174,7 @@ impl OlderEntries {
             }
             let next = entries.peek().filter(|(_, other, _)| *other == address).map(|(.., next)| *next);
             let next = next.or_else(|| newest(address)).unwrap_or(Version::GREATEST);
-            let shared = mutant::is(Mutant::DropFreesShared) && version <= dropped && dropped < next;
-            if shared || !is_kept(snapshots, version, next) {
+            if !is_shown(snapshots, version, next) {
                 gone.push(key);
             }
         }

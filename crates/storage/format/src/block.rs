@@ -2,43 +2,46 @@
 
 use bytes::Bytes;
 
+use crate::batch::{BatchHeader, Content, Entry};
 use gemel_array::{Array, Location};
 use gemel_base::buffer::{AlignedBuf, is_block_aligned};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, VolumeId};
-use gemel_format::batch::{BatchHeader, Content, Entry};
 use gemel_map::{MapEntry, MapValue};
 
 /// A record, padded to a block.
-pub(crate) fn record_block(record: &[u8]) -> Bytes {
+pub fn record_block(record: &[u8]) -> Bytes {
     let mut block = AlignedBuf::zeroed(BLOCK_SIZE);
     block[..record.len()].copy_from_slice(record);
     block.freeze()
 }
 
 /// The blocks, aligned for direct I/O. They are copied if they are not page-aligned.
-pub(crate) fn aligned(array: &Array, data: Bytes) -> Bytes {
+pub fn aligned(array: &Array, data: Bytes) -> Bytes {
     assert!(data.len().is_multiple_of(BLOCK_SIZE), "blocks are written whole");
     if is_block_aligned(&data) { data } else { array.buffers().copy_of(&data).freeze() }
 }
 
 /// A block version and the location of its data.
 #[derive(Clone, Copy)]
-pub(crate) struct Block {
-    pub(crate) identity: BlockIdentity,
-    pub(crate) place: Location,
+pub struct Block {
+    /// Its volume, address and version.
+    pub identity: BlockIdentity,
+    /// Its location.
+    pub place: Location,
     /// Bound to the identity.
-    pub(crate) checksum: Crc32,
+    pub checksum: Crc32,
 }
 
 impl Block {
-    pub(crate) fn of_entry((volume, address, entry): (VolumeId, BlockAddress, MapEntry)) -> Option<Self> {
+    /// The block of a map entry that has data.
+    pub fn of_entry((volume, address, entry): (VolumeId, BlockAddress, MapEntry)) -> Option<Self> {
         let MapValue::Data { place, checksum } = entry.value else { return None };
         Some(Self { identity: BlockIdentity { volume, address, version: entry.version }, place, checksum })
     }
 
     /// The plain blocks of a batch.
-    pub(crate) fn listed_in(header: &BatchHeader) -> impl Iterator<Item = Self> {
+    pub fn listed_in(header: &BatchHeader) -> impl Iterator<Item = Self> {
         header.entries_with_places().filter_map(|(entry, place)| {
             let (Content::Data { checksum } | Content::Moved { checksum }) = entry.content else {
                 return None;
@@ -48,16 +51,17 @@ impl Block {
     }
 
     /// The log record that moves it.
-    pub(crate) fn as_move(&self) -> Entry {
+    pub fn as_move(&self) -> Entry {
         self.item(Content::Moved { checksum: self.checksum }, None).entry
     }
 
     /// The checksum of its plain data.
-    pub(crate) fn plain_checksum(&self) -> Crc32 {
+    pub fn plain_checksum(&self) -> Crc32 {
         self.checksum.bind(&self.identity)
     }
 
-    pub(crate) fn item(&self, content: Content, payload: Option<Bytes>) -> Item {
+    /// A log record for it.
+    pub fn item(&self, content: Content, payload: Option<Bytes>) -> Item {
         let BlockIdentity { volume, address, version } = self.identity;
         Item { entry: Entry { volume, address, version, content }, payload, new_blocks: 0 }
     }
@@ -65,17 +69,19 @@ impl Block {
 
 /// One queued log record.
 #[derive(Clone)]
-pub(crate) struct Item {
-    pub(crate) entry: Entry,
+pub struct Item {
+    /// The record.
+    pub entry: Entry,
     /// The payload block, if the entry has one: `BLOCK_SIZE` bytes, block-aligned. A move may have a shorter
     /// [frame](super::frame) instead.
-    pub(crate) payload: Option<Bytes>,
+    pub payload: Option<Bytes>,
     /// The number of blocks for which new space was reserved.
-    pub(crate) new_blocks: u32,
+    pub new_blocks: u32,
 }
 
 impl Item {
-    pub(crate) fn is_compressed(&self) -> bool {
+    /// Whether its payload is a frame.
+    pub fn is_compressed(&self) -> bool {
         self.payload.as_ref().is_some_and(|payload| payload.len() < BLOCK_SIZE)
     }
 }

@@ -7,6 +7,9 @@
 
 use bytes::Bytes;
 
+use crate::batch::{
+    BatchHeader, Content, Entry, MAX_ADDRESS, NO_VOLUME, block_place, header_blocks, height, is_directory,
+};
 use gemel_array::Location;
 use gemel_array::geometry::StripeLayout;
 use gemel_array::superblock::LogKey;
@@ -14,24 +17,23 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
-use gemel_format::batch::{
-    BatchHeader, Content, Entry, MAX_ADDRESS, NO_VOLUME, block_place, header_blocks, height, is_directory,
-};
 
-use crate::format::block::{Block, Item};
-use crate::format::frame::SECTOR_BYTES;
+use crate::block::{Block, Item};
+use crate::frame::SECTOR_BYTES;
 
 /// The size of a batch.
 #[derive(Clone, Copy)]
-pub(crate) struct BatchSize {
-    pub(crate) entries: usize,
-    pub(crate) payloads: usize,
+pub struct BatchSize {
+    /// Header entries.
+    pub entries: usize,
+    /// Payload blocks.
+    pub payloads: usize,
 }
 
 /// The places of frames at the end of a batch.
-pub(crate) struct Packing {
+pub struct Packing {
     /// The batch with them.
-    pub(crate) size: BatchSize,
+    pub size: BatchSize,
     pages: usize,
     /// The index in the stripe of the first page.
     first_page: usize,
@@ -41,7 +43,7 @@ pub(crate) struct Packing {
 
 impl Packing {
     /// Places `moves`, whose payloads are frames, at the end of a batch.
-    pub(crate) fn of(moves: &[Item], before: BatchSize, columns: usize) -> Self {
+    pub fn of(moves: &[Item], before: BatchSize, columns: usize) -> Self {
         let directories = moves.len().div_ceil(ENTRIES_PER_DIRECTORY);
         let mut pages = moves.iter().map(sectors_of).sum::<usize>().div_ceil(SECTORS);
         // Where the columns end depends on the size, which depends on the sectors that are skipped there.
@@ -68,7 +70,7 @@ impl Packing {
     }
 
     /// The records that stand for `moves` in the batch.
-    pub(crate) fn into_items(self, moves: &[Item], key: LogKey) -> Vec<Item> {
+    pub fn into_items(self, moves: &[Item], key: LogKey) -> Vec<Item> {
         let directories = moves.len().div_ceil(ENTRIES_PER_DIRECTORY);
         let mut all = AlignedBuf::zeroed((directories + self.pages) * BLOCK_SIZE);
         let (lists, pages) = all.split_at_mut(directories * BLOCK_SIZE);
@@ -102,18 +104,18 @@ impl Packing {
 }
 
 /// The most blocks that one batch loses because frames do not continue in the next column.
-pub(crate) fn max_skipped_blocks(columns: usize) -> usize {
+pub fn max_skipped_blocks(columns: usize) -> usize {
     (columns * (SECTORS - 2)).div_ceil(SECTORS)
 }
 
 /// The location and checksum of each directory of a batch.
-pub(crate) fn directories(header: &BatchHeader) -> impl Iterator<Item = (Location, Crc32)> {
+pub fn directories(header: &BatchHeader) -> impl Iterator<Item = (Location, Crc32)> {
     let own = header.entries_with_places().filter(|(entry, _)| is_directory(entry));
     own.filter_map(|(entry, place)| place.zip(entry.payload_checksum()))
 }
 
 /// The blocks that a directory of this batch lists; `None` if it is invalid.
-pub(crate) fn listed(header: &BatchHeader, directory: &Bytes) -> Option<Vec<Block>> {
+pub fn listed(header: &BatchHeader, directory: &Bytes) -> Option<Vec<Block>> {
     let (head, entries) = directory.split_at_checked(ENTRY_BYTES)?;
     let (layout, used) =
         (header.layout(), entries.chunks_exact(ENTRY_BYTES).take_while(|entry| entry[ENTRY_BYTES - 1] != 0));
@@ -151,6 +153,6 @@ fn sectors_of(item: &Item) -> usize {
 }
 
 /// The sectors of a block.
-pub(crate) const SECTORS: usize = BLOCK_SIZE / SECTOR_BYTES;
+pub const SECTORS: usize = BLOCK_SIZE / SECTOR_BYTES;
 const ENTRY_BYTES: usize = 32;
 const ENTRIES_PER_DIRECTORY: usize = BLOCK_SIZE / ENTRY_BYTES - 1;

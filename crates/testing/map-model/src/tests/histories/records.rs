@@ -19,7 +19,7 @@ impl World_ {
     /// Applies to the tree, and to the model when it is new.
     pub(super) fn apply(&self, op: Op, volumes: &mut Volumes, is_new: bool) {
         let (tree, mut model, mut counts) = (self.tree(), self.model.borrow_mut(), self.counts.borrow_mut());
-        let mut tree = tree.borrow_mut();
+        let tree = tree.borrow();
         let counts = &mut *counts;
         let snapshots =
             |volumes: &Volumes, volume: &VolumeId| volumes.get(volume).map(|v| v.snapshots.clone());
@@ -34,7 +34,7 @@ impl World_ {
             }
             Op::Copy(volume, address, MapEntry { version, value }, count) => {
                 let Some(snapshots) = snapshots(volumes, &volume) else { return };
-                let (_, place, first) = value.parts();
+                let MapValue::Data { place, checksum: first } = value else { panic!("a copy has data") };
                 let checksums = (0..count).map(|offset| Crc32(first.0 + offset)).collect();
                 let extent = MapExtent { version, place, checksums };
                 tree.apply_extent(volume, BlockAddress(address), extent.clone(), &snapshots, counts);
@@ -55,10 +55,7 @@ impl World_ {
                 let Some(snapshots) = snapshots(volumes, &volume) else { return };
                 let ancestors = Self::ancestors(volumes, volume);
                 let covered = HoleContext { snapshots: &snapshots, ancestors: &ancestors };
-                assert_eq!(
-                    tree.apply_hole(volume, BlockAddress(address), count, version, covered, counts),
-                    None
-                );
+                tree.apply_hole(volume, address..address + count, version, &snapshots, counts);
                 let mut rest = Some((BlockAddress(address), count)).filter(|_| is_new);
                 while let Some((address, count)) = rest {
                     rest = model.apply_hole(volume, address, count, version, covered, &mut ignored);
@@ -76,7 +73,7 @@ impl World_ {
                 let Ok(index) = state.snapshots.binary_search(&version) else { return };
                 state.snapshots.remove(index);
                 let left = &state.snapshots;
-                assert_eq!(tree.drop_snapshot(volume, version, BlockAddress(0), left, counts), None);
+                tree.set_snapshots(volume, left);
                 let mut rest = Some(BlockAddress(0)).filter(|_| is_new);
                 while let Some(from) = rest {
                     rest = model.drop_snapshot(volume, version, from, left, &mut ignored);
@@ -84,7 +81,7 @@ impl World_ {
             }
             Op::DropVolume(volume) => {
                 volumes.remove(&volume);
-                assert!(!tree.drop_volume(volume, counts));
+                tree.drop_volume(volume);
                 while is_new && model.drop_volume(volume, &mut ignored) {}
             }
         }

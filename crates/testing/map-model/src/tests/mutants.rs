@@ -30,12 +30,12 @@ fn every_own_mutant_is_found() {
         Ok::<(), ()>(())
     };
     let seeds = search::first()..=search::first() + search::seeds().unwrap_or(200) - 1;
-    search::all_are_found("map (ranges and compression)", &crate::mutant::Mutant::ALL, |mutant| {
-        if mutant == crate::mutant::Mutant::CompressedBlockHasSpace {
-            return crate::mutant::with(mutant, || {
+    search::all_are_found("map (ranges and compression)", &gemel_map::mutant::Mutant::ALL, |mutant| {
+        if mutant == gemel_map::mutant::Mutant::CompressedBlockHasSpace {
+            return gemel_map::mutant::with(mutant, || {
                 Found::by_test(histories::overwriting_a_compressed_block_needs_space)
             });
         }
-        Found::by_seed(seeds.clone(), |seed| crate::mutant::with(mutant, || run(seed)), run)
+        Found::by_seed(seeds.clone(), |seed| gemel_map::mutant::with(mutant, || run(seed)), run)
     });
 }

@@ -15,17 +15,15 @@ use std::time::Duration;
 
 use self::lookups::{changed_since, history_since, look_up};
 use self::records::Op;
-use super::super::{Effort, LsmMap, TableId, TreeOptions};
-use super::MemoryStorage;
-use crate::{
-    HoleContext, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition, Uncounted,
-    View, savings,
-};
-use gemel_array::{Geometry, Location};
+use super::{MemoryStorage, new_tree};
+use crate::{HoleContext, Map, MemoryMap};
+use gemel_array::Location;
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::Reader;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_map::lsm::{Effort, LsmMap, TableId, TreeOptions};
+use gemel_map::{Lineage, MapEntry, MapExtent, MapValue, References, Uncounted, View, savings};
 use gemel_store_api::{ChangedRun, StoreError};
 use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::random::Random;
@@ -249,7 +247,7 @@ async fn keep_up_in(
         let effort = [Effort::Cheap, Effort::Thorough, Effort::Exhaustive][world.random.index(3)];
         let (volume, address) = (world.lineage().volume(), world.address());
         let keys = tree.borrow().reclaimable(effort).unwrap_or((volume, address)..(volume, address + 50));
-        let merging_range = tree.borrow().merge_range(keys);
+        let merging_range = tree.borrow().merge_range(keys, may_forget(&world));
         let turn = match world.random.below(3 + u64::from(world.merges_ranges)) {
             0 => flushing.await,
             1 => merging.await,
@@ -289,10 +287,7 @@ async fn checkpoint(world: &Rc<World_>, max_steps: u64) -> Saved {
     (0..world.random.below(max_steps)).for_each(|_| world.step());
     flush_all(world).await;
     let tree = world.tree();
-    let (mut records, mut next) = (Vec::new(), Some(SavePosition::START));
-    while let Some(from) = next {
-        next = tree.borrow_mut().save(from, |_, _| false, &mut records);
-    }
+    let records = tree.borrow().manifest().concat();
     assert!(records.len() as u64 <= tree.borrow().saved_bytes());
     let mut counts = world.counts.borrow().clone();
     for (place, rows) in tree.borrow().places_in_memory() {
@@ -314,16 +309,15 @@ async fn checkpoint(world: &Rc<World_>, max_steps: u64) -> Saved {
 fn restart(world: &Rc<World_>, saved: Option<&Saved>) {
     *world.incarnation.borrow_mut() += 1;
     let first = TableId(u64::from(*world.incarnation.borrow()) << 32);
-    let mut tree = LsmMap::new(world.storage.clone(), world.options.clone());
+    let tree = new_tree(world.storage.clone(), world.options.clone());
     let mut volumes: Volumes = [1, 2, 3].map(|id| (VolumeId(id), Volume::default())).into();
     let mut log_index = 0;
     *world.counts.borrow_mut() = Counts::default();
     if let Some(saved) = saved {
-        let geometry = Geometry { disk_count: 4, rows: 1 << 10, segment_count: 1 << 20 };
         let mut reader = Reader::new(&saved.records);
         while reader.remaining() > 0 {
-            assert_eq!(reader.u8(), Ok(super::super::manifest::TAG_TREE));
-            assert_eq!(tree.load(&mut reader, 1, &geometry), Ok(true));
+            assert_eq!(reader.u8(), Ok(gemel_map::lsm::TAG_TREE));
+            assert_eq!(tree.load(&mut reader), Ok(true));
         }
         *world.counts.borrow_mut() = saved.counts.clone();
         (volumes, log_index) = (saved.volumes.clone(), saved.log_index);
@@ -398,7 +392,7 @@ fn run_with(seed: u64, features: u32) -> u64 {
         index_bytes: random.index(2000),
         mixed_regions: random.index(4),
     };
-    let tree = LsmMap::new(storage.clone(), options.clone());
+    let tree = new_tree(storage.clone(), options.clone());
     let world = Rc::new(World_ {
         has_late_snapshots: seed % 4 == 3 && features & 1 != 0,
         merges_ranges: !seed.is_multiple_of(3),
@@ -522,7 +516,7 @@ async fn merge_volume(world: &Rc<World_>, volume: VolumeId) {
     tree.borrow().freeze();
     flush_all(world).await;
     while !keys.is_empty() {
-        let merging = tree.borrow().merge_range(keys.clone());
+        let merging = tree.borrow().merge_range(keys.clone(), may_forget(world));
         let (step, reached) = merging.await.unwrap();
         step.lost.into_iter().for_each(|place| world.counts.borrow_mut().lost(place));
         assert!(std::mem::replace(&mut keys.start, reached) < reached);
@@ -546,7 +540,7 @@ async fn merge_all(world: &Rc<World_>) {
             turn.lost.into_iter().for_each(|place| world.counts.borrow_mut().lost(place));
         }
         if turn == 0 {
-            tree.borrow().begin_full_merge();
+            tree.borrow().begin_bottom_merge();
         }
     }
     let usage = tree.borrow().usage();
@@ -595,7 +589,7 @@ pub(super) fn overwriting_a_compressed_block_needs_space() {
     let (volume, address) = (VolumeId(1), BlockAddress(0));
     let plain = Location::of_row(gemel_array::SegmentIndex(1), gemel_array::Slot(0), 0);
     let has_space = [plain, plain.packed(0, 3)].map(|place| {
-        let mut map = MemoryMap::default();
+        let map = new_tree(MemoryStorage::default(), TreeOptions::default());
         let entry = MapEntry { version: version(1), value: MapValue::Data { place, checksum: Crc32(1) } };
         map.apply(volume, address, entry, &[], &mut Counts::default());
         map.has_space(volume, address, None)
@@ -613,7 +607,7 @@ fn the_loss_of_a_compressed_block_ends_its_savings_at_once() {
     run(1183);
 }
 
-/// `cargo test -p gemel-map many_histories -- --ignored --nocapture`
+/// `cargo test -p gemel-map-model many_histories -- --ignored --nocapture`
 #[test]
 #[ignore = "takes minutes"]
 fn many_histories() {
