@@ -188,8 +188,9 @@ fn a_pool_of_two_disks_never_writes_to_one_alone() {
 fn a_merge_exceeds_the_budget_only_if_no_checkpoint_would_make_room() {
     let mut space = space();
     space.pool.tables = TableSegments { used: 6, retired: 1, for_flush: 1, for_step: 1 };
-    assert!(space.has_room_to_merge() && space.is_table_budget_short());
+    assert!(space.has_room_to_merge() && !space.is_table_budget_short());
     space.pool.tables.used = 7;
+    assert!(space.is_table_budget_short());
     assert!(!space.has_room_to_merge() && !space.are_tables_crowded(0) && space.are_tables_crowded(1));
     space.pool.tables.retired = 0;
     assert!(space.has_room_to_merge() && space.are_tables_crowded(0));

@@ -59,6 +59,9 @@ fn find(mutant: Mutant) -> Option<Found> {
         Mutant::NarrowStripeReadAsFull => {
             hostile::a_narrow_stripe_is_reconstructed_without_the_blocks_beside_it
         }
+        Mutant::HoleForgottenUnderLateWrite => {
+            versions::a_hole_stays_while_replay_reaches_a_late_write_under_it
+        }
         _ => return find_by_seed(mutant),
     };
     with(mutant, || Found::by_test(scenario))

@@ -37,6 +37,23 @@ fn views_match_the_model_in_random_histories() {
     assert!(met.held > 1000 && met.late > 1000 && met.replayed > 100 && met.holes_forgotten > 100, "{met:?}");
 }
 
+#[test]
+pub(crate) fn a_hole_stays_while_replay_reaches_a_late_write_under_it() {
+    let (mut history, met) = (History::new(Random::new(1)), &mut Coverage::default());
+    history.hole(at(2), FIRST, 1);
+    for is_late in [false, true] {
+        history.begin_checkpoint();
+        if is_late {
+            let place = history.new_place();
+            history.state(at(1), Content::Data { checksum: Crc32(1) }, FIRST, Some(place));
+        }
+        while history.checkpoint.is_some() {
+            history.go_on_with_checkpoint(met);
+        }
+    }
+    history.crash(met);
+}
+
 /// One history.
 pub(crate) fn run(seed: u64, met: &mut Coverage) {
     let mut history = History::new(Random::new(seed));
