@@ -39,6 +39,7 @@ impl Backlog {
     }
 
     /// Adds a write to the open generation.
+    /// Adds blocks that were written.
     #[inline]
     pub fn note_write(&mut self, blocks: Range<u64>, version: Version) {
         let open = self.open.get_or_insert(Writes {

@@ -100,21 +100,16 @@ fn scan_beside_another_host(seed: u64) {
     on_pool(SMALL, async |pool| {
         pool.rate(32, async |random| pool.write(random.below(pool.blocks), 1).await).await;
         let (is_scanning, random, mut waits) = (Cell::new(true), Random::new(seed), Vec::new());
-        // The scan's first two commands are not yet known as a scan, and their reads are queued at once.
-        let first_commands = Cell::new(2);
-        let command = async |address, count| {
-            pool.read(address, count).await;
-            first_commands.update(|left| left - u32::from(address < 512));
-        };
+        let command = async |address, count| pool.read(address, count).await;
         let scan = async {
             pool.in_sequence(256, 8, command).await;
             is_scanning.set(false);
         };
         let other = async {
             while is_scanning.get() {
-                let (began, counts) = (pool.world.now(), first_commands.get() == 0);
+                let began = pool.world.now();
                 pool.read(random.below(pool.blocks), 1).await;
-                waits.extend(counts.then(|| pool.world.now().since(began)));
+                waits.push(pool.world.now().since(began));
             }
         };
         futures::future::join(scan, other).await;

@@ -108,13 +108,9 @@ impl ReadAhead {
         generation: u64,
         (rows, keeps_last): (u32, bool),
     ) -> Option<(Data, Range<u32>)> {
+        let first = self.covering(place, generation)?;
         let mut all = self.fetched.borrow_mut();
-        let covers = |(first, fetched): &(&Location, &mut Fetched)| {
-            fetched.generation == generation && place.row() < first.row() + fetched.rows
-        };
-        let column = Location::of_row(place.segment(), place.slot(), 0)..=place;
-        // Only those of different readers overlap.
-        let (&first, fetched) = all.range_mut(column).rev().take(MAX_STREAMS).find(covers)?;
+        let fetched = all.get_mut(&first)?;
         let start = place.row() - first.row();
         let kept = u32::from(keeps_last && start + rows <= fetched.rows);
         let (data, rows) = (fetched.data.clone(), start..fetched.rows.min(start + rows));
@@ -124,6 +120,16 @@ impl ReadAhead {
             self.remove(first);
         }
         Some((data, rows))
+    }
+
+    /// The first location of what has been fetched with the row at `place`.
+    fn covering(&self, place: Location, generation: u64) -> Option<Location> {
+        let covers = |(first, fetched): &(&Location, &Fetched)| {
+            fetched.generation == generation && place.row() < first.row() + fetched.rows
+        };
+        let column = Location::of_row(place.segment(), place.slot(), 0)..=place;
+        // Only those of different readers overlap.
+        self.fetched.borrow().range(column).rev().take(MAX_STREAMS).find(covers).map(|(first, _)| *first)
     }
 
     fn remove(&self, first: Location) {
@@ -171,6 +177,7 @@ impl BlockReader {
         let lookups: Vec<_> = {
             let mut streams = self.read_ahead.streams.borrow_mut();
             let Some(index) = streams.iter().position(|stream| stream.is_continued_by(view, &read)) else {
+                self.read_ahead.elevator.note_random_read(self.env.runtime.now());
                 let (requested, max_chunk, lookups) = (0, MAX_CHUNK_BLOCKS, Vec::new());
                 let new = Stream {
                     view,
@@ -244,15 +251,9 @@ impl BlockReader {
     async fn request_ahead(self: Rc<Self>, ((volume, at), began): (View, u64), blocks: Range<u64>) {
         let (array, count) = (&self.env.array, blocks.end - blocks.start);
         let Ok(runs) = self.look_up(volume, at, BlockAddress(blocks.start), count).await else { return };
-        let rows = |run: &Run| {
-            let (place, rows) = run.source.rows()?;
-            let is_useful = array.tier_of(place.segment()) == Tier::Capacity
-                && !array.lacks_column(place.slot(), place.segment())
-                && !array.is_bypassed(place.slot())
-                && !self.cached_rows(run).is_some_and(|rows| self.cache.borrow_mut().has(rows));
-            is_useful.then_some((place, rows))
-        };
-        let ranges = Vec::from_iter(runs.iter().filter_map(rows));
+        let is_cached = |run| self.cached_rows(run).is_some_and(|rows| self.cache.borrow_mut().has(rows));
+        let ranges =
+            Vec::from_iter(runs.iter().filter(|run| !is_cached(run)).filter_map(|run| self.seek_of(run)));
         let (seeks, max_seeks) =
             (pieces(ranges.clone(), true).len(), SEEKS_PER_DISK * array.slots(Tier::Capacity).width());
         if let Some(stream) =
@@ -267,6 +268,25 @@ impl BlockReader {
             }
         }
         ranges.into_iter().for_each(|(first, rows)| self.read_ahead.fetch(&self, first, rows));
+    }
+
+    /// Requests the runs of a scattered read that were not requested ahead, so that other hosts do not wait behind all of them.
+    pub(super) fn request_scattered<'a>(self: &Rc<Self>, runs: impl Iterator<Item = &'a Run>) {
+        for (first, rows) in runs.filter_map(|run| self.seek_of(run)) {
+            if self.read_ahead.covering(first, self.segments.get(first.segment()).generation).is_none() {
+                self.read_ahead.fetch(self, first, rows);
+            }
+        }
+    }
+
+    /// The rows of a run, if a working disk of the capacity tier has them.
+    fn seek_of(&self, run: &Run) -> Option<(Location, u32)> {
+        let array = &self.env.array;
+        run.source.rows().filter(|(place, _)| {
+            array.tier_of(place.segment()) == Tier::Capacity
+                && !array.lacks_column(place.slot(), place.segment())
+                && !array.is_bypassed(place.slot())
+        })
     }
 
     /// The verified data of consecutive blocks, if they have been requested ahead.

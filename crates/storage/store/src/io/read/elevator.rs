@@ -1,15 +1,17 @@
 //! Orders the reads of the read-ahead on each hard disk: in sweeps by location, with neighbours joined into one read.
 //!
-//! A disk has at most [`DEPTH`] of these reads at a time, so other I/O never waits behind a long queue.
+//! A disk has at most two of these reads at a time, so other I/O never waits behind a long queue.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
 
 use gemel_array::{Location, Slot};
+use gemel_base::runtime::Instant;
 use gemel_base::units::BLOCK_SIZE;
 
 use super::BlockReader;
@@ -17,7 +19,21 @@ use crate::state::runs::Piece;
 
 /// The queue of each disk.
 #[derive(Default)]
-pub(crate) struct Elevator(RefCell<BTreeMap<Slot, Queue>>);
+pub(crate) struct Elevator {
+    queues: RefCell<BTreeMap<Slot, Queue>>,
+    last_random_read: Cell<Option<Instant>>,
+}
+
+impl Elevator {
+    pub(super) fn note_random_read(&self, now: Instant) {
+        self.last_random_read.set(Some(now));
+    }
+
+    /// A second read keeps the disk busy between two others, but doubles the wait of a random read.
+    fn depth(&self, now: Instant) -> usize {
+        if self.last_random_read.get().is_some_and(|then| now.since(then) < RECENT) { 1 } else { 2 }
+    }
+}
 
 #[derive(Default)]
 struct Queue {
@@ -39,11 +55,11 @@ impl BlockReader {
     /// Queues a read. Dropping the result withdraws it. The data is not verified, and keeps at most half as much again
     /// allocated.
     pub(crate) fn queue_read(self: &Rc<Self>, first: Location, rows: u32) -> oneshot::Receiver<Bytes> {
-        let (mut disks, (data, result)) = (self.read_ahead.elevator.0.borrow_mut(), oneshot::channel());
+        let (mut disks, (data, result)) = (self.read_ahead.elevator.queues.borrow_mut(), oneshot::channel());
         let queue = disks.entry(first.slot()).or_default();
         queue.next_number += 1;
         queue.waiting.insert((first, queue.next_number), Request { first, rows, data });
-        if queue.workers < DEPTH {
+        if queue.workers < self.read_ahead.elevator.depth(self.env.runtime.now()) {
             queue.workers += 1;
             self.env.runtime.spawn(Box::pin(self.clone().serve_disk(first.slot())));
         }
@@ -71,12 +87,16 @@ impl BlockReader {
 
     /// A worker's next read. After `None`, the worker must end.
     fn next_piece(&self, slot: Slot) -> Option<(Piece, Vec<Request>)> {
-        let mut disks = self.read_ahead.elevator.0.borrow_mut();
+        let mut disks = self.read_ahead.elevator.queues.borrow_mut();
         let queue = disks.get_mut(&slot)?;
         if self.env.is_stopped() {
             queue.waiting.clear();
         }
-        let next = queue.take();
+        let next = if queue.workers <= self.read_ahead.elevator.depth(self.env.runtime.now()) {
+            queue.take()
+        } else {
+            None
+        };
         queue.workers -= usize::from(next.is_none());
         next
     }
@@ -109,5 +129,5 @@ impl Queue {
     }
 }
 
-/// The second read keeps the disk busy between two others.
-const DEPTH: usize = 2;
+/// How long after a random read more of them are expected.
+const RECENT: Duration = Duration::from_millis(100);

@@ -30,6 +30,9 @@ impl BlockReader {
             Box::pin(self.reconstruct_runs(parts)).await;
         }
         let count = parts.iter().filter(|part| part.is_missing()).count();
+        if self.env.options.has_hard_disks && count > MAX_UNORDERED_RUNS {
+            self.request_scattered(parts.iter().filter(|part| part.is_missing()).map(|part| &part.run));
+        }
         let mut missing = parts.iter_mut().filter(|part| part.is_missing());
         let mut next = || self.fetch_part(volume, missing.next().expect("they were counted"));
         match count {
@@ -104,3 +107,6 @@ impl BlockReader {
         Ok(blocks)
     }
 }
+
+/// On hard disks, a read with more runs than this goes through the elevator.
+const MAX_UNORDERED_RUNS: usize = 32;
