@@ -280,8 +280,13 @@ impl<S: Site> Replicator<S> {
     }
 
     async fn cut(&self, record: &VolumeRecord, own: &Replication) -> Result<(), Failure> {
-        if self.site.pressure(record.id).await == Pressure::Critical {
-            return Err(refused(message!("replication-source-full", volume = record.name)));
+        // The space of snapshots that were just deleted counts as free only after a merge.
+        let mut retries = 0..3;
+        while self.site.pressure(record.id).await == Pressure::Critical {
+            retries
+                .next()
+                .ok_or_else(|| refused(message!("replication-source-full", volume = record.name)))?;
+            self.runtime.sleep(self.second).await;
         }
         match self.check(record, own).await {
             // A transfer may free space there, or need none.
