@@ -189,12 +189,7 @@ impl<S: LocalStore + 'static> Shared<S> {
         // A replica that has passed a snapshot's version must have had that snapshot.
         let had = |entry: &&SnapshotEntry| entry.version.is_covered_by(chain.last.get());
         let is_any_late = missing.iter().any(had);
-        // A small volume is ready well within the primary's timeout. After a failure, the primary waits a minute.
-        let is_unready = || is_any_late && !self.store.takes_late_snapshots(volume);
-        for _ in (0..25).take_while(|_| is_unready()) {
-            self.runtime.sleep(std::time::Duration::from_millis(10)).await;
-        }
-        if is_unready() {
+        if is_any_late && !self.store.takes_late_snapshots(volume) {
             return Err(ReplicaFailure::Records);
         }
         if is_any_late
