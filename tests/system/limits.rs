@@ -104,7 +104,9 @@ fn active_alert(cluster: &Cluster, kind: &str, node: &str) -> Option<Value> {
 
 #[test]
 fn a_reached_quota_fails_writes_until_there_is_space() {
-    let cluster = Cluster::start(ClusterSettings::default());
+    // Node b's pool is the limit, and not the margin that it leaves in the other.
+    let cluster =
+        Cluster::start(ClusterSettings { fewer_bytes_on_b: 52 << 20, ..ClusterSettings::default() });
     let target = cluster.create_volume("data", "64M", &["--primary", "a"]);
     cluster.create_volume("critical", "64M", &["--primary", "b"]);
     cluster.wait_in_sync("a", "data");

@@ -296,7 +296,7 @@ fn what_is_sent_arrives_in_order_and_so_do_the_answers() {
             for (number, (message, answer)) in (0..).zip(taken.iter().zip(&*from.node.answers.borrow())) {
                 let expected =
                     write(number, if number == 500 { 4096 } else { u64::from(number % 7) * 9 + 1 });
-                assert!(message.encode() == expected.encode(), "message {number}");
+                assert!(message.encode().concat() == expected.encode().concat(), "message {number}");
                 let ToReplica::Write { version, .. } = expected else { unreachable!() };
                 assert_eq!(*answer, FromReplica::Durable { volume: VOLUME, stream: STREAM, version });
             }

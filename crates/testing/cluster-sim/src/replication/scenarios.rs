@@ -94,6 +94,8 @@ fn a_reversal_sends_only_the_difference() {
         assert_eq!(sites.contents(false).await.unwrap(), diverged);
         assert_eq!(sites.promote(false).await.unwrap(), *sites.workload.current.borrow());
         sites.check_kept(&diverged).await.unwrap();
+        // A promotion may crash either site.
+        sites.repair().await.unwrap();
         reverse(&sites, false).await;
         assert_eq!(blocks_of_transfer(&sites, false).await, 0);
         assert_eq!([false, true].map(|is_third| volume_count(&sites, is_third)), [2, 2]);

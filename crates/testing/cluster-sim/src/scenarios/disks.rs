@@ -3,6 +3,7 @@
 use super::snapshots::heals_with_snapshots;
 use super::*;
 use gemel_array::{SegmentIndex, Slot};
+use gemel_store::segments::SegmentState;
 
 /// The store's tests cover scenario 24 for one disk. Here all disks of the replica stall.
 #[test]
@@ -98,12 +99,17 @@ fn scenario_20_snapshot_blocks_are_repaired_from_the_other_node() {
     });
 }
 
-/// Fails one disk of a node and corrupts all data on another.
+/// Fails one disk of a node and corrupts all data on another, except the map's tables (`map_repair` damages those).
 pub(super) async fn lose_disk_and_rot(cluster: &Cluster, node: usize) {
     let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data()).unwrap();
     data.store.array().fail(Slot(0), "the disk is dead").await.unwrap();
     let medium = &cluster.rooms[node].media[1];
-    medium.rot(1 << 20..medium.size_bytes() - (1 << 20));
+    let (array, mut start) = (data.store.array(), 1 << 20);
+    for (table, _) in data.store.segments().into_iter().filter(|(_, own)| own.state == SegmentState::Table) {
+        medium.rot(start..array.offset(table, 0).max(start));
+        start = start.max(array.offset(table, 0) + u64::from(array.geometry().rows) * 4096);
+    }
+    medium.rot(start..(medium.size_bytes() - (1 << 20)).max(start));
 }
 
 /// Scrubs a node and repairs damaged blocks from the other node. Returns how many blocks parity could not recover.
