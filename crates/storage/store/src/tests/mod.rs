@@ -17,7 +17,6 @@ mod large_pool;
 mod liveness;
 mod map_repair;
 mod mutants;
-mod peer_space;
 mod pool;
 mod pressure;
 mod read_errors;

@@ -5,6 +5,8 @@ mod crashes;
 mod expansion;
 mod failed_disks;
 mod identity;
+mod peer_space;
+mod pool;
 mod random_writes;
 mod rebuilds;
 mod released;

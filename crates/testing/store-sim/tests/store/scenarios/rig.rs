@@ -189,7 +189,7 @@ impl Rig {
     }
 }
 
-fn writes(address: u64, count: u64, round: u64) -> Vec<BlockWrite> {
+pub(super) fn writes(address: u64, count: u64, round: u64) -> Vec<BlockWrite> {
     let write = |address: u64| {
         let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
         data[..8].copy_from_slice(&address.to_le_bytes());

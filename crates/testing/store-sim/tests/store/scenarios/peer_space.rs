@@ -1,18 +1,13 @@
 //! A pool whose volumes are limited by the peer's pool, and wait for the space of deleted volumes.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use futures::future::join;
-
-use gemel_base::runtime::Runtime;
-use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_store_api::outlook::SpaceOutlook;
-use gemel_store_api::space::{Headroom, SpaceRule};
-use gemel_store_api::{BlockStore, StoreError};
+use gemel_store_api::space::Headroom;
 
-use super::pool::{Pool, block};
-use crate::base::options::StoreOptions;
+use super::pool::Pool;
+use super::*;
 
 const BOTH: VolumeId = VolumeId(1);
 const LOCAL: VolumeId = VolumeId(2);
@@ -53,22 +48,22 @@ fn an_outdated_report_refuses_no_write() {
     report(&pool, 256);
     pool.write(BOTH, 0..200).unwrap();
     // Whether the peer has counted these is known only after two more reports.
-    let (store, world) = (pool.store.clone(), pool.world.clone());
-    pool.world.spawn(Box::pin(async move {
+    let (store, world) = (pool.store.clone(), pool.world());
+    pool.world().spawn(Box::pin(async move {
         for free in [256, 100, 100] {
             world.sleep(Duration::from_millis(300)).await;
             store.set_peer_room(room(free));
         }
     }));
-    let began = pool.world.now();
+    let began = pool.world().now();
     assert_eq!(pool.write(BOTH, 200..300), Ok(()));
-    let waited = pool.world.now().since(began);
+    let waited = pool.world().now().since(began);
     assert!((Duration::from_millis(500)..Duration::from_secs(1)).contains(&waited), "{waited:?}");
 
     // Without reports, the wait times out.
-    let began = pool.world.now();
+    let began = pool.world().now();
     assert_eq!(pool.write(BOTH, 300..350), Err(StoreError::OutOfSpace));
-    assert!(pool.world.now().since(began) < Duration::from_secs(4));
+    assert!(pool.world().now().since(began) < Duration::from_secs(4));
 }
 
 #[test]
@@ -151,9 +146,9 @@ fn a_write_waits_only_while_a_purge_can_help() {
     let pool = with_third();
     pool.write(THIRD, 0..pool.capacity_blocks() - 70).unwrap();
     let refused_after = || {
-        let began = pool.world.now();
+        let began = pool.world().now();
         assert_eq!(pool.write(BOTH, 0..100), Err(StoreError::OutOfSpace));
-        pool.world.now().since(began).as_secs()
+        pool.world().now().since(began).as_secs()
     };
     pool.store.set_deleted([LOCAL].into());
     assert_eq!(refused_after(), 0, "the deleted volume is empty");
@@ -169,24 +164,24 @@ fn write_during(
     blocks: Range<u64>,
     action: impl AsyncFnOnce(),
 ) -> (Result<(), StoreError>, SpaceOutlook) {
-    let version = pool.next_version();
-    let writes: Vec<_> = blocks.map(|address| block(address, version)).collect();
+    let version = pool.rig.version();
+    let writes = rig::writes(blocks.start, blocks.end - blocks.start, 1);
     let write = async {
         let _prepared = pool.store.prepare(BOTH, &writes).await;
         pool.store.append(BOTH, version, writes.clone()).await
     };
     let act = async {
-        pool.world.sleep(Duration::from_secs(1)).await;
+        pool.world().sleep(Duration::from_secs(1)).await;
         let outlook = pool.store.space_outlook();
         action().await;
         outlook
     };
-    pool.block_on(join(write, act))
+    pool.rig.block_on(join(write, act))
 }
 
 fn with_third() -> Pool {
     let pool = serving();
-    pool.block_on(pool.store.put_volume(THIRD, Version::default(), b"volume")).unwrap();
+    pool.rig.block_on(pool.store.put_volume(THIRD, Version::default(), b"volume")).unwrap();
     pool.store.bind_space(THIRD, true);
     pool
 }
@@ -197,7 +192,8 @@ fn bytes(blocks: u64) -> u64 {
 
 /// A pool that serves both volumes, one of which is on the other node too.
 fn serving() -> Pool {
-    let pool = Pool::new(4, 64, 100, StoreOptions::default());
+    let pool = Pool::new(200, |_| {});
+    pool.rig.block_on(pool.store.put_volume(LOCAL, Version::default(), b"volume")).unwrap();
     [BOTH, LOCAL].into_iter().for_each(|volume| pool.store.bind_space(volume, true));
     pool.store.set_on_both(BOTH, true);
     pool
