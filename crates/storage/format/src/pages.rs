@@ -42,23 +42,20 @@ impl PageDecoder {
 pub struct PageEncoder {
     /// Whether every release that may read the pages supports packed ones.
     pub may_pack: bool,
-    /// The entries of holes so far. Pages have one for each block.
-    pub holes: u64,
     /// The incomplete page, and its entries.
     page: Option<(VolumeId, u64)>,
     entries: Vec<(usize, MapEntry)>,
 }
 
 impl PageEncoder {
-    /// Appends a bounded number of complete pages, and returns the key at which to continue. It leaves out the holes that hide nothing
-    /// and that `may_forget` allows.
+    /// Appends the complete pages, with an entry for each block of a hole, and returns the key at which to continue. It leaves out the
+    /// holes that hide nothing and that `may_forget` allows.
     pub fn encode(
         &mut self,
         (entries, next): Entries,
         may_forget: impl Fn(VolumeId, Version) -> bool,
         bytes: &mut Vec<u8>,
     ) -> Option<Key> {
-        let max_holes = self.holes + HOLES_PER_STEP;
         for versions in entries.chunk_by(|one, other| (one.0, &one.1) == (other.0, &other.1)) {
             let (volume, blocks, _) = versions[0].clone();
             let is_needed = |(.., entry): &(_, _, MapEntry)| {
@@ -66,14 +63,10 @@ impl PageEncoder {
             };
             let Some(first) = versions.iter().position(is_needed) else { continue };
             for address in blocks {
-                if self.holes >= max_holes {
-                    return Some((volume, address));
-                }
                 self.turn_to(Some((volume, address / PAGE_BLOCKS as u64)), bytes);
-                for (.., entry) in &versions[first..] {
-                    self.holes += u64::from(!entry.value.is_mapped());
-                    self.entries.push((address as usize % PAGE_BLOCKS, *entry));
-                }
+                self.entries.extend(
+                    versions[first..].iter().map(|(.., entry)| (address as usize % PAGE_BLOCKS, *entry)),
+                );
             }
         }
         if next.is_none() {
@@ -91,5 +84,3 @@ impl PageEncoder {
         }
     }
 }
-
-const HOLES_PER_STEP: u64 = 1 << 14;

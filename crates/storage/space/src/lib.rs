@@ -68,7 +68,7 @@ pub struct Space<P> {
     last_checkpoint: Cell<usize>,
     /// The checkpoint in progress keeps part of it.
     keeps_base: Cell<bool>,
-    /// Until the next checkpoint, the cleaner may take the spare segment of its reserve.
+    /// Until the next checkpoint, the cleaner may take the spare segments of its reserve.
     lends_spare: Cell<bool>,
     /// Additional segments that hosts must leave free for moves in flight that free none.
     move_reserve: Cell<usize>,

@@ -25,6 +25,8 @@ pub trait PoolState {
     fn tables(&self) -> TableSegments;
     /// An upper bound on the size of a checkpoint.
     fn checkpoint_bytes(&self) -> u64;
+    /// While checkpoints may have the map as pages: the size of one, unless blocks are added.
+    fn paged_checkpoint_bytes(&self) -> Option<u64>;
     /// Called when new segments begin to leave out a failed disk.
     fn note_narrowed(&self);
 }

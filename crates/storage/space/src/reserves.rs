@@ -107,8 +107,8 @@ impl<P: PoolState> Space<P> {
         self.lends_spare.set(false);
     }
 
-    /// Lets the cleaner take the one segment of a checkpoint's reserve that it does not fill. A pool that was converted in the middle
-    /// of a round may have no other.
+    /// Lets the cleaner take the segments of its reserve that the next checkpoint can do without: the one that it does not fill, and
+    /// with pages also those for tables. An earlier release may have left no others.
     pub fn lend_spare(&self) {
         if !self.lends_spare.replace(true) {
             self.work.notify();
@@ -129,12 +129,6 @@ impl<P: PoolState> Space<P> {
             || is_little && self.pool.free_segments() >= self.keep_free()[CLEANING] + checkpoint
     }
 
-    /// The size of the largest checkpoint that leaves the cleaner a segment, or takes no more than is reserved.
-    pub fn max_checkpoint_bytes(&self) -> u64 {
-        let spare = self.pool.free_segments().saturating_sub(self.keep_free()[CLEANING] + 1);
-        spare.max(self.checkpoint_segments() - 1) as u64 * self.segment_blocks() * BLOCK_SIZE as u64 * 9 / 10
-    }
-
     /// The segments budgeted for SSTables. The map also has the blocks for which compression has made space.
     pub(super) fn table_budget(&self) -> usize {
         let shape = self.shape();
@@ -148,8 +142,12 @@ impl<P: PoolState> Space<P> {
         let tables = self.pool.tables();
         tables.needed() + flushes * tables.for_flush > self.table_budget()
             || tables.used <= FEW_TABLES
-                && self.pool.free_segments() + tables.retired
-                    <= self.keep_free()[CLEANING] + usize::from(self.lends_spare.get())
+                && self.pool.free_segments() + tables.retired <= self.reserves()[CLEANING]
+    }
+
+    /// Whether the cleaner has a segment beside those for checkpoints, flushes and merges.
+    pub fn has_room_for_tables(&self) -> bool {
+        self.pool.free_segments() > self.reserves()[CLEANING]
     }
 
     /// Whether there is space for a merge step, and for the checkpoint that frees its inputs. It may exceed the budget if nothing
@@ -166,9 +164,19 @@ impl<P: PoolState> Space<P> {
         self.pool.free_segments() + 1 >= self.pool.tables().for_step + self.checkpoint_segments() + more
     }
 
-    /// The segments that each head must leave free. Both leave enough for one checkpoint. The foreground also leaves
-    /// the cleaner's reserve, and enough for checkpoints across fewer disks, because any disk may fail at any time.
+    /// The segments that each head must leave free now.
     pub(super) fn keep_free(&self) -> [usize; HEADS] {
+        let mut keep = self.reserves();
+        if self.lends_spare.get() {
+            let for_pages = |bytes| self.segments_for(bytes, self.members_for_writing());
+            keep[CLEANING] = self.pool.paged_checkpoint_bytes().map_or(keep[CLEANING], for_pages) - 1;
+        }
+        keep
+    }
+
+    /// The same while nothing is lent. Both leave enough for one checkpoint. The foreground also leaves
+    /// the cleaner's reserve, and enough for checkpoints across fewer disks, because any disk may fail at any time.
+    fn reserves(&self) -> [usize; HEADS] {
         let (bytes, members) = (self.pool.checkpoint_bytes(), self.members_for_writing());
         let checkpoint = self.segments_for(bytes, members);
         let fewer = self.fewer_members().unwrap_or(members);
@@ -179,8 +187,7 @@ impl<P: PoolState> Space<P> {
         keep[FOREGROUND] = self.segments_to_grow(bytes, members, fewer) + tables + CLEANER_SEGMENTS;
         // The cleaner must make progress even if that budget is not available, as in a pool that was full when its map
         // was converted.
-        keep[CLEANING] =
-            checkpoint + tables.min(own.for_flush + own.for_step) - usize::from(self.lends_spare.get());
+        keep[CLEANING] = checkpoint + tables.min(own.for_flush + own.for_step);
         keep.map(|segments| segments + if self.keeps_base.get() { checkpoint } else { 0 })
     }
 

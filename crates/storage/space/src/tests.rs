@@ -304,6 +304,10 @@ impl PoolState for FakePool {
         bytes(500)
     }
 
+    fn paged_checkpoint_bytes(&self) -> Option<u64> {
+        None
+    }
+
     fn note_narrowed(&self) {
         self.narrowings.update(|count| count + 1);
     }

@@ -380,7 +380,8 @@ pub(super) async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
         (builder, Unfinished { storage, table })
     };
     let (builder, mut unfinished) = begin();
-    let limits = Limits { is_all: rules.is_all, table_blocks, kind: rules.kind };
+    let splits_holes = rules.state.borrow().splits_holes;
+    let limits = Limits { is_all: rules.is_all, table_blocks, kind: rules.kind, splits_holes };
     let mut merger = Box::new(Merger::new(sources, builder, limits));
     let mut made = MergeOutput::default();
     let until = loop {

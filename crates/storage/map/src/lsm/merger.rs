@@ -59,6 +59,8 @@ pub(super) struct Limits {
     /// The data blocks of a full table.
     pub(super) table_blocks: u32,
     pub(super) kind: Kind,
+    /// A block that has a row of its own keeps one if it becomes a hole.
+    pub(super) splits_holes: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -198,10 +200,13 @@ impl Merger {
             *self.counted.entry(volume).or_default() += self.found.counted;
         }
         let newest = self.found.kept.iter().rposition(|kept| !kept.is_move);
+        let is_apart = self.limits.splits_holes && self.sweep.has_own_row();
         for (index, record) in self.found.kept.iter().enumerate().skip(forgotten) {
             let is_older =
                 !record.is_move && record.is_mapped() && newest.is_some_and(|newest| index < newest);
+            is_apart.then(|| self.builder.end_holes());
             self.builder.push(Row { volume, start, end, order: 0, record: *record }, is_older);
+            is_apart.then(|| self.builder.end_holes());
         }
         Ok(())
     }

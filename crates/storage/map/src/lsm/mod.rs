@@ -164,6 +164,12 @@ impl<S: TableStorage> LsmMap<S> {
         self.tree.state.borrow_mut().saves_hints = is_allowed;
     }
 
+    /// Sets whether holes stay split where they have replaced a record. If that holds from the start, an entry for several blocks
+    /// is a hole over blocks that were never written.
+    pub fn split_holes(&self, is_split: bool) {
+        self.tree.state.borrow_mut().splits_holes = is_split;
+    }
+
     /// Estimates of the tables that the memtables' rows would fill, and that those of all tables would.
     pub fn tables_to_write(&self) -> (usize, usize) {
         let state = self.tree.state.borrow();

@@ -329,6 +329,11 @@ impl<T: TableHandle> Sweep<T> {
         Ok(true)
     }
 
+    /// Whether the last group has a row for a single block.
+    pub(super) fn has_own_row(&self) -> bool {
+        self.points.iter().any(|(_, row)| row.end == row.start + 1)
+    }
+
     fn give_holes(&mut self, end: u64, group: &mut Group) {
         let start = std::mem::replace(&mut self.at, end);
         self.points.clear();

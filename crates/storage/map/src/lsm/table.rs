@@ -236,6 +236,11 @@ impl TableBuilder {
         self.end = self.end.max((row.volume, row.end));
     }
 
+    /// Keeps later rows from extending the holes so far.
+    pub(super) fn end_holes(&mut self) {
+        self.open.clear();
+    }
+
     /// Extends an identical hole that ends where this one begins.
     fn extend(&mut self, row: &Row) -> bool {
         let (rows, volume) = (self.block.rows(), row.volume);

@@ -229,6 +229,10 @@ pub(super) struct State {
     pub(super) data_blocks: u64,
     /// Whether every release that may open the pool reads hints.
     pub(super) saves_hints: bool,
+    /// Whether tables keep a row for each block of a hole that has had a record of its own.
+    pub(super) splits_holes: bool,
+    /// The replayed records that wait for an import, and are older than the memtable.
+    pub(super) spilled: Vec<std::rc::Rc<Table>>,
     /// The number of changes after which only a merge makes the volumes' counts exact.
     pub(super) inexact_changes: u64,
     /// Whether snapshots or volumes were deleted since the deletions were last taken.
@@ -263,6 +267,8 @@ impl State {
             table_bytes: 0,
             data_blocks: 0,
             saves_hints: false,
+            splits_holes: false,
+            spilled: Vec::new(),
             inexact_changes: 0,
             has_dropped: false,
             unmapped: 0,

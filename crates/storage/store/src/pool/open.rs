@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use gemel_array::mutant::{self, Mutant};
+use gemel_array::superblock::KEYED_FORMAT;
 use gemel_array::{Array, SegmentIndex};
 use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
@@ -69,7 +70,8 @@ impl Store {
         let identity = (array.pool(), array.log_key());
         let chain =
             Chain::new(identity, authenticator.clone(), &recovered.position, (segments, array.parity()));
-        let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES || recovered.pages.is_some();
+        let must_import = recovered.pages.is_some() || recovered.contents.tree().spilled_blocks() > 0;
+        let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES || must_import;
         let replayed_blocks = root
             .replay
             .map_or(0, |start| blocks_between(&recovered.segments, &array, &start, &recovered.position));
@@ -88,8 +90,10 @@ impl Store {
         parts.log.add_log_bytes(due_bytes.max(replayed_blocks * BLOCK_SIZE as u64));
         parts.contents.borrow().map.tables().attach(&parts.compaction);
         parts.rebuilder.resume();
-        if let Some(reference) = &recovered.pages {
-            let importing = recovery::import_pages(&parts.env.array, &parts.checkpoints, reference);
+        let may_have_pages = root.checkpoint.is_none() && parts.env.array.format_version() < KEYED_FORMAT;
+        parts.checkpoints.set_pages_bytes((may_have_pages || recovered.pages.is_some()).then_some(0));
+        if must_import {
+            let importing = recovery::import_pages(&parts.env.array, &parts.checkpoints, recovered.pages);
             recovered.salvage.is_map_inconsistent = Box::pin(importing).await?;
         }
         let store = Self {

@@ -101,7 +101,7 @@ impl Checkpointer {
         let is_worth_it = self.log.log_bytes() >= LOG_TO_TABLE_RATIO * list_bytes;
         let memtables = if is_worth_it { 1 } else { TreeOptions::PRESSING_MEMTABLES };
         self.log.log_bytes() >= self.env.options.checkpoint_log_bytes
-            || contents.tree().memtables() >= memtables
+            || contents.tree().memtables() >= memtables && !self.checkpoints.postpones_flush()
             || is_short
     }
 

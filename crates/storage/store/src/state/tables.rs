@@ -48,7 +48,7 @@ pub(crate) trait TableOwner {
 #[derive(Default)]
 struct Inner {
     array: Option<Array>,
-    /// The tables that were made without writable disks.
+    /// The tables that were made without writable disks, or during replay.
     in_memory: MemoryTables,
     /// The pool that segments are allocated from, once it is open.
     owner: RefCell<Option<Weak<dyn TableOwner>>>,
@@ -177,7 +177,7 @@ impl PoolTables {
     }
 
     fn is_writable(&self) -> bool {
-        self.0.array.as_ref().is_some_and(|array| !array.is_read_only())
+        self.0.array.as_ref().is_some_and(|array| !array.is_read_only()) && self.0.owner.borrow().is_some()
     }
 
     /// Attaches the open pool, after which tables can be written.
@@ -442,7 +442,7 @@ impl TableStorage for PoolTables {
     ) -> impl Future<Output = Result<Bytes, StoreError>> + 'static {
         let this = self.clone();
         async move {
-            if this.0.whole.borrow().is_empty() {
+            if !this.0.whole.borrow().contains_key(&table) {
                 return this.0.in_memory.read(table, first, count).await;
             }
             this.read_blocks(table, first..first + count).await
@@ -484,7 +484,9 @@ impl TableStorage for PoolTables {
     }
 
     fn abandon(&self, table: TableId) {
-        let Some(begun) = self.0.begun.borrow_mut().remove(&table) else { return };
+        let Some(begun) = self.0.begun.borrow_mut().remove(&table) else {
+            return self.0.in_memory.abandon(table);
+        };
         let Some(owner) = self.owner() else { return };
         begun.layout.parts.iter().for_each(|part| owner.abandon(part.at.segment));
     }

@@ -251,6 +251,22 @@ fn every_own_mutant_is_found() {
                 super::pressure::writes_wait_for_the_space_that_compression_frees
             }
             Mutant::CopyNotPaced => super::pressure::a_copy_leaves_room_for_hosts_and_ends_compressed,
+            Mutant::NoReserveForPages => super::released::the_cleaner_leaves_the_space_for_pages,
+            Mutant::ConvertedWithoutRoom => {
+                super::released::a_pool_converts_with_the_fewest_free_segments_and_a_power_cut_at_any_point
+            }
+            Mutant::UnwrittenBlocksInPages
+            | Mutant::HolesJoinedUnderPages
+            | Mutant::InheritedBlocksNotHidden => {
+                super::released::pages_have_the_holes_that_a_peer_or_a_clone_needs_and_no_others
+            }
+            Mutant::ReplayNotSpilled => super::released::a_long_log_is_replayed_within_the_memory_of_the_map,
+            Mutant::RestOnOneDisk => {
+                super::healing::data_on_one_disk_is_moved_without_rests_although_that_slows_hosts
+            }
+            Mutant::DetachCountsExtents => {
+                super::pressure::the_blocks_that_detaching_copies_count_as_a_long_copy
+            }
             Mutant::BaseFreed | Mutant::ChangedCountNotSaved => {
                 large_pool::a_checkpoint_writes_only_what_has_changed
             }

@@ -1,5 +1,6 @@
 //! Pools on simulated disks, with a disk that fails and is replaced, or disks that have read errors.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
@@ -105,6 +106,30 @@ fn what_an_earlier_release_wrote_over_one_disk_of_two_is_moved_to_both() {
     assert!(!is_on_one(&pool));
     fail(&pool, 1);
     pool.read(0..200);
+}
+
+#[test]
+pub(super) fn data_on_one_disk_is_moved_without_rests_although_that_slows_hosts() {
+    let mut pool = Pool::new(2, ROWS, 60, StoreOptions::default());
+    with(Mutant::WrittenOverOneDisk, || write_while_degraded(&pool));
+    pool.restart();
+    let (parts, is_moving) = (pool.store.parts().clone(), Rc::new(RefCell::new(Vec::new())));
+    let (world, noted) = (pool.world.clone(), is_moving.clone());
+    pool.world.spawn(Box::pin(async move {
+        for tick in 0..10_000 {
+            let is_moving = !parts.segments.victims().is_empty();
+            noted.borrow_mut().extend(is_moving.then_some(tick));
+            // Hosts complete no command during a move.
+            (0..10).filter(|_| !is_moving).for_each(|_| drop(parts.env.budget.host_command()));
+            world.sleep(Duration::from_micros(100)).await;
+        }
+    }));
+    pool.wait(Duration::from_millis(100));
+    replace(&mut pool, 0);
+    pool.wait(Duration::from_secs(1));
+    let ticks = is_moving.take();
+    let rests = ticks.windows(2).filter(|pair| pair[1] > pair[0] + 1).count();
+    assert!(pool.store.statistics().cleaned_segments.get() > 4 && rests <= 1, "{rests} rests: {ticks:?}");
 }
 
 #[test]
@@ -314,10 +339,15 @@ fn the_cleaner_reports_unrecoverable_blocks() {
         let start = first_row(segment).start;
         medium.make_unreadable(start + 4 * BLOCK_SIZE as u64..start + 30 * BLOCK_SIZE as u64);
     }
-    overwrite_most(&pool);
-    let mut damaged = pool.store.take_damaged();
-    // The others may have been overwritten since.
-    damaged.retain(|(_, address)| address.0 % 32 == 0);
+    let mut damaged = BTreeSet::new();
+    for turn in 0..600 {
+        let written = overwrite_some(&pool, turn);
+        damaged.extend(pool.store.take_damaged());
+        damaged.retain(|(_, address)| !written.contains(&address.0));
+        for &(volume, address) in &damaged {
+            assert!(pool.block_on(pool.store.read(volume, address, 1)).is_err(), "{address:?}");
+        }
+    }
     assert!(!damaged.is_empty());
     for address in 0..1200 {
         let read = pool.block_on(pool.store.read(VOLUME, BlockAddress(address), 1));
@@ -352,12 +382,16 @@ fn lost_blocks_are_reported_after_a_crash_until_restored() {
 
 /// Repeatedly overwrites all but every 32nd block, so that the segments with the remaining ones are cleaned.
 fn overwrite_most(pool: &Pool) {
-    for turn in 0..600 {
-        let scattered = |n: u64| (turn * 16 + n).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
-        let some = (0..16).map(|n| scattered(n) % 1200).filter(|address| address % 32 != 0);
-        pool.write(VOLUME, some.collect::<BTreeSet<_>>().into_iter()).unwrap();
-        pool.wait(Duration::from_millis(100));
-    }
+    (0..600).for_each(|turn| drop(overwrite_some(pool, turn)));
+}
+
+/// One turn of that. Returns the blocks that it has written.
+fn overwrite_some(pool: &Pool, turn: u64) -> BTreeSet<u64> {
+    let scattered = |n: u64| (turn * 16 + n).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+    let some = BTreeSet::from_iter((0..16).map(|n| scattered(n) % 1200).filter(|address| address % 32 != 0));
+    pool.write(VOLUME, some.iter().copied()).unwrap();
+    pool.wait(Duration::from_millis(100));
+    some
 }
 
 /// While the cleaner reads a segment, its blocks are overwritten, so it could be freed and reused.

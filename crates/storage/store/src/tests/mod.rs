@@ -21,6 +21,7 @@ mod pool;
 mod pressure;
 mod read_errors;
 mod recovery;
+mod released;
 mod restore;
 mod scrub;
 pub(crate) mod small_pool;

@@ -40,7 +40,7 @@ pub(super) struct Pool {
     pub(super) store: Store,
     events: Rc<RefCell<Vec<Event>>>,
     sequence: Cell<u64>,
-    max_format: u32,
+    pub(super) max_format: u32,
 }
 
 /// What a new pool uses.
@@ -99,7 +99,7 @@ impl Pool {
         let opening = async {
             let disks = disks_of(&media, &world);
             Array::format(&disks, &format, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
-            let store = open(&media, &world, &options, &events).await.unwrap();
+            let store = open(&media, &world, (&options, max_format), &events).await.unwrap();
             store.array().allow_format(if is_dense { max_format } else { max_format.min(EXPANSION_FORMAT) });
             if is_keyed {
                 store.use_keyed_checksums(SECRET).await;
@@ -120,13 +120,26 @@ impl Pool {
 
     /// Like `restart`, but opening may fail.
     pub(super) fn reopen(&mut self) -> Result<(), PoolError> {
+        self.cut_power();
+        let opening = open(&self.media, &self.world, (&self.options, self.max_format), &self.events);
+        self.store = self.executor.block_on(opening).unwrap()?;
+        Ok(())
+    }
+
+    /// Simulates a power failure, and lets the pool open and run for a while. Only a restart may follow.
+    pub(super) fn interrupt_opening(&mut self, after: Duration) {
+        self.cut_power();
+        self.within(after, async {
+            let _store =
+                open(&self.media, &self.world, (&self.options, self.max_format), &self.events).await.unwrap();
+            std::future::pending::<()>().await;
+        });
+    }
+
+    fn cut_power(&mut self) {
         self.world.crash();
         self.media.iter().for_each(|medium| medium.crash());
         self.world = self.executor.world("node");
-        let opening = open(&self.media, &self.world, &self.options, &self.events);
-        self.store = self.executor.block_on(opening).unwrap()?;
-        self.store.array().allow_format(self.max_format);
-        Ok(())
     }
 
     pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
@@ -252,13 +265,14 @@ fn disks_of(media: &[Rc<SimulatedMedium>], world: &Rc<World>) -> Vec<Rc<dyn Disk
 async fn open(
     media: &[Rc<SimulatedMedium>],
     world: &Rc<World>,
-    options: &StoreOptions,
+    (options, max_format): (&StoreOptions, u32),
     events: &Rc<RefCell<Vec<Event>>>,
 ) -> Result<Store, PoolError> {
     let recorded = events.clone();
     let sink = Rc::new(move |event| recorded.borrow_mut().push(event));
     let (disks, buffers) = (disks_of(media, world), BufferPool::new(1 << 20));
     let (array, _) = Array::open(disks, world.clone(), buffers, sink.clone()).await?;
+    array.allow_format(max_format);
     Ok(Store::open(array, world.clone(), options.clone(), sink).await?.0)
 }
 

@@ -86,6 +86,19 @@ fn a_clone_that_fits_only_compressed_is_detached() {
 }
 
 #[test]
+pub(super) fn the_blocks_that_detaching_copies_count_as_a_long_copy() {
+    let (pool, clone) = (serving(), VolumeId(3));
+    let blocks = pool.capacity_blocks() / 8;
+    pool.write(VOLUME, 0..blocks).unwrap();
+    let at = pool.append(VOLUME, vec![BlockWrite::Snapshot { record: "snapshot".into() }]).unwrap();
+    pool.block_on(pool.store.clone_volume(clone, Version::default(), b"clone", VOLUME, at)).unwrap();
+    pool.store.set_compression(clone, Compression::On);
+    pool.block_on(pool.store.unlink_clone(clone)).unwrap();
+    pool.wait(Duration::from_secs(30));
+    assert!(pool.store.volume_saved_bytes(clone) > blocks * 4096 / 2);
+}
+
+#[test]
 fn with_compression_off_only_what_the_peer_may_hold_compressed_is_swept() {
     for (is_in_sync, peer_percent, is_swept) in [(true, 90, false), (true, 15, true), (false, 15, true)] {
         let pool = compressing(4, Default::default());

@@ -122,7 +122,9 @@ impl Cleaner {
             (victims, is_behind.then_some(gain))
         };
         // A requested segment is part of the requester's turn. One on a single disk lacks redundancy.
-        let is_for_defragmentation = requested.is_none() && marks.can_spare(0) && marks.missing() > 0;
+        let is_for_defragmentation = requested.is_none()
+            && marks.can_spare(0)
+            && (marks.missing() > 0 || mutant::is(Mutant::RestOnOneDisk));
         let turn = is_for_defragmentation.then(|| self.env.budget.turn(self.share()));
         match (Round::collect(&self.relocator, victims, gain).await, turn) {
             (Some(round), Some(turn)) => Next::Unhurried(round, turn),

@@ -15,6 +15,7 @@ mod tables;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use futures::future::OptionFuture;
 use futures::lock::{Mutex, MutexLockFuture};
 
 use gemel_array::SegmentIndex;
@@ -46,6 +47,8 @@ part! {
         // Serializes merge steps, which compaction and checkpoints both run.
         merging: Mutex<()>,
         base: RefCell<Option<Rc<Base>>>,
+        /// The last attempt to write pages has failed.
+        have_pages_failed: Cell<bool>,
     }
     uses {
         env: Env, contents: RefCell<Contents>, segments: Segments, space: Space, holes: HoleRetention,
@@ -82,16 +85,21 @@ impl Checkpoints {
     /// Writes a checkpoint of all settled batches, and frees the segments that only the previous checkpoint needed. It
     /// depends on no earlier one.
     pub(crate) async fn write(self: &Rc<Self>) -> Result<(), StoreError> {
-        self.write_with(false).await
+        self.write_with(Need::Whole).await
     }
 
     /// The same, but it may depend on a base.
     pub(crate) async fn write_changes(self: &Rc<Self>) -> Result<(), StoreError> {
-        self.write_with(true).await
+        self.write_with(Need::Changes).await
     }
 
-    async fn write_with(self: &Rc<Self>, may_use_base: bool) -> Result<(), StoreError> {
-        let _one_at_a_time = self.lock().await;
+    /// The same, but it fails if the flush has to be postponed.
+    pub(crate) async fn write_flushed(self: &Rc<Self>) -> Result<(), StoreError> {
+        self.write_with(Need::Flush).await
+    }
+
+    async fn write_with(self: &Rc<Self>, need: Need) -> Result<(), StoreError> {
+        let (_one_at_a_time, may_use_base) = (self.lock().await, need != Need::Whole);
         // The checkpoint that closes the pool is the last.
         if may_use_base && self.env.is_stopped() {
             return Err(StoreError::Offline);
@@ -103,18 +111,25 @@ impl Checkpoints {
         if self.env.is_stopped() && self.log.durable() < position.last_number {
             return Err(StoreError::Offline);
         }
+        let (has_pages, flushes) = (self.needs_pages(), !self.postpones_flush());
+        if need == Need::Flush && !flushes {
+            return Err(StoreError::OutOfSpace);
+        }
+        self.have_pages_failed.take();
         let mut releasable = self.segments.releasable(position.last_number);
         let passed = {
             let mut contents = self.contents.borrow_mut();
 
             contents.volumes.for_each_mut(|_, volume| volume.begin_checkpoint());
             let passed: Vec<_> = contents.volumes.iter().map(|(id, volume)| (*id, volume.newest)).collect();
-            contents.tree().freeze();
+            flushes.then(|| contents.tree().freeze());
             passed
         };
         let early = mutant::is(Mutant::SegmentsBeforeTablesInCheckpoint)
             .then(|| CapturedTable::of(&self.contents.borrow(), &self.segments.table(), &releasable));
-        self.flush_map().await?;
+        if flushes {
+            self.flush_map().await?;
+        }
         self.add_released(&mut releasable, position.last_number);
         let (map, head) = (self.map(), self.capture(&releasable, early));
         let (mut retired, segments) =
@@ -122,7 +137,11 @@ impl Checkpoints {
         if mutant::is(Mutant::ReuseBeforeCheckpoint) {
             self.release(std::mem::take(&mut releasable), &[]);
         }
-        let written = self.write_stream(head, may_use_base).await?;
+        let written = match OptionFuture::from(has_pages.then(|| self.write_pages(&head.table))).await {
+            Some(Ok(written)) => written,
+            Some(Err(error)) if !flushes => return Err(error),
+            _ => self.write_stream(head, may_use_base).await?,
+        };
         self.env.array.flush().await.map_err(|_| StoreError::Offline)?;
 
         let late = mutant::is(Mutant::CheckpointPositionAfterMap);
@@ -168,11 +187,8 @@ impl Checkpoints {
     }
 
     async fn write_stream(self: &Rc<Self>, head: Head, may_use_base: bool) -> Result<Written, StoreError> {
-        if self.needs_pages()
-            && let Ok(written) =
-                self.write_around(false, async |writer| self.write_pages(writer, &head.table).await).await
-        {
-            return Ok(written);
+        if !self.has_older_member() {
+            self.set_pages_bytes(None);
         }
         let keeps_base = self.env.array.allows(LARGE_FORMAT) && self.env.array.is_whole();
         let base = self.base.borrow().clone().filter(|base| {
@@ -257,6 +273,14 @@ impl Checkpoints {
             self.env.options.discard.then_some(&self.env.runtime),
         );
     }
+}
+
+/// What the caller needs of a checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Whole,
+    Changes,
+    Flush,
 }
 
 /// The part of a stream that is captured at one instant.

@@ -42,8 +42,10 @@ impl Checkpoints {
 
     /// Flushes the frozen memtables. If that leaves no space for the next flush, it also merges, so that this checkpoint frees some.
     pub(super) async fn flush_map(&self) -> Result<(), StoreError> {
-        let map = self.map();
+        let (map, pool) = (self.map(), &self.space.pool);
+        let mut unflushed_bytes = pool.new_pages_bytes();
         while let Some(step) = map.tree.flush().await? {
+            pool.pages_bytes.update(|pages| Some(pages? + std::mem::take(&mut unflushed_bytes)));
             map.apply_merge_step(&step, &mut self.segments.references());
             // Writes may have been waiting for the memtable.
             self.env.work.notify();

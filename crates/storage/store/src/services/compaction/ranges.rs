@@ -311,7 +311,7 @@ impl Compaction {
         let deletions = tree.take_deletions();
         if tree.records_in_memory() > 0 {
             self.awaits_checkpoint.set(true);
-            written = self.checkpoints.write_changes().await;
+            written = self.checkpoints.write_flushed().await;
             self.awaits_checkpoint.set(false);
         }
         self.ranges.flushed_at.set(Some(self.env.runtime.now()));

@@ -28,6 +28,7 @@ use gemel_format::batch::{BatchHeader, Content, Entry, is_directory};
 use gemel_format::mac::KeyRecord;
 use gemel_format::pack;
 use gemel_format::root::{CheckpointReference, LogPosition, PackedRow, Root};
+use gemel_map::lsm::TreeOptions;
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::StoreError;
 
@@ -156,6 +157,8 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
     segments.grow(array.geometry().segment_count as usize, array.layout());
     contents.set_keyed_since(keyed.map(|record| record.since).unwrap_or_default(), &mut segments);
     let pages = root.checkpoint.filter(|_| has_pages);
+    let is_unflushed = has_pages || root.checkpoint.is_none();
+    contents.tree().split_holes(is_unflushed && !is_own(OwnMutant::HolesJoinedUnderPages));
     let Some(start) = root.replay else { return first_opening(array, contents, segments, root) };
     let mut walk = Walk::new(array, start, &root.joints);
     walk.observe_heads(&mut segments, &start);
@@ -171,7 +174,7 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
     let KeptBatches { headers, records, position, report } = walk.keep_complete_batches().await?;
     let mut lost_entries = Vec::new();
     for header in headers {
-        apply(array, &mut contents, &mut segments, (&header, &records), &mut salvage).await?;
+        apply(array, &mut contents, &mut segments, (&header, &records), is_unflushed, &mut salvage).await?;
         lost_entries.extend(header.entries.into_iter().filter(|entry| entry.content == Content::Lost));
     }
 
@@ -224,16 +227,24 @@ fn finish(segments: &mut SegmentTable, position: &LogPosition) {
     segments.end_replay();
 }
 
-/// Applies a kept batch.
+/// Applies a kept batch. If the map `is_unflushed`, an earlier release may have written more log than memtables hold.
 async fn apply(
     array: &Array,
     contents: &mut Contents,
     segments: &mut SegmentTable,
     (header, records): (&BatchHeader, &BTreeMap<Location, Bytes>),
+    is_unflushed: bool,
     salvage: &mut Salvage,
 ) -> Result<(), RecoveryError> {
     let mut entries = header.entries_with_places().peekable();
     while let Some((entry, place)) = entries.next() {
+        if is_unflushed
+            && contents.tree().memtables() >= TreeOptions::MAX_MEMTABLES
+            && !is_own(OwnMutant::ReplayNotSpilled)
+        {
+            let step = Box::pin(contents.tree().spill()).await.map_err(|_| RecoveryError::Offline)?;
+            contents.map.apply_merge_step(&step, segments);
+        }
         if contents.drop_with_next(entry, entries.peek().map(|(next, _)| *next)) {
             continue;
         }
@@ -290,11 +301,11 @@ async fn apply(
     Ok(())
 }
 
-/// Completes the map from a checkpoint's pages. Returns whether it is inconsistent, which only a read-only array may be.
+/// Completes the map from a checkpoint's pages and the spilled records. Returns whether it is inconsistent, which only a read-only array may be.
 pub(crate) async fn import_pages(
     array: &Array,
     checkpoints: &Checkpoints,
-    reference: &CheckpointReference,
+    reference: Option<CheckpointReference>,
 ) -> Result<bool, RecoveryError> {
     match checkpoints.import_pages(reference).await {
         Ok(false) if !array.is_read_only() => Err(RecoveryError::Inconsistent),

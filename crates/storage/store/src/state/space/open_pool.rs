@@ -5,9 +5,11 @@ use std::rc::Rc;
 
 use gemel_array::{MemberSet, Tier};
 use gemel_base::units::VolumeId;
+use gemel_map::record::{ENTRY_BYTES, HEAD_BYTES};
 use gemel_space::{PoolShape, PoolState, TableSegments};
 
 use crate::base::env::Env;
+use crate::base::mutant::{self, Mutant};
 use crate::state::codec::{SEGMENT_BYTES, SHARER_BYTES};
 use crate::state::contents::Contents;
 use crate::state::segments::Segments;
@@ -19,11 +21,31 @@ pub(crate) struct OpenPool {
     contents: Rc<RefCell<Contents>>,
     segments: Rc<Segments>,
     pub(crate) nominal_bytes: Cell<Option<u64>>,
+    /// While checkpoints may have pages: the size of the last ones, and a bound on what has been flushed since.
+    pub(crate) pages_bytes: Cell<Option<u64>>,
 }
 
 impl OpenPool {
     pub(crate) fn new(env: Rc<Env>, contents: Rc<RefCell<Contents>>, segments: Rc<Segments>) -> Self {
-        Self { env, contents, segments, nominal_bytes: Cell::new(None) }
+        Self { env, contents, segments, nominal_bytes: Cell::new(None), pages_bytes: Cell::new(None) }
+    }
+
+    /// The most that the memtables' records add to the pages.
+    pub(crate) fn new_pages_bytes(&self) -> u64 {
+        (self.contents.borrow().tree().records_in_memory() * (HEAD_BYTES + ENTRY_BYTES)) as u64
+    }
+
+    /// An upper bound on the size of a checkpoint without pages.
+    fn unpaged_bytes(&self) -> u64 {
+        let (contents, segments) = (self.contents.borrow(), self.segments.table());
+        let table = u64::from(self.env.array.geometry().segment_count) * SEGMENT_BYTES as u64;
+        let [volumes] = contents.volumes.totals();
+        // It may grow before it is written.
+        let growth = (u64::from(self.env.array.geometry().rows) << 10).min(1 << 16);
+        let bytes = contents.map.tree.saved_bytes() + table + volumes + growth;
+        let tables =
+            Tier::ALL.map(|tier| segments.tables_of(tier)).iter().sum::<usize>() * TABLE_LOCATION_BYTES;
+        bytes + (tables + segments.sharers().len() * SHARER_BYTES) as u64
     }
 }
 
@@ -73,15 +95,15 @@ impl PoolState for OpenPool {
     }
 
     fn checkpoint_bytes(&self) -> u64 {
-        let (contents, segments) = (self.contents.borrow(), self.segments.table());
-        let table = u64::from(self.env.array.geometry().segment_count) * SEGMENT_BYTES as u64;
-        let [volumes] = contents.volumes.totals();
-        // It may grow before it is written.
-        let growth = (u64::from(self.env.array.geometry().rows) << 10).min(1 << 16);
-        let bytes = contents.map.tree.saved_bytes() + table + volumes + growth;
-        let tables =
-            Tier::ALL.map(|tier| segments.tables_of(tier)).iter().sum::<usize>() * TABLE_LOCATION_BYTES;
-        bytes + (tables + segments.sharers().len() * SHARER_BYTES) as u64
+        self.paged_checkpoint_bytes()
+            .map_or_else(|| self.unpaged_bytes(), |bytes| bytes + self.new_pages_bytes())
+    }
+
+    fn paged_checkpoint_bytes(&self) -> Option<u64> {
+        self.pages_bytes
+            .get()
+            .filter(|_| !mutant::is(Mutant::NoReserveForPages))
+            .map(|pages| pages + self.unpaged_bytes())
     }
 
     fn note_narrowed(&self) {
