@@ -161,9 +161,10 @@ fn a_full_pool_goes_on_when_its_first_checkpoint_comes_late() {
     let pool = Pool::new(3, 16, 1500, StoreOptions::default());
     pool.write(VOLUME, 0..SCATTERED).unwrap();
     // Cleaning is slow, so writes have used all their space by the time it frees the first segments.
-    let slow = Fault::always(Operation::Read, Effect::Stall(Duration::from_millis(200)));
+    let slow = Fault::always(Operation::Read, Effect::Stall(Duration::from_secs(1)));
     pool.media.iter().for_each(|medium| medium.inject(slow.clone()));
-    pool.overwrite(VOLUME, SCATTERED / 4);
+    // Lookups and merges wait for such reads too, so the time limit is for fewer writes.
+    (0..SCATTERED / 4 / 256).for_each(|_| pool.overwrite(VOLUME, 256));
     pool.assert_no_alarm();
 }
 

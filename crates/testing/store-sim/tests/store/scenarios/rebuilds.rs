@@ -100,6 +100,9 @@ fn a_rebuild_resumes_after_a_power_cut() {
     (0..24).for_each(|part| rig.write(&store, 256 + part * 80, 80, 1));
     rig.block_on(store.array().fail(Slot(1), "failed by the test")).unwrap();
     let new = SimulatedMedium::new("new", DISK_BYTES, 5399);
+    // The heads' next segments are no part of the total. Only a restart after their first batch makes them due.
+    let mut segments = store.segments();
+    segments.retain(|(_, own)| own.state != SegmentState::Open || own.last_batch > 0);
     rig.join(&store, 1, &new);
     rig.media[1] = new;
     let progress = || store.rebuild_progress().expect("it has not ended").segments;
@@ -108,9 +111,8 @@ fn a_rebuild_resumes_after_a_power_cut() {
     }
     let (total, done) = progress();
     let store = rig.restart(store);
-    let left = store.array().unproven_count_on(store.array().rebuilding()) as u64;
-    let tables = store.map_usage().unwrap().tables as u64;
-    assert!(left <= total - done + 8 + tables, "{done} of {total} segments were done, and {left} are left");
+    segments.retain(|(index, _)| store.array().unproven_on(*index).contains(Slot(1)));
+    assert!(segments.len() as u64 <= total - done + 8, "{done} of {total} were done, but not {segments:?}");
     rig.wait_until_rebuilt(&store);
     rig.block_on(store.array().fail(Slot(0), "another one")).unwrap();
     (0..2176).for_each(|address| assert_eq!(rig.read_round(&store, address), Ok(1), "{address}"));
