@@ -2,10 +2,11 @@
 //! channels.
 
 pub(crate) mod channels;
+mod texts;
 
 use std::collections::BTreeMap;
 
-use gemel_message::Message;
+pub(crate) use texts::message_of;
 
 /// Converts a value to its counterpart, or returns it if both sides use the same type.
 pub(crate) fn convert<A: Convert<B, How>, B, How>(value: A) -> B {
@@ -89,10 +90,6 @@ macro_rules! wraps {
 }
 
 pub(crate) use {adapt, counterparts, wraps};
-
-adapt!(|message: Message| -> String { message.to_string() });
-adapt!(|text: String| -> Message { Message::from_parts(text, String::new(), Vec::new()) });
-adapt!(|text: &str| -> Message { Message::plain(text) });
 
 impl<A: Adapt<B>, B> Adapt<Option<B>> for Option<A> {
     fn adapt(self) -> Option<B> {

@@ -6,7 +6,17 @@ pub use gemel_rpc::{MANAGEMENT_PORT, MANAGEMENT_SOCKET, NODE_FILTER_KEY, client,
 pub const HEEDS_NODE: &str = NODE_FILTER_KEY;
 
 pub mod error {
-    pub use gemel_rpc::error::{CODE_KEY, code, message, status};
+    pub use gemel_rpc::error::{CODE_KEY, code, message};
+
+    use crate::convert::message_of;
+    use crate::message::Message;
+
+    /// The status for an error. The message's identifier becomes its code, also if it is given as an error's text.
+    pub fn status(category: tonic::Code, message: impl Into<Message>) -> tonic::Status {
+        let message = message.into();
+        let is_text = message.id().is_empty() && message.arguments().is_empty();
+        gemel_rpc::error::status(category, if is_text { message_of(&message) } else { message })
+    }
 }
 
 pub mod json {

@@ -15,7 +15,7 @@ use crate::cluster::state::node::KeyFingerprint;
 use crate::cluster::state::user::{PasswordHash, Role};
 use crate::cluster::state::volume::VolumeRecord;
 use crate::cluster::state::{ControlState, Rejection};
-use crate::convert::{Adapt, adapt, convert, counterparts};
+use crate::convert::{Adapt, adapt, convert, counterparts, message_of};
 use crate::daemon::config::Config;
 use crate::daemon::control::OwnPortals;
 use crate::daemon::control::images::ResponseStream;
@@ -385,7 +385,7 @@ impl ToMessage for Refusal {
             | Self::Stale(text)
             | Self::Elsewhere(text)
             | Self::Silent(text)
-            | Self::Broken(text) => gemel_message::Message::plain(text),
+            | Self::Broken(text) => message_of(text),
         }
     }
 }
@@ -452,11 +452,11 @@ counterparts!(struct StopProgress = gemel_control::control::StopProgress, { on_b
 impl StopProgress {
     #[must_use]
     pub fn alone_in_words(&self) -> String {
-        gemel_control::control::StopProgress::alone_in_words(&convert(self.clone())).to_string()
+        convert(gemel_control::control::StopProgress::alone_in_words(&convert(self.clone())))
     }
 
     #[must_use]
     pub fn open_in_words(&self) -> String {
-        gemel_control::control::StopProgress::open_in_words(&convert(self.clone())).to_string()
+        convert(gemel_control::control::StopProgress::open_in_words(&convert(self.clone())))
     }
 }

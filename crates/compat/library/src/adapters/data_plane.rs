@@ -13,7 +13,7 @@ use crate::base::units::VolumeId;
 use crate::cluster::name::NodeName;
 use crate::cluster::state::ControlState;
 use crate::cluster::state::volume::VolumeRecord;
-use crate::convert::{adapt, convert, counterparts, wraps};
+use crate::convert::{adapt, convert, counterparts, message_of, wraps};
 use crate::daemon::config::{Config, PoolConfig};
 use crate::daemon::control_requests::ControlHandle;
 use crate::daemon::data::disk_registry::RegistryContents;
@@ -55,7 +55,7 @@ pub struct StartError(pub String);
 
 impl From<Message> for StartError {
     fn from(message: Message) -> Self {
-        Self(message.to_string())
+        Self(convert(message))
     }
 }
 
@@ -121,7 +121,7 @@ impl ToMessage for PoolError {
     fn to_message(&self) -> Message {
         match self {
             Self::NoSuchDisk(disk) => message!("pool-has-no-such-disk", disk),
-            Self::Failed(reason) => gemel_message::Message::plain(reason),
+            Self::Failed(reason) => message_of(reason),
         }
     }
 }
@@ -146,7 +146,7 @@ counterparts!(enum PoolOpenError = gemel_data_plane::data::disk_pool::PoolOpenEr
 
 impl From<String> for PoolOpenError {
     fn from(reason: String) -> Self {
-        convert(gemel_data_plane::data::disk_pool::PoolOpenError::from(Message::plain(reason)))
+        convert(gemel_data_plane::data::disk_pool::PoolOpenError::from(message_of(&reason)))
     }
 }
 

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use crate::cluster::name::{ClusterName, NodeName};
 use crate::cluster::quorum::SeatKind;
-use crate::convert::{Adapt, convert, counterparts, wraps};
+use crate::convert::{Adapt, convert, counterparts, message_of, wraps};
 use crate::message::{Message, ToMessage, message};
 use crate::peer::authority::{Authority, AuthorityError, MemberKey};
 use crate::peer::hello::LocalIdentity;
@@ -87,7 +87,10 @@ impl LinkFailure {
     }
 
     pub fn at(self, address: &str) -> Self {
-        Self { reason: message!("link-failure-at", address, reason = self.reason).to_string(), ..self }
+        Self {
+            reason: convert(message!("link-failure-at", address, reason = message_of(&self.reason))),
+            ..self
+        }
     }
 }
 
@@ -260,7 +263,9 @@ impl ToMessage for TokenStoreError {
                 requested = asked.name,
                 requested_witness = asked.kind == SeatKind::Witness,
             ),
-            Self::File { path, reason } => message!("join-token-store-failed", path = path.display(), reason),
+            Self::File { path, reason } => {
+                message!("join-token-store-failed", path = path.display(), reason = message_of(reason))
+            }
         }
     }
 }

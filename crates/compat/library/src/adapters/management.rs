@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::convert::{adapt, convert, wraps};
+use crate::convert::{adapt, convert, message_of, wraps};
 use crate::daemon::accounts::directory::{DirectoryError, LdapConfig};
 use crate::daemon::accounts::{Notice, RefusedForm, Session};
 use crate::daemon::alerts::Alerts;
@@ -216,7 +216,7 @@ impl ToMessage for SignInError {
             Self::Wrong => message!("sign-in-credentials-wrong"),
             Self::Different => message!("passwords-do-not-match"),
             Self::TooMany(wait) => message!("sign-in-rate-limited", seconds = wait.as_secs().max(1)),
-            Self::Refused(reason) => Message::plain(reason),
+            Self::Refused(reason) => message_of(reason),
             Self::Directory(error) => error.to_message(),
         }
     }
@@ -233,7 +233,7 @@ adapt!(|error: gemel_control::accounts::SignInError| -> SignInError {
         Self::Wrong => SignInError::Wrong,
         Self::Different => SignInError::Different,
         Self::TooMany(wait) => SignInError::TooMany(wait),
-        Self::Refused(reason) => SignInError::Refused(reason.to_string()),
+        Self::Refused(reason) => SignInError::Refused(convert(reason)),
         Self::Directory(error, _) => SignInError::Directory(error),
     }
 });

@@ -9,7 +9,7 @@ use crate::base::units::{Version, VolumeId};
 use crate::cluster::lease::StoreHealth;
 use crate::cluster::state::Command;
 use crate::cluster::state::volume::VolumeRecord;
-use crate::convert::{adapt, convert, counterparts};
+use crate::convert::{adapt, convert, counterparts, message_of};
 use crate::mirror::ResyncProgress;
 use crate::pair::ReplicaState;
 use crate::peer::hello::LocalIdentity;
@@ -126,8 +126,8 @@ counterparts!(struct MirrorSetup = gemel_mirror_stream::MirrorSetup, {
 });
 
 adapt!(|tell: RejectionCallback| -> gemel_mirror_stream::RejectionCallback {
-    Arc::new(move |service, reason| tell(service, reason))
+    Arc::new(move |service, reason| tell(service, &convert::<_, String, _>(reason.clone())))
 });
 adapt!(|tell: gemel_mirror_stream::RejectionCallback| -> RejectionCallback {
-    Arc::new(move |service, reason| tell(service, &Message::plain(reason)))
+    Arc::new(move |service, reason| tell(service, &message_of(reason)))
 });

@@ -146,7 +146,7 @@ impl QuotaUse {
 
     #[must_use]
     pub fn message(&self) -> String {
-        self.to_product().message().to_string()
+        convert(self.to_product().message())
     }
 
     fn to_product(&self) -> gemel_control::control::quotas::QuotaUse {

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::base::units::{Version, VolumeId};
 use crate::cluster::state::recovery::{Inventory, VolumeLabel};
 use crate::convert::channels::{map_reply, relay};
-use crate::convert::{Adapt, adapt, convert, counterparts};
+use crate::convert::{Adapt, adapt, convert, counterparts, message_of};
 use crate::daemon::data::disk_registry::Priority;
 use crate::daemon::data::pool::PoolError;
 use crate::daemon::engine::{
@@ -152,7 +152,7 @@ impl ToMessage for EngineError {
             Self::NotServedHere(volume) => message!("volume-not-served-by-this-node", volume),
             Self::Snapshot(error) => error.to_message(),
             Self::Device(error) => error.to_message(),
-            Self::Failed(reason) => gemel_message::Message::plain(reason),
+            Self::Failed(reason) => message_of(reason),
         }
     }
 }
@@ -243,7 +243,7 @@ impl ControlHandle {
     }
 
     pub async fn ask<T>(&self, make: impl FnOnce(Decision<T>) -> ControlRequest) -> Result<T, String> {
-        let ended = || message!("control-thread-exited").to_string();
+        let ended = || -> String { convert(message!("control-thread-exited")) };
         let (reply, decided) = oneshot::channel();
         self.queue.send(make(reply)).await.map_err(|_| ended())?;
         decided.await.map_err(|_| ended())?

@@ -8,7 +8,6 @@ use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
 use gemel_disk::{Disk, DiskError, DiskProperties};
-use gemel_message::Message;
 
 use super::disks::Counters;
 use super::geometry::StripeLayout;
@@ -20,7 +19,7 @@ use super::{
     SegmentIndex, Slot, Tier,
 };
 use crate::base::event::EventSink;
-use crate::convert::convert;
+use crate::convert::{convert, message_of};
 
 /// An open array. Cheap to clone; all clones refer to the same array.
 #[derive(Clone)]
@@ -153,11 +152,11 @@ impl Array {
     }
 
     pub async fn fail(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
-        self.0.fail(slot, Message::plain(reason)).await
+        self.0.fail(slot, message_of(reason)).await
     }
 
     pub async fn fail_regardless(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
-        self.0.fail_regardless(slot, Message::plain(reason)).await
+        self.0.fail_regardless(slot, message_of(reason)).await
     }
 
     pub async fn retire(
@@ -166,7 +165,7 @@ impl Array {
         reason: &str,
         has: impl Fn(SegmentIndex) -> bool,
     ) -> Result<(), ArrayError> {
-        self.0.retire(slot, Message::plain(reason), has).await
+        self.0.retire(slot, message_of(reason), has).await
     }
 
     pub fn plan_expansion(

@@ -18,7 +18,7 @@ use crate::array::{Array, ArrayError, ExpandError, NewDisks, ReplaceError, Segme
 use crate::base::event::EventSink;
 use crate::base::runtime::RuntimeHandle;
 use crate::base::units::{BlockAddress, Version, VolumeId};
-use crate::convert::convert;
+use crate::convert::{convert, message_of};
 use crate::disk::{Disk, DiskProperties};
 
 /// An open pool. Cheap to clone; all clones refer to the same pool.
@@ -176,7 +176,7 @@ impl Store {
     }
 
     pub async fn retire_disk(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
-        self.0.retire_disk(slot, gemel_message::Message::plain(reason)).await
+        self.0.retire_disk(slot, message_of(reason)).await
     }
 
     pub async fn readmit_disk(&self, disk: Rc<dyn Disk>) -> Result<bool, ReplaceError> {
