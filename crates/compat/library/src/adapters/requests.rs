@@ -98,6 +98,11 @@ macro_rules! requests {
                 Product::HandOver(id, reason, reply) if reason == moved_by_administrator() => {
                     Request::HandOver(id, convert(reply))
                 }
+                Product::ExpandPool(wanted, None, reply) => {
+                    // The released data plane has single parity.
+                    let plan = |answer: Result<_, EngineError>| answer.map(|plan| (plan, (1, 1))).map_err(convert);
+                    Request::ExpandPool(wanted, map_reply(reply, plan))
+                }
                 Product::Report(reply) => Request::Report(map_reply(reply, adapt_both)),
                 newer => Request::Internal(newer),
             }
