@@ -1,5 +1,6 @@
 //! The log-structured store.
 
+pub(crate) mod appends;
 mod lsm_map;
 mod open_store;
 mod options;

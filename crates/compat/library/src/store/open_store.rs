@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use super::appends::WaitingAppends;
 use super::interface::pool::TierPolicy;
 use super::interface::{SnapshotSummary, StoreError};
 use super::map::lsm::TreeUsage;
@@ -23,7 +24,7 @@ use crate::disk::{Disk, DiskProperties};
 
 /// An open pool. Cheap to clone; all clones refer to the same pool.
 #[derive(Clone)]
-pub struct Store(pub(crate) gemel_store::Store, Rc<FormatSwitches>);
+pub struct Store(pub(crate) gemel_store::Store, Rc<FormatSwitches>, pub(crate) Rc<WaitingAppends>);
 
 impl Store {
     pub async fn open(
@@ -33,10 +34,11 @@ impl Store {
         events: EventSink,
     ) -> Result<(Self, RecoveryReport), PoolError> {
         let switches = Rc::new(FormatSwitches::new(array.clone(), &options));
-        let (store, report) = gemel_store::Store::open(array.0, runtime, options.current(), convert(events))
-            .await
-            .map_err(convert::<_, PoolError, _>)?;
-        Ok((Self(store, switches), report))
+        let (store, report) =
+            gemel_store::Store::open(array.0, runtime.clone(), options.current(), convert(events))
+                .await
+                .map_err(convert::<_, PoolError, _>)?;
+        Ok((Self(store.clone(), switches, WaitingAppends::new(store, runtime)), report))
     }
 
     #[must_use]
@@ -71,10 +73,12 @@ impl Store {
         clone: VolumeId,
         from: BlockAddress,
     ) -> Result<Option<BlockAddress>, StoreError> {
+        self.2.until_started().await;
         self.0.copy_inherited(clone, from).await
     }
 
     pub async fn unlink_clone(&self, clone: VolumeId) -> Result<(), StoreError> {
+        self.2.until_started().await;
         self.0.unlink_clone(clone).await
     }
 
@@ -110,6 +114,7 @@ impl Store {
     }
 
     pub async fn close(&self) {
+        self.2.until_started().await;
         self.0.close().await;
     }
 
@@ -134,10 +139,12 @@ impl Store {
         version: Version,
         record: &[u8],
     ) -> Result<(), StoreError> {
+        self.2.until_started().await;
         self.0.put_volume(volume, version, record).await
     }
 
     pub async fn drop_volume(&self, volume: VolumeId) -> Result<(), StoreError> {
+        self.2.until_started().await;
         self.0.drop_volume(volume).await
     }
 
@@ -273,6 +280,7 @@ impl Store {
         origin: VolumeId,
         snapshot: Version,
     ) -> Result<(), StoreError> {
+        self.2.until_started().await;
         self.0.clone_volume(clone, version, record, origin, snapshot).await
     }
 

@@ -13,6 +13,7 @@ use crate::mirror::Mirror;
 use crate::pair::ServedStore;
 use crate::sim::memory_store::MemoryStore;
 use crate::store::Store;
+use crate::store::appends::WaitingAppends;
 use crate::store::interface::{
     BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, SharedBlocks, SnapshotEntry,
     SnapshotStore, StoreError, WriteScope,
@@ -28,6 +29,10 @@ trait Current {
     type Inner;
 
     fn current(&self) -> impl std::ops::Deref<Target = Self::Inner>;
+
+    fn waiting(&self) -> Option<&Rc<WaitingAppends>> {
+        None
+    }
 }
 
 macro_rules! block_methods {
@@ -39,10 +44,24 @@ macro_rules! block_methods {
             version: Version,
             writes: Vec<BlockWrite>,
         ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
+            self.waiting().inspect(|waiting| waiting.start_all());
             let store = self.current();
             let append: LocalBoxFuture<'static, Result<(), StoreError>> =
                 Box::pin(api::BlockStore::start_append(&*store, volume, version, to_current(&writes))?);
             Ok(append)
+        }
+
+        fn append(
+            &self,
+            volume: VolumeId,
+            version: Version,
+            writes: Vec<BlockWrite>,
+        ) -> impl Future<Output = Result<(), StoreError>> + 'static {
+            if let Some(waiting) = self.waiting() {
+                return waiting.append(volume, version, to_current(&writes));
+            }
+            let started = BlockStore::start_append(self, volume, version, writes);
+            Box::pin(async { started?.await })
         }
 
         async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
@@ -86,6 +105,9 @@ macro_rules! block_methods {
         }
 
         async fn flush(&self) -> Result<(), StoreError> {
+            if let Some(waiting) = self.waiting() {
+                waiting.until_started().await;
+            }
             api::BlockStore::flush(&*self.current()).await
         }
 
@@ -192,6 +214,7 @@ macro_rules! local_methods {
             version: Version,
             writes: Vec<BlockWrite>,
         ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
+            self.waiting().inspect(|waiting| waiting.start_all());
             let store = self.current();
             let append: LocalBoxFuture<'static, Result<(), StoreError>> =
                 Box::pin(api::LocalStore::start_append_at(&*store, volume, version, to_current(&writes))?);
@@ -225,7 +248,7 @@ macro_rules! change_methods {
 }
 
 macro_rules! local_store {
-    ($Type:ty, |$this:ident| -> &$Inner:ty { $inner:expr }) => {
+    ($Type:ty, |$this:ident| -> &$Inner:ty { $inner:expr } $(, $waiting:expr)?) => {
         impl Current for $Type {
             type Inner = $Inner;
 
@@ -233,6 +256,11 @@ macro_rules! local_store {
                 let $this = self;
                 $inner
             }
+
+            $(fn waiting(&self) -> Option<&Rc<WaitingAppends>> {
+                let $this = self;
+                Some($waiting)
+            })?
         }
 
         impl BlockStore for $Type {
@@ -255,7 +283,7 @@ macro_rules! local_store {
     };
 }
 
-local_store!(Store, |store| -> &gemel_store::Store { &store.0 });
+local_store!(Store, |store| -> &gemel_store::Store { &store.0 }, &store.2);
 local_store!(MemoryStore, |store| -> &MemoryStore { store });
 local_store!(DiskPool, |pool| -> &gemel_store::Store { &**pool.0.store() });
 #[cfg(feature = "memory-pool")]
