@@ -1,4 +1,4 @@
-//! A byte stream into a connection: see `gemel_iscsi::fuzzing::connection`.
+//! A byte stream into a connection: see `gemel_fuzzing::iscsi::connection`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel_iscsi::fuzzing::connection(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel_fuzzing::iscsi::connection(data));

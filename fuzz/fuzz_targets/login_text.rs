@@ -1,4 +1,4 @@
-//! Login text, through a whole login: see `gemel_iscsi::fuzzing::login_text`.
+//! Login text, through a whole login: see `gemel_fuzzing::iscsi::login_text`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel_iscsi::fuzzing::login_text(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel_fuzzing::iscsi::login_text(data));

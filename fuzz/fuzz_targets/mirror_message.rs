@@ -1,4 +1,4 @@
-//! A mirror message: see `gemel_mirror_stream::fuzzing::mirror_message`.
+//! A mirror message: see `gemel_fuzzing::messages::mirror_message`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| _ = gemel_mirror_stream::fuzzing::mirror_message(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| _ = gemel_fuzzing::messages::mirror_message(data));

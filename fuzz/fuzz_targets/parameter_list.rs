@@ -1,4 +1,4 @@
 //! Any parameter list, for each command that has one.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| gemel_scsi::fuzzing::parse_parameter_list(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| gemel_fuzzing::scsi::parse_parameter_list(bytes));

@@ -1,4 +1,4 @@
-//! PDUs of both directions: see `gemel_iscsi::fuzzing::pdu`.
+//! PDUs of both directions: see `gemel_fuzzing::iscsi::pdu`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel_iscsi::fuzzing::pdu(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| gemel_fuzzing::iscsi::pdu(data));

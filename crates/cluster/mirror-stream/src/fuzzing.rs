@@ -1,4 +1,4 @@
-//! Fuzzing entry points for what a node receives from the other. Each returns how many items it has decoded.
+//! The fuzz target for the frames that a node receives from the other. It returns how many it has decoded.
 
 use std::slice::Chunks;
 
@@ -8,9 +8,6 @@ use tonic::Status;
 
 use super::frame::{Body, Reader};
 use gemel_base::buffer::BufferPool;
-use gemel_base::checksum::Crc32;
-use gemel_mirror::{FromReplica, ToReplica};
-use gemel_scsi::forward::message::{FromServing, ToServing};
 
 /// The gRPC frames of a call, after a byte that chooses a chunk size. The result must not depend on that size.
 pub fn frames(data: &[u8]) -> usize {
@@ -25,38 +22,6 @@ pub fn frames(data: &[u8]) -> usize {
     });
     assert_eq!(whole, chunked);
     whole.len()
-}
-
-/// A mirror message in either direction. It must survive a round trip.
-pub fn mirror_message(data: &[u8]) -> usize {
-    let to_replica = |bytes: &Bytes| {
-        let header_bytes = ToReplica::header_length(*bytes.first_chunk()?).min(bytes.len());
-        Some(
-            ToReplica::decode_split(&bytes.slice(..header_bytes), bytes.slice(header_bytes..)).ok()?.encode(),
-        )
-    };
-    round_trip(data, to_replica)
-        + round_trip(data, |bytes| Some(vec![FromReplica::decode(bytes).ok()?.encode()]))
-}
-
-/// The same for a forwarded command or response. The checksum of its header, in bytes 14 to 17, is corrected first.
-pub fn forwarded_message(data: &[u8]) -> usize {
-    let mut bytes = data.to_vec();
-    if let Some((envelope @ &[_, _, a, b, c, d, ..], rest)) = data.split_first_chunk::<18>()
-        && let Some(header) = rest.get(..u32::from_be_bytes([a, b, c, d]) as usize)
-    {
-        bytes[14..18].copy_from_slice(&Crc32::of_pieces(&[&envelope[..14], header]).0.to_be_bytes());
-    }
-    round_trip(&bytes, |bytes| Some(ToServing::decode(bytes).ok()?.encode()))
-        + round_trip(&bytes, |bytes| Some(FromServing::decode(bytes).ok()?.encode()))
-}
-
-/// `recode` decodes a message and encodes it again.
-fn round_trip(data: &[u8], recode: impl Fn(&Bytes) -> Option<Vec<Bytes>>) -> usize {
-    let recode = |bytes: &[u8]| Some(recode(&Bytes::copy_from_slice(bytes))?.concat());
-    let Some(encoded) = recode(data) else { return 0 };
-    assert_eq!(recode(&encoded), Some(encoded));
-    1
 }
 
 impl Body for Chunks<'_, u8> {

@@ -1,7 +1,6 @@
 //! Two nodes in one process, over real connections: messages arrive in order, a cut or dead link is replaced, and
 //! strangers and invalid frames are rejected with a reason. [`figures`] is a benchmark.
 
-mod corpus;
 mod figures;
 mod forwards;
 mod lanes;

@@ -242,30 +242,6 @@ impl Frame {
     }
 }
 
-/// Decodes arbitrary bytes, for the fuzz target.
-///
-/// # Panics
-/// If they decode to a frame that breaks the promises of [`Frame::decode`], or does not survive encoding.
-pub fn fuzz(bytes: &[u8]) {
-    let Ok(frame) = Frame::decode(&Bytes::copy_from_slice(bytes)) else { return };
-    let (through, runs): (u64, Vec<_>) = match &frame {
-        Frame::Survey { through, runs } => (*through, runs.iter().map(|(blocks, _)| blocks).collect()),
-        Frame::Data { through, runs } => {
-            let length = |blocks: &Range<u64>| (blocks.end - blocks.start) * BLOCK_BYTES;
-            assert!(
-                runs.iter().all(|(blocks, data)| data.iter().all(|data| data.len() as u64 == length(blocks)))
-            );
-            (*through, runs.iter().map(|(blocks, _)| blocks).collect())
-        }
-        // Encoding adds omitted fields and escapes, so a long message may no longer fit.
-        Frame::Control(_) if frame.encode().len() > MAX_CONTROL_BYTES => return,
-        Frame::Control(_) | Frame::Part(_) => (0, Vec::new()),
-    };
-    assert!(runs.iter().flat_map(|blocks| [blocks.start, blocks.end]).chain([through]).is_sorted());
-    assert!(frame.encode().len() <= MAX_FRAME_BYTES);
-    assert_eq!(Frame::decode(&frame.encode()).as_ref(), Ok(&frame));
-}
-
 /// The failure for a frame that is malformed or out of turn.
 pub(super) fn invalid() -> Failure {
     FailureKind::Refused.because(message!("replication-frame-invalid"))
@@ -315,7 +291,7 @@ const SURVEY: u8 = 1;
 const DATA: u8 = 2;
 const PART: u8 = 3;
 /// An offer lists the members of its group, at 35 bytes each.
-const MAX_CONTROL_BYTES: usize = (8 << 10) + 35 * MAX_GROUP_VOLUMES;
+pub const MAX_CONTROL_BYTES: usize = (8 << 10) + 35 * MAX_GROUP_VOLUMES;
 const _: () =
     assert!(MAX_DATA_BLOCKS as usize * BLOCK_BYTES as usize + MAX_RUNS * 17 + 15 <= MAX_FRAME_BYTES);
 
@@ -332,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_survive_encoding_and_damaged_ones_never_panic() {
+    fn frames_survive_encoding_and_truncated_ones_are_refused() {
         let survey = Frame::Survey { through: 9, runs: vec![(1..3, Some([7; 32])), (3..9, None)] };
         let start = Frame::Control(Control::Start { base: Some(u64::MAX), from: 3, accepts_hash: true });
         for frame in [
@@ -346,27 +322,6 @@ mod tests {
             assert_eq!(Frame::decode(&bytes), Ok(frame));
             for at in 0..bytes.len() {
                 assert!(Frame::decode(&bytes.slice(..at)).is_err(), "{at}");
-                for value in [0, 1, 0x80, 0xff] {
-                    let mut damaged = bytes.to_vec();
-                    damaged[at] = value;
-                    fuzz(&damaged);
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn the_fuzz_corpus_decodes_and_its_mutations_never_panic() {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../fuzz/corpus/replication_frame");
-        for file in std::fs::read_dir(folder).unwrap().map(|file| file.unwrap()) {
-            let bytes = std::fs::read(file.path()).unwrap();
-            let is_valid = file.file_name().to_string_lossy().starts_with("valid");
-            assert!(!is_valid || Frame::decode(&bytes.clone().into()).is_ok(), "{file:?}");
-            fuzz(&bytes);
-            for (at, bit) in (0..bytes.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
-                let mut damaged = bytes.clone();
-                damaged[at] ^= 1 << bit;
-                fuzz(&damaged);
             }
         }
     }

@@ -16,7 +16,7 @@ pub mod connection {
 }
 
 pub mod fuzzing {
-    pub use gemel_iscsi::fuzzing::{connection, login_text, pdu};
+    pub use gemel_fuzzing::iscsi::{connection, login_text, pdu};
 }
 
 pub mod initiator {

@@ -72,7 +72,7 @@ pub mod forward {
 }
 
 pub mod fuzzing {
-    pub use gemel_scsi::fuzzing::{execute_commands, parse_parameter_list};
+    pub use gemel_fuzzing::scsi::{execute_commands, parse_parameter_list};
 }
 
 pub mod identity {

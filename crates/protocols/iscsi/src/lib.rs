@@ -6,7 +6,6 @@
 //! connects the two crates.
 
 pub mod connection;
-pub mod fuzzing;
 pub mod initiator;
 pub mod login;
 pub mod pdu;

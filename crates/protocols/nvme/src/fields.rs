@@ -1,9 +1,12 @@
 //! Little-endian fields and text in NVMe's fixed-size structures. Offsets are constants within a checked length.
 
 /// Reads fields.
-pub(crate) trait Fields {
+pub trait Fields {
+    /// Two bytes.
     fn u16_at(&self, offset: usize) -> u16;
+    /// Four bytes.
     fn u32_at(&self, offset: usize) -> u32;
+    /// Eight bytes.
     fn u64_at(&self, offset: usize) -> u64;
     /// A name of up to 223 bytes that ends with a zero byte.
     fn name_at(&self, offset: usize) -> Option<&str>;

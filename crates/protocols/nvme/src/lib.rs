@@ -13,7 +13,7 @@ pub mod authentication;
 pub mod command;
 pub mod connection;
 pub mod discovery;
-pub mod fuzzing;
+pub mod fields;
 pub mod host;
 pub mod io;
 pub mod limits;
@@ -21,12 +21,8 @@ pub mod queue;
 pub mod status;
 
 mod controller;
-mod fields;
 mod pdu;
 mod reservation;
-
-#[cfg(test)]
-mod tests;
 
 gemel_base::seeded_bugs! {
     /// A plausible bug in ending a controller.

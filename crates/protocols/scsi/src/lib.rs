@@ -16,7 +16,6 @@ pub mod chunk_semaphore;
 pub mod command;
 pub mod copy;
 pub mod forward;
-pub mod fuzzing;
 pub mod identity;
 pub mod limits;
 pub mod logical_unit;

@@ -23,7 +23,7 @@ const LAYERS: &[&[&str]] = &[
     &["format"],
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "replication", "rpc", "peer", "store-sim", "authentication", "nvme"],
-    &["mirror-stream", "witness", "image", "cluster-sim", "csi", "load"],
+    &["mirror-stream", "witness", "image", "cluster-sim", "csi", "load", "fuzzing"],
     &["node", "site", "harness"],
     &["alerts"],
     &["data-plane", "control", "cli"],
@@ -36,7 +36,7 @@ const LAYERS: &[&[&str]] = &[
 
 /// Crates, and what each must not depend on, directly or through others.
 const FORBIDDEN: &[(&[&str], &[&str])] = &[
-    (&["daemon", "setup", "witness"], &["testkit", "store-sim", "test-support"]),
+    (&["daemon", "setup", "witness"], &["testkit", "store-sim", "test-support", "fuzzing"]),
     (&["setup", "api", "control", "witness"], &["data-plane", "store", "array", "disk"]),
     (&["csi", "initiator"], &["node", "peer"]),
     (&["witness", "cli", "data-plane"], &["console", "control"]),

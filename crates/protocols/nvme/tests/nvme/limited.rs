@@ -1,7 +1,7 @@
 //! A volume with a rate limit, and a host that sends far more.
 
 use super::*;
-use crate::io::{ACQUIRE, REGISTER};
+use gemel_nvme::io::{ACQUIRE, REGISTER};
 use gemel_base::units::VolumeId;
 use gemel_scsi::rate_limit::RateLimits;
 

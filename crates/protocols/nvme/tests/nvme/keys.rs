@@ -1,7 +1,7 @@
 //! A host whose keys change.
 
 use super::*;
-use crate::authentication::Keys;
+use gemel_nvme::authentication::Keys;
 use gemel_base::dhchap_key::DhchapKey;
 
 fn keys(byte: u8) -> Keys {

@@ -1,7 +1,7 @@
 //! Giving a key up, and the notifications of a host that has lost one.
 
 use super::*;
-use crate::io::{ACQUIRE, REGISTER, RELEASE, REPORT};
+use gemel_nvme::io::{ACQUIRE, REGISTER, RELEASE, REPORT};
 
 #[test]
 fn a_new_key_of_zero_unregisters() {

@@ -1,4 +1,6 @@
-//! The fuzzing entry point, and the node in memory that it shares with the tests.
+//! The target for NVMe, and the node in memory that it shares with the tests of `gemel-nvme`.
+
+#![allow(missing_docs)] // the members are named after the `Node` and `Connection` methods that they serve
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,18 +11,18 @@ use std::task::{Context, Poll, Waker};
 use futures::future::LocalBoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use crate::authentication::Keys;
-use crate::command::{Reply, Request};
-use crate::connection::{Connection, Event};
-use crate::discovery::Record;
-use crate::host::{Association, Host};
-use crate::queue::{Controllers, Node, Queue, Refusal};
+use crate::scsi::{Background, NullDevice, unit_on};
+use gemel_nvme::authentication::Keys;
+use gemel_nvme::command::{Reply, Request};
+use gemel_nvme::connection::{Connection, Event};
+use gemel_nvme::discovery::Record;
+use gemel_nvme::host::{Association, Host};
+use gemel_nvme::queue::{Controllers, Node, Queue, Refusal};
 use gemel_base::budget::DataBudget;
 use gemel_base::buffer::BufferPool;
 use gemel_base::dhchap_key::DhchapKey;
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::units::VolumeId;
-use gemel_scsi::fuzzing::{Background, NullDevice, unit_on};
 use gemel_scsi::identity::Nexus;
 use gemel_scsi::logical_unit::LogicalUnit;
 use gemel_scsi::session::{Inventory, Presence, Session};
@@ -72,36 +74,36 @@ pub fn connection(data: &[u8]) {
     assert_eq!(node.budget.used_bytes(), 0);
 }
 
-pub(crate) const ASSOCIATION: Association =
+pub const ASSOCIATION: Association =
     Association { host: "nqn.2026-11.io.gemel:h", subsystem: "nqn.2026-11.io.gemel:s" };
 
 /// A node with one subsystem, which any host may use.
-pub(crate) struct MemoryNode<D> {
-    pub(crate) luns: Luns<D>,
-    pub(crate) keys: RefCell<Option<Keys>>,
-    pub(crate) former_keys: RefCell<Vec<Keys>>,
-    pub(crate) may_be_outdated: Cell<bool>,
-    pub(crate) throttles: Throttles,
-    pub(crate) records: RefCell<Vec<Record>>,
-    pub(crate) refusals: RefCell<Vec<Refusal>>,
-    pub(crate) pool: BufferPool,
-    pub(crate) budget: DataBudget,
-    pub(crate) runtime: RuntimeHandle,
+pub struct MemoryNode<D> {
+    pub luns: Luns<D>,
+    pub keys: RefCell<Option<Keys>>,
+    pub former_keys: RefCell<Vec<Keys>>,
+    pub may_be_outdated: Cell<bool>,
+    pub throttles: Throttles,
+    pub records: RefCell<Vec<Record>>,
+    pub refusals: RefCell<Vec<Refusal>>,
+    pub pool: BufferPool,
+    pub budget: DataBudget,
+    pub runtime: RuntimeHandle,
     controllers: Rc<Controllers<D>>,
 }
 
-pub(crate) struct Luns<D>(pub(crate) Rc<RefCell<BTreeMap<u16, Rc<LogicalUnit<D>>>>>);
+pub struct Luns<D>(pub Rc<RefCell<BTreeMap<u16, Rc<LogicalUnit<D>>>>>);
 
 /// Both halves of a queue.
-pub(crate) struct Link<D> {
-    pub(crate) connection: Connection,
-    pub(crate) queue: Rc<Queue<D>>,
+pub struct Link<D> {
+    pub connection: Connection,
+    pub queue: Rc<Queue<D>>,
     running: FuturesUnordered<LocalBoxFuture<'static, (u16, Option<Reply>)>>,
     runtime: RuntimeHandle,
 }
 
 impl<D: BlockDevice + 'static> MemoryNode<D> {
-    pub(crate) fn new(runtime: RuntimeHandle) -> Rc<Self> {
+    pub fn new(runtime: RuntimeHandle) -> Rc<Self> {
         let (luns, keys, former_keys, may_be_outdated, throttles, records, refusals) = Default::default();
         let (pool, budget) = (BufferPool::new(0), DataBudget::new(4 << 20, 1 << 20));
         let controllers = Controllers::new(runtime.clone(), 1, 64);
@@ -121,7 +123,7 @@ impl<D: BlockDevice + 'static> MemoryNode<D> {
     }
 
     /// Accepts a connection, which has ten seconds to be admitted.
-    pub(crate) fn link(self: &Rc<Self>) -> Link<D> {
+    pub fn link(self: &Rc<Self>) -> Link<D> {
         let deadline = Instant(self.runtime.now().0 + 10_000_000_000);
         Link {
             connection: Connection::new(self.pool.clone(), (&self.budget, Waker::noop().clone()), deadline),
@@ -182,7 +184,7 @@ impl<D> Inventory<D> for Luns<D> {
 }
 
 impl<D: BlockDevice + 'static> Link<D> {
-    pub(crate) fn receive(&mut self, mut bytes: &[u8]) {
+    pub fn receive(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() && self.connection.closing().is_none() {
             let buffer = self.connection.receive_buffer();
             let (piece, rest) = bytes.split_at(bytes.len().min(buffer.len()));
@@ -193,12 +195,12 @@ impl<D: BlockDevice + 'static> Link<D> {
         }
     }
 
-    pub(crate) fn receive_from(&mut self, host: &mut Host) {
+    pub fn receive_from(&mut self, host: &mut Host) {
         self.receive(&take_sent(host));
     }
 
     /// Starts the requests that have arrived, and completes those that can.
-    pub(crate) fn run(&mut self) {
+    pub fn run(&mut self) {
         self.connection.handle_wake(self.runtime.now());
         self.connection.handle_timeout(self.runtime.now());
         while let Some(event) = self.connection.poll_event() {
@@ -217,7 +219,7 @@ impl<D: BlockDevice + 'static> Link<D> {
         }
     }
 
-    pub(crate) fn take_output(&mut self) -> Vec<u8> {
+    pub fn take_output(&mut self) -> Vec<u8> {
         let mut output = Vec::new();
         while !self.connection.is_flushed() {
             let mut slice = [IoSlice::new(&[])];
@@ -230,7 +232,7 @@ impl<D: BlockDevice + 'static> Link<D> {
     }
 }
 
-pub(crate) fn take_sent(host: &mut Host) -> Vec<u8> {
+pub fn take_sent(host: &mut Host) -> Vec<u8> {
     let mut sent = Vec::new();
     while !host.is_flushed() {
         let mut slice = [IoSlice::new(&[])];

@@ -1,5 +1,7 @@
 //! A host against a node in memory, through the bytes of both sides.
 
+#![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
+
 mod commands;
 mod controllers;
 mod keys;
@@ -15,13 +17,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 
-use crate::command::{Reply, Request};
-use crate::fields::Fields;
-use crate::fuzzing::{ASSOCIATION, Link, MemoryNode};
-use crate::host::{Association, Host};
-use crate::status::Status;
+use gemel_nvme::command::{Reply, Request};
+use gemel_nvme::fields::Fields;
+use gemel_fuzzing::nvme::{ASSOCIATION, Link, MemoryNode};
+use gemel_nvme::host::{Association, Host};
+use gemel_nvme::status::Status;
 use gemel_base::signal::Signal;
-use gemel_scsi::fuzzing::unit_on;
+use gemel_fuzzing::scsi::unit_on;
 use gemel_testkit::executor::Executor;
 use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 

@@ -1,5 +1,4 @@
-//! Fuzzing entry points: they feed an initiator's bytes into a logical unit on a device that stores nothing. The fuzz
-//! targets are thin wrappers around these functions, and the tests replay the corpora through them.
+//! The targets for SCSI: they feed an initiator's bytes into a logical unit on a device that stores nothing.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -10,17 +9,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::asymmetric_access::{AccessAuthority, ActivationFailed};
-use super::cdb::Cdb;
-use super::chunk_semaphore::ChunkSemaphore;
-use super::command::Command;
-use super::copy::NoOtherUnits;
-use super::identity::{Identity, InitiatorPort, Nexus, NexusId, TargetPort};
-use super::logical_unit::{LogicalUnit, Services};
-use super::reservation::{PersistedReservations, Volatile};
-use super::space::{PoolSpace, Space};
-use super::target;
-use super::task_set::TaskAttribute;
+use gemel_scsi::asymmetric_access::{AccessAuthority, ActivationFailed};
+use gemel_scsi::cdb::Cdb;
+use gemel_scsi::chunk_semaphore::ChunkSemaphore;
+use gemel_scsi::command::Command;
+use gemel_scsi::copy::NoOtherUnits;
+use gemel_scsi::identity::{Identity, InitiatorPort, Nexus, NexusId, TargetPort};
+use gemel_scsi::logical_unit::{LogicalUnit, Services};
+use gemel_scsi::reservation::{PersistedReservations, Volatile};
+use gemel_scsi::space::{PoolSpace, Space};
+use gemel_scsi::target;
+use gemel_scsi::task_set::TaskAttribute;
 use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime, RuntimeHandle};
 use gemel_store_api::space::{Headroom, SpaceLimits};
 use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
@@ -251,34 +250,5 @@ impl BlockDevice for NullDevice {
         _: usize,
     ) -> Result<Vec<AllocationRun>, DeviceError> {
         Ok(vec![AllocationRun { address, count, mapped: false }])
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn corpus(target: &str) -> Vec<Vec<u8>> {
-        let folder = format!("{}/../../../fuzz/corpus/{target}", env!("CARGO_MANIFEST_DIR"));
-        let files = std::fs::read_dir(folder).unwrap();
-        files.map(|file| std::fs::read(file.unwrap().path()).unwrap()).collect()
-    }
-
-    #[test]
-    fn the_command_corpus_replays() {
-        let inputs = corpus("cdb");
-        assert!(!inputs.is_empty());
-        inputs.iter().for_each(|input| execute_commands(input));
-    }
-
-    #[test]
-    fn the_parameter_list_corpus_replays() {
-        let inputs = corpus("parameter_list");
-        assert!(!inputs.is_empty());
-        for input in inputs {
-            for end in 0..=input.len() {
-                parse_parameter_list(&input[..end]);
-            }
-        }
     }
 }

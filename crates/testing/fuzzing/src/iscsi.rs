@@ -1,4 +1,4 @@
-//! Fuzzing entry points, as library functions so that stable tests can replay the corpora.
+//! The targets for iSCSI.
 //!
 //! Each takes arbitrary bytes, must not panic, and asserts properties that hold for every input: parsed values survive
 //! a round trip, a connection sends only well-formed PDUs, and its memory stays within its budget.
@@ -9,21 +9,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::budget::DataBudget;
-use super::connection::{Command, Connection, ConnectionContext, Event, ScsiResult, TaskId};
-use super::login::LoginRandom;
-use super::names::IscsiName;
-use super::pdu::framing::append_pdu;
-use super::pdu::login::{Isid, LoginRequest, Stage};
-use super::pdu::{
+use gemel_iscsi::budget::DataBudget;
+use gemel_iscsi::connection::{Command, Connection, ConnectionContext, Event, ScsiResult, TaskId};
+use gemel_iscsi::login::LoginRandom;
+use gemel_iscsi::names::IscsiName;
+use gemel_iscsi::pdu::framing::append_pdu;
+use gemel_iscsi::pdu::login::{Isid, LoginRequest, Stage};
+use gemel_iscsi::pdu::{
     Digests, InitiatorPdu, InitiatorTaskTag, RawPdu, SerialNumber, TargetPdu, TaskManagementResult,
 };
-use super::policy::{
+use gemel_iscsi::policy::{
     Authentication, Authorization, ChapCredential, ChapSecret, DiscoveredTarget, LoginPolicy, Portal,
 };
-use super::sessions::{Admission, ConnectionId, Sessions};
-use super::settings::TargetSettings;
-use super::text::{TextWriter, parse_keys};
+use gemel_iscsi::sessions::{Admission, ConnectionId, Sessions};
+use gemel_iscsi::settings::TargetSettings;
+use gemel_iscsi::text::{TextWriter, parse_keys};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::Instant;
 

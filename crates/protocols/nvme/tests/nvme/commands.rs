@@ -1,7 +1,7 @@
 //! The NVM commands.
 
 use super::*;
-use crate::io::{ACQUIRE, COMPARE, FLUSH, REGISTER, RELEASE, REPORT, WRITE_ZEROES};
+use gemel_nvme::io::{ACQUIRE, COMPARE, FLUSH, REGISTER, RELEASE, REPORT, WRITE_ZEROES};
 
 #[test]
 fn what_is_written_is_read_in_capsules_and_in_transfers() {
