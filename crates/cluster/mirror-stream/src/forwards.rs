@@ -3,6 +3,7 @@
 //! A connection's socket, TLS and decoding run on an I/O thread, if there is one. Its handler runs on the ordering
 //! thread, and gets the messages in order.
 
+use std::borrow::Borrow;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
@@ -44,17 +45,17 @@ pub trait ForwardIncoming {
 }
 
 /// A node's two sides: one forwards commands, and the other serves them.
-impl<D: BlockDevice + 'static> ForwardHandler for (Forwarder, Service<D>) {
+impl<F: Borrow<Forwarder>, D: BlockDevice + 'static> ForwardHandler for (F, Service<D>) {
     fn connected(&self, link: Rc<dyn ForwardLink>) {
-        self.0.connected(link);
+        self.0.borrow().connected(link);
     }
 
     fn disconnected(&self) {
-        self.0.disconnected();
+        self.0.borrow().disconnected();
     }
 
     fn received(&self, answer: FromServing) {
-        self.0.received(answer);
+        self.0.borrow().received(answer);
     }
 
     fn accept(&self, answer: Rc<dyn Fn(FromServing)>) -> Rc<dyn ForwardIncoming> {

@@ -19,6 +19,7 @@ use gemel_cluster::state::format::{
 };
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::node::{Description, KeyFingerprint};
+use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::replication::{ReplicationCommand, ReplicationRole, SourceState};
 use gemel_cluster::state::schedule::ScheduleChange;

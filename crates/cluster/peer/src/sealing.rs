@@ -13,14 +13,13 @@ impl Authority {
     pub fn sealing_key(&self) -> Result<SealingKey, AuthorityError> {
         private_key(&self.key_der()).map(SealingKey::derive).ok_or(AuthorityError::NoKey)
     }
+}
 
-    /// The secret of the keyed checksums in both nodes' pools.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn block_secret(&self) -> Option<[u8; 32]> {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, private_key(&self.key_der())?);
-        hmac::sign(&key, b"gemel block checksums 1").as_ref().try_into().ok()
-    }
+/// The secret of the keyed checksums in both nodes' pools.
+#[must_use]
+pub fn block_secret(authority: &Authority) -> Option<[u8; 32]> {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, private_key(&authority.key_der())?);
+    hmac::sign(&key, b"gemel block checksums 1").as_ref().try_into().ok()
 }
 
 /// Seals a secret in place.

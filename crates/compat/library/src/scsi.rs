@@ -41,17 +41,18 @@ pub mod copy {
 }
 
 pub mod forward {
-    pub use gemel_scsi::forward::{
-        ForwardPath, Forwarded, ForwardedAnswer, ForwardedCommand, Management, Outcome,
-    };
+    pub use crate::adapters::forwarding::ForwardPath;
+    pub use gemel_scsi::forward::{Forwarded, ForwardedAnswer, ForwardedCommand, Management, Outcome};
 
     pub mod forwarder {
-        pub use gemel_scsi::forward::forwarder::{ForwardLink, Forwarder, ForwardingUnit};
+        pub use crate::adapters::forwarding::{Forwarder, ForwardingUnit};
+        pub use gemel_scsi::forward::forwarder::ForwardLink;
     }
 
     #[deprecated(note = "renamed to `forwarder`")]
     pub mod front {
-        pub use gemel_scsi::forward::forwarder::{ForwardLink, Forwarder, ForwardingUnit};
+        pub use crate::adapters::forwarding::{Forwarder, ForwardingUnit};
+        pub use gemel_scsi::forward::forwarder::ForwardLink;
 
         #[deprecated(note = "renamed to `Forwarder`")]
         pub type Front = Forwarder;

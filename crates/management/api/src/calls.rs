@@ -38,6 +38,7 @@ use self::routes::Route;
 use self::scope::{Allowed, Tenant};
 use super::management::{ManagementService, explain_connection_error};
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::scope::Scope;
 use gemel_cluster::state::user::Role;
 use gemel_control::actor::{Actor, CallSource};

@@ -22,6 +22,7 @@ use gemel_alerts::{deliver, escalation};
 use gemel_cluster::name::AlertName;
 use gemel_cluster::state::alert::{AlertTarget, Level};
 use gemel_message::{ToMessage, message};
+use gemel_node::event_log::ReportFaults;
 use gemel_node::event_log::{Event, EventLog, EventReporter};
 use gemel_node::faults::FaultKind;
 use gemel_rpc::management::{AlertTest, Severity, Status};

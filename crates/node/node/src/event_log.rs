@@ -130,13 +130,6 @@ pub fn open(
 }
 
 impl EventReporter {
-    /// Where lasting faults are reported.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn faults(&self) -> &Faults {
-        &self.faults
-    }
-
     /// Reports a noteworthy state change.
     pub fn log_info(&self, kind: &'static str, message: impl Into<Message>, evidence: &[(&str, String)]) {
         self.report(Severity::Info, kind, message.into(), evidence);
@@ -183,6 +176,19 @@ impl EventReporter {
     }
 }
 
+/// Reporting of lasting faults. A trait, because the frozen library exports [`EventReporter`].
+pub trait ReportFaults {
+    /// Where lasting faults are reported.
+    #[must_use]
+    fn faults(&self) -> &Faults;
+}
+
+impl ReportFaults for EventReporter {
+    fn faults(&self) -> &Faults {
+        &self.faults
+    }
+}
+
 impl EventLog {
     /// The newest `limit` events after the sequence number `after`, oldest first.
     #[must_use]
@@ -197,20 +203,6 @@ impl EventLog {
         let _ = lock(&self.recent).iter().rev().try_for_each(&mut look);
     }
 
-    /// This node's copy of the other node's events.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of_peer(&self) -> &PeerEvents {
-        &self.of_peer
-    }
-
-    /// The events that this node lost with an earlier machine or state directory, and got back from the other node.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn former(&self) -> &PeerEvents {
-        &self.former
-    }
-
     /// The newest sequence number written before this process started.
     #[must_use]
     pub fn newest_before_start(&self) -> u64 {
@@ -221,6 +213,26 @@ impl EventLog {
     #[must_use]
     pub fn newest(&self) -> watch::Receiver<u64> {
         self.newest.clone()
+    }
+}
+
+/// The events that come from the other node. A trait, because the frozen library exports [`EventLog`].
+pub trait OtherEvents {
+    /// This node's copy of the other node's events.
+    #[must_use]
+    fn of_peer(&self) -> &PeerEvents;
+    /// The events that this node lost with an earlier machine or state directory, and got back from the other node.
+    #[must_use]
+    fn former(&self) -> &PeerEvents;
+}
+
+impl OtherEvents for EventLog {
+    fn of_peer(&self) -> &PeerEvents {
+        &self.of_peer
+    }
+
+    fn former(&self) -> &PeerEvents {
+        &self.former
     }
 }
 

@@ -9,24 +9,21 @@ pub trait LoginPolicy {
     /// reveal nothing.
     fn authentication(&self, initiator: &IscsiName, target: Option<&IscsiName>) -> Authentication;
 
-    /// Earlier credentials that `initiator` may still use instead of its present ones, newest first.
-    #[doc(hidden)]
-    fn former_credentials(&self, _initiator: &IscsiName) -> Vec<Credentials> {
-        Vec::new()
-    }
-
-    /// Whether the rules may have changed elsewhere. An initiator whose authentication fails is then told to try again.
-    #[doc(hidden)]
-    fn may_be_outdated(&self) -> bool {
-        false
-    }
-
     /// Whether the authenticated `initiator` may use `target` at `portal`.
     fn authorize(&self, initiator: &IscsiName, target: &IscsiName, portal: &Portal) -> Authorization;
 
     /// The targets that `initiator` may see, each with all its portals. `portal` is where the
     /// initiator is connected: the address to name for listeners on all interfaces.
     fn targets(&self, initiator: &IscsiName, portal: &Portal) -> Vec<DiscoveredTarget>;
+}
+
+/// A policy whose rules change while it is in use. A separate trait, because the frozen library exports [`LoginPolicy`].
+pub trait PolicyHistory: LoginPolicy {
+    /// Earlier credentials that `initiator` may still use instead of its present ones, newest first.
+    fn former_credentials(&self, initiator: &IscsiName) -> Vec<Credentials>;
+
+    /// Whether the rules may have changed elsewhere. An initiator whose authentication fails is then told to try again.
+    fn may_be_outdated(&self) -> bool;
 }
 
 /// The authentication required of an initiator.

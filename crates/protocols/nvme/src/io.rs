@@ -12,6 +12,7 @@ use crate::controller::Controller;
 use crate::fields::{Fields, Put};
 use crate::status::{Status, UNIT_ATTENTION};
 use crate::{limits, reservation};
+use gemel_scsi::command::sense_code;
 use gemel_scsi::command::{self, Command, Response};
 use gemel_scsi::limits::{UNMAP_BLOCKS, UNMAP_DESCRIPTORS};
 use gemel_scsi::sense::AdditionalSense;
@@ -52,7 +53,7 @@ pub(crate) fn reply<D: BlockDevice + 'static>(
     namespace: u32,
     response: Option<Response>,
 ) -> Option<Reply> {
-    if let Some((UNIT_ATTENTION, code)) = response.as_ref().and_then(Response::sense_code) {
+    if let Some((UNIT_ATTENTION, code)) = response.as_ref().and_then(sense_code) {
         controller.events.note_attention(namespace, code);
     }
     match outcome(controller, response) {
@@ -115,7 +116,7 @@ impl<'a, D: BlockDevice + 'static> Namespace<'a, D> {
                 Ok(admitted) => admitted.execute(command.clone()).await,
                 Err(response) => Some(response),
             };
-            match response.as_ref().map(|response| (response.status, response.sense_code())) {
+            match response.as_ref().map(|response| (response.status, sense_code(response))) {
                 None if is_aborted() && controller.is_live() => {}
                 Some((command::Status::TaskSetFull, _)) => controller.runtime.sleep(FULL_PAUSE).await,
                 Some((_, Some((UNIT_ATTENTION, code)))) if attentions < MAX_ATTENTIONS => {

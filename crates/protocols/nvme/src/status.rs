@@ -1,5 +1,6 @@
 //! The status of a completion (NVMe 1.4 section 4.6.1), and the one that stands for a SCSI response.
 
+use gemel_scsi::command::sense_code;
 use gemel_scsi::command::{self, Response};
 use gemel_scsi::sense::AdditionalSense as Code;
 
@@ -52,7 +53,7 @@ impl Status {
 
 impl Status {
     pub(crate) fn of(response: &Response) -> Self {
-        match (response.status, response.sense_code()) {
+        match (response.status, sense_code(response)) {
             (command::Status::Good, _) => Self::SUCCESS,
             (command::Status::ReservationConflict, _) => Self::RESERVATION_CONFLICT,
             (command::Status::TaskAborted, _) => Self::PREEMPTED,

@@ -75,12 +75,6 @@ pub trait AccessAuthority {
     /// report.
     fn may_serve(&self) -> bool;
 
-    /// Whether this node may have missed changes of the unit, such as a new size.
-    #[doc(hidden)]
-    fn may_be_outdated(&self) -> bool {
-        false
-    }
-
     /// Whether several nodes can serve the unit. If not, its state never changes.
     fn is_movable(&self) -> bool;
 
@@ -294,6 +288,24 @@ impl Drop for ExplicitChange<'_> {
     }
 }
 
+/// Whether a node's view of a unit is current. A trait, because the frozen library exports [`LogicalUnit`].
+pub trait Freshness {
+    /// Sets the check whether this node may have missed changes of the unit, such as a new size. Without one, it has not.
+    fn set_outdated_check(&self, check: impl Fn() -> bool + 'static);
+    /// Whether this node serves the unit, or is in contact with the cluster and with the node that does.
+    fn is_up_to_date(&self) -> bool;
+}
+
+impl<D: BlockDevice + 'static> Freshness for LogicalUnit<D> {
+    fn set_outdated_check(&self, check: impl Fn() -> bool + 'static) {
+        self.outdated_check.replace(Some(Box::new(check)));
+    }
+
+    fn is_up_to_date(&self) -> bool {
+        self.serves() || self.is_forwarding() && !self.may_be_outdated()
+    }
+}
+
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// Sets the state of each target port group, including those of other nodes. A group that is left out is
     /// unavailable. All nexuses get a unit attention when a state changes (SPC-4 section 5.15.2), but not when a
@@ -327,10 +339,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.has_device() && self.services().access.may_serve()
     }
 
-    /// Whether this node serves the unit, or is in contact with the cluster and with the node that does.
-    #[doc(hidden)]
-    pub fn is_up_to_date(&self) -> bool {
-        self.serves() || self.is_forwarding() && !self.services().access.may_be_outdated()
+    fn may_be_outdated(&self) -> bool {
+        self.outdated_check.borrow().as_ref().is_some_and(|check| check())
     }
 
     /// Rejects a command that cannot currently be executed through its port or on this node.
@@ -346,8 +356,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
         let reported = self.access_state(portal_group);
         // Standby would report the size and the write protection.
-        let allowing =
-            if self.services().access.may_be_outdated() { AccessState::Unavailable } else { reported };
+        let allowing = if self.may_be_outdated() { AccessState::Unavailable } else { reported };
         if allowing.allows(kind) {
             return Ok(());
         }

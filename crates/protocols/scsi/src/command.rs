@@ -67,18 +67,6 @@ pub struct Response {
 }
 
 impl Response {
-    /// The sense key and code, in fixed or descriptor format.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn sense_code(&self) -> Option<(u8, AdditionalSense)> {
-        match self.sense[..] {
-            [0x72, key, high, low, ..] | [_, _, key, _, _, _, _, _, _, _, _, _, high, low, ..] => {
-                Some((key & 0x0f, AdditionalSense(u16::from_be_bytes([high, low]))))
-            }
-            _ => None,
-        }
-    }
-
     /// A response with only a status.
     #[must_use]
     pub fn of(status: Status) -> Self {
@@ -89,6 +77,17 @@ impl Response {
     #[must_use]
     pub fn check(sense: &Sense, descriptor_format: bool) -> Self {
         Self { sense: sense.encode(descriptor_format), ..Self::of(Status::CheckCondition) }
+    }
+}
+
+/// A response's sense key and code, in fixed or descriptor format.
+#[must_use]
+pub fn sense_code(response: &Response) -> Option<(u8, AdditionalSense)> {
+    match response.sense[..] {
+        [0x72, key, high, low, ..] | [_, _, key, _, _, _, _, _, _, _, _, _, high, low, ..] => {
+            Some((key & 0x0f, AdditionalSense(u16::from_be_bytes([high, low]))))
+        }
+        _ => None,
     }
 }
 

@@ -38,6 +38,7 @@ use super::statistics::Statistics;
 use super::suspension::Suspension;
 use super::task_set::{Abort, Drain, Task, TaskAttribute, TaskSet};
 use super::write_access::WriteAccess;
+use crate::suspension::Suspend;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_volume::device::{BlockDevice, DeviceGeometry};
 
@@ -53,6 +54,7 @@ pub struct LogicalUnit<D> {
     pub(super) nexuses: Nexuses,
     pub(super) write_access: RefCell<WriteAccess>,
     pub(super) suspension: Suspension,
+    pub(super) outdated_check: RefCell<Option<Box<dyn Fn() -> bool>>>,
     mode_pages: RefCell<ModePages>,
     tasks: TaskSet,
     reservations: Reservations,
@@ -122,6 +124,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             nexuses: Nexuses::default(),
             write_access: RefCell::default(),
             suspension: Suspension::default(),
+            outdated_check: RefCell::default(),
             mode_pages: RefCell::default(),
             tasks: TaskSet::default(),
             reservations: Reservations::default(),

@@ -144,7 +144,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             if cdb.opcode() != 0x08 && cdb.byte(1) & 0x18 != 0 { ReadMode::Stored } else { ReadMode::Cached };
         let data_in = match wanted {
             0 => Vec::new(),
-            count => self.medium()?.fetch(extent.address, count, mode).await?.into_data(),
+            count => self.medium()?.read_cached(extent.address, count, mode).await?.into_data(),
         };
         self.statistics().count_read(total_length(&data_in));
         Ok(Reply { data_in, whole_length: Some(bytes as u64) })

@@ -52,7 +52,7 @@ impl<D: BlockDevice + 'static> PlainRead<D> {
     pub async fn plan(&mut self) -> Option<DataIn> {
         let (Extent { address, count }, task) = (addressed(&self.cdb), &self.admitted.task);
         let device = self.admitted.unit().device().filter(|_| !task.is_stopped())?;
-        match device.fetch(address, count, ReadMode::Planned).await {
+        match device.read_cached(address, count, ReadMode::Planned).await {
             _ if task.is_stopped() => None,
             Ok(Fetched::Data(data)) => Some(DataIn::Ready(data)),
             Ok(Fetched::Plan(plan)) => {

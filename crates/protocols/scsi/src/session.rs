@@ -15,6 +15,7 @@ use std::rc::{Rc, Weak};
 use futures::future::{LocalBoxFuture, join, join_all};
 
 use super::attention::is_abort;
+use super::command::sense_code;
 use super::command::{Command, Outcome, Reply, Response, Status};
 use super::execution::Context;
 use super::forward::Management;
@@ -338,7 +339,7 @@ impl<D: BlockDevice + 'static> Admitted<D> {
 
 /// Whether a response tells that another nexus may have aborted this one's commands.
 fn reports_abort(response: &Response) -> bool {
-    response.status == Status::TaskAborted || response.sense_code().is_some_and(|(_, code)| is_abort(code))
+    response.status == Status::TaskAborted || sense_code(response).is_some_and(|(_, code)| is_abort(code))
 }
 
 /// REQUEST SENSE returns a condition as its data, and any other command fails with it.

@@ -16,31 +16,40 @@ use gemel_volume::device::BlockDevice;
 #[derive(Default)]
 pub(super) struct Suspension {
     is_wanted: Cell<bool>,
-    /// Each [`LogicalUnit::while_suspended`] in progress has a clone.
+    /// Each [`Suspend::while_suspended`] in progress has a clone.
     workers: Rc<()>,
 }
 
-#[doc(hidden)]
-impl<D: BlockDevice + 'static> LogicalUnit<D> {
+/// Suspension of a unit. A trait, because the frozen library exports [`LogicalUnit`].
+#[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
+pub trait Suspend {
     /// Begins or ends a suspension.
-    pub fn set_suspended(&self, is_suspended: bool) {
+    fn set_suspended(&self, is_suspended: bool);
+    /// Whether hosts are kept away.
+    fn is_suspended(&self) -> bool;
+    /// Runs `work` once the commands from before the suspension have ended. Offloaded copies are aborted. The suspension lasts
+    /// at least until `work` ends. `None` if there is no suspension.
+    async fn while_suspended<T>(&self, work: impl Future<Output = T>) -> Option<T>;
+}
+
+impl<D: BlockDevice + 'static> Suspend for LogicalUnit<D> {
+    fn set_suspended(&self, is_suspended: bool) {
         self.suspension.is_wanted.set(is_suspended);
     }
 
-    /// Whether hosts are kept away.
-    pub fn is_suspended(&self) -> bool {
+    fn is_suspended(&self) -> bool {
         self.suspension.is_wanted.get() || Rc::strong_count(&self.suspension.workers) > 1
     }
 
-    /// Runs `work` once the commands from before the suspension have ended. Offloaded copies are aborted. The suspension lasts
-    /// at least until `work` ends. `None` if there is no suspension.
-    pub async fn while_suspended<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    async fn while_suspended<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let _worker = self.suspension.is_wanted.get().then(|| self.suspension.workers.clone())?;
         self.end_copies().wait().await;
         self.tasks().drain_medium().wait().await;
         Some(work.await)
     }
+}
 
+impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) fn check_not_suspended(&self, access: Access) -> Result<(), Failure> {
         match access {
             Access::Read | Access::Write if self.is_suspended() => Err(Failure::Status(RETRY_STATUS)),

@@ -20,7 +20,7 @@ pub trait BlockDevice {
     async fn read(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError>;
     /// The same, for a device with a cache or with disks that other threads can read.
     #[doc(hidden)]
-    async fn fetch(&self, address: u64, count: u64, _mode: ReadMode) -> Result<Fetched, DeviceError> {
+    async fn read_cached(&self, address: u64, count: u64, _mode: ReadMode) -> Result<Fetched, DeviceError> {
         self.read(address, count).await.map(Fetched::Data)
     }
     /// Writes `data` starting at `address`. Its length is a multiple of the logical block size.

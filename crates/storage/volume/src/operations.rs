@@ -27,10 +27,10 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
     }
 
     async fn read(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError> {
-        self.fetch(address, count, ReadMode::Stored).await.map(Fetched::into_data)
+        self.read_cached(address, count, ReadMode::Stored).await.map(Fetched::into_data)
     }
 
-    async fn fetch(&self, address: u64, count: u64, mode: ReadMode) -> Result<Fetched, DeviceError> {
+    async fn read_cached(&self, address: u64, count: u64, mode: ReadMode) -> Result<Fetched, DeviceError> {
         let (shared, runtime) = (self.shared.clone(), &self.shared.services.runtime);
         let (operation, started) = (shared.gate.enter().ok_or(DeviceError::Gone)?, runtime.now());
         let fetched = self.read_range(address, count, mode).await;

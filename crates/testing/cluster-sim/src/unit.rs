@@ -379,8 +379,8 @@ impl BlockDevice for Device {
         self.volume.read(address, count).await
     }
 
-    async fn fetch(&self, address: u64, count: u64, mode: ReadMode) -> Result<Fetched, DeviceError> {
-        self.volume.fetch(address, count, mode).await
+    async fn read_cached(&self, address: u64, count: u64, mode: ReadMode) -> Result<Fetched, DeviceError> {
+        self.volume.read_cached(address, count, mode).await
     }
 
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError> {

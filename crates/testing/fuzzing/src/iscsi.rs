@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use gemel_base::buffer::BufferPool;
+use gemel_base::runtime::Instant;
 use gemel_iscsi::budget::DataBudget;
 use gemel_iscsi::connection::{Command, Connection, ConnectionContext, Event, ScsiResult, TaskId};
 use gemel_iscsi::login::LoginRandom;
@@ -24,8 +26,6 @@ use gemel_iscsi::policy::{
 use gemel_iscsi::sessions::{Admission, ConnectionId, Sessions};
 use gemel_iscsi::settings::TargetSettings;
 use gemel_iscsi::text::{TextWriter, parse_keys};
-use gemel_base::buffer::BufferPool;
-use gemel_base::runtime::Instant;
 
 /// A sequence of PDUs of both directions. The first byte selects the digests.
 pub fn pdu(data: &[u8]) {

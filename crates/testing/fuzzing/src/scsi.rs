@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime, RuntimeHandle};
 use gemel_scsi::asymmetric_access::{AccessAuthority, ActivationFailed};
 use gemel_scsi::cdb::Cdb;
 use gemel_scsi::chunk_semaphore::ChunkSemaphore;
@@ -20,7 +21,6 @@ use gemel_scsi::reservation::{PersistedReservations, Volatile};
 use gemel_scsi::space::{PoolSpace, Space};
 use gemel_scsi::target;
 use gemel_scsi::task_set::TaskAttribute;
-use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime, RuntimeHandle};
 use gemel_store_api::space::{Headroom, SpaceLimits};
 use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 

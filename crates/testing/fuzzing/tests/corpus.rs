@@ -52,7 +52,9 @@ fn cdb() {
 
 #[test]
 fn parameter_lists_of_every_length() {
-    replay("parameter_list", |data| (0..=data.len()).for_each(|end| scsi::parse_parameter_list(&data[..end])));
+    replay("parameter_list", |data| {
+        (0..=data.len()).for_each(|end| scsi::parse_parameter_list(&data[..end]))
+    });
 }
 
 #[test]

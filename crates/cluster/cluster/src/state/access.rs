@@ -11,6 +11,7 @@ use super::secret::Secret;
 use super::volume::VolumeRecord;
 use super::{Category, ControlState, Outcome, Rejection};
 use crate::name::{HostGroupName, HostName, InitiatorName, NameError, VolumeName};
+use crate::state::prelude::*;
 
 /// An entry of a volume's access list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -170,29 +170,37 @@ impl Entry {
     }
 }
 
-#[doc(hidden)]
-impl ControlState {
+/// What the control state knows of remotes' catalogues.
+pub trait CatalogQueries {
     /// A remote's catalogue.
     #[must_use]
-    pub fn catalog(&self, remote: &RemoteName) -> &Catalog {
+    fn catalog(&self, remote: &RemoteName) -> &Catalog;
+    /// What the remote has said about the other end of a replication.
+    #[must_use]
+    fn catalog_entry(&self, own: &Replication) -> Option<&Entry>;
+    /// The commands that restore the catalogues.
+    fn catalog_commands(&self) -> impl Iterator<Item = Command>;
+}
+
+impl CatalogQueries for ControlState {
+    fn catalog(&self, remote: &RemoteName) -> &Catalog {
         static EMPTY: Catalog =
             Catalog { digest: 0, entries: BTreeMap::new(), departures: Vec::new(), history: BTreeMap::new() };
         self.catalogs.get(remote).map_or(&EMPTY, Arc::as_ref)
     }
 
-    /// What the remote has said about the other end of a replication.
-    #[must_use]
-    pub fn catalog_entry(&self, own: &Replication) -> Option<&Entry> {
+    fn catalog_entry(&self, own: &Replication) -> Option<&Entry> {
         self.catalog(&own.remote).entries.get(&own.id?)
     }
 
-    /// The commands that restore the catalogues.
-    pub fn catalog_commands(&self) -> impl Iterator<Item = Command> {
+    fn catalog_commands(&self) -> impl Iterator<Item = Command> {
         self.catalogs
             .iter()
             .map(|(remote, own)| CatalogCommand::Restore(remote.clone(), Catalog::clone(own)).into())
     }
+}
 
+impl ControlState {
     pub(super) fn change_catalog(&mut self, command: CatalogCommand) -> Result<Outcome, Rejection> {
         let (remote, catalog) = match command {
             CatalogCommand::Name(id, new_name) => {

@@ -14,6 +14,7 @@ use super::volume::{NewVolume, VolumeRecord, Watermark};
 use super::volume_table::VolumeTable;
 use super::{ControlState, Outcome, Rejection};
 use crate::name::VolumeName;
+use crate::state::prelude::*;
 use gemel_base::units::{Version, VolumeId};
 use gemel_store_api::MAX_ANCESTORS;
 use gemel_volume::snapshot::SnapshotRecord;

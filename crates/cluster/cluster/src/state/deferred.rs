@@ -100,52 +100,76 @@ pub enum DeferCommand {
     },
 }
 
-#[doc(hidden)]
-impl ControlState {
+/// What the control state knows of deferred deletions.
+pub trait DeferralQueries {
     /// The IDs of a volume's snapshots that are deleted but not dropped yet.
     #[must_use]
-    pub fn deleted_snapshots(&self, volume: VolumeId) -> BTreeSet<u64> {
+    fn deleted_snapshots(&self, volume: VolumeId) -> BTreeSet<u64>;
+    /// The marker and the cursor of a volume's last long rollback, which may have ended.
+    #[must_use]
+    fn saved_rollback(&self, volume: VolumeId) -> Option<(Watermark, u64)>;
+    /// Whether a deleted volume is to be purged as soon as no clone needs it.
+    #[must_use]
+    fn is_purge_deferred(&self, volume: VolumeId) -> bool;
+    /// How long a deleted volume stays for its snapshots, if it does.
+    #[must_use]
+    fn retained(&self, volume: VolumeId) -> Option<Retained>;
+    /// Whether a deleted volume is held for protected snapshots.
+    #[must_use]
+    fn is_held(&self, volume: VolumeId) -> bool;
+    /// The deleted volumes that stay for their snapshots, by number.
+    fn retained_volumes(&self) -> impl Iterator<Item = &VolumeRecord>;
+    /// The volume with this name, if its snapshots can be listed and cloned: it is not deleted, or is retained.
+    #[must_use]
+    fn snapshot_source(&self, name: &VolumeName) -> Option<&VolumeRecord>;
+    /// The deleted volumes that cannot be purged, each with a descendant in use, or else with itself if it is held.
+    #[must_use]
+    fn needed_volumes(&self) -> BTreeMap<VolumeId, &VolumeRecord>;
+    /// The volumes whose data must be kept: those that are held or not deleted, and the deleted ones that they descend from.
+    fn volumes_in_use(&self) -> impl Iterator<Item = &VolumeRecord>;
+    /// The deleted volumes whose space counts as free.
+    fn disposable_volumes(&self) -> impl Iterator<Item = &VolumeRecord>;
+    /// The commands that restore the deferred deletions of snapshots, and how long deleted volumes stay.
+    fn deferral_commands(&self) -> impl Iterator<Item = Command>;
+    /// A volume that descends from this one, and is held or not deleted.
+    #[must_use]
+    fn descendant_in_use(&self, volume: VolumeId) -> Option<&VolumeRecord>;
+    /// Whether a volume is held, is an ancestor of one in use, or may turn out to be: the origin of a volume in recovery
+    /// is not known.
+    #[must_use]
+    fn may_be_needed(&self, id: VolumeId) -> bool;
+}
+
+impl DeferralQueries for ControlState {
+    fn deleted_snapshots(&self, volume: VolumeId) -> BTreeSet<u64> {
         self.deferred.snapshots.get(&volume).cloned().unwrap_or_default()
     }
 
-    /// The marker and the cursor of a volume's last long rollback, which may have ended.
-    #[must_use]
-    pub fn saved_rollback(&self, volume: VolumeId) -> Option<(Watermark, u64)> {
+    fn saved_rollback(&self, volume: VolumeId) -> Option<(Watermark, u64)> {
         self.deferred.rollbacks.get(&volume).copied()
     }
 
-    /// Whether a deleted volume is to be purged as soon as no clone needs it.
-    #[must_use]
-    pub fn is_purge_deferred(&self, volume: VolumeId) -> bool {
+    fn is_purge_deferred(&self, volume: VolumeId) -> bool {
         self.deferred.purged.contains(&volume)
     }
 
-    /// How long a deleted volume stays for its snapshots, if it does.
-    #[must_use]
-    pub fn retained(&self, volume: VolumeId) -> Option<Retained> {
+    fn retained(&self, volume: VolumeId) -> Option<Retained> {
         self.deferred.retained.get(&volume).copied()
     }
 
-    /// Whether a deleted volume is held for protected snapshots.
-    #[must_use]
-    pub fn is_held(&self, volume: VolumeId) -> bool {
+    fn is_held(&self, volume: VolumeId) -> bool {
         self.retained(volume).is_some_and(|own| own.protected_until_ms.is_some())
     }
 
-    /// The deleted volumes that stay for their snapshots, by number.
-    pub fn retained_volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
+    fn retained_volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
         self.deferred.retained.keys().filter_map(|id| self.volume_by_id(*id))
     }
 
-    /// The volume with this name, if its snapshots can be listed and cloned: it is not deleted, or is retained.
-    #[must_use]
-    pub fn snapshot_source(&self, name: &VolumeName) -> Option<&VolumeRecord> {
+    fn snapshot_source(&self, name: &VolumeName) -> Option<&VolumeRecord> {
         self.volume(name).or_else(|| self.retained_volumes().find(|record| record.name == *name))
     }
 
-    /// The deleted volumes that cannot be purged, each with a descendant in use, or else with itself if it is held.
-    #[must_use]
-    pub fn needed_volumes(&self) -> BTreeMap<VolumeId, &VolumeRecord> {
+    fn needed_volumes(&self) -> BTreeMap<VolumeId, &VolumeRecord> {
         let mut needed = self.ancestors_in_use();
         needed.retain(|id, _| self.volume_by_id(*id).is_some_and(VolumeRecord::is_deleted));
         for record in self.retained_volumes().filter(|record| self.is_held(record.id)) {
@@ -154,22 +178,19 @@ impl ControlState {
         needed
     }
 
-    /// The volumes whose data must be kept: those that are held or not deleted, and the deleted ones that they descend from.
-    pub fn volumes_in_use(&self) -> impl Iterator<Item = &VolumeRecord> {
+    fn volumes_in_use(&self) -> impl Iterator<Item = &VolumeRecord> {
         let needed = self.deleted_volumes().next().map(|_| self.needed_volumes()).unwrap_or_default();
         self.volumes().filter(move |record| !record.is_deleted() || needed.contains_key(&record.id))
     }
 
-    /// The deleted volumes whose space counts as free.
-    pub fn disposable_volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
+    fn disposable_volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
         let needed = self.deleted_volumes().next().map(|_| self.needed_volumes()).unwrap_or_default();
         let unknown = self.last_in_recovery();
         self.deleted_volumes()
             .filter(move |record| !needed.contains_key(&record.id) && unknown <= Some(record.id))
     }
 
-    /// The commands that restore the deferred deletions of snapshots, and how long deleted volumes stay.
-    pub fn deferral_commands(&self) -> impl Iterator<Item = Command> {
+    fn deferral_commands(&self) -> impl Iterator<Item = Command> {
         let deleted =
             self.deferred.snapshots.iter().flat_map(|(volume, all)| all.iter().map(move |id| (*volume, *id)));
         let retained = self.deferred.retained.iter().filter_map(|(&volume, &retained)| {
@@ -180,12 +201,16 @@ impl ControlState {
         deleted.chain(retained).map(Command::Defer)
     }
 
-    /// A volume that descends from this one, and is held or not deleted.
-    #[must_use]
-    pub fn descendant_in_use(&self, volume: VolumeId) -> Option<&VolumeRecord> {
+    fn descendant_in_use(&self, volume: VolumeId) -> Option<&VolumeRecord> {
         self.ancestors_in_use().remove(&volume)
     }
 
+    fn may_be_needed(&self, id: VolumeId) -> bool {
+        self.is_held(id) || self.last_in_recovery() > Some(id) || self.ancestors_in_use().contains_key(&id)
+    }
+}
+
+impl ControlState {
     /// Every ancestor of a volume that is held or not deleted, with one such descendant.
     fn ancestors_in_use(&self) -> BTreeMap<VolumeId, &VolumeRecord> {
         let mut needed: BTreeMap<VolumeId, &VolumeRecord> = BTreeMap::new();
@@ -198,13 +223,6 @@ impl ControlState {
             }
         }
         needed
-    }
-
-    /// Whether a volume is held, is an ancestor of one in use, or may turn out to be: the origin of a volume in recovery
-    /// is not known.
-    #[must_use]
-    pub fn may_be_needed(&self, id: VolumeId) -> bool {
-        self.is_held(id) || self.last_in_recovery() > Some(id) || self.ancestors_in_use().contains_key(&id)
     }
 
     fn last_in_recovery(&self) -> Option<VolumeId> {

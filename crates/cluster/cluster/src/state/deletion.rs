@@ -14,6 +14,7 @@ use super::naming::numbered_names;
 use super::volume::VolumeRecord;
 use super::{ControlState, Outcome, Rejection};
 use crate::name::{NodeName, VolumeName};
+use crate::state::prelude::*;
 use gemel_base::units::VolumeId;
 
 /// How long a deleted volume is kept.
@@ -36,18 +37,24 @@ pub struct Tombstone {
     pub origin: Option<Origin>,
 }
 
+/// What a volume's labels say of its retirement.
+pub trait RetirementQueries {
+    /// Whether its claim is deleted and no host has access, so that it exists only for its snapshots.
+    #[must_use]
+    fn is_retired(&self) -> bool;
+}
+
+impl RetirementQueries for VolumeRecord {
+    fn is_retired(&self) -> bool {
+        self.access.is_empty() && self.labels.contains_key(RETIRED_LABEL)
+    }
+}
+
 impl VolumeRecord {
     /// Whether the volume is deleted and only kept for a while.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.deleted_unix_ms.is_some()
-    }
-
-    /// Whether its claim is deleted and no host has access, so that it exists only for its snapshots.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_retired(&self) -> bool {
-        self.access.is_empty() && self.labels.contains_key(RETIRED_LABEL)
     }
 }
 

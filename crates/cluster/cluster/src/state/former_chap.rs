@@ -48,14 +48,20 @@ pub enum FormerChapCommand {
     Revoke(BTreeSet<InitiatorName>),
 }
 
-impl ControlState {
+/// What the control state knows of replaced credentials.
+pub trait FormerChapQueries {
     /// The changes of credentials that are in progress.
-    #[doc(hidden)]
     #[must_use]
-    pub fn former_chap(&self) -> &BTreeMap<InitiatorName, FormerChap> {
+    fn former_chap(&self) -> &BTreeMap<InitiatorName, FormerChap>;
+}
+
+impl FormerChapQueries for ControlState {
+    fn former_chap(&self) -> &BTreeMap<InitiatorName, FormerChap> {
         &self.hosts.former_chap
     }
+}
 
+impl ControlState {
     /// [`Self::prune_former_chap`] must follow.
     pub(super) fn change_former_chap(&mut self, command: FormerChapCommand) {
         let mut all = std::mem::take(&mut self.hosts.former_chap);

@@ -119,40 +119,50 @@ impl GroupRollback {
     }
 }
 
-#[doc(hidden)]
-impl ControlState {
+/// What the control state knows of group rollbacks and clones.
+pub trait GroupQueries {
     /// The group rollbacks in progress.
     #[must_use]
-    pub fn group_rollbacks(&self) -> &BTreeMap<u64, GroupRollback> {
+    fn group_rollbacks(&self) -> &BTreeMap<u64, GroupRollback>;
+    /// The number of the group rollback that a volume is part of.
+    #[must_use]
+    fn group_rollback_of(&self, volume: VolumeId) -> Option<u64>;
+    /// How a recent group rollback has ended.
+    #[must_use]
+    fn ending_of(&self, rollback: u64) -> Option<&Ending>;
+    /// The numbers of the holds.
+    fn holds(&self) -> impl Iterator<Item = u64>;
+    /// Whether any snapshot or recovery point of a volume may be about to get a clone.
+    #[must_use]
+    fn is_being_cloned(&self, volume: VolumeId) -> bool;
+}
+
+impl GroupQueries for ControlState {
+    fn group_rollbacks(&self) -> &BTreeMap<u64, GroupRollback> {
         &self.deferred.groups.rollbacks
     }
 
-    /// The number of the group rollback that a volume is part of.
-    #[must_use]
-    pub fn group_rollback_of(&self, volume: VolumeId) -> Option<u64> {
+    fn group_rollback_of(&self, volume: VolumeId) -> Option<u64> {
         self.group_rollbacks()
             .iter()
             .find(|(_, own)| own.plan.targets.contains_key(&volume))
             .map(|(id, _)| *id)
     }
 
-    /// How a recent group rollback has ended.
-    #[must_use]
-    pub fn ending_of(&self, rollback: u64) -> Option<&Ending> {
+    fn ending_of(&self, rollback: u64) -> Option<&Ending> {
         self.deferred.groups.ended.iter().find(|(id, _)| *id == rollback).map(|(_, ending)| ending)
     }
 
-    /// The numbers of the holds.
-    pub fn holds(&self) -> impl Iterator<Item = u64> {
+    fn holds(&self) -> impl Iterator<Item = u64> {
         self.deferred.groups.holds.keys().copied()
     }
 
-    /// Whether any snapshot or recovery point of a volume may be about to get a clone.
-    #[must_use]
-    pub fn is_being_cloned(&self, volume: VolumeId) -> bool {
+    fn is_being_cloned(&self, volume: VolumeId) -> bool {
         self.deferred.groups.holds.values().any(|held| held.contains(&volume))
     }
+}
 
+impl ControlState {
     /// Returns whether anything has changed.
     pub(super) fn change_groups(&mut self, command: GroupCommand) -> Result<bool, Rejection> {
         Ok(match command {

@@ -34,6 +34,7 @@ pub mod node;
 pub mod nvme;
 pub mod policy;
 pub mod portals;
+pub mod prelude;
 mod reason;
 pub mod recovery;
 mod rejection;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::portals::NodePortal;
 use super::{ClusterUuid, ControlState, Outcome, Rejection};
 use crate::name::{NodeName, RoomName};
+use crate::state::prelude::*;
 use gemel_base::units::VolumeId;
 
 /// A node that holds data.

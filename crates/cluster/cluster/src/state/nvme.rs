@@ -28,6 +28,36 @@ pub(super) struct Nvme {
     portals: BTreeMap<NodeName, Vec<NodePortal>>,
 }
 
+/// What the control state knows of conflicts between namespaces.
+pub trait NamespaceQueries {
+    /// The volumes that an NVMe host has in several subsystems, each with that host and the owners of two of them.
+    #[must_use]
+    fn duplicate_namespaces(&self) -> BTreeMap<(VolumeId, &InitiatorName), [&AllowedInitiator; 2]>;
+}
+
+impl NamespaceQueries for ControlState {
+    fn duplicate_namespaces(&self) -> BTreeMap<(VolumeId, &InitiatorName), [&AllowedInitiator; 2]> {
+        let mut subsystems: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (owner, target) in self.shared_targets() {
+            for host in self.members(owner).into_iter().filter(|name| nqn::is_nqn(name.as_str())) {
+                subsystems.entry(host).or_default().push((owner, target));
+            }
+        }
+        let is_shown =
+            |id: &VolumeId| self.is_nvme(*id) && self.volume_by_id(*id).is_some_and(|own| !own.is_deleted());
+        let mut duplicates = BTreeMap::new();
+        for (host, own) in subsystems.into_iter().filter(|(_, own)| own.len() > 1) {
+            let mut seen = BTreeMap::new();
+            for (owner, target) in own {
+                for id in target.luns().map(|(_, id)| id).filter(is_shown) {
+                    duplicates.extend(seen.insert(id, owner).map(|other| ((id, host), [other, owner])));
+                }
+            }
+        }
+        duplicates
+    }
+}
+
 #[doc(hidden)]
 impl ControlState {
     /// Whether hosts use a volume over NVMe/TCP, and not over iSCSI.
@@ -59,29 +89,6 @@ impl ControlState {
     #[must_use]
     pub fn shared_name_for(&self, owner: &AllowedInitiator, volume: VolumeId) -> Option<String> {
         if self.is_nvme(volume) { self.subsystem_name(owner) } else { self.shared_target_name(owner) }
-    }
-
-    /// The volumes that an NVMe host has in several subsystems, each with that host and the owners of two of them.
-    #[must_use]
-    pub fn duplicate_namespaces(&self) -> BTreeMap<(VolumeId, &InitiatorName), [&AllowedInitiator; 2]> {
-        let mut subsystems: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (owner, target) in self.shared_targets() {
-            for host in self.members(owner).into_iter().filter(|name| nqn::is_nqn(name.as_str())) {
-                subsystems.entry(host).or_default().push((owner, target));
-            }
-        }
-        let is_shown =
-            |id: &VolumeId| self.is_nvme(*id) && self.volume_by_id(*id).is_some_and(|own| !own.is_deleted());
-        let mut duplicates = BTreeMap::new();
-        for (host, own) in subsystems.into_iter().filter(|(_, own)| own.len() > 1) {
-            let mut seen = BTreeMap::new();
-            for (owner, target) in own {
-                for id in target.luns().map(|(_, id)| id).filter(is_shown) {
-                    duplicates.extend(seen.insert(id, owner).map(|other| ((id, host), [other, owner])));
-                }
-            }
-        }
-        duplicates
     }
 
     /// The portals that a node has published.

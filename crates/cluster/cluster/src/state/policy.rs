@@ -125,6 +125,19 @@ pub enum PolicyCommand {
     },
 }
 
+/// What a volume's labels say of its use.
+pub trait ScratchQueries {
+    /// Whether its contents need no protection.
+    #[must_use]
+    fn is_scratch(&self) -> bool;
+}
+
+impl ScratchQueries for VolumeRecord {
+    fn is_scratch(&self) -> bool {
+        is_scratch(&self.labels)
+    }
+}
+
 impl PolicyCommand {
     pub(super) fn format(&self) -> u32 {
         let is_new = match self {
@@ -241,15 +254,6 @@ impl Policy {
     /// The labels by which it applies to a volume that has `labels`. A scratch volume has none.
     pub fn labels_among(&self, labels: &BTreeMap<String, String>) -> impl Iterator<Item = &(String, String)> {
         self.labels.iter().filter(|(key, value)| labels.get(key) == Some(value) && !is_scratch(labels))
-    }
-}
-
-impl VolumeRecord {
-    /// Whether its contents need no protection.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_scratch(&self) -> bool {
-        is_scratch(&self.labels)
     }
 }
 

@@ -16,6 +16,7 @@ use super::user::KeyDigest;
 use super::volume::{MAX_VOLUMES, NewVolume, Redundancy, SectorSize, VolumeRecord, Watermark};
 use super::{ClusterUuid, ControlState, Outcome, Rejection};
 use crate::name::{NodeName, RemoteName, VolumeName};
+use crate::state::prelude::*;
 use gemel_base::units::VolumeId;
 
 /// A volume's part in replication.
@@ -207,6 +208,27 @@ impl Replication {
     }
 }
 
+/// What the control state knows of replication groups.
+pub trait ReplicationGroupQueries {
+    /// The volumes that are replicated at one cut with `own` and are not deleted, by number.
+    fn replication_group<'a>(
+        &'a self,
+        own: &'a Replication,
+    ) -> std::vec::IntoIter<(&'a VolumeRecord, &'a Replication)>;
+}
+
+impl ReplicationGroupQueries for ControlState {
+    fn replication_group<'a>(
+        &'a self,
+        own: &'a Replication,
+    ) -> std::vec::IntoIter<(&'a VolumeRecord, &'a Replication)> {
+        let members = self.replications.iter().filter(|(_, other)| own.is_in_group_with(other));
+        let members = members.filter_map(|(id, other)| Some((self.volume_by_id(*id)?, other)));
+        // Collected here, so that callers that are built without optimization do not run the scan.
+        Vec::from_iter(members.filter(|(record, _)| !record.is_deleted())).into_iter()
+    }
+}
+
 impl ControlState {
     /// A volume's replication record.
     #[must_use]
@@ -222,18 +244,6 @@ impl ControlState {
     /// Like [`Self::replications`], including deleted volumes that are still kept.
     pub fn all_replications(&self) -> impl Iterator<Item = (&VolumeRecord, &Replication)> {
         self.replications.iter().filter_map(|(id, replication)| Some((self.volume_by_id(*id)?, replication)))
-    }
-
-    /// The volumes that are replicated at one cut with `own` and are not deleted, by number.
-    #[doc(hidden)]
-    pub fn replication_group<'a>(
-        &'a self,
-        own: &'a Replication,
-    ) -> std::vec::IntoIter<(&'a VolumeRecord, &'a Replication)> {
-        let members = self.replications.iter().filter(|(_, other)| own.is_in_group_with(other));
-        let members = members.filter_map(|(id, other)| Some((self.volume_by_id(*id)?, other)));
-        // Collected here, so that callers that are built without optimization do not run the scan.
-        Vec::from_iter(members.filter(|(record, _)| !record.is_deleted())).into_iter()
     }
 
     /// Whether a volume is a replica that has not been promoted.

@@ -5,6 +5,7 @@ pub(crate) mod console;
 pub(crate) mod control;
 pub(crate) mod data_plane;
 pub(crate) mod events;
+pub(crate) mod forwarding;
 pub(crate) mod links;
 pub(crate) mod management;
 pub(crate) mod mirroring;

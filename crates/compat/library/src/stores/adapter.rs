@@ -1,5 +1,6 @@
 //! Lets the product use a store that has only the released traits. Futures are boxed, because adapters nest.
 
+use std::any::Any;
 use std::cell::OnceCell;
 use std::ops::Range;
 use std::rc::Rc;
@@ -10,7 +11,10 @@ use bytes::Bytes;
 use super::writes::to_released;
 use crate::base::buffer::BufferPool;
 use crate::base::checksum::Crc32;
+use crate::daemon::data::disk_pool::DiskPool;
+use crate::mirror::Mirror;
 use crate::pair::ServedStore;
+use crate::store::Store;
 use crate::store::interface::{
     BlockRun, BlockStore, ChangeLog, ChangedRun, Changes, Prepared, SharedBlocks, SnapshotEntry,
     SnapshotStore, StoreError, WriteScope,
@@ -20,6 +24,7 @@ use crate::volume::{GroupParticipant, SnapshotError};
 use gemel_base::read_plan::{Fetched, ReadMode};
 use gemel_base::runtime::{LocalBoxFuture, RuntimeHandle};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_data_plane::data::pool::Pool as _;
 use gemel_store_api as api;
 use gemel_store_api::outlook::CopyTarget;
 
@@ -73,6 +78,21 @@ impl<S> Adapter<S> {
     }
 }
 
+impl<S: 'static> Adapter<S> {
+    /// The product's store below this one, if there is one. It has the checks that the released traits lack.
+    fn disk_store(&self) -> Option<&gemel_store::Store> {
+        fn below<T: 'static>(store: &dyn Any) -> Option<&T> {
+            let mirrored = || store.downcast_ref::<Mirror<T>>().map(|mirror| mirror.local.store());
+            store
+                .downcast_ref()
+                .or_else(mirrored)
+                .or_else(|| store.downcast_ref().map(ServedStore::<T>::local))
+        }
+        let of_pool = || below::<DiskPool>(&*self.store).map(|pool| &**pool.0.store());
+        below::<Store>(&*self.store).map(|store| &store.0).or_else(of_pool)
+    }
+}
+
 impl<S: SnapshotStore + 'static> Adapter<S> {
     pub(super) fn own(store: Rc<S>) -> Rc<Own<S>> {
         let own = Adapter::new(Rc::new(ServedStore::Local(store)));
@@ -85,7 +105,7 @@ impl<S: SnapshotStore + 'static> Adapter<S> {
     }
 }
 
-impl<S: BlockStore> api::BlockStore for Adapter<S> {
+impl<S: BlockStore + 'static> api::BlockStore for Adapter<S> {
     fn start_append(
         &self,
         volume: VolumeId,
@@ -131,7 +151,7 @@ impl<S: BlockStore> api::BlockStore for Adapter<S> {
     }
 
     async fn pace_copy(&self, volume: VolumeId, blocks: u64, target: CopyTarget) {
-        if let Some(store) = self.store.disk_store() {
+        if let Some(store) = self.disk_store() {
             api::BlockStore::pace_copy(store, volume, blocks, target).await;
         }
     }
@@ -150,7 +170,7 @@ impl<S: BlockStore> api::BlockStore for Adapter<S> {
     }
 }
 
-impl<S: SnapshotStore> api::SnapshotStore for Adapter<S> {
+impl<S: SnapshotStore + 'static> api::SnapshotStore for Adapter<S> {
     fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError> {
         self.store.snapshots(volume)
     }
@@ -202,7 +222,7 @@ impl<S: SnapshotStore> api::SnapshotStore for Adapter<S> {
     }
 
     fn check_changes(&self, volume: VolumeId, since: Version, blocks: Range<u64>) -> Result<(), StoreError> {
-        match self.store.disk_store() {
+        match self.disk_store() {
             Some(store) => api::SnapshotStore::check_changes(store, volume, since, blocks),
             None => Ok(()),
         }
@@ -253,7 +273,7 @@ impl<S: ChangeLog> api::ChangeLog for Own<S> {
     }
 }
 
-impl<S: SnapshotStore> api::LocalStore for Adapter<S>
+impl<S: SnapshotStore + 'static> api::LocalStore for Adapter<S>
 where
     Self: api::ChangeLog,
 {
@@ -284,35 +304,35 @@ where
     }
 
     fn is_peer_block(&self, block: &[u8], checksum: Crc32) -> bool {
-        match self.store.disk_store() {
+        match self.disk_store() {
             Some(store) => api::LocalStore::is_peer_block(store, block, checksum),
             None => Crc32::of(block) == checksum,
         }
     }
 
     fn suspect_blocks(&self, volume: VolumeId) -> Vec<Range<u64>> {
-        match self.store.disk_store() {
+        match self.disk_store() {
             Some(store) => api::LocalStore::suspect_blocks(store, volume),
             None => Vec::new(),
         }
     }
 
     async fn discard_damaged_map(&self, volume: VolumeId, blocks: Vec<Range<u64>>) -> bool {
-        match self.store.disk_store() {
+        match self.disk_store() {
             Some(store) => api::LocalStore::discard_damaged_map(store, volume, blocks).await,
             None => true,
         }
     }
 
     async fn trust_map(&self, volume: VolumeId) -> Result<(), StoreError> {
-        match self.store.disk_store() {
+        match self.disk_store() {
             Some(store) => api::LocalStore::trust_map(store, volume).await,
             None => Ok(()),
         }
     }
 }
 
-impl<S: BlockStore> api::Restore for Adapter<S> {
+impl<S: BlockStore + 'static> api::Restore for Adapter<S> {
     fn newest_snapshot(&self, volume: VolumeId) -> Result<Option<Version>, StoreError> {
         self.history.get().map_or(Ok(None), |history| history.last_snapshot(volume))
     }

@@ -1,6 +1,5 @@
 //! The released traits for the product's stores.
 
-use std::any::Any;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -265,11 +264,6 @@ macro_rules! local_store {
 
         impl BlockStore for $Type {
             block_methods!();
-
-            fn disk_store(&self) -> Option<&gemel_store::Store> {
-                let $this = self;
-                <dyn Any>::downcast_ref($inner)
-            }
         }
 
         impl SnapshotStore for $Type {
@@ -300,10 +294,6 @@ impl<S: SnapshotStore + 'static> Current for Mirror<S> {
 
 impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
     block_methods!();
-
-    fn disk_store(&self) -> Option<&gemel_store::Store> {
-        self.local.store().disk_store()
-    }
 }
 
 impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
@@ -335,10 +325,6 @@ impl<S: SnapshotStore + 'static> Current for ServedStore<S> {
 
 impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
     block_methods!();
-
-    fn disk_store(&self) -> Option<&gemel_store::Store> {
-        self.local().disk_store()
-    }
 }
 
 impl<S: SnapshotStore + 'static> SnapshotStore for ServedStore<S> {

@@ -68,11 +68,6 @@ pub trait BlockStore {
     ) -> Result<Vec<Bytes>, StoreError> {
         self.read(volume, address, count).await
     }
-    /// The product's store below this one, which has the checks that these traits lack.
-    #[doc(hidden)]
-    fn disk_store(&self) -> Option<&gemel_store::Store> {
-        None
-    }
 }
 
 /// A store that can list the changes since a version. An outdated replica is resynced from this list.

@@ -16,6 +16,7 @@ use super::{Answer, Events, ManagementService};
 use gemel_cluster::name::NodeName;
 use gemel_message::message;
 use gemel_node::event_log::EventLog;
+use gemel_node::event_log::OtherEvents;
 use gemel_node::peer_clients::forwarded;
 use gemel_rpc::management::{Event, Severity, StreamEventsRequest};
 use gemel_rpc::{NODE_FILTER_KEY, error};

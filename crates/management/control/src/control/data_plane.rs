@@ -11,6 +11,7 @@ use super::secrets::Secrets;
 use crate::opaque::Opaque;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::prelude::*;
 use gemel_message::message;
 use gemel_node::engine::{
     AccessRules, ChapRule, EngineError, EngineHandle, EngineReport, PoolReport, Reply, Request,

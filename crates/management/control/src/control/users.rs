@@ -12,6 +12,7 @@ use crate::accounts::key::{self, Key};
 use crate::accounts::password::{self, PasswordError};
 use gemel_cluster::name::{NodeName, TokenName, UserName};
 use gemel_cluster::state::format::SITE_FORMAT;
+use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::scope::{Scope, ScopeCommand};
 use gemel_cluster::state::secret::{Secret, SecretContext};
 use gemel_cluster::state::user::{ApiToken, Invitation, PasswordHash, Role, UnknownRole, User};

@@ -46,6 +46,7 @@ use gemel_node::engine::{ExpandRequest, ExpansionPlan, PerformanceReport, PoolRe
 use gemel_node::event_log::EventReporter;
 use gemel_node::internal_requests::PoolOutlook;
 use gemel_peer::authority::Authority;
+use gemel_peer::sealing::block_secret;
 use gemel_store::{IdleThreshold, Store, StoreOptions};
 use gemel_store_api::outlook::Compression;
 use gemel_store_api::pool::TierPolicy;
@@ -323,7 +324,7 @@ async fn prepare_block_key(store: &Store, node: &Config) -> Result<Option<BlockS
     let common = node
         .pair
         .as_ref()
-        .and_then(|pair| Authority::load(&pair.tls_dir, pair.cluster_uuid).ok()?.block_secret());
+        .and_then(|pair| block_secret(&Authority::load(&pair.tls_dir, pair.cluster_uuid).ok()?));
     let secret = common.inspect(|secret| store.set_pair_secret(*secret)).unwrap_or(own);
     if !store.array().allows(KEYED_FORMAT) {
         return Ok(Some(secret));

@@ -21,6 +21,7 @@ use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::{INTEGRITY_FORMAT, SITE_FORMAT};
+use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::recovery::VolumeLabel;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::volume_settings::VolumeSettings;

@@ -46,6 +46,7 @@ use gemel_peer::hello::LocalIdentity;
 use gemel_peer::quorum::{LeaseView, QuorumHandle, clock_ms};
 use gemel_peer::settings::PeerSettings;
 use gemel_peer::tls::Keys;
+use gemel_scsi::asymmetric_access::Freshness;
 use gemel_scsi::forward::forwarder::ForwardingUnit;
 use gemel_service::listen::listen_on_links;
 use gemel_volume::device::DeviceGeometry;
@@ -462,6 +463,10 @@ impl<P: Pool> Mirrored<P> {
             self.pool.set_label(record.id, label).await.map_err(|error| error.to_message())?;
         }
         let unit = self.volumes.present(spec, saver_epoch.clone(), Rc::new(authority));
+        let mirrored = Rc::downgrade(self);
+        unit.set_outdated_check(move || {
+            mirrored.upgrade().is_none_or(|mirrored| mirrored.volumes.access().may_be_outdated.get())
+        });
         let forwarding: Rc<dyn ForwardingUnit> = unit.clone();
         self.luns.front.add(record.id, Rc::downgrade(&forwarding));
         let lun = ExportedLun {

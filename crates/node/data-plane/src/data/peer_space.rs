@@ -16,6 +16,7 @@ use super::pool::Pool;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::VolumeKind;
+use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_node::state_directory::StateDirectory;
 use gemel_pair::Timeouts;

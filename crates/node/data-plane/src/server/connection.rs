@@ -24,6 +24,7 @@ use super::transport::MAX_ITERATIONS;
 use super::writes::Writes;
 use crate::data::pool::Pool;
 use crate::data::volumes::target_port;
+use gemel_iscsi::connection::SessionSetup;
 use gemel_iscsi::connection::{CloseReason, Connection, Event, ManagementId, TaskId};
 use gemel_iscsi::login::{SessionKind, SessionRequest};
 use gemel_iscsi::pdu::TaskManagementResult;

@@ -54,15 +54,17 @@ use gemel_admission::Shares;
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_iscsi::DataBudget;
+use gemel_iscsi::connection::SessionSetup;
 use gemel_iscsi::connection::{CloseReason, Connection, ConnectionContext};
 use gemel_iscsi::login::{LoginClaim, LoginFailure, LoginRandom, SessionKind, SessionRequest};
 use gemel_iscsi::pdu::login::LoginStatus;
-use gemel_iscsi::policy::{LoginPolicy, Portal};
+use gemel_iscsi::policy::{PolicyHistory, Portal};
 use gemel_iscsi::sessions::{Admission, ConnectionId, Sessions};
 use gemel_iscsi::settings::{DigestOffer, TargetSettings};
 use gemel_node::config::{Config, Digest, IscsiConfig};
 use gemel_node::engine::EngineReport;
 use gemel_node::event_log::EventReporter;
+use gemel_node::event_log::ReportFaults;
 use gemel_node::faults::Faults;
 use gemel_node::sessions::{LoadReport, SessionReport, SessionsReport, Validity};
 use gemel_nvme::queue::Controllers;
@@ -207,7 +209,7 @@ impl<P: Pool> Server<P> {
         self.nvme_portals.replace(nvme_sockets.iter().map(|(address, _)| *address).collect());
         let discovery =
             Rc::new(nvme::Discovery { listening: self.nvme_portals.borrow().clone(), other: other.clone() });
-        let policy: Rc<dyn LoginPolicy> = Rc::new(Policy::new(
+        let policy: Rc<dyn PolicyHistory> = Rc::new(Policy::new(
             self.targets.clone(),
             Portals::new(self.config.clone(), portals, self.group_tag, other),
             self.refusals.clone(),
@@ -262,7 +264,7 @@ impl<P: Pool> Server<P> {
         self.stall_detector.is_some() && (self.stalls() != stalls || is_thread_stalled())
     }
 
-    fn begin_iscsi(self: &Rc<Self>, accepted: Accepted, policy: Rc<dyn LoginPolicy>) {
+    fn begin_iscsi(self: &Rc<Self>, accepted: Accepted, policy: Rc<dyn PolicyHistory>) {
         let Accepted { id, stream, peer, local, mailbox, .. } = accepted;
         let mut random = [0; LoginRandom::LENGTH];
         fill_random(&mut random);
@@ -279,6 +281,7 @@ impl<P: Pool> Server<P> {
         let transport =
             Transport::new(stream, self.buffers.clone(), self.counters.traffic.clone(), |now, waker| {
                 let mut machine = Connection::new(context, now);
+                machine.set_history(policy.clone());
                 machine.set_waker(waker);
                 machine
             });

@@ -13,7 +13,7 @@ use gemel_base::units::VolumeId;
 use gemel_iscsi::names::IscsiName;
 use gemel_iscsi::policy::{
     Authentication, Authorization, ChapCredential, ChapSecret, Credentials, DiscoveredTarget, LoginPolicy,
-    Portal,
+    PolicyHistory, Portal,
 };
 
 /// The policy of a node, from its access rules and volumes.
@@ -41,6 +41,16 @@ impl<P: Pool> Policy<P> {
     }
 }
 
+impl<P: Pool> PolicyHistory for Policy<P> {
+    fn former_credentials(&self, initiator: &IscsiName) -> Vec<Credentials> {
+        self.targets.access.former_chap(initiator.as_str()).into_iter().map(for_iscsi).collect()
+    }
+
+    fn may_be_outdated(&self) -> bool {
+        self.targets.access.may_be_outdated.get()
+    }
+}
+
 impl<P: Pool> LoginPolicy for Policy<P> {
     fn authentication(&self, initiator: &IscsiName, _target: Option<&IscsiName>) -> Authentication {
         let rule = self.targets.access.chap(initiator.as_str());
@@ -55,14 +65,6 @@ impl<P: Pool> LoginPolicy for Policy<P> {
             },
             None => Authentication::None,
         }
-    }
-
-    fn former_credentials(&self, initiator: &IscsiName) -> Vec<Credentials> {
-        self.targets.access.former_chap(initiator.as_str()).into_iter().map(for_iscsi).collect()
-    }
-
-    fn may_be_outdated(&self) -> bool {
-        self.targets.access.may_be_outdated.get()
     }
 
     fn authorize(&self, initiator: &IscsiName, target: &IscsiName, portal: &Portal) -> Authorization {

@@ -32,6 +32,7 @@ mod management;
 mod portable;
 mod receive;
 mod response;
+mod setup;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -51,6 +52,7 @@ use self::local_wake::LocalWake;
 use self::portable::LocalPolicy;
 pub use self::portable::PortableConnection;
 use self::receive::{Destination, Received, Receiver};
+pub use self::setup::SessionSetup;
 use self::transmit::Transmitter;
 use super::budget::{DataBudget, MemberBudget, Wake};
 use super::login::{
@@ -192,8 +194,13 @@ impl Connection {
             last_transmitted: now,
         };
         let deadline = after(now, settings.login_timeout);
-        let login =
-            Login::new(LoginContext { settings: settings.clone(), policy, portal: portal.clone(), random });
+        let login = Login::new(LoginContext {
+            settings: settings.clone(),
+            policy,
+            history: None,
+            portal: portal.clone(),
+            random,
+        });
         let (wake, waker) = LocalWake::register(wake);
         let basis = Resources {
             settings: TargetSettings::clone(&settings),
@@ -329,24 +336,6 @@ impl Connection {
             Phase::FullFeature(Box::new(FullFeature::new(basis, request, parameters, command_sn, now)));
         self.channel.events.push_back(Event::LoggedIn(tsih));
         self.advance();
-    }
-
-    /// Like [`Self::admit_session`], for a target with several LUNs.
-    #[doc(hidden)]
-    pub fn admit_session_with_luns(&mut self, tsih: Tsih, now: Instant) {
-        if let Phase::Admission(admission) = &mut self.phase {
-            admission.basis.has_luns = true;
-            admission.basis.settings.queue_depth = fairness::SHARED_DEPTH;
-        }
-        self.admit_session(tsih, now);
-    }
-
-    /// The credentials that the login of the requested session has used.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn used_credentials(&self) -> Option<&crate::policy::Credentials> {
-        let Phase::Admission(admission) = &self.phase else { return None };
-        admission.completed.credentials.as_ref()
     }
 
     /// Refuses the requested session.

@@ -4,23 +4,13 @@
 //! wait has no deadline: initiators fail a command that is refused too often, and Linux extends its timeout while older
 //! commands make progress.
 
+use super::Channel;
 use super::full_feature::FullFeature;
 use super::task::{Task, TaskFailure, TaskStage};
-use super::{Channel, Connection, Phase};
-use gemel_throttle::{Decision, Permit, Throttle};
+use gemel_throttle::{Decision, Permit};
 
 /// Returns the number in a LUN field, if rate limits count the command with this CDB.
 pub(super) type CountedLun = fn([u8; 8], &[u8]) -> Option<u16>;
-
-impl Connection {
-    /// Gives the requested session its throttle, before it is admitted.
-    #[doc(hidden)]
-    pub fn set_throttle(&mut self, throttle: Throttle, counted_lun: CountedLun) {
-        if let Phase::Admission(admission) = &mut self.phase {
-            admission.basis.throttle = Some((throttle, counted_lun));
-        }
-    }
-}
 
 impl FullFeature {
     /// The permit for a command, if it needs one.

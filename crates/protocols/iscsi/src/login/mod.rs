@@ -24,6 +24,7 @@ use super::pdu::{InitiatorTaskTag, ResponseSerials, SerialNumber};
 use super::policy::{Authentication, Authorization, Credentials, LoginPolicy, Portal};
 use super::settings::{Parameters, TargetSettings};
 use super::text::{KeyValue, TextAssembler, TextError, TextWriter, parse_keys};
+use crate::policy::PolicyHistory;
 
 /// Random bytes that one login may need, from the system's generator.
 #[derive(Clone)]
@@ -141,7 +142,7 @@ pub(super) struct LoginReply {
 /// The login of one connection.
 #[derive(Debug)]
 pub(super) struct Login {
-    context: LoginContext,
+    pub(super) context: LoginContext,
     /// Fields that every request of the login repeats, from the first.
     fixed: Option<FixedFields>,
     text: TextAssembler,
@@ -159,6 +160,7 @@ pub(super) struct Login {
 pub(super) struct LoginContext {
     pub(super) settings: Rc<TargetSettings>,
     pub(super) policy: Rc<dyn LoginPolicy>,
+    pub(super) history: Option<Rc<dyn PolicyHistory>>,
     pub(super) portal: Portal,
     pub(super) random: LoginRandom,
 }
@@ -225,7 +227,7 @@ impl Login {
             Err(mut failure) => {
                 self.phase = Phase::Failed;
                 if failure.status == LoginStatus::AUTHENTICATION_FAILURE
-                    && self.context.policy.may_be_outdated()
+                    && self.context.history.as_ref().is_some_and(|history| history.may_be_outdated())
                 {
                     failure.status = LoginStatus::SERVICE_UNAVAILABLE;
                 }
@@ -335,7 +337,9 @@ impl Login {
         let identity = Identity { initiator, initiator_alias, kind, negotiation, credentials: None };
         match (request.current_stage, authentication) {
             (Stage::Security, authentication) => {
-                let former = self.context.policy.former_credentials(&identity.initiator);
+                let history = self.context.history.as_ref();
+                let former =
+                    history.map_or_else(Vec::new, |history| history.former_credentials(&identity.initiator));
                 Ok(Phase::Security(identity, SecurityStage::new(authentication, former)))
             }
             (_, Authentication::None) => {

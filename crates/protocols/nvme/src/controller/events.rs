@@ -11,6 +11,7 @@ use crate::limits;
 use crate::status::Status;
 use gemel_base::signal::Signal;
 use gemel_scsi::asymmetric_access::AccessState;
+use gemel_scsi::asymmetric_access::Freshness;
 use gemel_scsi::sense::AdditionalSense;
 use gemel_scsi::session::{Presence, Session};
 use gemel_volume::device::BlockDevice;

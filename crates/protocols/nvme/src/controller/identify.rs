@@ -8,6 +8,7 @@ use crate::command::{Entry, Reply};
 use crate::fields::Put;
 use crate::status::Status;
 use crate::{io, limits};
+use gemel_scsi::asymmetric_access::Freshness;
 use gemel_scsi::logical_unit::LogicalUnit;
 use gemel_scsi::session::Presence;
 use gemel_volume::device::BlockDevice;

@@ -1,11 +1,11 @@
 //! Connecting, authentication, events, and the end of a controller.
 
 use super::*;
+use gemel_base::dhchap_key::DhchapKey;
 use gemel_nvme::authentication::{Failure, Keys};
 use gemel_nvme::discovery::{DISCOVERY_NAME, Record};
 use gemel_nvme::queue::Refusal;
 use gemel_nvme::{Mutant, limits};
-use gemel_base::dhchap_key::DhchapKey;
 
 fn keep_alive() -> Request {
     Request::new(0x18, 0, &[])
@@ -195,7 +195,10 @@ fn waits_for_a_lost_write() -> bool {
 fn a_lost_controller_has_no_late_write() {
     assert!(ignores_a_late_write() && waits_for_a_lost_write());
     for mutant in Mutant::ALL {
-        assert!(!gemel_nvme::with(mutant, || ignores_a_late_write() && waits_for_a_lost_write()), "{mutant:?}");
+        assert!(
+            !gemel_nvme::with(mutant, || ignores_a_late_write() && waits_for_a_lost_write()),
+            "{mutant:?}"
+        );
     }
 }
 

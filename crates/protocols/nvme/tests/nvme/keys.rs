@@ -1,8 +1,8 @@
 //! A host whose keys change.
 
 use super::*;
-use gemel_nvme::authentication::Keys;
 use gemel_base::dhchap_key::DhchapKey;
+use gemel_nvme::authentication::Keys;
 
 fn keys(byte: u8) -> Keys {
     let key = |byte| DhchapKey { hash: 1, bytes: vec![byte; 32] };

@@ -1,8 +1,8 @@
 //! A volume with a rate limit, and a host that sends far more.
 
 use super::*;
-use gemel_nvme::io::{ACQUIRE, REGISTER};
 use gemel_base::units::VolumeId;
+use gemel_nvme::io::{ACQUIRE, REGISTER};
 use gemel_scsi::rate_limit::RateLimits;
 
 fn limit(bench: &Bench, operations_per_second: u64, bytes_per_second: u64) {

@@ -17,13 +17,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 
+use gemel_base::signal::Signal;
+use gemel_fuzzing::nvme::{ASSOCIATION, Link, MemoryNode};
+use gemel_fuzzing::scsi::unit_on;
 use gemel_nvme::command::{Reply, Request};
 use gemel_nvme::fields::Fields;
-use gemel_fuzzing::nvme::{ASSOCIATION, Link, MemoryNode};
 use gemel_nvme::host::{Association, Host};
 use gemel_nvme::status::Status;
-use gemel_base::signal::Signal;
-use gemel_fuzzing::scsi::unit_on;
 use gemel_testkit::executor::Executor;
 use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 

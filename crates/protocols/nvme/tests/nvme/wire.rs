@@ -1,9 +1,9 @@
 //! Bytes that are damaged, missing or hostile.
 
 use super::*;
+use gemel_fuzzing::nvme::{self as fuzzing, take_sent};
 use gemel_nvme::connection::{CloseReason, Fault};
 use gemel_nvme::discovery::DISCOVERY_NAME;
-use gemel_fuzzing::nvme::{self as fuzzing, take_sent};
 use gemel_testkit::random::Random;
 
 #[test]

@@ -37,8 +37,7 @@ pub trait ForwardingUnit {
     fn end_forwarding(&self);
 
     /// Refuses the commands that are held back for a nexus whose tasks the serving node has aborted.
-    #[doc(hidden)]
-    fn abort_backlog(&self, _nexus: NexusId) {}
+    fn abort_backlog(&self, nexus: NexusId);
     /// Takes over the unit attentions that were pending for a nexus at the serving node when forwarding ended.
     fn adopt_attentions(&self, nexus: NexusId, pending: &[AdditionalSense]);
     /// Records reservations that took effect at the serving node, which has already notified this node's nexuses.
@@ -509,6 +508,8 @@ mod tests {
         }
         fn begin_forwarding(&self, _: Rc<dyn ForwardPath>, _: &PersistedReservations) {}
         fn end_forwarding(&self) {}
+        fn abort_backlog(&self, _: NexusId) {}
+
         fn adopt_attentions(&self, _: NexusId, _: &[AdditionalSense]) {}
         fn follow_reservations(&self, _: &PersistedReservations) {}
     }

@@ -156,10 +156,7 @@ pub trait ForwardPath {
     /// Detaches a nexus, which aborts its tasks on the serving node.
     fn detach(&self, id: NexusId);
     /// The unit attentions that are known to be pending for a nexus on the serving node.
-    #[doc(hidden)]
-    fn pending_attentions(&self, _: NexusId) -> Vec<AdditionalSense> {
-        Vec::new()
-    }
+    fn pending_attentions(&self, id: NexusId) -> Vec<AdditionalSense>;
     /// Forwards a command immediately. The future waits for its result. `is_harmless` means that the command is
     /// read-only.
     fn execute(

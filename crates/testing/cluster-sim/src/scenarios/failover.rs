@@ -465,7 +465,7 @@ pub(crate) async fn a_read_past_the_unit(cluster: Rc<Cluster>) {
     let slot = outcome.clone();
     let world = cluster.incarnation(P).unwrap().world.clone();
     world.spawn(Box::pin(async move {
-        let is_planned = served.volume.fetch(0, 8, ReadMode::Planned).await.is_ok();
+        let is_planned = served.volume.read_cached(0, 8, ReadMode::Planned).await.is_ok();
         slot.set(Some(is_planned || served.volume.read(0, 8).await.is_ok()));
     }));
     pass(&cluster, 20).await;

@@ -3,6 +3,7 @@
 use super::*;
 use crate::state::format::SITE_FORMAT;
 use crate::state::history::KeptThrough;
+use crate::state::prelude::*;
 use crate::state::volume::Watermark;
 use crate::state::volume_settings::VolumeSettings;
 use gemel_base::units::VolumeId;

@@ -7,6 +7,7 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
 use gemel_node::engine::EngineReport;
+use gemel_node::event_log::ReportFaults;
 use gemel_node::faults::{FaultKind, FaultsBySubject};
 use gemel_node::volume_names::list;
 use gemel_rpc::management::{Attention, Severity};

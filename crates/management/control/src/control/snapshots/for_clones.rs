@@ -16,6 +16,7 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::VolumeKind;
 use gemel_cluster::state::deferred::DeferCommand;
+use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;

@@ -13,6 +13,7 @@ use crate::control::{Refusal, now_ms};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::deferred::DeferCommand;
 use gemel_cluster::state::deletion::{KEEP_DELETED_MS, RETIRED_LABEL};
+use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, message};

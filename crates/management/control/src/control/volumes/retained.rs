@@ -12,6 +12,7 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::state::deferred::{DeferCommand, Retained};
 use gemel_cluster::state::deletion::KEEP_DELETED_MS;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::prelude::*;
 use gemel_cluster::state::volume::{MAX_VOLUMES, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, VolumeKind};
 use gemel_peer::quorum::clock_ms;

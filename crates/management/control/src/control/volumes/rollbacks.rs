@@ -9,6 +9,7 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::deferred::DeferCommand;
 use gemel_cluster::state::format::INTEGRITY_FORMAT;
+use gemel_cluster::state::prelude::*;
 use gemel_node::engine::Request;
 use gemel_volume::RollbackStatus;
 

@@ -29,10 +29,6 @@ impl<P: Pool> AccessAuthority for Authority<P> {
         self.mirrored.upgrade().is_some_and(|mirrored| mirrored.node.may_serve(self.volume))
     }
 
-    fn may_be_outdated(&self) -> bool {
-        self.mirrored.upgrade().is_none_or(|mirrored| mirrored.volumes.access().may_be_outdated.get())
-    }
-
     fn is_movable(&self) -> bool {
         true
     }
