@@ -31,7 +31,7 @@ pub mod fuzzing {
     use super::superblock::Superblock;
 
     pub fn superblock(data: &[u8], repair: bool) -> Option<Superblock> {
-        gemel_array::fuzzing::superblock(data, repair).map(Superblock::of)
+        gemel_fuzzing::pool::decode_superblock(data, repair).map(Superblock::of)
     }
 }
 

@@ -25,7 +25,8 @@ pub mod batch {
 }
 
 pub mod fuzzing {
-    pub use gemel_store::fuzzing::{batch_header, checkpoint, superblock};
+    pub use gemel_fuzzing::pool::superblock;
+    pub use gemel_store::fuzzing::{batch_header, checkpoint};
 }
 
 pub mod interface {

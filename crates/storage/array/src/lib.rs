@@ -11,7 +11,6 @@
 
 pub mod disks;
 pub mod expansion;
-pub mod fuzzing;
 pub mod geometry;
 pub mod layout;
 pub mod mutant;

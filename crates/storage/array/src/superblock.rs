@@ -327,7 +327,7 @@ fn read_text(reader: &mut Reader<'_>) -> Result<String, CutShort> {
 }
 
 /// Computes and stores the checksum of a copy.
-pub(super) fn sign(bytes: &mut [u8]) {
+pub fn sign(bytes: &mut [u8]) {
     bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].fill(0);
     let checksum = Crc32::of(bytes).0.to_le_bytes();
     bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].copy_from_slice(&checksum);

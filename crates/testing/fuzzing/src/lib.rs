@@ -6,4 +6,5 @@
 pub mod iscsi;
 pub mod messages;
 pub mod nvme;
+pub mod pool;
 pub mod scsi;

@@ -6,8 +6,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-use gemel_fuzzing::{iscsi, messages, scsi};
-use gemel_replication::frame::Frame;
+use gemel_fuzzing::{iscsi, messages, pool, scsi};
+use gemel_replication::frame::{Control, Frame};
 use gemel_test_support::sources::root;
 
 #[test]
@@ -27,7 +27,13 @@ fn connection() {
 
 #[test]
 fn superblock() {
-    replay("superblock", gemel_store::fuzzing::superblock);
+    replay("superblock", pool::superblock);
+    let valid = Vec::from_iter(corpus("superblock").into_iter().filter(|(file, _)| is_valid(file)));
+    assert!(!valid.is_empty());
+    for (_, data) in valid {
+        let record = pool::decode_superblock(&data[1..], false).unwrap().record;
+        assert!(pool::decode_root(&record.root, &record.geometry).unwrap().is_within(&record.geometry));
+    }
 }
 
 #[test]
@@ -78,6 +84,25 @@ fn replication_frames_decode_and_their_mutations_never_panic() {
         assert!(!is_valid(&file) || Frame::decode(&data.into()).is_ok(), "{file:?}");
     }
     replay("replication_frame", |data| damage(data, data.len(), messages::replication_frame));
+}
+
+#[test]
+fn replication_frames_with_extreme_bytes_never_panic() {
+    let data = |blocks: usize| Some(vec![1; blocks * 4096].into());
+    let runs = vec![(1..3, data(2)), (3..1 << 39, None), (1 << 39..(1 << 39) + 1, data(1))];
+    for frame in [
+        Frame::Data { through: 1 << 40, runs },
+        Frame::Survey { through: 9, runs: vec![(1..3, Some([7; 32])), (3..9, None)] },
+        Frame::Control(Control::Start { base: Some(u64::MAX), from: 3, accepts_hash: true }),
+        Frame::Control(Control::CommitHash([255; 32])),
+    ] {
+        let bytes = frame.encode();
+        for (at, value) in (0..bytes.len()).flat_map(|at| [0, 1, 0x80, 0xff].map(|value| (at, value))) {
+            let mut damaged = bytes.to_vec();
+            damaged[at] = value;
+            messages::replication_frame(&damaged);
+        }
+    }
 }
 
 /// Feeds every file of `fuzz/corpus/NAME` to `target`.

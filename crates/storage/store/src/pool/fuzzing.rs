@@ -12,7 +12,6 @@ use gemel_array::{Geometry, Location};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_format::batch::{BatchHeader, HeaderError, SegmentUse, sign};
-use gemel_format::root::Root;
 use gemel_map::MapEntry;
 use gemel_map::lsm::{ALL_KEYS, Key, TreeOptions};
 
@@ -21,17 +20,6 @@ use crate::state::contents::Contents;
 use crate::state::map::StoreMap;
 use crate::state::segments::SegmentTable;
 use crate::state::tables::PoolTables;
-
-/// Fuzzes a superblock and its root. The first byte selects whether the checksum is corrected, and whether the rest is
-/// only the root.
-pub fn superblock(data: &[u8]) {
-    let Some((choice, rest)) = data.split_first() else { return };
-    if choice & ROOT_ALONE != 0 {
-        root(rest, &GEOMETRY);
-    } else if let Some(superblock) = gemel_array::fuzzing::superblock(rest, choice & REPAIR != 0) {
-        root(&superblock.record.root, &superblock.record.geometry);
-    }
-}
 
 /// Fuzzes a batch header, padded with zeros to whole blocks, and replays its entries twice. The first byte selects
 /// whether the checksum is corrected.
@@ -89,20 +77,6 @@ pub fn checkpoint(data: &[u8]) {
 
 /// A checkpoint, and the entries of its pages.
 type Decoded = (Contents, SegmentTable, Vec<(Key, MapEntry)>);
-
-fn root(bytes: &[u8], geometry: &Geometry) -> Option<Root> {
-    let root = Root::decode(bytes)?;
-    assert_eq!(Root::decode(&root.encode()).as_ref(), Some(&root));
-    // These are the segments that recovery looks up first.
-    if root.is_within(geometry) {
-        let positions = root.replay.iter().chain(&root.joints);
-        for head in positions.flat_map(|position| &position.heads) {
-            assert!(head.current.is_none_or(|current| current.segment.0 < geometry.segment_count));
-            assert!(head.next.is_none_or(|next| next.segment.0 < geometry.segment_count));
-        }
-    }
-    Some(root)
-}
 
 fn header(data: &[u8], repair: bool) -> Option<(BatchHeader, Crc32)> {
     let blocks = BatchHeader::peek_blocks(data);
@@ -176,7 +150,6 @@ fn assert_counts(contents: &Contents, segments: &mut SegmentTable, mut entries: 
 }
 
 const REPAIR: u8 = 1;
-const ROOT_ALONE: u8 = 2;
 const GEOMETRY: Geometry = Geometry { disk_count: 4, rows: 256, segment_count: Geometry::MIN_SEGMENTS };
 
 #[cfg(test)]
@@ -191,15 +164,6 @@ mod tests {
         let inputs: Vec<_> = valid.map(|file| std::fs::read(file.path()).unwrap()[1..].to_vec()).collect();
         assert!(!inputs.is_empty());
         inputs
-    }
-
-    #[test]
-    fn seeds_of_superblocks_decode_as_they_are() {
-        for input in valid("superblock") {
-            let found = gemel_array::fuzzing::superblock(&input, false).unwrap();
-            let root = root(&found.record.root, &found.record.geometry).unwrap();
-            assert!(root.is_within(&found.record.geometry));
-        }
     }
 
     #[test]
