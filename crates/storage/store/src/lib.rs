@@ -44,6 +44,8 @@ pub use state::{damage, segments};
 gemel_message::catalog!("store");
 
 #[cfg(test)]
+extern crate self as gemel_store;
+#[cfg(test)]
 mod tests;
 
 /// The same allocator as in `gemeld`: simulations allocate heavily.

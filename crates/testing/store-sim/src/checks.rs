@@ -2,7 +2,7 @@
 
 use super::client::blocks_of;
 use super::oracle::Extent;
-use super::{PoolUnderTest, Theme, forger, oracle, plan};
+use super::{Audit, PoolUnderTest, Theme, forger, oracle, plan};
 use gemel_array::MemberSet;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_store::Store;

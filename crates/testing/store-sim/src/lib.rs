@@ -6,6 +6,7 @@
 //! guarantee of its parity (only one disk is affected, or two), no client may see an error. Beyond it, errors are allowed but wrong
 //! data is not. docs/internals/simulator.md lists the oracles.
 
+mod audit;
 mod checks;
 mod client;
 mod crashes;
@@ -37,6 +38,7 @@ use std::time::Duration;
 
 use futures::future::{Either, LocalBoxFuture, select};
 
+pub use self::audit::Audit;
 pub use self::encryption::open_encrypted;
 pub use self::features::{
     ENCRYPTED_SEEDS, Feature, GROWING_SEEDS, IMPOSSIBLE_PAIRS, TREE_SEEDS, feature_names,

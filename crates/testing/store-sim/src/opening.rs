@@ -7,8 +7,8 @@ use futures::future::{Either, LocalBoxFuture, select};
 
 use super::oracle::VolumeState;
 use super::{
-    LOG_KEY, PoolUnderTest, SEGMENT_BYTES, Theme, VOLUMES, executor_sleep, faults, forger, keying, plan,
-    trace,
+    Audit, LOG_KEY, PoolUnderTest, SEGMENT_BYTES, Theme, VOLUMES, executor_sleep, faults, forger, keying,
+    plan, trace,
 };
 use gemel_array::superblock::{EXPANSION_FORMAT, FORMAT_VERSION, LARGE_FORMAT, MIN_FORMAT, Uuid};
 use gemel_array::{Array, FormatOptions, MemberSet, OpenError};

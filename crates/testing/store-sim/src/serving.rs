@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::{Either, FutureExt, LocalBoxFuture, join_all, select, try_join};
 
 use super::client::Client;
-use super::{PoolUnderTest, Theme, executor_sleep, forger, plan};
+use super::{Audit, PoolUnderTest, Theme, executor_sleep, forger, plan};
 use gemel_base::runtime::Runtime;
 use gemel_store::Store;
 use gemel_testkit::executor::{Executor, World};

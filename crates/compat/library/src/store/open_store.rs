@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use gemel_store_sim::Audit;
 
 use super::appends::WaitingAppends;
 use super::interface::pool::TierPolicy;

@@ -2,12 +2,12 @@
 
 pub(crate) mod activity;
 mod append;
-mod audit;
 pub(crate) mod damage;
 mod damage_check;
 mod detach;
 pub(crate) mod expansion;
 pub mod fuzzing;
+mod inspection;
 mod maintenance;
 mod open;
 mod restore;

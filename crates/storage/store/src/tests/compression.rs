@@ -17,6 +17,7 @@ use gemel_store_api::space::SpaceRule;
 use gemel_store_api::{BlockStore, BlockWrite, Restore, SnapshotStore, StoreError};
 use gemel_testkit::random::Random;
 
+use super::audit::Audit;
 use super::dense::{headers, scrub};
 use super::hostile::{invisible_difference, open_read_only, overwrite, peek};
 use super::pool::{OTHER, Pool, VOLUME, block, options_with_tree};

@@ -24,6 +24,7 @@ use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
 
+use super::audit::Audit;
 use super::hostile::overwrite;
 use super::pool::{OTHER, Pool, SECRET, VOLUME, options_with_tree};
 use crate::base::options::StoreOptions;

@@ -6,6 +6,7 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::BlockAddress;
 use gemel_store_api::{BlockWrite, LocalStore};
 
+use super::audit::Audit;
 use super::dense::headers;
 use super::pool::{OTHER, Pool, SCATTERED, VOLUME, options_with_tree};
 use crate::state::segments::SegmentState;

@@ -1,5 +1,7 @@
 //! Tests of the store: its state without disks, pools that are short of space, and disk replacement.
 
+#[path = "../../../../testing/store-sim/src/audit.rs"]
+mod audit;
 mod budget;
 mod cache;
 mod compaction;

@@ -12,6 +12,7 @@ use gemel_map::record::ENTRY_BYTES;
 use gemel_store_api::{BlockWrite, ChangeLog};
 use gemel_testkit::random::Random;
 
+use super::audit::Audit;
 use super::pool::{Features, Pool, SECRET, VOLUME};
 use crate::base::options::StoreOptions;
 use crate::services::relocation::{self, LookupTime};

@@ -32,6 +32,7 @@ use gemel_store::{IdleThreshold, PoolError, Store, StoreOptions};
 use gemel_store_api::pool::RebuildPriority;
 use gemel_store_api::space::SpaceRule;
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
+use gemel_store_sim::Audit;
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::fault::{Effect, Fault};
